@@ -6,9 +6,9 @@
 //! [`Client`](embed::Client), and stop it. Under `--cfg madsim`, `embed` provides a simulated cluster to test an
 //! application against. `examples/` has a program for each use.
 //!
-//! All other modules are the server's internals, which are public for the simulator, the fuzzer and the tests. Items
-//! that have been released keep working, but they were not designed to be used alone. `ARCHITECTURE.md` describes the
-//! modules.
+//! The state machines, from [`types`] to [`node`], are re-exported from the crate `kontiki-core`, which does no I/O. All
+//! other modules are the server's internals, which are public for the simulator, the fuzzer and the tests. Items that
+//! have been released keep working, but they were not designed to be used alone. `ARCHITECTURE.md` describes the modules.
 //!
 //! # Features
 //!
@@ -28,34 +28,24 @@
 #![cfg_attr(any(madsim, fuzzing, not(feature = "cli")), allow(dead_code, unused_imports))]
 
 pub mod archive;
-pub mod auth;
 mod deprecated;
 pub mod embed;
-pub mod error;
-pub mod framed;
-pub mod go;
 pub mod interchange;
 #[cfg(feature = "internals")]
 #[doc(hidden)]
 pub mod internals;
-mod knob;
-pub mod lease;
-pub mod membership;
-pub mod mvcc;
-pub mod node;
-pub mod raft;
 pub mod runtime;
 pub mod server;
-pub mod state;
 pub mod storage;
-#[doc(hidden)]
-pub mod sync;
-pub mod table;
-pub mod types;
-pub mod v2;
-mod varint;
-pub mod watch;
 pub mod wire;
 
 #[cfg(all(feature = "cli", not(madsim)))]
 pub mod cli;
+
+#[doc(hidden)]
+pub use kontiki_core::sync;
+#[doc(inline)]
+pub use kontiki_core::{
+    auth, error, framed, go, lease, membership, mvcc, node, raft, state, table, types, v2, watch,
+};
+use kontiki_core::{knob, protobuf, varint};

@@ -12,116 +12,25 @@ use std::time::Duration;
 
 use crate::{
     error::Fault,
-    membership::Configuration,
-    node::{Node, Retention},
-    raft::{HardState, Input, Raft, SnapshotMeta, StateHash},
+    raft::{HardState, SnapshotMeta},
     runtime::Runtime,
     server::{
         Handle,
         settings::Config,
         transport::{Environment, Transport},
     },
-    state::Machine,
     storage::{Disk, wal::Wal},
-    table::Tables,
-    types::{Index, NodeId},
+    types::NodeId,
 };
-
-/// Declares a deprecated type alias for each `Old = module::New;`. The path is relative to the crate root.
-macro_rules! aliases {
-    ($($old:ident = $first:ident $(:: $rest:ident)+;)+) => {$(
-        #[doc = concat!("An old name of [`crate::", stringify!($first), $("::", stringify!($rest),)+ "`].")]
-        #[deprecated = concat!("use `", stringify!($first), $("::", stringify!($rest),)+ "`")]
-        pub type $old = crate::$first$(::$rest)+;
-    )+};
-}
 
 pub mod api;
 
-pub mod auth {
-    aliases! { Store = auth::AuthStore; }
-}
-
-pub mod lease {
-    aliases! { ExpirerConfig = lease::ExpirerOptions; }
-}
-
-pub mod mvcc {
-    use crate::{mvcc::Occasion, types::Revision};
-
-    aliases! {
-        CheckpointName = mvcc::SavedIndexName;
-        Config = mvcc::StoreOptions;
-    }
-
-    /// An old name of [`crate::mvcc::SAVED_INDEX_KEY`].
-    #[deprecated = "use `mvcc::SAVED_INDEX_KEY`"]
-    pub const CHECKPOINT_KEY: &[u8] = crate::mvcc::SAVED_INDEX_KEY;
-
-    /// Describes how much an MVCC store has changed since its key index was last saved to disk.
-    #[deprecated = "a member counts the changes of its keys by itself"]
-    #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-    pub struct Changed {
-        /// The revision at which the key index was last saved to disk, or `None` if there is no saved index.
-        pub saved: Option<Revision>,
-        /// The current revision of the store.
-        pub now: Revision,
-        /// The revision up to which the store is compacted.
-        pub compacted: Revision,
-        /// The number of keys in the store.
-        pub keys: u64,
-    }
-
-    #[allow(deprecated)]
-    impl Changed {
-        /// Returns whether the store has changed enough, relative to its number of keys, to save the key index to disk
-        /// on this `occasion`. Always true if there is no saved index.
-        pub fn is_enough(self, occasion: Occasion) -> bool {
-            let Some(saved) = self.saved else { return true };
-            let changes = self.now.0.abs_diff(saved.0);
-            let is_share = |part: u64| changes > 0 && changes.saturating_mul(part) >= self.keys;
-            let useless = self.compacted > saved;
-            match occasion {
-                Occasion::Checkpoint => is_share(if useless { 16 } else { 4 }),
-                Occasion::Compaction => useless && is_share(16),
-                Occasion::Stop => is_share(if useless { u64::MAX } else { 64 }),
-            }
-        }
-    }
-}
-
-pub mod node {
-    aliases! { Config = node::NodeOptions; }
-}
-
-pub mod raft {
-    aliases! {
-        ConfState = membership::Configuration;
-        Config = raft::RaftOptions;
-        StateMark = raft::StateHash;
-    }
-}
-
-pub mod state {
-    pub use crate::lease::LeaseChange;
-
-    aliases! { Config = state::MachineOptions; }
-
-    /// An old name of [`crate::state::STATE_HASH_EVERY`].
-    #[deprecated = "use `state::STATE_HASH_EVERY`"]
-    pub const MARK_EVERY: u64 = crate::state::STATE_HASH_EVERY;
-}
-
 pub mod wal {
-    aliases! { Options = storage::wal::WalOptions; }
+    kontiki_core::aliases! { Options = storage::wal::WalOptions; }
 }
 
 pub mod walpb {
-    aliases! { ConfState = wire::raftpb::ConfState; }
-}
-
-pub mod watch {
-    aliases! { Config = watch::HubOptions; }
+    kontiki_core::aliases! { ConfState = wire::raftpb::ConfState; }
 }
 
 #[cfg(not(madsim))]
@@ -201,7 +110,7 @@ pub mod server {
     pub use crate::server::process::Ended;
     pub use crate::server::settings::{Bcrypt, PasswordHasher, TokenSigner};
 
-    aliases! {
+    kontiki_core::aliases! {
         Header = server::api::Header;
         LeaseInfo = server::api::LeaseInfo;
         Options = server::settings::MemberOptions;
@@ -226,7 +135,7 @@ pub mod server {
             server::settings::config::{COMPAT_VERSION, ConfigError, InitialState, VERSION},
         };
 
-        aliases! {
+        kontiki_core::aliases! {
             Config = server::settings::Config;
             Keepalive = server::settings::config::Keepalive;
             Logging = server::settings::Logging;
@@ -254,7 +163,7 @@ pub mod server {
     pub mod http {
         pub use crate::server::ports::http::{HttpService, PortService, client_router, http_router};
 
-        aliases! {
+        kontiki_core::aliases! {
             Access = server::ports::http::Access;
             Endpoints = server::ports::http::Endpoints;
             RaftVars = server::ports::http::RaftVars;
@@ -268,7 +177,7 @@ pub mod server {
     pub mod listen {
         pub use crate::server::ports::listen::serve;
 
-        aliases! { ServeOptions = server::ports::listen::ServeOptions; }
+        kontiki_core::aliases! { ServeOptions = server::ports::listen::ServeOptions; }
     }
 }
 
@@ -363,64 +272,11 @@ impl Config {
     }
 }
 
-/// Keeps `raft::ConfState::from(&configuration)` compiling, since `ConfState` is an alias of `Configuration`.
-impl From<&Self> for Configuration {
-    fn from(configuration: &Self) -> Self {
-        configuration.clone()
-    }
-}
-
 impl<R: Runtime> Handle<R> {
     /// Whether this member has applied the removal of the member `id`.
     #[deprecated = "use `MemberApi::members`, which lists the members that remain"]
     pub fn is_removed(&self, id: NodeId) -> bool {
         self.view().roster.is_removed(id)
-    }
-}
-
-#[allow(non_snake_case, reason = "stands in for a variant")]
-impl Input {
-    /// Creates an [`Input::StateHash`]. `Mark` is the old name of that variant.
-    #[deprecated = "use `Input::StateHash`"]
-    pub fn Mark(hash: StateHash) -> Self {
-        Self::StateHash(hash)
-    }
-}
-
-impl<T: Tables> Machine<T> {
-    /// An old name of [`Machine::state_hash`].
-    #[deprecated = "use `state_hash`"]
-    pub fn mark(&self) -> Option<StateHash> {
-        self.state_hash()
-    }
-}
-
-impl<W> Node<W> {
-    /// Returns the index of the last applied Raft entry.
-    #[deprecated = "use `raft().applied()`"]
-    pub fn applied(&self) -> Index {
-        self.raft().applied()
-    }
-}
-
-impl Raft {
-    /// Returns a clone of [`Raft::configuration`], the current sets of voters and learners.
-    #[deprecated = "use `configuration`"]
-    pub fn conf_state(&self) -> Configuration {
-        self.configuration().clone()
-    }
-}
-
-#[allow(non_snake_case, non_upper_case_globals, reason = "stand in for variants of `AutoCompaction`")]
-impl Retention {
-    /// An old name of [`Retention::All`].
-    #[deprecated = "use `Retention::All`"]
-    pub const Off: Self = Self::All;
-
-    /// Creates a [`Retention::Period`]. `Periodic` is the old name of that variant.
-    #[deprecated = "use `Retention::Period`"]
-    pub const fn Periodic(period: Duration) -> Self {
-        Self::Period(period)
     }
 }
 

@@ -14,8 +14,8 @@ use serde::Deserialize;
 
 use super::{auth, etcdserverpb as pb, internalpb, kv, nested};
 use crate::{
-    auth::codec::{Field, find_bytes, take_field},
     error::Fault,
+    protobuf::{Field, find_bytes, take_field},
     state::{Alarm, AlarmAction, AlarmKind, Command, Request},
     types::{LeaseId, NodeId, Revision},
     v2,

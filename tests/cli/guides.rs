@@ -265,7 +265,7 @@ with_etcd! {
 
 #[test]
 fn error_reference_lists_every_error_response() {
-    let source = include_str!("../../src/error.rs");
+    let source = include_str!("../../src/core/src/error.rs");
     let refusals =
         source.split_once("\nrefusals! {").expect("the list").1.split_once("\n}").expect("its end").0;
     let errors = guide(ERRORS);

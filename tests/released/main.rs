@@ -1,4 +1,4 @@
-//! Uses each public item of releases 0.2 and later: its paths, signature, fields, variants and trait impls. The test is
+//! Uses each public item of releases 0.2 to 0.5: its paths, signature, fields, variants and trait impls. The test is
 //! that this compiles, and nothing in it runs. `make semver` generates `uses` from the releases' documentation, so fix the
 //! library if it fails, and not these files.
 #![cfg(not(madsim))]

@@ -23,9 +23,9 @@ const IMPERATIVES: &str = "add|allow|ask|bring|change|check|choose|compact|compa
     specify|split|start|stop|take|transfer|try|turn|unset|update|upgrade|use|wait|write";
 
 /// Path fragments of the source files that the advice check skips. Their strings are help texts of commands, flags and
-/// metrics, or belong to unit tests.
-const SKIPPED_PATHS: [&str; 6] =
-    ["/help.rs", "/metrics/", "/tree.rs", "/ctl/tree/", "/server_flags", "tests.rs"];
+/// metrics, or belong to tests and examples.
+const SKIPPED_PATHS: [&str; 8] =
+    ["/help.rs", "/metrics/", "/tree.rs", "/ctl/tree/", "/server_flags", "tests.rs", "/tests/", "/examples/"];
 
 fn pattern(text: &str) -> Regex {
     Regex::new(text).expect("a pattern")

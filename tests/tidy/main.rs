@@ -1,5 +1,5 @@
-//! Lints for the repository itself, run as tests. They check file and function sizes, module layers, that pure modules
-//! do no I/O, Markdown links, that advice in messages is tested, and that released library paths still work.
+//! Lints for the repository itself, run as tests. They check file and function sizes, module layers, the core's
+//! dependencies, Markdown links, that advice in messages is tested, and that released library paths still work.
 #![cfg(not(madsim))]
 
 mod advice;

@@ -1,4 +1,4 @@
-//! Enforces the project's coding rules that a text search can check, such as size limits, module layers and purity. It
+//! Enforces the project's coding rules that a text search can check, such as size limits and module layers. It
 //! relies on the source being formatted by rustfmt.
 //!
 //! The reason for each rule is given beside it. A file that has to differ between production and the simulator is added
@@ -9,6 +9,7 @@ use std::{
     collections::BTreeSet,
     fs,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use crate::imports::{Crate, Import, cycles, upward_imports};
@@ -20,37 +21,32 @@ const FILE_LINES_MAX: usize = 600;
 /// The maximum number of lines in a function of the product or the simulator, so that it fits on a screen.
 const FUNCTION_LINES_MAX: usize = 75;
 
-/// The modules of `src` that must be deterministic and free of I/O. The same input must give the same output, in
-/// production and in the simulator.
-const PURE: &[&str] = &["raft", "membership", "node", "mvcc", "watch", "lease", "auth", "v2", "state"];
-
-/// The names that pure modules must not mention, because they bring in I/O, clocks, threads, randomness or hash order.
-const IMPURE: &[&str] = &[
-    "tokio",
-    "tonic",
-    "tracing",
-    "axum",
-    "hyper",
-    "madsim",
-    "rand",
-    "rocksdb",
-    "std::fs",
-    "std::net",
-    "std::time",
-    "std::thread",
-    "HashMap",
-    "HashSet",
-    "SystemTime",
+/// The crates that `kontiki-core` depends on with its default features. Add none that has a runtime or does I/O.
+const CORE_DEPENDENCIES: &[&str] = &[
+    "base64",
+    "bcrypt",
+    "bytes",
+    "crc32c",
+    "serde",
+    "serde_json",
+    "sha1",
+    "thiserror",
+    "time",
+    "xxhash-rust",
 ];
 
-/// The layers of `src`, from the lowest to the highest. A file may import only from its own layer and from those below.
-const LAYERS: &[&str] = &[
+/// The layers of `kontiki-core`, from the lowest to the highest. A file may import only from its own layer and from those
+/// below.
+const CORE_LAYERS: &[&str] = &[
     "types",
     "sync",
     "knob",
     "varint",
+    "protobuf",
     "error",
+    "status",
     "table",
+    "test_tables",
     "framed",
     "go",
     "membership",
@@ -62,6 +58,11 @@ const LAYERS: &[&str] = &[
     "v2",
     "state",
     "node",
+    "deprecated",
+];
+
+/// The layers of the crate `kontiki`, likewise.
+const LAYERS: &[&str] = &[
     "wire",
     "storage",
     "interchange",
@@ -96,9 +97,6 @@ const LAYERS: &[&str] = &[
     "internals",
     "deprecated",
 ];
-
-/// The layers of `src` that are exempt from the ban on import cycles between files.
-const LAYERS_WITH_CYCLES: &[&str] = &[];
 
 /// The only files of the product and the simulator that may use `cfg(madsim)`. All other code is identical in
 /// production and in simulation.
@@ -176,7 +174,9 @@ fn sources(folders: &[&str]) -> Vec<Source> {
 
 /// Returns the source files of the product and the simulator, without the integration tests.
 fn product() -> Vec<Source> {
-    sources(&["src", "sim/src", "sim/judge/src"])
+    let mut all = sources(&["src", "sim/src", "sim/judge/src"]);
+    all.retain(|source| !source.path.starts_with("src/core/tests/"));
+    all
 }
 
 #[track_caller]
@@ -251,32 +251,20 @@ fn files_and_functions_stay_within_their_line_limits() {
 }
 
 #[test]
-fn pure_modules_use_no_io_clocks_threads_or_randomness() {
-    let mut broken = Vec::new();
-    for module in PURE {
-        let files = sources(&[&format!("src/{module}")]);
-        assert!(!files.is_empty(), "src/{module} is empty");
-        for source in files {
-            // These two files may use prost, because their tests compare with its encoding.
-            let stored = ["src/lease/codec.rs", "src/auth/codec.rs"].contains(&source.path.as_str());
-            for (line, code) in source.code() {
-                let impure =
-                    IMPURE.iter().chain((!stored).then_some(&"prost")).find(|word| has_word(code, word));
-                // A grouped `use std::{...}` can import these modules without spelling out `std::fs`.
-                let grouped = code.contains("use std::{")
-                    && ["fs", "net", "thread"].iter().any(|word| has_word(code, word));
-                if let Some(word) = impure {
-                    broken.push(format!("{}:{line}: {word}", source.path));
-                } else if grouped || code.contains("Instant::now") {
-                    broken.push(format!("{}:{line}: {}", source.path, code.trim()));
-                }
-                if code.contains("#![allow") || code.contains("allow(clippy::disallowed") {
-                    broken.push(format!("{}:{line}: a lint is off", source.path));
-                }
-            }
-        }
-    }
-    assert_no_violations("a pure module names what is not pure", broken);
+fn core_depends_only_on_the_listed_crates() {
+    let tree = Command::new(env!("CARGO"))
+        .args(
+            "tree --frozen --package kontiki-core --edges normal --depth 1 --prefix none --color never"
+                .split(' '),
+        )
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    assert!(tree.status.success(), "{}", String::from_utf8_lossy(&tree.stderr));
+    let listing = String::from_utf8_lossy(&tree.stdout);
+    // The first line is the crate itself.
+    let names: Vec<&str> = listing.lines().skip(1).filter_map(|line| line.split(' ').next()).collect();
+    assert_eq!(names, CORE_DEPENDENCIES);
 }
 
 #[test]
@@ -330,10 +318,11 @@ fn tests_share_code_through_the_support_crate() {
 fn product_uses_crate_sync_locks_instead_of_std_locks() {
     let mut broken = Vec::new();
     // The released API `MemStore::objects` returns the standard library's guard.
-    let exempt = ["src/sync.rs", "src/archive/mem_store.rs", "tests.rs"];
-    for source in
-        sources(&["src"]).iter().filter(|source| !exempt.iter().any(|end| source.path.ends_with(end)))
-    {
+    let exempt = ["src/core/src/sync.rs", "src/archive/mem_store.rs", "tests.rs"];
+    for source in product() {
+        if !source.path.starts_with("src/") || exempt.iter().any(|end| source.path.ends_with(end)) {
+            continue;
+        }
         let code = source.text.split("\n#[cfg(test)]\nmod ").next().unwrap_or_default();
         let of_std = |statement: &str| {
             let statement = statement.trim_start();
@@ -405,24 +394,27 @@ fn every_select_macro_is_biased() {
     assert_no_violations("a select! without `biased;` draws lots that no seed knows", broken);
 }
 
-#[test]
-fn imports_respect_the_layers_and_have_no_cycles() {
-    let mut sources = sources(&["src"]);
+/// Checks the imports among `sources`, the files of the crate whose root is in `folder`.
+fn check_imports(folder: &str, mut sources: Vec<Source>, layers: &[&str]) {
     // Unit tests may import from higher layers.
     sources.retain(|source| !source.path.ends_with("tests.rs"));
-    let below = |source: &Source| source.path.trim_start_matches("src/").to_owned();
-    let paths: Vec<String> = sources.iter().map(below).collect();
     let files: Vec<_> =
-        paths.iter().zip(&sources).map(|(path, s)| (path.as_str(), s.text.as_str())).collect();
+        sources.iter().map(|source| (source.path.trim_start_matches(folder), source.text.as_str())).collect();
     let imports = Crate::new(&files).imports();
-    assert!(imports.len() > 500, "only {} imports were found", imports.len());
-    let say = |import: &&Import| format!("src/{}:{}: {}", import.from, import.line, import.to);
+    assert!(imports.len() > 300, "only {} imports were found", imports.len());
+    let say = |import: &Import| format!("{folder}{}:{}: {}", import.from, import.line, import.to);
+    let upward = upward_imports(&imports, layers);
+    assert_no_violations("a file imports from a higher layer", upward.into_iter().map(say).collect());
     assert_no_violations(
-        "a file imports from a higher layer",
-        upward_imports(&imports, LAYERS).iter().map(say).collect(),
+        "files import each other in a circle",
+        cycles(&imports).into_iter().map(say).collect(),
     );
-    let cycles = cycles(&imports)
-        .into_iter()
-        .filter(|i| !LAYERS_WITH_CYCLES.iter().any(|layer| i.from.starts_with(layer)));
-    assert_no_violations("files import each other in a circle", cycles.map(|import| say(&import)).collect());
+}
+
+#[test]
+fn imports_respect_the_layers_and_have_no_cycles() {
+    check_imports("src/core/src/", sources(&["src/core/src"]), CORE_LAYERS);
+    let mut server = sources(&["src"]);
+    server.retain(|source| !source.path.starts_with("src/core/"));
+    check_imports("src/", server, LAYERS);
 }

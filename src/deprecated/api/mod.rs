@@ -17,7 +17,7 @@ pub use member_api::{MemberApi, MemberApi as Member};
 pub use stages::{passed, traced};
 pub use timer::Timer;
 
-aliases! {
+kontiki_core::aliases! {
     KvHash = mvcc::Hash;
     Limits = server::settings::Limits;
 }

@@ -6,12 +6,6 @@ use tonic::{Code, Status};
 use super::{RequestContext, WriteError};
 use crate::{error::Refusal, wire::grpc::split_path};
 
-impl From<Refusal> for Status {
-    fn from(refusal: Refusal) -> Self {
-        Self::new(Code::from_i32(refusal.code() as i32), refusal.to_string())
-    }
-}
-
 impl From<WriteError> for Status {
     fn from(error: WriteError) -> Self {
         match error {

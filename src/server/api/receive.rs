@@ -14,8 +14,8 @@ use super::{
     meter::Metered,
 };
 use crate::{
-    auth::codec::{Field, take_field},
     error::Refusal,
+    protobuf::{Field, take_field},
     server::{limits::Limit, settings::Limits},
     wire::{
         codec::{Codec, Raw, txn_status},

@@ -297,7 +297,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     pub fn last_entry(&self) -> Option<LogReport> {
         let state = self.state();
         let last = state.handle.as_ref().map(Handle::last_entry).or(state.stored_last)?;
-        Some(LogReport { last: (last.term, last.index), is_forcing: state.is_forcing })
+        Some(LogReport::new((last.term, last.index), state.is_forcing))
     }
 
     /// Probes `targets`, and the processes that have recently contacted this one, concurrently. Each probe carries `id`

@@ -97,7 +97,7 @@ struct LogJson {
 }
 
 pub(super) fn encode_last_entry(log: Option<LogReport>) -> Vec<u8> {
-    encode(&log.map(|LogReport { last: (Term(term), Index(index)), is_forcing }| LogJson {
+    encode(&log.map(|LogReport { last: (Term(term), Index(index)), is_forcing, .. }| LogJson {
         term,
         index,
         is_forcing,
@@ -106,5 +106,5 @@ pub(super) fn encode_last_entry(log: Option<LogReport>) -> Vec<u8> {
 
 pub(super) fn decode_last_entry(bytes: &[u8]) -> Option<LogReport> {
     let LogJson { term, index, is_forcing } = serde_json::from_slice(bytes).ok()?;
-    Some(LogReport { last: (Term(term), Index(index)), is_forcing })
+    Some(LogReport::new((Term(term), Index(index)), is_forcing))
 }

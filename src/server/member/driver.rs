@@ -12,7 +12,6 @@
 //! ```
 
 use std::{
-    collections::BTreeSet,
     pin::pin,
     sync::{Arc, Weak, atomic::Ordering::Relaxed},
     time::Duration,
@@ -33,8 +32,8 @@ use crate::{
     error::{Advice, Fault},
     knob::Knob,
     membership::Member,
-    node::{Condition, Effect, Event, HashMismatch, Lead, Node, PendingLeases, Request},
-    raft::{Body, Entry, Message, Payload, StepError},
+    node::{Condition, Effect, Event, HashMismatch, Lead, LostEntries, Node, PendingLeases, Request},
+    raft::{Body, Message, Payload, StepError},
     runtime::{Clock, PeerEvent, PeerNet, Runtime, task::behind_others},
     state::{Alarm, AlarmAction, AlarmKind, Command},
     sync::lock,
@@ -58,11 +57,6 @@ pub(crate) struct Core<R: Runtime> {
     /// The index of the last entry that the node rejected because this release can't apply it. It is kept so that the
     /// entry is logged only once.
     last_unsupported: Index,
-    /// The peers that have rejected this member as removed from the cluster.
-    rejected_by: BTreeSet<NodeId>,
-    /// Set once the member must neither vote nor acknowledge entries, because it was removed or its log can't be
-    /// trusted. The node gets no events from then on.
-    is_out: bool,
     /// The number of consecutive ticks for which the member has seen peers from a different bootstrap or restore of the
     /// cluster, and had no leader from its own.
     leaderless_ticks: u64,
@@ -113,7 +107,7 @@ impl<R: Runtime> Reports<R> {
             if !reports.is_empty() {
                 core.round([], reports);
             }
-            if !core.is_out {
+            if !core.node.has_left_raft() {
                 inspect(&core.node);
             }
         });
@@ -203,7 +197,7 @@ impl<R: Runtime> Driver<R> {
         }
         // One last tick: the node now writes to the log what it had held back until a tick.
         if let Ok(mut core) = self.shared.lock()
-            && !core.is_out
+            && !core.node.has_left_raft()
         {
             let now = core.clock.now();
             core.node.step(Event::Tick(now));
@@ -229,8 +223,6 @@ impl<R: Runtime> Core<R> {
             log,
             shared,
             last_unsupported: Index(0),
-            rejected_by: BTreeSet::new(),
-            is_out: false,
             leaderless_ticks: 0,
             introduced: Term(0),
             read_index: Index(0),
@@ -247,7 +239,7 @@ impl<R: Runtime> Core<R> {
         // Every round checks the time, so that a full inbox does not delay ticks. It does so first, so that after a
         // pause of the process no lease is renewed with an outdated time.
         let due = self.next_tick;
-        if self.is_out {
+        if self.node.has_left_raft() {
             self.next_tick = self.clock.now().after(self.tick_ms);
             return;
         }
@@ -259,7 +251,7 @@ impl<R: Runtime> Core<R> {
         for event in heard {
             self.peer_event(event);
         }
-        if self.is_out {
+        if self.node.has_left_raft() {
             return;
         }
         for event in events {
@@ -302,8 +294,8 @@ impl<R: Runtime> Core<R> {
         self.leaderless_ticks = if is_led || foreign.is_empty() { 0 } else { self.leaderless_ticks + 1 };
         if self.shared.is_known_removed(self.shared.me) {
             foreign.into_iter().for_each(|peer| self.rejected_as_removed(peer));
-        } else {
-            self.is_out |= self.shared.exits_for_foreign_peers(foreign, self.leaderless_ticks);
+        } else if self.shared.exits_for_foreign_peers(foreign, self.leaderless_ticks) {
+            self.node.leave_raft();
         }
     }
 
@@ -311,18 +303,13 @@ impl<R: Runtime> Core<R> {
     /// stops.
     fn rejected_as_removed(&mut self, peer: NodeId) {
         let Shared { me, facts, exits, .. } = &*self.shared;
-        self.rejected_by.insert(peer);
-        if !facts.view().roster.may_leave(*me, &self.rejected_by) {
+        let Some(rejected_by) = self.node.note_rejected_as_removed(peer, &facts.view().roster) else {
             return;
-        }
-        facts.note_removed(&self.rejected_by);
+        };
+        facts.note_removed(rejected_by);
         exits.report(StopReason::Removed);
-        let removes_me = |entry: &Entry| entry.payload.removes(*me);
-        // A new cluster may have been forced without this member. The excluded members may form a quorum, and whatever
-        // they commit is lost.
-        if !self.shared.is_known_removed(*me) && !self.node.raft().unapplied().any(removes_me) {
+        if self.node.leave_unless_removal_is_logged(self.shared.is_known_removed(*me)) {
             tracing::warn!(%peer, "a peer has removed this member; it takes no further part in raft");
-            self.is_out = true;
             facts.note_lead(Lead { term: facts.term(), leader: None });
         }
     }
@@ -356,18 +343,15 @@ impl<R: Runtime> Core<R> {
     }
 
     fn peer_event(&mut self, event: PeerEvent) {
-        let last = self.node.raft().last().index;
+        if self.node.has_left_raft() {
+            return;
+        }
         match event {
-            _ if self.is_out => {}
-            // A heartbeat names only a commit index that its receiver has acknowledged. Damage to the end of the WAL can look
-            // like a torn write, so this may be the only sign of the loss.
-            PeerEvent::Message(Message { from, body: Body::Heartbeat { commit, .. }, .. })
-                if commit > last =>
-            {
-                self.is_out = true;
-                self.lost_entries(from, last, commit);
-            }
             PeerEvent::Message(mut message) => {
+                if let Some(lost) = self.node.leave_if_entries_are_lost(&message) {
+                    self.lost_entries(lost);
+                    return;
+                }
                 if let Body::Propose { payloads } = &mut message.body {
                     lock(&self.shared.facts.withdrawn).filter(payloads, || self.clock.now());
                 }
@@ -524,15 +508,13 @@ impl<R: Runtime> Core<R> {
         }
     }
 
-    fn diverged(&mut self, how: &StepError) {
-        self.is_out = true;
+    fn diverged(&self, how: &StepError) {
         let cause = format!("{how}: the raft logs of the two members have diverged");
         self.shared.stop_in(Condition::OtherHistory, cause, Advice::KeepHistory);
     }
 
-    /// Stops the member because it has lost entries: its log ends at `last`, although it had acknowledged the later
-    /// index `acknowledged` to `leader`.
-    fn lost_entries(&self, leader: NodeId, last: Index, acknowledged: Index) {
+    /// Stops the member because it has lost entries that it had acknowledged.
+    fn lost_entries(&self, LostEntries { leader, last, acknowledged }: LostEntries) {
         let cause = format!(
             "the WAL is corrupt: it ends at index {last}, but this member had acknowledged index {acknowledged} to the leader"
         );

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::{
-    auth::codec::find_bytes,
     mvcc::{Amount, Growth, Op, Quota, RESERVE_PART},
+    protobuf::find_bytes,
     state::Command,
 };
 

@@ -194,7 +194,9 @@ impl V2Member {
 
     pub fn stats(&self) -> v2::Stats {
         let watchers = lock(&self.watchers).count() as u64;
-        v2::Stats { watchers, ..*lock(&self.stats) }
+        let mut stats = *lock(&self.stats);
+        stats.watchers = watchers;
+        stats
     }
 
     /// Returns a receiver that tracks whether any key or directory in the v2 store has a TTL.

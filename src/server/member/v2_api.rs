@@ -59,7 +59,9 @@ impl<R: Runtime> Handle<R> {
     pub(crate) async fn drop_v2_content(&self) -> Result<(), V2Error> {
         let paths: Vec<String> = self.shared.state().v2().read().content().map(Into::into).collect();
         for path in paths {
-            self.propose_v2(Request { recursive: true, ..Request::new(Method::Delete, path) }).await?;
+            let mut request = Request::new(Method::Delete, path);
+            request.recursive = true;
+            self.propose_v2(request).await?;
         }
         Ok(())
     }
@@ -105,22 +107,25 @@ impl<R: Runtime> Handle<R> {
 
     /// Proposes a v2 request, and waits until this member has applied it. Returns `None` for a `Sync`, which has no
     /// result.
-    async fn propose_v2(&self, request: Request) -> Result<Option<Result<Event, v2::Error>>, V2Error> {
+    async fn propose_v2(&self, mut request: Request) -> Result<Option<Result<Event, v2::Error>>, V2Error> {
         self.check_members()?;
         let shared = &self.shared;
         // Read the applied index first, so that the store is at least that far.
         let applied = shared.facts.applied();
         let base = shared.state().v2().read().base(applied.0, self.is_beside_etcd());
         let (id, cost) = (shared.facts.new_request_id(), self.result_bytes(&request));
-        let payload = Entry { id, request: Request { time: self.now(), ..request }, base }.encode();
+        request.time = self.now();
+        let payload = Entry { id, request, base }.encode();
         let (mut result, _waiting) = shared.v2.await_result(id);
         let admitted = self.admit(V2_USER, &Connection::default(), || cost.max(payload.len())).await?;
         self.submit_admitted(id, payload, admitted, None).await?;
         Ok(result.try_recv().ok())
     }
 
-    fn watch_v2(&self, request: Request) -> Result<V2Watch, V2Error> {
-        let request = Request { method: Method::Get, wait: true, ..request }.checked()?;
+    fn watch_v2(&self, mut request: Request) -> Result<V2Watch, V2Error> {
+        request.method = Method::Get;
+        request.wait = true;
+        let request = request.checked()?;
         self.check_standing()?;
         let (start_index, events) = self.shared.v2.watch(
             &|| self.shared.state(),

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod auth;
+mod checks;
 mod etcd_log;
 mod golden;
 mod replicas;

@@ -1,7 +1,8 @@
 // Command names records what etcd and Go make of URLs, and which proxies they choose. The unit tests of
-// src/membership/{urls,resolved}.rs and src/server/net/proxy.rs check that Kontiki does the same. From tests/go:
+// src/core/src/membership/{urls,resolved}.rs and src/server/net/proxy.rs check that Kontiki does the same.
+// From tests/go:
 //
-//	go run ./names ../fixtures/names
+//	go run ./names ../..
 //
 // Use the Go release that etcd is built with.
 package main
@@ -17,13 +18,13 @@ import (
 func main() {
 	switch {
 	case len(os.Args) != 2:
-		log.Fatal("usage: names DIRECTORY")
+		log.Fatal("usage: names REPOSITORY")
 	case os.Args[1] == chooseArgument:
 		printProxies()
 	default:
-		write("urls.jsonl", parsedURLs())
-		write("equal.jsonl", equalURLs())
-		write("proxies.jsonl", chosenProxies())
+		write("src/core/tests/fixtures/urls.jsonl", parsedURLs())
+		write("src/core/tests/fixtures/equal.jsonl", equalURLs())
+		write("tests/fixtures/names/proxies.jsonl", chosenProxies())
 	}
 }
 

@@ -1,5 +1,5 @@
 //! Tests, with real processes, how host names, address spellings and proxy environment variables are handled. etcd's
-//! recorded results for such inputs are in `tests/fixtures/names`.
+//! recorded results for such inputs are in `tests/fixtures/names` and `src/core/tests/fixtures`.
 
 mod outages;
 mod proxies;

@@ -179,7 +179,7 @@ impl Scratch {
             .env("CARGO_TARGET_DIR", &target)
             .env("RUSTFLAGS", "--cfg madsim")
             .args(
-                ["kontiki", "judge", "sim"]
+                ["kontiki", "kontiki-core", "judge", "sim"]
                     .map(|own| format!("--config=profile.sim.package.{own}.debug=false")),
             )
             .output()
@@ -231,8 +231,10 @@ impl Scratch {
         for (file, patched) in &versions {
             fs::write(self.tree().join(file), weave::weave(&source(file), patched))?;
         }
-        let root = self.tree().join("src/lib.rs");
-        fs::write(&root, fs::read_to_string(&root)? + &weave::switch())?;
+        for crate_root in ["src/lib.rs", "src/core/src/lib.rs"] {
+            let file = self.tree().join(crate_root);
+            fs::write(&file, fs::read_to_string(&file)? + &weave::switch())?;
+        }
         let control = self.build_control();
         self.restore()?;
         Ok((control?, scripts))

@@ -15,7 +15,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 pub const SWITCH: &str = "ZOO_PLANTED";
 
 /// Returns the source code of `planted()`, which reads the number of the active patch from [`SWITCH`]. It is appended
-/// to the root of the patched crate.
+/// to the root of each patched crate.
 pub fn switch() -> String {
     format!(
         "pub(crate) fn planted() -> usize {{

@@ -61,8 +61,11 @@ mod tests {
             ("/1/a/b", false, Action::Set, "/1/a", false),
             ("/1/ab", false, Action::Delete, "/1/a", false),
         ] {
-            let watch = Request { recursive, ..Request::new(Method::Get, watched) };
-            let event = Event::new(action, Node { dir: true, ..Node::new(key, 1, 1) }, 1);
+            let mut watch = Request::new(Method::Get, watched);
+            watch.recursive = recursive;
+            let mut node = Node::new(key, 1, 1);
+            node.dir = true;
+            let event = Event::new(action, node, 1);
             assert_eq!(concerns(&watch, &event), expected, "{watched}: {action:?} {key}");
         }
     }

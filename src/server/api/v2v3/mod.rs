@@ -83,7 +83,7 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
             (found, _) = self.nodes(KeyRange::single(self.layout.directory(path)), revision).await?;
         }
         let index = layout::index(revision);
-        let root = layout::is_root(path).then(|| Node { dir: true, ..Node::new(path, 0, 0) });
+        let root = layout::is_root(path).then(|| directory(Node::new(path, 0, 0)));
         let mut node =
             root.or(found.pop()).ok_or_else(|| v2::Error::new(ErrorCode::KEY_NOT_FOUND, path, index))?;
         if node.dir {
@@ -164,8 +164,14 @@ fn attach(directory: &mut Node, children: &mut BTreeMap<String, Vec<Node>>, sort
     }
 }
 
-fn cleaned(request: Request) -> Request {
-    Request { path: v2::clean(&request.path), ..request }
+fn directory(mut node: Node) -> Node {
+    node.dir = true;
+    node
+}
+
+fn cleaned(mut request: Request) -> Request {
+    request.path = v2::clean(&request.path);
+    request
 }
 
 impl<M: LocalMember + V2Api> V2Api for V2OverV3<M> {
@@ -175,7 +181,8 @@ impl<M: LocalMember + V2Api> V2Api for V2OverV3<M> {
             match request.method {
                 Method::Get => self.get(&request).await,
                 Method::Put | Method::Post | Method::Delete => self.write(&request).await,
-                Method::Sync => Err(write::no_ttls()),
+                // `Sync`, which expires nodes.
+                _ => Err(write::no_ttls()),
             }
         })
     }

@@ -19,7 +19,7 @@ use kontiki::{
 use prost::Message;
 
 use super::arb::{self, Source, list, one, text, upto};
-use crate::models::watch::{self, Model};
+use models::watch::{self, Model};
 
 /// Encodes `command` as a log entry with an arbitrary header, and asserts that the log accepts it and that it decodes
 /// unchanged.

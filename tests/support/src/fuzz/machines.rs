@@ -21,12 +21,12 @@ use kontiki::{
 };
 
 use super::arb::{self, Source, list, one, upto};
-use crate::models::{
+use crate::models::replica::{Replica, rows};
+use models::{
     lease::{self as lease_model, Step as LeaseStep},
     mvcc::{Action, Pair},
     node::{Members, TICK_MS},
     raft_storm,
-    replica::{Replica, rows},
     watch_books::{Step as WatchStep, WatchHarness},
 };
 

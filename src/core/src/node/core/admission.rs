@@ -1,0 +1,148 @@
+//! The node's path for proposals. It checks proposals from clients and peers when they arrive, queues them, and passes
+//! them to Raft once a leader can accept them.
+
+use super::Node;
+use crate::{
+    error::Refusal,
+    node::{Effect, forwarded::proposes_change},
+    raft::{Body, Dropped, Input, Message, Payload, StepError},
+    types::Instant,
+};
+
+impl<W> Node<W> {
+    /// Sets the predicate that tells whether a waiter's client has gone. The node neither proposes nor retries the
+    /// requests of such waiters.
+    #[doc(hidden)]
+    pub fn dropping_abandoned(self, is_abandoned: fn(&W) -> bool) -> Self {
+        Self { is_abandoned, ..self }
+    }
+
+    /// Drops the queued proposals whose clients have gone. Such a proposal could overwrite what its client has written
+    /// since.
+    fn withdraw_abandoned(&mut self) {
+        let Self { unproposed, unproposed_changes, proposals, effects, is_abandoned, .. } = self;
+        let mut is_wanted = |(id, _): &(u64, Payload)| {
+            if !proposals.waiter(*id).is_some_and(*is_abandoned) {
+                return true;
+            }
+            effects.extend(
+                proposals.take(*id).map(|waiter| Effect::Answer(waiter, Err(Refusal::DeadlineExceeded))),
+            );
+            false
+        };
+        unproposed.retain(&mut is_wanted);
+        unproposed_changes.retain(is_wanted);
+    }
+
+    /// Returns `waiter` if its proposal is admitted. If the node is overloaded or the log can't store the payload,
+    /// sends the waiter an error and returns `None`.
+    pub(super) fn admit(&mut self, payload: &Payload, waiter: W) -> Option<W> {
+        let lag = self.raft.commit().0.saturating_sub(self.raft.applied().0);
+        let busy = lag > self.options.apply_lag_max || self.proposals.len() >= self.options.proposals_max;
+        let refusal =
+            if busy { Some(Refusal::TooManyRequests) } else { (self.options.accepts)(payload).err() };
+        match refusal {
+            None => Some(waiter),
+            Some(refusal) => {
+                self.effects.push(Effect::Answer(waiter, Err(refusal)));
+                None
+            }
+        }
+    }
+
+    /// Removes from a peer's message the proposals that the log can't store, and returns `None` if none is left.
+    ///
+    /// An append that contains such an entry is dropped whole. The leader then can't count this member towards
+    /// committing the entry, and the next leader may not have it.
+    pub(super) fn screen(&mut self, mut message: Message) -> Option<Message> {
+        let accepts = self.options.accepts;
+        if let Body::Propose { payloads } = &mut message.body {
+            payloads.retain(|payload| accepts(payload).is_ok());
+            // Forwarding a message with no proposals would stop a leader that runs etcd.
+            if payloads.is_empty() {
+                return None;
+            }
+        }
+        if let Body::Append { entries, .. } = &message.body
+            && let Some(unfit) = entries.iter().find(|entry| accepts(&entry.payload).is_err())
+        {
+            self.effects.push(Effect::Unfit(message.from, unfit.index));
+            return None;
+        }
+        Some(message)
+    }
+
+    /// Passes a peer's forwarded proposals to Raft. If Raft can't accept them yet, queues them until `deadline`.
+    pub(super) fn propose_for_peer(&mut self, message: Message, deadline: Instant) {
+        if self.is_for_other_leader(&message) {
+            return;
+        }
+        let changes = proposes_change(&message);
+        let from_member = self.raft.configuration().contains(message.from);
+        let deferred = matches!(&message.body, Body::Propose { payloads }
+            if from_member && payloads.iter().any(|payload| self.defers_own_removal(payload)));
+        let is_done = self.raft.takes_proposals(changes)
+            && !deferred
+            && (changes || !self.forwarded.has_commands())
+            && self.raft.step(Input::Receive(message.clone()))
+                != Err(StepError::ProposalDropped(Dropped::Overload));
+        if !is_done && from_member {
+            // Each follower admits only a share of the leader's limit, so their proposals together fit in the queue.
+            let raft = &self.options.raft;
+            self.forwarded.keep(message, deadline, raft.inflight_bytes_max.max(raft.uncommitted_bytes_max));
+        }
+    }
+
+    /// Passes the queued proposals, both this member's and its peers', to Raft. Those that Raft can't accept yet stay
+    /// queued until their deadline.
+    pub(super) fn propose_queued(&mut self) {
+        if !self.raft.takes_proposals(false) {
+            return;
+        }
+        for (deadline, message) in self.forwarded.take() {
+            self.propose_for_peer(message, deadline);
+        }
+        self.withdraw_abandoned();
+        while !self.unproposed.is_empty() && !self.forwarded.has_commands() {
+            let count = self.proposed_together();
+            let payloads = self.unproposed.iter().take(count).map(|(_, payload)| payload.clone()).collect();
+            let Ok(bound) = self.propose_own(payloads) else {
+                self.forget_expired();
+                break;
+            };
+            for (id, payload) in self.unproposed.drain(..count) {
+                if let Some(term) = bound {
+                    self.proposals.bind(id, term, payload);
+                }
+            }
+        }
+        while let Some((id, payload)) = self.unproposed_changes.front().cloned() {
+            if self.defers_own_removal(&payload) {
+                break;
+            }
+            match self.propose_own(vec![payload.clone()]) {
+                Ok(Some(term)) => self.proposals.bind(id, term, payload),
+                Ok(None) => {}
+                // Raft would reject this change at any time, so it must not block the changes queued after it.
+                Err(StepError::ChangeIllegal(_)) => {
+                    if let Some(waiter) = self.proposals.take(id) {
+                        self.effects.push(Effect::Answer(waiter, Err(Refusal::NotEnoughStartedMembers)));
+                    }
+                }
+                Err(_) => break,
+            }
+            self.unproposed_changes.pop_front();
+        }
+    }
+
+    /// Returns how many queued commands to propose as one batch: up to `append_bytes_max` bytes, and at least one. A
+    /// follower forwards the batch as a single message, which must fit a peer link's size limit.
+    fn proposed_together(&self) -> usize {
+        let mut bytes = 0;
+        let fits = |(_, payload): &&(u64, Payload)| {
+            bytes += payload.size();
+            bytes == payload.size() || bytes <= self.options.raft.append_bytes_max
+        };
+        self.unproposed.iter().take_while(fits).count()
+    }
+}

@@ -1,0 +1,247 @@
+//! Identifies the cluster's history (its sequence of committed entries), and decides what a member does if its peers
+//! have a different history id.
+//!
+//! The cluster id is derived from flags. So a cluster that is bootstrapped or restored again has the same id, and
+//! passes through the same terms and indices with different entries. Without a history id, Raft would splice the two
+//! logs or overwrite one.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::{
+    membership::majority,
+    types::{NodeId, Revision},
+};
+
+/// The part of a history id that changes with each bootstrap or restore. The high 32 bits are the store's revision when
+/// the history began, and the low 32 bits are a hash of its first command. Each half is 0 while it is unknown.
+///
+/// The revision is known before the first command. It keeps a member that has just bootstrapped or restored from
+/// applying the log of a history that began with different data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct Origin(pub u64);
+
+impl Origin {
+    /// Returns the origin of a history that begins at `revision` and has no command yet.
+    pub const fn at(revision: Revision) -> Self {
+        Self((revision.0 as u64) << 32)
+    }
+
+    /// Whether the two origins differ in a half (revision or command hash) that both know. Members with contradicting
+    /// origins exchange no Raft messages.
+    pub fn contradicts(self, other: Self) -> bool {
+        let differ = |own: u32, its: u32| own != 0 && its != 0 && own != its;
+        differ((self.0 >> 32) as u32, (other.0 >> 32) as u32) || differ(self.0 as u32, other.0 as u32)
+    }
+}
+
+/// Identifies a cluster's history, its sequence of committed entries. Unlike the cluster id, it changes with each
+/// bootstrap, restore or `--force-new-cluster`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[doc(hidden)]
+pub struct HistoryId {
+    /// The part of the id that changes with each bootstrap or restore.
+    pub origin: Origin,
+    /// How many times `--force-new-cluster` was used since the bootstrap or restore. Forcing removes all other members,
+    /// which keeps the branches of the history apart.
+    pub forks: u64,
+    /// A random number chosen at the last `--force-new-cluster`, or 0 if there was none.
+    pub branch: u64,
+}
+
+impl HistoryId {
+    pub const fn new(origin: Origin) -> Self {
+        Self { origin, forks: 0, branch: 0 }
+    }
+
+    /// Returns the id of the history whose first command is `command`, applied to a store at `revision`. The command
+    /// differs between bootstraps because it contains a request id, which is random or, from etcd, based on the startup
+    /// time.
+    pub fn of_first_command(revision: Revision, command: &[u8]) -> Self {
+        Self::new(Origin(Origin::at(revision).0 | u64::from((xxh3_64(command) as u32).max(1))))
+    }
+
+    /// Parses a history id in its `Display` format. Returns `None` if the text is malformed.
+    pub fn parse(text: &str) -> Option<Self> {
+        let hex = |text| u64::from_str_radix(text, 16).ok();
+        match text.split('-').collect::<Vec<_>>()[..] {
+            [origin] => Some(Self::new(Origin(hex(origin)?))),
+            [origin, forks, branch] => {
+                Some(Self { origin: Origin(hex(origin)?), forks: forks.parse().ok()?, branch: hex(branch)? })
+            }
+            _ => None,
+        }
+    }
+
+    /// Returns the id of the history that `--force-new-cluster` branches off from this one.
+    pub const fn forked(self, random: u64) -> Self {
+        Self { forks: self.forks.saturating_add(1), branch: random, ..self }
+    }
+}
+
+impl fmt::Display for HistoryId {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.forks {
+            0 => write!(out, "{:016x}", self.origin.0),
+            forks => write!(out, "{:016x}-{forks}-{:016x}", self.origin.0, self.branch),
+        }
+    }
+}
+
+/// What an applied state records about one member: the history id, the applied index, and whether the member has
+/// published itself. A member compares its own record with the cluster's to detect a different history.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[doc(hidden)]
+pub struct MemberRecord {
+    /// The history id, or `None` if the member that holds the state has not learned it yet, or runs a release without
+    /// history ids.
+    pub history: Option<HistoryId>,
+    pub applied: u64,
+    /// Whether the member has published its client URLs.
+    pub published: bool,
+}
+
+/// How the cluster's current state relates to the history that a member has stored.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Relation {
+    Continues,
+    /// The cluster's state belongs to the history from which this member was forced, or the peer that reported it has
+    /// not learned of the `--force-new-cluster` yet.
+    BeforeFork,
+    /// The cluster's state belongs to a different history. The message describes the evidence.
+    Other(String),
+}
+
+impl MemberRecord {
+    /// Whether two members have applied the same log to different data: they were restored to different revisions, and
+    /// connected before they could detect that. A quorum then confirms both states, so neither proves the other wrong.
+    pub fn shares_only_log(&self, other: &Self) -> bool {
+        let origins = self.history.zip(other.history).map(|(own, its)| (own.origin.0, its.origin.0));
+        origins.is_some_and(|(own, its)| own != its && own as u32 == its as u32)
+    }
+
+    /// Compares this member's own record with the cluster's. `present` must come from a state that a quorum confirmed
+    /// as the newest after `self` was read.
+    pub fn relation_to(&self, present: &Self) -> Relation {
+        match self.history.zip(present.history) {
+            Some((own, its)) if own.origin != its.origin || own.forks == its.forks && own != its => {
+                Relation::Other(format!("its history is {own}, and theirs is {its}"))
+            }
+            Some((own, its)) if its.forks < own.forks => Relation::BeforeFork,
+            _ if present.applied < self.applied => Relation::Other(format!(
+                "it has applied index {}, and they are at {}",
+                self.applied, present.applied
+            )),
+            None if self.published && !present.published => {
+                Relation::Other("it has served clients, and they have never seen it start".into())
+            }
+            Some(_) | None => Relation::Continues,
+        }
+    }
+}
+
+/// What a member does when some of its peers belong to a different cluster history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum HistoryConflict {
+    /// The member continues, and ignores the peers that have a different history.
+    Ignores,
+    /// The voters that share the member's history are too few for a quorum. The member stops, unless a leader shows
+    /// that its list of voters is outdated.
+    LacksQuorum,
+    /// The member has a quorum, but the peers that count it as part of a different history outnumber its own voters: it
+    /// has bootstrapped again from flags that omit them. It must stay down, or it would serve clients until those peers
+    /// reach it again.
+    Outnumbered,
+}
+
+impl HistoryConflict {
+    pub fn of(voters: &[NodeId], foreign: &[NodeId]) -> Self {
+        let own = voters.iter().filter(|id| !foreign.contains(id)).count();
+        if voters.is_empty() {
+            Self::Ignores
+        } else if own < majority(voters.len()) {
+            Self::LacksQuorum
+        } else if foreign.len() > own {
+            Self::Outnumbered
+        } else {
+            Self::Ignores
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn equal_indices_prove_no_common_history() {
+        let first = HistoryId::of_first_command(Revision(1), b"first");
+        let (again, forced) = (HistoryId::of_first_command(Revision(1), b"again"), first.forked(7));
+        for (own, history, applied, published, expected) in [
+            (Some(first), Some(first), 10, true, "Continues"),
+            (Some(first), Some(first), 9, true, "Other"),
+            (Some(first), Some(again), 10, true, "Other"),
+            (Some(first), Some(forced), 20, true, "Continues"),
+            (Some(forced), Some(first), 20, true, "BeforeFork"),
+            (Some(forced), Some(first.forked(8)), 20, true, "Other"),
+            (Some(first), None, 20, true, "Continues"),
+            (Some(first), None, 20, false, "Other"),
+            (None, Some(again), 20, false, "Other"),
+        ] {
+            let past = MemberRecord { history: own, applied: 10, published: true };
+            let relation = format!("{:?}", past.relation_to(&MemberRecord { history, applied, published }));
+            assert!(relation.starts_with(expected), "{own:?} and {history:?}: {relation}");
+        }
+    }
+
+    #[test]
+    fn origins_conflict_only_in_parts_that_both_know() {
+        let (empty, restored) = (Origin::at(Revision(1)), Origin::at(Revision(12)));
+        let origin = |revision, command| HistoryId::of_first_command(Revision(revision), command).origin;
+        let (first, again) = (origin(1, b"first"), origin(1, b"again"));
+        for (one, other, expected) in [
+            (first, first, false),
+            (first, again, true),
+            (first, empty, false),
+            (first, restored, true),
+            (first, origin(12, b"first"), true),
+            (empty, restored, true),
+            (first, Origin::default(), false),
+        ] {
+            assert_eq!(
+                (one.contradicts(other), other.contradicts(one)),
+                (expected, expected),
+                "{one:?}, {other:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn same_log_on_different_data_is_distinguished_from_another_log() {
+        let past = |(revision, command): (i64, &[u8; 5])| MemberRecord {
+            history: Some(HistoryId::of_first_command(Revision(revision), command)),
+            ..MemberRecord::default()
+        };
+        let others = [(2, b"first"), (3, b"first"), (3, b"again")].map(past);
+        assert_eq!(others.map(|other| others[0].shares_only_log(&other)), [false, true, false]);
+    }
+
+    #[test]
+    fn member_stops_if_peers_of_another_history_outnumber_its_own() {
+        let of = |voters: &[u64], foreign: &[u64]| {
+            let ids = |ids: &[u64]| ids.iter().copied().map(NodeId).collect::<Vec<_>>();
+            HistoryConflict::of(&ids(voters), &ids(foreign))
+        };
+        assert_eq!(of(&[1, 2, 3], &[3]), HistoryConflict::Ignores);
+        assert_eq!(of(&[1, 2, 3], &[2, 3]), HistoryConflict::LacksQuorum);
+        assert_eq!(of(&[1, 2, 3], &[4, 5]), HistoryConflict::Ignores);
+        assert_eq!(of(&[1], &[2]), HistoryConflict::Ignores);
+        assert_eq!(of(&[1], &[2, 3]), HistoryConflict::Outnumbered);
+    }
+}

@@ -1,0 +1,353 @@
+//! Decides when the node takes a checkpoint (a flush of the backend that lets the WAL be trimmed), and how many applied
+//! entries stay in memory so that slow followers can catch up without a snapshot.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::options::NodeOptions;
+use crate::{
+    knob::Knob,
+    raft::{Entry, Payload, PeerState, PeerStatuses, Restored},
+    types::{Index, Instant, NodeId},
+};
+
+/// Tracks the growth of the Raft log, and decides when to checkpoint the backend and when to drop entries from memory.
+#[derive(Debug)]
+pub(super) struct LogPolicy {
+    /// The log index of the last completed checkpoint of the backend.
+    checkpointed: Index,
+    running: bool,
+    /// Whether a checkpoint is due regardless of size, because startup loaded only some of the WAL's entries since the
+    /// last checkpoint, so that their total size is unknown.
+    is_overdue: bool,
+    /// The running total of entry bytes passed to the apply worker.
+    bytes: u64,
+    bytes_checkpointed: u64,
+    /// The last index of each apply batch in memory, with the value of `bytes` after it. The log is compacted only at
+    /// these indices.
+    runs: VecDeque<(Index, u64)>,
+    /// The index up to which entries have been dropped from memory.
+    dropped: Index,
+    bytes_dropped: u64,
+    /// The members that are catching up from a snapshot. Each has the last index that it holds or will get from the
+    /// snapshot, and the time until which later entries are kept for it. Without those entries it would need another
+    /// snapshot.
+    behind: BTreeMap<NodeId, (Index, Instant)>,
+    /// The match index of the slowest follower that can still catch up from the log, even if it is down for now. A few
+    /// large entries must not force a snapshot on it, so it gets the same raised byte limit as a member that catches up
+    /// from a snapshot.
+    slowest: Option<Index>,
+}
+
+/// How long after sending a snapshot the leader keeps the following entries for its receiver, in milliseconds, as in
+/// etcd.
+const CATCH_UP_MS: Knob<u64> = Knob::new("policy.catch_up_ms", 30_000, 500..=10_000);
+
+/// The factor by which the entries in memory may exceed `catchup_bytes` while a lagging member still needs them.
+#[doc(hidden)]
+pub const CATCH_UP_SHARE: u64 = 8;
+
+/// The estimated memory overhead of a log entry beyond its payload, in bytes.
+const ENTRY_BYTES: u64 = 100;
+
+/// The approximate maximum number of entries dropped from memory at once. It bounds the time for which the node is
+/// blocked.
+const DROPPED_MAX: Knob<u64> = Knob::new("policy.cut_max", 10_000, 1..=16);
+
+/// The in-memory log is compacted only when it exceeds its limit by more than `1 / SLACK` of the limit, so that it is
+/// not compacted after every entry.
+const SLACK: u64 = 4;
+
+impl LogPolicy {
+    pub fn new(base: Index) -> Self {
+        Self {
+            checkpointed: base,
+            running: false,
+            is_overdue: false,
+            bytes: 0,
+            bytes_checkpointed: 0,
+            runs: VecDeque::new(),
+            dropped: base,
+            bytes_dropped: 0,
+            behind: BTreeMap::new(),
+            slowest: None,
+        }
+    }
+
+    /// Creates the policy at startup. Entries applied before the restart count towards the next checkpoint, or the WAL
+    /// would grow with each restart.
+    pub fn restored(checkpointed: Index, restored: &Restored) -> Self {
+        let base = restored.snapshot.last.index;
+        let mut policy = Self { checkpointed, is_overdue: base > checkpointed, ..Self::new(base) };
+        for (index, entry) in (base.0 + 1..=restored.applied.0).zip(&restored.entries) {
+            policy.handed(Index(index), entry_bytes(entry));
+        }
+        policy
+    }
+
+    /// Records that a batch of entries, ending at index `last` and of size `bytes`, was passed to the apply worker.
+    pub fn handed(&mut self, last: Index, bytes: u64) {
+        assert!(self.runs.back().is_none_or(|(before, _)| *before < last), "apply batches are out of order");
+        self.bytes += bytes;
+        self.runs.push_back((last, self.bytes));
+    }
+
+    /// Returns the size in bytes of the committed entries that are still in memory.
+    pub fn bytes_held(&self) -> u64 {
+        self.bytes - self.bytes_dropped
+    }
+
+    /// Returns whether a checkpoint is due. If so, the caller must start one, and no other is due until it completes.
+    pub fn checkpoint_due(&mut self, applied: Index, options: &NodeOptions) -> bool {
+        let entries = applied.0.saturating_sub(self.checkpointed.0);
+        let bytes = self.bytes - self.bytes_checkpointed;
+        let due = !self.running
+            && (self.is_overdue
+                || entries >= options.snapshot_entries
+                || bytes >= options.snapshot_bytes && entries > 0);
+        self.running |= due;
+        due
+    }
+
+    pub fn checkpointed(&mut self, index: Index) {
+        (self.running, self.is_overdue) = (false, false);
+        self.checkpointed = self.checkpointed.max(index);
+        self.bytes_checkpointed = self.bytes;
+    }
+
+    /// Records that an installed snapshot has replaced the log up to `index`.
+    pub fn installed(&mut self, index: Index) {
+        self.checkpointed(index);
+        self.runs.clear();
+        self.dropped = index;
+        self.bytes_dropped = self.bytes;
+    }
+
+    /// Records that a snapshot at `applied` or later is being built for the member `to`, so that the entries after it
+    /// are kept in memory.
+    pub fn snapshot_wanted(&mut self, to: NodeId, applied: Index, now: Instant) {
+        self.behind.insert(to, (applied, now.after(CATCH_UP_MS.get())));
+    }
+
+    /// Updates from the followers' replication progress which entries must stay in memory. `peers` returns an empty map
+    /// unless this member is the leader.
+    pub fn track_peers(&mut self, peers: impl FnOnce() -> PeerStatuses, now: Instant) {
+        let peers = peers();
+        let following =
+            peers.values().filter(|peer| peer.state == PeerState::Replicate || peer.matched >= self.dropped);
+        self.slowest = following.map(|peer| peer.matched).min();
+        self.behind.retain(|id, (held, until)| {
+            let Some(peer) = peers.get(id) else { return false };
+            if peer.state == PeerState::Snapshot {
+                *until = now.after(CATCH_UP_MS.get());
+            }
+            *held = peer.matched.max(*held);
+            *until > now
+        });
+    }
+
+    /// Returns the index up to which the caller must drop entries from memory, or `None` if no compaction is due.
+    pub fn compact_to(&mut self, applied: Index, options: &NodeOptions) -> Option<Index> {
+        let entries = applied.0.saturating_sub(self.dropped.0);
+        let bytes = self.bytes - self.bytes_dropped;
+        let over = |held: u64, kept: u64| held > kept + kept / SLACK;
+        if !over(entries, options.catchup_entries) && !over(bytes, options.catchup_bytes) {
+            return None;
+        }
+        let mut cut = None;
+        let needed = self.behind.values().map(|(held, _)| *held).min();
+        while let Some(&(last, upto)) = self.runs.front() {
+            let (entries, bytes) = (applied.0.saturating_sub(last.0), self.bytes - upto);
+            let fits = entries < options.catchup_entries && bytes < options.catchup_bytes;
+            let bearable = bytes + ENTRY_BYTES * entries < CATCH_UP_SHARE * options.catchup_bytes;
+            let lagging = entries < options.catchup_entries && self.slowest.is_some_and(|held| last > held);
+            let needed = bearable && (lagging || needed.is_some_and(|held| last > held));
+            let enough = cut.is_some() && last.0 - self.dropped.0 > DROPPED_MAX.get();
+            if last > applied || fits || needed || enough {
+                break;
+            }
+            self.runs.pop_front();
+            cut = Some((last, upto));
+        }
+        let (last, upto) = cut?;
+        self.dropped = last;
+        self.bytes_dropped = upto;
+        Some(last)
+    }
+}
+
+pub(super) fn entry_bytes(entry: &Entry) -> u64 {
+    match &entry.payload {
+        Payload::Command(bytes) => bytes.len() as u64,
+        Payload::Empty | Payload::Change(_) => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::{
+        lease::ExpirerOptions,
+        raft::{PeerStatus, RaftOptions},
+        types::NodeId,
+    };
+
+    fn options() -> NodeOptions {
+        NodeOptions {
+            raft: RaftOptions::new(NodeId(1), 0),
+            accepts: |_| Ok(()),
+            tick_ms: 100,
+            request_timeout_ms: 7000,
+            read_retry_ms: 500,
+            apply_lag_max: 100,
+            proposals_max: 100,
+            reads_max: 100,
+            snapshot_entries: 5,
+            snapshot_bytes: 50,
+            catchup_entries: 8,
+            catchup_bytes: 80,
+            state_hashes_max: 16,
+            expirer: ExpirerOptions::default(),
+        }
+    }
+
+    #[test]
+    fn large_entries_stay_in_memory_for_a_slow_follower() {
+        let options = NodeOptions { catchup_bytes: 100_000, ..options() };
+        let cut = |state, dropped| {
+            let slow =
+                PeerStatus { matched: Index(4), next: Index(9), state, recent_active: true, inflight: 4 };
+            let mut policy = LogPolicy::new(Index(dropped));
+            (dropped + 1..=8).for_each(|last| policy.handed(Index(last), 100_000));
+            policy.track_peers(|| [(NodeId(2), slow)].into(), Instant(0));
+            (policy.compact_to(Index(8), &options), policy.bytes_held())
+        };
+        assert_eq!(cut(PeerState::Replicate, 2), (Some(Index(4)), 400_000));
+        // The follower is being restarted.
+        assert_eq!(cut(PeerState::Probe, 2), (Some(Index(4)), 400_000));
+        // It needs a snapshot in any case.
+        assert_eq!(cut(PeerState::Probe, 5), (Some(Index(7)), 100_000));
+    }
+
+    /// The entries that a member needs after its snapshot stay in memory, within the limits of time and size.
+    /// Afterwards they are dropped in chunks.
+    #[test]
+    fn entries_after_a_snapshot_are_kept_for_its_receiver() {
+        let options = NodeOptions { catchup_bytes: 1_000_000, ..options() };
+        let status = |state, matched| {
+            let (matched, next) = (Index(matched), Index(matched + 1));
+            PeerStatus { matched, next, state, recent_active: true, inflight: 0 }
+        };
+        let grown = |policy: &mut LogPolicy, to: u64| {
+            let from = policy.runs.back().map_or(0, |(last, _)| last.0);
+            (from + 10..=to).step_by(10).for_each(|last| policy.handed(Index(last), 10));
+            let cuts = std::iter::from_fn(|| policy.compact_to(Index(to), &options));
+            cuts.map(|index| index.0).collect::<Vec<_>>()
+        };
+        let to = NodeId(2);
+        let mut policy = LogPolicy::new(Index(0));
+        policy.snapshot_wanted(to, Index(0), Instant(0));
+        assert!(grown(&mut policy, 50_000).is_empty());
+        // The member has installed the snapshot, and needs the entries after it.
+        policy.track_peers(
+            || [(to, status(PeerState::Replicate, 20_000))].into(),
+            Instant(CATCH_UP_MS.get() - 1),
+        );
+        assert_eq!(grown(&mut policy, 50_000), [10_000, 20_000]);
+        // The member takes too long to catch up.
+        policy.track_peers(|| [(to, status(PeerState::Probe, 20_000))].into(), Instant(CATCH_UP_MS.get()));
+        assert_eq!(grown(&mut policy, 50_000), [30_000, 40_000, 49_990]);
+        // Too much would be kept.
+        policy.snapshot_wanted(to, Index(50_000), Instant(0));
+        assert_eq!(grown(&mut policy, 200_000).last(), Some(&120_790));
+        // This member is no longer the leader.
+        policy.track_peers(PeerStatuses::default, Instant(0));
+        assert_eq!(grown(&mut policy, 200_000).last(), Some(&199_990));
+    }
+
+    #[derive(Clone, Debug)]
+    enum Step {
+        Handed { entries: u64, bytes: u64 },
+        Applied { lag: u64 },
+        Checkpointed,
+        Installed { ahead: u64 },
+    }
+
+    fn step() -> impl Strategy<Value = Step> {
+        prop_oneof![
+            8 => (1..4u64, 0..40u64).prop_map(|(entries, bytes)| Step::Handed { entries, bytes }),
+            8 => (0..6u64).prop_map(|lag| Step::Applied { lag }),
+            3 => Just(Step::Checkpointed),
+            1 => (1..9u64).prop_map(|ahead| Step::Installed { ahead }),
+        ]
+    }
+
+    /// A reference model of `LogPolicy`. It keeps the last index and size of every apply batch since the last snapshot,
+    /// and the decisions made so far.
+    #[derive(Default)]
+    struct Model {
+        runs: Vec<(u64, u64)>,
+        last: u64,
+        applied: u64,
+        checkpointed: u64,
+        running: bool,
+        bytes_since: u64,
+        dropped: u64,
+    }
+
+    impl Model {
+        fn checkpoint_due(&self) -> bool {
+            let entries = self.applied.saturating_sub(self.checkpointed);
+            !self.running && (entries >= 5 || entries > 0 && self.bytes_since >= 50)
+        }
+
+        fn bytes_behind(&self, index: u64) -> u64 {
+            self.runs.iter().filter(|(last, _)| *last > index).map(|(_, bytes)| bytes).sum()
+        }
+
+        /// Returns the expected compaction index. Once a limit is exceeded by more than a quarter, all batches are
+        /// dropped except those within both limits.
+        fn compact_to(&self) -> Option<Index> {
+            if self.applied - self.dropped <= 10 && self.bytes_behind(self.dropped) <= 100 {
+                return None;
+            }
+            let kept = |last: u64| self.applied - last < 8 && self.bytes_behind(last) < 80;
+            let held = self.runs.iter().map(|(last, _)| *last).filter(|last| *last > self.dropped);
+            held.take_while(|last| *last <= self.applied && !kept(*last)).last().map(Index)
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn checkpoints_and_compactions_match_the_model(steps in prop::collection::vec(step(), 1..60)) {
+            let (options, mut policy, mut model) = (options(), LogPolicy::new(Index(0)), Model::default());
+            for step in steps {
+                match step {
+                    Step::Handed { entries, bytes } => {
+                        model.last += entries;
+                        model.bytes_since += bytes;
+                        model.runs.push((model.last, bytes));
+                        policy.handed(Index(model.last), bytes);
+                    }
+                    Step::Applied { lag } => model.applied = model.applied.max(model.last.saturating_sub(lag)),
+                    Step::Checkpointed => {
+                        (model.checkpointed, model.running, model.bytes_since) = (model.applied, false, 0);
+                        policy.checkpointed(Index(model.applied));
+                    }
+                    Step::Installed { ahead } => {
+                        let last = model.last + ahead;
+                        model = Model { last, applied: last, checkpointed: last, dropped: last, ..Model::default() };
+                        policy.installed(Index(last));
+                    }
+                }
+                let due = model.checkpoint_due();
+                prop_assert_eq!(policy.checkpoint_due(Index(model.applied), &options), due);
+                model.running |= due;
+                let cut = model.compact_to();
+                prop_assert_eq!(policy.compact_to(Index(model.applied), &options), cut);
+                model.dropped = cut.map_or(model.dropped, |index| index.0);
+            }
+        }
+    }
+}

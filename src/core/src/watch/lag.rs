@@ -1,0 +1,65 @@
+//! Reports how far the hub's watches lag behind its revision. `server::inspect` uses this to show slow watchers to
+//! operators.
+
+use std::collections::BinaryHeap;
+
+use super::{Hub, StreamId, WatchId, stream::Slot};
+use crate::{
+    mvcc::KEY_BYTES_MAX,
+    types::{KeyRange, Revision},
+};
+
+/// A report on how far a hub's watches lag behind its revision.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Lags {
+    /// The revision up to which the hub had received all events when the report was made.
+    pub revision: Revision,
+    /// The watches that lag most, worst first.
+    pub watches: Vec<Lag>,
+    pub count: u64,
+    /// The number of watches whose client lacks a revision that it should have received by now.
+    pub lagging: u64,
+}
+
+#[derive(Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Lag {
+    pub stream: StreamId,
+    pub id: WatchId,
+    pub range: KeyRange,
+    /// The oldest revision that the watch's client may not have received yet, or the hub's next revision if it has
+    /// received all.
+    pub lacks: Revision,
+    /// The size in bytes of the events that are queued or in flight on the watch's whole stream.
+    pub stream_bytes: usize,
+}
+
+impl Hub {
+    /// Returns a report that counts all watches, and lists the `watches_max` that lag most. A watch counts as lagging
+    /// if its client lacks a revision up to `overdue`.
+    #[doc(hidden)]
+    pub fn lags(&self, overdue: Revision, watches_max: usize) -> Lags {
+        let (mut worst, mut count, mut lagging) = (BinaryHeap::new(), 0, 0);
+        for (stream_id, stream) in &self.streams {
+            let lacking = stream.lacking();
+            for (id, _) in stream.slots.iter().filter(|(_, slot)| matches!(slot, Slot::Live(_))) {
+                let lacks = lacking.get(id).copied().filter(|lacks| *lacks <= self.revision);
+                count += 1;
+                lagging += u64::from(lacks.is_some_and(|lacks| lacks <= overdue));
+                let lag = (lacks.unwrap_or(self.revision.next()), *stream_id, *id);
+                if worst.len() < watches_max {
+                    worst.push(lag);
+                } else if let Some(mut best) = worst.peek_mut().filter(|best| lag < **best) {
+                    *best = lag;
+                }
+            }
+        }
+        let watches = worst.into_sorted_vec().into_iter().filter_map(|(lacks, stream, id)| {
+            let of = self.streams.get(&stream)?;
+            let range = of.watch(id)?.span.shown(KEY_BYTES_MAX);
+            Some(Lag { stream, id, range, lacks, stream_bytes: of.bytes() })
+        });
+        Lags { revision: self.revision, watches: watches.collect(), count, lagging }
+    }
+}

@@ -1,0 +1,12 @@
+//! Tests Raft, the node, MVCC, leases, watches and membership through their public interfaces, with golden scripts and
+//! with random inputs that are checked against models.
+#![allow(clippy::disallowed_methods, reason = "the tests read their scripts and seeds")]
+
+mod lease;
+mod mvcc;
+mod mvcc_model;
+mod node;
+mod raft;
+mod roster;
+mod roster_storm;
+mod watch;
