@@ -13,10 +13,14 @@ use serde_json::Value;
 /// The mutants of each file, with the bytes of the planted source that they take.
 pub type Places = BTreeMap<String, Vec<(usize, Range<usize>)>>;
 
-/// A test binary: its name and where it is.
+/// The folder of the crate `kontiki-core` in the workspace.
+pub const CORE: &str = "src/core/";
+
+/// A test binary: its name, where it is, and the folder that it runs in.
 pub struct Binary {
     pub name: String,
     pub path: PathBuf,
+    pub folder: PathBuf,
 }
 
 pub enum Outcome {
@@ -31,8 +35,10 @@ const NOT_CONSTANT: &str = "E0015";
 /// Builds the tests that `cargo test ARGUMENTS` runs.
 pub fn tests(folder: &Path, arguments: &[String], places: &Places) -> anyhow::Result<Outcome> {
     // To check is cheaper than to build, and finds all.
+    let package = if places.keys().all(|file| file.starts_with(CORE)) { "kontiki-core" } else { "kontiki" };
     if !places.is_empty()
-        && let refused @ Outcome::Refused(_) = run(cargo(folder).args(["check", "--lib"]), places)?
+        && let refused @ Outcome::Refused(_) =
+            run(cargo(folder).args(["check", "--lib", "-p", package]), places)?
     {
         return Ok(refused);
     }
@@ -45,19 +51,22 @@ pub fn simulator(folder: &Path, places: &Places) -> anyhow::Result<Outcome> {
     let mut build = cargo(folder);
     build.args(["build", "--profile", "sim", "-p", "sim"]);
     build.args(
-        ["kontiki", "judge", "sim"].map(|own| format!("--config=profile.sim.package.{own}.debug=false")),
+        ["kontiki", "kontiki-core", "judge", "sim"]
+            .map(|own| format!("--config=profile.sim.package.{own}.debug=false")),
     );
     Ok(match run(build.env("CARGO_TARGET_DIR", &target).env("RUSTFLAGS", "--cfg madsim"), places)? {
-        Outcome::Built(_) => {
-            Outcome::Built(vec![Binary { name: "sim".into(), path: target.join("sim/sim") }])
-        }
+        Outcome::Built(_) => Outcome::Built(vec![Binary {
+            name: "sim".into(),
+            path: target.join("sim/sim"),
+            folder: folder.to_owned(),
+        }]),
         refused @ Outcome::Refused(_) => refused,
     })
 }
 
 fn cargo(folder: &Path) -> Command {
     let mut cargo = Command::new("cargo");
-    cargo.current_dir(folder).stderr(Stdio::null());
+    cargo.current_dir(folder).env("PLANTER_FOLDER", folder).stderr(Stdio::null());
     cargo
 }
 
@@ -69,7 +78,8 @@ fn run(cargo: &mut Command, places: &Places) -> anyhow::Result<Outcome> {
         let line: Value = serde_json::from_slice(line)?;
         if let (Some(path), Some(true)) = (line["executable"].as_str(), line["profile"]["test"].as_bool()) {
             let name = line["target"]["name"].as_str().unwrap_or_default().to_owned();
-            binaries.push(Binary { name, path: path.into() });
+            let manifest = Path::new(line["manifest_path"].as_str().unwrap_or_default());
+            binaries.push(Binary { name, path: path.into(), folder: manifest.with_file_name("") });
         }
         let message = &line["message"];
         if line["reason"] != "compiler-message" || message["level"] != "error" {

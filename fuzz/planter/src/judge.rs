@@ -27,6 +27,7 @@ pub struct Jury {
 struct Test {
     name: String,
     program: PathBuf,
+    working_folder: PathBuf,
     arguments: Vec<String>,
     takes: Duration,
     comes_by: BTreeSet<usize>,
@@ -40,6 +41,7 @@ impl Test {
         Self {
             name: format!("{} {name}", binary.name),
             program: binary.path.clone(),
+            working_folder: binary.folder.clone(),
             arguments,
             ..Self::default()
         }
@@ -52,7 +54,7 @@ impl Test {
         fs::create_dir_all(&temporary)?;
         let mut child = Command::new(&self.program)
             .args(&self.arguments)
-            .current_dir(folder)
+            .current_dir(&self.working_folder)
             .process_group(0)
             .env("TMPDIR", &temporary)
             // A failing input is not looked for any further, and not kept.

@@ -8,8 +8,8 @@
 //!                                  └─────────┘
 //! ```
 //!
-//! Usage: `planter [--again] [--simulator] [--seeds N] [--seconds N] CRATE REPORT [ARGUMENTS OF cargo test]...`, with the list of mutants on
-//! standard input. It changes the crate's source, so that must be a copy. A line of the report is a mutant's name and what became of
+//! Usage: `planter [--again] [--simulator] [--seeds N] [--seconds N] WORKSPACE REPORT [ARGUMENTS OF cargo test]...`, with the list of mutants on
+//! standard input. It changes the workspace's source, so that must be a copy. A line of the report is a mutant's name and what became of
 //! it. With `--again`, what is planted stays, and those that survived by the report are shown to the tests as they are now.
 //! `--seeds` of the simulator judge before the tests do. With `--simulator`, it judges alone, and runs seeds until its time is spent.
 //! Seeds and tests get so many `--seconds` each for a mutant.
@@ -127,10 +127,12 @@ fn build(
             sources.insert(mutant.file.clone(), fs::read_to_string(folder.join(&mutant.file))?);
         }
     }
-    let root = folder.join("src/lib.rs");
-    fs::write(folder.join("src/mutants.rs"), include_str!("switch.rs"))?;
-    let with_switch = fs::read_to_string(&root)? + "pub mod mutants;\n";
-    fs::write(root, with_switch)?;
+    for source_folder in [folder.join("src"), folder.join(compile::CORE).join("src")] {
+        let root = source_folder.join("lib.rs");
+        fs::write(source_folder.join("mutants.rs"), include_str!("switch.rs"))?;
+        let with_switch = fs::read_to_string(&root)? + "pub mod mutants;\n";
+        fs::write(root, with_switch)?;
+    }
     loop {
         let places = write_planted(folder, &sources, mutants, fates)?;
         match compile(&places)? {
@@ -155,7 +157,7 @@ fn main() -> anyhow::Result<()> {
     let patience = number("--seconds").transpose()?.map_or(Duration::MAX, Duration::from_secs);
     let (Some(folder), Some(report)) = (arguments.next(), arguments.next()) else {
         bail!(
-            "usage: planter [--again] [--simulator] [--seeds N] [--seconds N] CRATE REPORT [ARGUMENTS OF cargo test]... <MUTANTS"
+            "usage: planter [--again] [--simulator] [--seeds N] [--seconds N] WORKSPACE REPORT [ARGUMENTS OF cargo test]... <MUTANTS"
         );
     };
     let arguments: Vec<String> = arguments.collect();

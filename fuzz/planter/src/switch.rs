@@ -1,4 +1,4 @@
-//! Which mutant is alive: the one whose number is in the crate's file `alive`. With `record` there none is, and the numbers
+//! Which mutant is alive: the one whose number is in the workspace's file `alive`. With `record` there none is, and the numbers
 //! of those that are come by are appended to the file `seen`. These are files because tests start servers without an environment.
 //! The variable `MUTANT` takes the place of `alive`, so that several simulators can run at once.
 #![allow(clippy::all, missing_docs)]
@@ -12,8 +12,8 @@ use std::{
     },
 };
 
-const ALIVE_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/alive");
-const SEEN_FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/seen");
+const ALIVE_FILE: &str = concat!(env!("PLANTER_FOLDER"), "/alive");
+const SEEN_FILE: &str = concat!(env!("PLANTER_FOLDER"), "/seen");
 const RECORD: u32 = u32::MAX;
 
 static ALIVE: LazyLock<u32> = LazyLock::new(|| match std::env::var("MUTANT").or_else(|_| std::fs::read_to_string(ALIVE_FILE)) {
