@@ -28,13 +28,13 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged
     steps: &steps
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           # `make semver` and `tools/build-previous` read earlier releases.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: mamba-org/setup-micromamba@v2
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: |
             /cache

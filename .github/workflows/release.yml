@@ -32,7 +32,7 @@ jobs:
       image: rust:1.95-bookworm
       options: --privileged
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
@@ -59,7 +59,7 @@ jobs:
           sha256sum "$name.tar" >>SHA256SUMS
       # CI runs on amd64 only.
       - run: make test
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v6
         with:
           name: ${{ runner.arch }}
           path: target/dist
@@ -77,7 +77,7 @@ jobs:
       GH_TOKEN: ${{ github.token }}
       GH_REPO: ${{ github.repository }}
     steps:
-      - uses: actions/download-artifact@v4
+      - uses: actions/download-artifact@v7
       - name: Collect the files
         run: |
           mv ./*/kontiki* .
@@ -105,7 +105,7 @@ jobs:
     env:
       REGISTRY: ${{ vars.REGISTRY }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           persist-credentials: false
       # Whoever may edit a draft can replace its files, so only those that this workflow has built from this tag are pushed.

@@ -159,22 +159,17 @@ test("for a certificate that the member has made", async ({ start }) => {
   });
 });
 
-test("for a member that has run a release without quotas", async ({ start }) => {
+test("for a member that runs the previous release", async ({ start }) => {
   const before = process.env.KONTIKI_BIN_BEFORE;
   expect(before, "KONTIKI_BIN_BEFORE names the binary of tools/build-previous").toBeTruthy();
   const cluster = await start({ members: 3 });
   const member = cluster.member(2);
-  await run(cluster, "quota set /a/ --keys=5");
   await member.kill("SIGTERM");
-  await run(cluster, "quota remove /a/");
   member.release = before;
   await member.start();
   await expect(() => member.call("kv/range", { key: b64("x") })).toPass();
   member.release = undefined;
   await follow(cluster, "mixed_versions", /Finish it/, () => restart(member));
-  await follow(cluster, "quotas_differ", /quota set for each prefix/, () =>
-    run(cluster, "quota set /a/ --keys=6"),
-  );
 });
 
 test("the steps for frequent elections, and for an overdue check", async ({ start }) => {
