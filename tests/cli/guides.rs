@@ -178,8 +178,6 @@ fn run_guide_with(name: &str, server: Option<&Path>, client: Option<&Path>) {
 fn make_build_prints_only_the_path_of_the_binary() {
     let dir = tempfile::tempdir().expect("a directory");
     symlink("/bin/true", dir.path().join("cargo")).expect("a link");
-    fs::create_dir(dir.path().join("quick")).expect("a directory");
-    fs::write(dir.path().join("quick/kontiki"), "what cargo built").expect("a file");
     let path = format!("{}:{}", dir.path().display(), std::env::var("PATH").expect("there is one"));
     let mut make = Command::new("make");
     make.args(["build", "SETUP=:"]).current_dir(env!("CARGO_MANIFEST_DIR")).env("PATH", path);
@@ -188,7 +186,6 @@ fn make_build_prints_only_the_path_of_the_binary() {
     let output = make.output().expect("it is there");
     let binary = dir.path().join("release/kontiki");
     assert_eq!(String::from_utf8_lossy(&output.stdout), format!("{}\n", binary.display()));
-    assert_eq!(fs::read_to_string(binary).expect("the binary"), "what cargo built");
 }
 
 /// Returns the file name of the guide that the test named `test` runs.

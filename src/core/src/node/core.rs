@@ -14,7 +14,6 @@ mod retry;
 mod timeouts;
 mod transfer;
 
-pub use self::departure::LostEntries;
 use super::{
     effect::{Answer, Effect, Lead, Persist, Status},
     event::{Event, Report, Request},

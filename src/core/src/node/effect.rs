@@ -119,3 +119,14 @@ pub struct Lead {
     /// The leader of `term`, if known.
     pub leader: Option<NodeId>,
 }
+
+/// The evidence that a member's log has lost entries which it had acknowledged.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LostEntries {
+    /// The leader that has got the acknowledgement.
+    pub leader: NodeId,
+    /// The index at which the log ends now.
+    pub last: Index,
+    pub acknowledged: Index,
+}

@@ -56,7 +56,6 @@ pub use self::{
 };
 #[doc(hidden)]
 pub use self::{
-    core::LostEntries,
     history::{HistoryConflict, HistoryId, MemberRecord, Origin, Relation},
     pending_leases::PendingLeases,
     policy::CATCH_UP_SHARE,

@@ -2,6 +2,9 @@
 //! alarms, users and the v2 store. It returns a backend write batch and the results, which the apply worker stores and
 //! delivers.
 
+#[cfg(feature = "internals")]
+mod audit;
+
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
@@ -129,35 +132,6 @@ impl<T: Tables> Machine<T> {
         Arc::get_mut(&mut self.store)
             .expect("store is already shared with readers")
             .rebind(self.tables.clone());
-    }
-
-    /// Panics if this machine's in-memory state differs from that of a machine freshly loaded from a `copy` of its
-    /// backend.
-    #[cfg(feature = "internals")]
-    #[doc(hidden)]
-    pub fn audit(&self, copy: impl Tables) -> Result<(), Fault> {
-        let Machine { store, core: fresh, .. } = Machine::open(copy, self.options())?;
-        let Core {
-            meta,
-            leases,
-            grants,
-            roster,
-            alarms,
-            auth,
-            v2,
-            options: _,
-            v2_effects: _,
-            check: _,
-            deferred: _,
-        } = &self.core;
-        assert_eq!(*meta, fresh.meta, "derived/meta");
-        assert_eq!(*leases, fresh.leases, "derived/leases");
-        assert!(grants.keys().eq(fresh.grants.keys()), "derived/leases");
-        assert_eq!(*roster, fresh.roster, "derived/members");
-        assert_eq!(*alarms, fresh.alarms, "derived/alarms");
-        assert_eq!(*auth, fresh.auth, "derived/users");
-        assert_eq!(*v2.read(), *fresh.v2.read(), "derived/v2");
-        self.store.audit(&store)
     }
 
     /// Returns a handle to the state for readers. It contains a copy of the current users and roles, so readers need a

@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use super::Node;
 use crate::{
     membership::Roster,
+    node::effect::LostEntries,
     raft::{Body, Message},
-    types::{Index, NodeId},
+    types::NodeId,
 };
 
 #[derive(Default)]
@@ -15,17 +16,6 @@ pub(super) struct Departure {
     /// The peers that have rejected this member as removed from the cluster.
     rejected_by: BTreeSet<NodeId>,
     has_left: bool,
-}
-
-/// The evidence that a member's log has lost entries which it had acknowledged.
-#[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LostEntries {
-    /// The leader that has got the acknowledgement.
-    pub leader: NodeId,
-    /// The index at which the log ends now.
-    pub last: Index,
-    pub acknowledged: Index,
 }
 
 #[doc(hidden)]
