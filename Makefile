@@ -20,9 +20,9 @@ BUILD = MALLOC_CONF=thp:always tools/step
 
 # --workspace and --benches select no further target, but give the dependencies the features that they have in the tests.
 RUN = $(SETUP); CARGO_BUILD_BUILD_DIR="$$CARGO_TARGET_DIR" $(BUILD) "compiling the server" \
-	cargo build --locked --profile serve --workspace --benches --bin kontiki --target-dir "$$CARGO_TARGET_DIR/run" \
+	cargo build --locked --config tools/run.toml --workspace --benches --bin kontiki --target-dir "$$CARGO_TARGET_DIR/run" \
 	--no-default-features --features cli,distributed-tracing,object-store,profiling
-RUN_BINARY = $$CARGO_TARGET_DIR/run/serve/kontiki
+RUN_BINARY = $$CARGO_TARGET_DIR/run/debug/kontiki
 
 # $(call LINKED,PROFILE,dynamic|static) builds the binary with the flags of tools/link-flags.
 LINKED = link="$$(tools/link-flags $(2))"; mapfile -t flags <<<"$$link"; \
