@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
 # Encrypted backups: archives through switches of keys, and snapshot files.
+# shellcheck disable=SC2317 # Nested functions are called through `eventually` and the like.
 # shellcheck source=tests/advice/conditions
 source "$ADVICE/conditions"
 
