@@ -9,4 +9,5 @@ mod node;
 mod raft;
 mod roster;
 mod roster_storm;
+mod store;
 mod watch;
