@@ -8,6 +8,7 @@ mod mvcc_model;
 mod node;
 mod raft;
 mod roster;
+mod roster_state;
 mod roster_storm;
 mod store;
 mod watch;
