@@ -7,10 +7,10 @@ use kontiki_core::{
     types::{Index, NodeId, Term},
 };
 
-const OWN_ID: NodeId = NodeId(1);
+pub const OWN_ID: NodeId = NodeId(1);
 
 /// Returns a follower of three voters, whose log has `payload` at index 2, not yet applied.
-fn follower(payload: Payload) -> Node<()> {
+pub fn follower(payload: Payload) -> Node<()> {
     let config = Configuration::of_voters([1, 2, 3].map(NodeId));
     let restored = Restored {
         hard: HardState { term: Term(1), vote: None, commit: Index(1) },

@@ -2,6 +2,7 @@
 //! messages and ticks in a small in-memory cluster. `UPDATE_GOLDENFILES=1` rewrites the expected output.
 
 mod departure;
+mod failover;
 mod script;
 
 #[test]

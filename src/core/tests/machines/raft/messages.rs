@@ -24,16 +24,21 @@ pub fn follower() -> Raft {
     follower_with(|_| {})
 }
 
-fn follower_with(change: impl FnOnce(&mut RaftOptions)) -> Raft {
+pub fn follower_with(change: impl FnOnce(&mut RaftOptions)) -> Raft {
     let mut config = RaftOptions::new(NodeId(1), 0);
     change(&mut config);
+    Raft::new(config, follower_state()).expect("sound")
+}
+
+/// Returns the state on disk from which [`follower`] starts.
+pub fn follower_state() -> Restored {
     let mut restored = Restored::default();
     restored.snapshot.last = id(1, 1);
     restored.config = Configuration::of_voters([1, 2, 3].map(NodeId));
     restored.applied = Index(1);
     restored.hard = HardState { term: Term(2), vote: None, commit: Index(2) };
     restored.entries = vec![entry(2, 2), entry(2, 3), entry(2, 4)];
-    Raft::new(config, restored).expect("sound")
+    restored
 }
 
 pub fn receive(raft: &mut Raft, term: u64, body: Body) -> Result<Vec<Body>, StepError> {
@@ -65,7 +70,7 @@ pub fn leader() -> Raft {
     leader_with(|_| {})
 }
 
-fn leader_with(change: impl FnOnce(&mut RaftOptions)) -> Raft {
+pub fn leader_with(change: impl FnOnce(&mut RaftOptions)) -> Raft {
     let mut raft = follower_with(change);
     raft.step(Input::Campaign).expect("taken");
     let yes = |pre| Body::VoteReply { pre, granted: true };

@@ -3,11 +3,16 @@
 //! seeds of the random runs.
 
 mod deaf_candidate;
+mod election_timer;
+mod follower_rules;
+mod leader_timers;
 mod messages;
 mod quorum;
 mod script;
 mod slow_disks;
+mod status;
 mod strangers;
+mod votes;
 
 use models::raft_storm;
 
