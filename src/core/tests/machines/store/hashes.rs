@@ -1,7 +1,8 @@
 //! Tests what members compare to detect corruption: the hashes around a compaction, and the revisions that it keeps.
 
 use kontiki_core::{
-    mvcc::{Hash, StoreOptions},
+    mvcc::{Hash, Hashing, StoreOptions},
+    state::Command,
     types::{Revision, SubRevision},
 };
 
@@ -64,6 +65,25 @@ fn compaction_records_no_hash_if_the_last_keys_were_deleted_since_the_previous_o
 
     // A recorded hash would be based on the previous compaction.
     assert_eq!(hash(&member, emptied).compacted, emptied);
+}
+
+#[test]
+fn large_store_records_a_hash_if_the_compaction_covers_a_revision_for_every_two_extra_keys() {
+    let mut member = Member::new();
+    // Hashing the first 10,000 keys always counts as cheap.
+    member.put_many("k/", 10_100, "");
+    for _ in 0..60 {
+        member.put("k/0000", "again");
+    }
+    let revision = member.store().revision();
+    let before = hash(&member, revision);
+
+    member.apply(Command::Compact { revision });
+    while let Some((batch, _)) = member.store().compact_step_with(1_000, Hashing::IfCheap).expect("no fault")
+    {
+        member.backend.write(batch);
+    }
+    assert_eq!(hash(&member, revision), before);
 }
 
 #[test]

@@ -2,7 +2,7 @@
 
 use kontiki_core::types::Revision;
 
-use super::member::Member;
+use super::member::{Member, single};
 
 /// Returns a member whose key `a` has a value of 100 bytes at each of the revisions 2 to 6.
 fn five_versions() -> Member {
@@ -39,4 +39,15 @@ fn pages_end_with_the_event_that_reaches_the_byte_limit() {
     let member = five_versions();
     assert_eq!(pages(&member, 100, 250), [vec![6, 5, 4], vec![3, 2]]);
     assert_eq!(pages(&member, 100, 1), [[6], [5], [4], [3], [2]]);
+}
+
+#[test]
+fn history_has_the_deletions_from_the_compact_revision_on() {
+    let mut member = five_versions();
+    let deleted = member.delete(single("a"));
+    let created_again = member.put("a", "again");
+    assert_eq!(pages(&member, 100, usize::MAX), [[8, 7, 6, 5, 4, 3, 2]]);
+
+    member.compact(deleted);
+    assert_eq!(pages(&member, 100, usize::MAX), [[created_again.0, deleted.0]]);
 }

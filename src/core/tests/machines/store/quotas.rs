@@ -8,13 +8,16 @@ use kontiki_core::{
     types::{LeaseId, NodeId},
 };
 
-use super::member::{Member, bytes, put, single, txn, under};
+use super::{
+    backend::rows,
+    member::{Member, bytes, put, single, txn, under},
+};
 
 const TEN_KEYS: QuotaLimits = QuotaLimits { keys: Some(10), bytes: None };
 const ONE_MEGABYTE: QuotaLimits = QuotaLimits { keys: None, bytes: Some(1_000_000) };
 const UNLIMITED: QuotaLimits = QuotaLimits { keys: None, bytes: None };
 
-fn set_quota(member: &mut Member, prefix: &str, limits: QuotaLimits) {
+pub fn set_quota(member: &mut Member, prefix: &str, limits: QuotaLimits) {
     let change = QuotaChange { prefix: bytes(prefix), limits };
     let carrier = Command::SetMemberAttributes { id: NodeId(1), name: "a".into(), client_urls: Vec::new() };
     member.apply_encoded(change.append_to(&[]), carrier);
@@ -24,7 +27,7 @@ fn quota(member: &Member, prefix: &str) -> Option<Quota> {
     member.store().quotas().get(prefix.as_bytes()).copied()
 }
 
-fn used(member: &Member, prefix: &str) -> Amount {
+pub fn used(member: &Member, prefix: &str) -> Amount {
     quota(member, prefix).expect("the prefix has a quota").used
 }
 
@@ -63,6 +66,23 @@ fn new_quota_counts_the_keys_that_exist_under_its_prefix() {
 
     assert_eq!(used(&late, "q/").keys, 2);
     assert_eq!(late.store().quotas(), early.store().quotas());
+}
+
+/// Returns by how many bytes the usage of `q/` exceeds the keys and values of all stored revisions.
+fn overhead(member: &Member) -> u64 {
+    let stored = rows(&member.backend, Table::Rev, b"", None);
+    let stored_bytes: usize = stored.iter().map(|(key, value)| key.len() + value.len()).sum();
+    used(member, "q/").bytes - stored_bytes as u64
+}
+
+#[test]
+fn tombstone_counts_with_its_stored_bytes_and_the_same_overhead_as_a_value() {
+    let mut member = Member::new();
+    set_quota(&mut member, "q/", ONE_MEGABYTE);
+    member.put("q/a", "value");
+    let of_one_row = overhead(&member);
+    member.delete(single("q/a"));
+    assert_eq!(overhead(&member), 2 * of_one_row);
 }
 
 #[test]

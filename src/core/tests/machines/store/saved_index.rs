@@ -125,17 +125,46 @@ fn giving_up_the_saved_index_removes_its_rows_for_good() {
 }
 
 #[test]
-fn saved_index_that_refers_to_a_missing_row_is_not_used() {
-    let mut member = Member::new();
-    let saved = member.put("a", "1");
-    let cut = begin_save(&member);
-    // For a key that changes during the save, the file refers to its row for the version and the lease.
-    member.put("a", "2");
-    let chunks = finish_save(&member, cut);
-    let mut batch = Batch::default();
-    batch.delete(Table::Rev, SubRevision { main: saved, sub: 0 }.to_key(false));
-    member.backend.write(batch);
+fn compaction_records_no_tombstone_that_the_saved_index_has() {
+    let mut member = with_many_keys();
+    member.delete(single("k/0000"));
+    save(&member);
+    let revision = member.put("other", "1");
+    member.compact(revision);
+    assert_eq!(rows_of_saved_index(&member), 1);
+}
 
-    let (_, unusable) = open_from(&member, chunks);
+#[test]
+fn saved_index_that_refers_to_a_missing_row_is_not_used() {
+    // A compaction to the saved revision keeps the row, so it does not explain the loss.
+    for is_compacted in [false, true] {
+        let mut member = Member::new();
+        let saved = member.put("a", "1");
+        let cut = begin_save(&member);
+        // For a key that changes during the save, the file refers to its row for the version and the lease.
+        member.put("a", "2");
+        let chunks = finish_save(&member, cut);
+        if is_compacted {
+            member.compact(saved);
+        }
+        let mut batch = Batch::default();
+        batch.delete(Table::Rev, SubRevision { main: saved, sub: 0 }.to_key(false));
+        member.backend.write(batch);
+
+        let (_, unusable) = open_from(&member, chunks);
+        assert!(unusable.is_some(), "compacted: {is_compacted}");
+    }
+}
+
+#[test]
+fn saved_index_with_an_impossible_number_of_revisions_is_replaced_by_a_scan() {
+    let mut member = Member::new();
+    member.put("a", "1");
+    let mut chunks = save(&member);
+    // The key `a`, which shares no bytes with a previous key, and then 2^63 - 1 as its number of older revisions.
+    chunks[1] = Bytes::from_static(b"\x00\x01a\xff\xff\xff\xff\xff\xff\xff\xff\x7f");
+
+    let (store, unusable) = open_from(&member, chunks);
     assert!(unusable.is_some());
+    assert_eq!(store.count_now(&under("a")), 1);
 }
