@@ -3,6 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "the tests read their scripts and seeds")]
 
 mod lease;
+mod managed;
 mod mvcc;
 mod mvcc_model;
 mod node;
