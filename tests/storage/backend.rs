@@ -310,6 +310,25 @@ fn rocksdb_removes_a_replaced_backend_after_its_last_reader() {
     assert!((0..6_000).any(is_gone));
 }
 
+/// A process that exits while a thread still closes a database is aborted by RocksDB.
+#[test]
+fn rocksdb_has_closed_all_replaced_backends_when_the_last_handle_is_dropped() {
+    for old_is_dropped_last in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let old = open(dir.path()).replace(&mut std::iter::empty()).unwrap();
+        let old_path = old.path().to_owned();
+        let new = old.replace(&mut std::iter::empty()).unwrap();
+        if old_is_dropped_last {
+            drop(new);
+            drop(old);
+        } else {
+            drop(old);
+            drop(new);
+        }
+        assert!(!old_path.exists());
+    }
+}
+
 #[test]
 fn rocksdb_leaves_no_files_after_a_failed_replace() {
     let dir = tempfile::tempdir().unwrap();

@@ -38,7 +38,7 @@ impl RocksBackend {
         for name in files::table_files(dir)?.iter().filter(|name| !live.contains(name.as_str())) {
             OsDisk.remove_file(&dir.join(name)).map_err(fault)?;
         }
-        Self::new(linked, current(dir)?, shared, None).snapshot().map(Some)
+        Self::read_only(linked, current(dir)?, shared).snapshot().map(Some)
     }
 
     /// Checks that the received snapshot files in `dir` are a RocksDB database whose last applied entry is `last`.
@@ -60,13 +60,13 @@ impl RocksBackend {
     /// Installs the RocksDB database in `dir` as the replacement of this backend: renames `dir` to the next `tables-N`
     /// directory, and opens it.
     pub(super) fn adopt(&self, dir: &Path) -> Result<Self, Fault> {
-        let Inner { location, shared, replaced, .. } = &*self.inner;
+        let Inner { location, replaced, .. } = &*self.inner;
         assert!(!replaced.load(Ordering::Acquire), "backend was already replaced through this handle");
         let (next, upgraded) = (location.next(), usage::is_upgraded(self.inner.database())?);
         next.adopt(&OsDisk, dir)
             .map_err(|error| Fault::io(format!("replace the backend in {}", self.path().display()), error))?;
         replaced.store(true, Ordering::Release);
-        let new = Self::writable(Database::open(&next.path(), shared)?, next, shared.clone())?;
+        let new = self.open_successor(next)?;
         // The sender's size counter is valid for its files, but whether the quota counts compressed bytes is a local
         // setting.
         if usage::is_upgraded(new.inner.database())? != upgraded {

@@ -9,6 +9,7 @@
 //! is, `layout` divides the files into pieces, and `rewrite_rule` picks the next one.
 
 mod checkpoint;
+mod closer;
 mod database;
 mod dead_rows;
 mod files;
@@ -29,7 +30,6 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
-    thread,
 };
 
 use bytes::Bytes;
@@ -38,6 +38,7 @@ use self_cell::self_cell;
 
 pub use self::options::RocksOptions;
 use self::{
+    closer::Closer,
     database::{Database, Db, SettledFiles, SharedOptions},
     usage::Usage,
     writer::Writer,
@@ -73,6 +74,7 @@ struct Inner {
     shared: SharedOptions,
     /// Whether an installed snapshot has replaced this backend, in which case its files are removed when it is dropped.
     replaced: AtomicBool,
+    closer: Arc<Closer>,
 }
 
 fn current(home: &Path) -> Result<TablesDir, Fault> {
@@ -105,7 +107,7 @@ impl RocksBackend {
             files::keep_if_manifest_is_cut(&dir, &path.with_extension("broken"))?;
             Database::open(&dir, &shared)?
         };
-        let backend = Self::writable(database, location, shared)?;
+        let backend = Self::writable(database, location, shared, Arc::default())?;
         // The database is open and locked, so no other process uses this directory.
         if let Err(error) = backend.inner.location.tidy(&OsDisk) {
             tracing::warn!(%error, "failed to remove the old backend from {}", path.display());
@@ -119,7 +121,7 @@ impl RocksBackend {
         let (location, shared) = (current(path)?, SharedOptions::new(options));
         let dir = location.path();
         match Database::open_read_only(&dir, &shared)? {
-            Some(database) => Ok(Some(Self::new(database, location, shared, None))),
+            Some(database) => Ok(Some(Self::read_only(database, location, shared))),
             None if dir == path => Ok(None),
             None => Err(files::damaged(&dir, "the SST files are missing")),
         }
@@ -139,7 +141,7 @@ impl RocksBackend {
         files::link_table_files(&current(path)?.path(), scratch)?;
         let database = Database::repair(scratch, &shared)?;
         let unreadable = files::table_files(&scratch.join("lost"))?;
-        Ok((Self::new(database, current(scratch)?, shared, None), unreadable))
+        Ok((Self::read_only(database, current(scratch)?, shared), unreadable))
     }
 
     /// Takes a shared lock that keeps servers from opening the backend in `path` until the returned file is dropped.
@@ -148,22 +150,41 @@ impl RocksBackend {
         files::lock_shared(&current(path)?.path())
     }
 
-    fn writable(database: Database, location: TablesDir, shared: SharedOptions) -> Result<Self, Fault> {
-        let database = Arc::new(database);
-        let writer = Writer::start(&database, &shared)?;
-        Ok(Self::new(database, location, shared, Some(writer)))
-    }
-
-    fn new(
-        database: impl Into<Arc<Database>>,
+    fn writable(
+        database: Database,
         location: TablesDir,
         shared: SharedOptions,
-        writer: Option<Writer>,
-    ) -> Self {
-        let database = Some(database.into());
-        Self {
-            inner: Arc::new(Inner { writer, database, location, shared, replaced: AtomicBool::new(false) }),
-        }
+        closer: Arc<Closer>,
+    ) -> Result<Self, Fault> {
+        let database = Arc::new(database);
+        let writer = Writer::start(&database, &shared)?;
+        let inner = Inner {
+            writer: Some(writer),
+            database: Some(database),
+            location,
+            shared,
+            replaced: AtomicBool::new(false),
+            closer,
+        };
+        Ok(Self { inner: Arc::new(inner) })
+    }
+
+    fn read_only(database: Database, location: TablesDir, shared: SharedOptions) -> Self {
+        let inner = Inner {
+            writer: None,
+            database: Some(Arc::new(database)),
+            location,
+            shared,
+            replaced: AtomicBool::new(false),
+            closer: Arc::default(),
+        };
+        Self { inner: Arc::new(inner) }
+    }
+
+    /// Opens the database at `location`, which replaces this backend.
+    fn open_successor(&self, location: TablesDir) -> Result<Self, Fault> {
+        let database = Database::open(&location.path(), &self.inner.shared)?;
+        Self::writable(database, location, self.inner.shared.clone(), Arc::clone(&self.inner.closer))
     }
 
     /// Returns the directory that holds the files of the open RocksDB database.
@@ -248,8 +269,7 @@ impl Inner {
     }
 }
 
-/// Closes and deletes a backend that a snapshot has replaced. That runs on a separate thread, because the last reader
-/// is often an async task that must not block.
+/// Closes and deletes a backend that a snapshot has replaced.
 impl Drop for Inner {
     fn drop(&mut self) {
         if !*self.replaced.get_mut() {
@@ -265,7 +285,7 @@ impl Drop for Inner {
             }
         };
         // If no thread can be started, the database is closed here, and the next startup removes its files.
-        drop(thread::Builder::new().name("old backend".into()).spawn(close));
+        self.closer.start(close);
     }
 }
 
@@ -347,7 +367,7 @@ impl Backend for RocksBackend {
     }
 
     fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault> {
-        let Inner { location, shared, replaced, .. } = &*self.inner;
+        let Inner { location, replaced, .. } = &*self.inner;
         assert!(!replaced.load(Ordering::Acquire), "backend was already replaced through this handle");
         let next = location.next();
         let cannot = |error| Fault::io(format!("replace the backend in {}", self.path().display()), error);
@@ -359,7 +379,7 @@ impl Backend for RocksBackend {
         }
         next.activate(&OsDisk).map_err(cannot)?;
         replaced.store(true, Ordering::Release);
-        Self::writable(Database::open(&next.path(), shared)?, next, shared.clone())
+        self.open_successor(next)
     }
 
     fn link_files(&self, dir: &Path) -> Result<Option<RocksView>, Fault> {
