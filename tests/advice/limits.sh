@@ -123,12 +123,12 @@ test_password_checks() {
     start_cluster 1
     ctl 1 user add root:secret
     ctl 1 auth enable
-    local login=(etcdserverpb.Auth/Authenticate 1500 '\n\x04root\x12\x06secret') clients=()
-    for _ in 1 2 3; do python3 "$ADVICE/calls.py" 127.0.0.1 "${login[@]}" & clients+=($!); done
+    local method=etcdserverpb.Auth/Authenticate clients=()
+    # With wrong passwords: a right one is hashed only once.
+    for _ in 1 2 3; do python3 "$ADVICE/calls.py" 127.0.0.1 $method 1500 '\n\x04root\x12\x06no{}' & clients+=($!); done
     advised m1.log 'password checks are queued; send fewer at once'
     kill "${clients[@]}"
-    login[1]=3
-    eventually calls 1 "${login[@]}"
+    eventually calls 1 $method 3 '\n\x04root\x12\x06secret'
     ETCDCTL_USER=root:secret serves_all 1
 }
 
