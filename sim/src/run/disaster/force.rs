@@ -14,8 +14,8 @@ use crate::{
     drivers::host::Host,
 };
 
-/// How long a member that is being forced waits for responses from its peers.
-const ASKS_FOR: Micros = 3 * SECOND;
+/// A member that is being forced tries to reach its peers for five seconds, once it has read its log.
+const ASKS_FOR: Micros = 6 * SECOND;
 
 impl<H: Host> Disaster<'_, H> {
     pub(super) async fn force(&mut self, survivor: Address) -> Result<(), String> {
@@ -84,6 +84,9 @@ impl<H: Host> Disaster<'_, H> {
         world.host.sleep(ASKS_FOR).await;
         set_cut(false);
         world.host.sleep(replay + SECOND).await;
+        if world.runs(survivor) {
+            self.outer.probe.count("disaster: forced member runs beside the others");
+        }
         others.iter().for_each(|member| world.crash(*member, End::Kill));
         // A response that is still on its way may make the force fail.
         let until = world.host.now() + 10 * SECOND;
