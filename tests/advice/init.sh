@@ -136,9 +136,9 @@ test_renewal_completes_an_interrupted_rotation() {
 promote_at() (
     # shellcheck source=/dev/null
     source cluster/admin/env
-    ETCDCTL_ENDPOINTS="$(kontiki ctl endpoint status -w json | jq -er --arg role "$1" \
+    endpoint="$(kontiki ctl endpoint status -w json | jq -er --arg role "$1" \
         'map(select((.Status.isLearner | not) and (.Status.leader == .Status.header.member_id) == ($role == "leader")))[0].Endpoint')" &&
-        kontiki ctl member promote "$2"
+        ETCDCTL_ENDPOINTS="$endpoint" kontiki ctl member promote "$2"
 )
 
 test_follower_promotes_a_learner_for_the_user_of_a_certificate() {
