@@ -12,7 +12,7 @@ use kontiki::{
 };
 use support::{
     certs::Authority,
-    ports::{free_port, port_of},
+    ports::{free_port, free_url, port_of},
     server::{Member, Server},
     wait::within,
 };
@@ -88,6 +88,8 @@ async fn sockets_and_http2_follow_the_flags() {
     );
     for (server, flagged) in [(&tolerant, true), (&pinging, false)] {
         let socket = TcpSocket::new_v4().unwrap();
+        // An earlier test may have left connections in TIME_WAIT on this port.
+        socket.set_reuseaddr(true).unwrap();
         socket.set_reuseport(true).unwrap();
         assert_eq!(socket.bind(server.address().parse().unwrap()).is_ok(), flagged, "SO_REUSEPORT");
         assert_eq!(tolerates_pings(server).await, flagged, "--grpc-keepalive-min-time");
@@ -156,8 +158,7 @@ async fn peers_are_dialled_from_the_advertised_address() {
 
 #[tokio::test]
 async fn port_is_shared_only_if_all_listeners_set_reuse_port() {
-    let free = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
-    let url = Url::parse(&format!("http://{free}")).unwrap();
+    let url = Url::parse(&free_url("http")).unwrap();
     let _first = Listener::bind(&url, true).await.unwrap();
     Listener::bind(&url, true).await.expect("both share the port");
     let refused = Listener::bind(&url, false).await.expect_err("this one does not share it");
