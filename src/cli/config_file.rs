@@ -19,7 +19,7 @@ use thiserror::Error;
 use super::{
     flags::{Flag, Shape, Value},
     server::unlike_etcd,
-    server_flags::Settings,
+    server_flags::{Settings, needs_a_value},
     size,
 };
 use crate::server::settings::{config::INITIAL_CLUSTER_DEFAULT, unlike_etcd::WhyIgnored};
@@ -323,8 +323,7 @@ fn apply(setting: &Setting, flag: &Flag<Settings>, settings: &mut Settings) -> R
     let key = setting.path.as_str();
     let text = match text_of(key, &setting.entry, flag)? {
         Some(text) => text,
-        // A template leaves the key without a value if its variable is unset. That must not give a plain archive.
-        None if flag.name == "backup-key-file" => String::new(),
+        None if needs_a_value(flag) => String::new(),
         None => return Ok(()),
     };
     if means_default(flag, &text) {

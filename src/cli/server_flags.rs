@@ -12,6 +12,7 @@ mod v2;
 
 use std::time::Duration as Time;
 
+pub(super) use self::backup::needs_a_value;
 use super::{
     flags::{Flag, Value},
     words::path,
@@ -454,7 +455,7 @@ mod tests {
     #[test]
     fn defaults_in_the_help_match_the_real_defaults() {
         for flag in SECTIONS.iter().flat_map(|(_, flags)| *flags) {
-            if ["snap-db-interval", "backup-key-file"].contains(&flag.name) {
+            if flag.name == "snap-db-interval" || super::needs_a_value(flag) {
                 assert_eq!(flag.default_text(), "", "no value stands for its default");
                 continue;
             }

@@ -4,6 +4,14 @@
 use super::{F, Value, flag};
 use crate::cli::words;
 
+const KEY_FILE: &str = "backup-key-file";
+
+/// Returns whether `flag` without a value is an error, and not the same as a missing flag. A template leaves the value
+/// out if its variable is unset, and that must not give a plain archive.
+pub(in crate::cli) fn needs_a_value(flag: &F) -> bool {
+    flag.name == KEY_FILE
+}
+
 pub(super) static BACKUP: &[F] = &[
     flag(
         "backup-url",
@@ -12,8 +20,7 @@ pub(super) static BACKUP: &[F] = &[
          members the same",
     ),
     flag(
-        "backup-key-file",
-        // An empty value, as from an unset variable, stays, and is refused: it must not give a plain archive.
+        KEY_FILE,
         Value::Text(|s, v| s.extensions.backup_key_file = Some(words::path(v))),
         "compress and encrypt what is written to --backup-url, with the first age key in this file; its other keys only \
          decrypt",
