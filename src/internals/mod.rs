@@ -18,7 +18,7 @@ pub use crate::runtime::task::{behind_others, work_in_batches};
 #[cfg(not(fuzzing))]
 pub use crate::server::peer::by_url::{call_member, fetch_absence, fetch_cluster, has_leader};
 pub use crate::server::{
-    member::stop_reason::StopReason,
+    member::{forcing::REACH_TIMEOUT as FORCE_REACH_TIMEOUT, stop_reason::StopReason},
     net::lookups::{LookupError, Lookups},
     relay::link::{Lane, RelayLink, RelayLinks},
     settings::member::Settings,

@@ -26,7 +26,7 @@ use crate::{
 };
 
 /// How long a force tries to reach each peer. After a reboot, routes and names may work a moment later than the member.
-const REACH_TIMEOUT: Duration = Duration::from_secs(5);
+pub const REACH_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a running peer gets to say whether it has removed this member.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);

@@ -28,7 +28,7 @@ mod deferred_reads;
 mod directory;
 mod disk;
 mod driver;
-mod forcing;
+pub(crate) mod forcing;
 mod gather;
 mod handle;
 mod handover;

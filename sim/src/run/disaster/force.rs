@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kontiki::wire::etcdserverpb as pb;
+use kontiki::{internals::FORCE_REACH_TIMEOUT, wire::etcdserverpb as pb};
 
 use super::{Disaster, Keys, SECOND, SERVES_WITHIN, contents};
 use crate::{
@@ -14,8 +14,8 @@ use crate::{
     drivers::host::Host,
 };
 
-/// A member that is being forced tries to reach its peers for five seconds, once it has read its log.
-const ASKS_FOR: Micros = 6 * SECOND;
+/// How long a member that is being forced tries to reach its peers, with a second to read its log first.
+const ASKS_FOR: Micros = FORCE_REACH_TIMEOUT.as_secs() * SECOND + SECOND;
 
 impl<H: Host> Disaster<'_, H> {
     pub(super) async fn force(&mut self, survivor: Address) -> Result<(), String> {
