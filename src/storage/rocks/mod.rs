@@ -158,26 +158,22 @@ impl RocksBackend {
     ) -> Result<Self, Fault> {
         let database = Arc::new(database);
         let writer = Writer::start(&database, &shared)?;
-        let inner = Inner {
-            writer: Some(writer),
-            database: Some(database),
-            location,
-            shared,
-            replaced: AtomicBool::new(false),
-            closer,
-        };
-        Ok(Self { inner: Arc::new(inner) })
+        Ok(Self::new(database, Some(writer), location, shared, closer))
     }
 
     fn read_only(database: Database, location: TablesDir, shared: SharedOptions) -> Self {
-        let inner = Inner {
-            writer: None,
-            database: Some(Arc::new(database)),
-            location,
-            shared,
-            replaced: AtomicBool::new(false),
-            closer: Arc::default(),
-        };
+        Self::new(Arc::new(database), None, location, shared, Arc::default())
+    }
+
+    fn new(
+        database: Arc<Database>,
+        writer: Option<Writer>,
+        location: TablesDir,
+        shared: SharedOptions,
+        closer: Arc<Closer>,
+    ) -> Self {
+        let replaced = AtomicBool::new(false);
+        let inner = Inner { writer, database: Some(database), location, shared, replaced, closer };
         Self { inner: Arc::new(inner) }
     }
 
