@@ -132,33 +132,34 @@ test_renewal_completes_an_interrupted_rotation() {
     openssl pkey -pubout -in cluster/clients/app/client.key | diff - <(openssl x509 -noout -pubkey -in cluster/clients/app/client.pem)
 }
 
-# promote_at leader|follower ID
-promote_at() (
-    # shellcheck source=/dev/null
-    source cluster/admin/env
-    endpoint="$(kontiki ctl endpoint status -w json | jq -er --arg role "$1" \
-        'map(select((.Status.isLearner | not) and (.Status.leader == .Status.header.member_id) == ($role == "leader")))[0].Endpoint')" &&
-        ETCDCTL_ENDPOINTS="$endpoint" kontiki ctl member promote "$2"
-)
-
-test_follower_promotes_a_learner_for_the_user_of_a_certificate() {
-    secure_cluster
-    kontiki cert member m4=127.0.0.4 >said
-    # shellcheck disable=SC2046 # The words of the printed command.
-    eventually as_root $(grep -o 'member add.*' said) >added
-    start_from_folder 4
-    eventually promote_at follower "$(awk '/^Member/ { print $2 }' added)"
-}
-
-test_member_joins_a_cluster_of_etcd() {
-    server="$ETCD/etcd" secure_cluster
+add_learner() {
     kontiki cert member m4=127.0.0.4 >said
     advised said 'Announce the member'
     # shellcheck disable=SC2046 # The words of the printed command.
     eventually as_root $(grep -o 'member add.*' said) >added
     start_from_folder 4
+}
+
+# promote_at leader|follower: promotes the learner at a member with that role.
+promote_at() (
+    # shellcheck source=/dev/null
+    source cluster/admin/env
+    endpoint="$(kontiki ctl endpoint status -w json | jq -er --arg role "$1" \
+        'map(select((.Status.isLearner | not) and (.Status.leader == .Status.header.member_id) == ($role == "leader")))[0].Endpoint')" &&
+        ETCDCTL_ENDPOINTS="$endpoint" kontiki ctl member promote "$(awk '/^Member/ { print $2 }' added)"
+)
+
+test_follower_promotes_a_learner_for_the_user_of_a_certificate() {
+    secure_cluster
+    add_learner
+    eventually promote_at follower
+}
+
+test_member_joins_a_cluster_of_etcd() {
+    server="$ETCD/etcd" secure_cluster
+    add_learner
     # A follower that runs etcd forwards the request without the certificate's user, so the leader refuses it.
-    eventually promote_at leader "$(awk '/^Member/ { print $2 }' added)"
+    eventually promote_at leader
     eventually as_root endpoint health
     grep -q 127.0.0.4 cluster/admin/env
 }
