@@ -220,10 +220,10 @@ impl Cluster {
         if self.cut.contains(&(from, to)) || self.raft(to).is_none() {
             return;
         }
-        self.say(format!("{to}: gets {}", Shown(&message)));
+        self.say(format_args!("{to}: gets {}", Shown(&message)));
         let is_snapshot = matches!(message.body, Body::Snapshot(_));
         if let Err(error) = self.input(to, Input::Receive(message)) {
-            self.say(format!("{to}: refuses: {error}"));
+            self.say(format_args!("{to}: refuses: {error}"));
         }
         if is_snapshot && self.raft(from).is_some() {
             let _ = self.input(from, Input::SnapshotSent { to, ok: true });
@@ -331,7 +331,9 @@ impl Cluster {
 
     fn apply(&mut self, id: NodeId, entry: Entry) {
         let stored = &self.node(id).stored;
-        let durable = stored.snapshot.last.index >= entry.index || stored.entries.contains(&entry);
+        // From the end, where the entry usually is.
+        let is_stored = stored.entries.iter().rev().any(|stored| *stored == entry);
+        let durable = stored.snapshot.last.index >= entry.index || is_stored;
         assert!(durable, "{id} applies {} before it is durable there", entry.index);
         let index = entry.index;
         let known = self.committed.entry(index).or_insert_with(|| entry.clone());
@@ -355,20 +357,20 @@ impl Cluster {
         let config = raft.configuration().clone();
         self.node(id).configs.insert(index, config);
         if let Err(error) = result {
-            self.say(format!("{id}: does not change: {error}"));
+            self.say(format_args!("{id}: does not change: {error}"));
         }
     }
 
-    fn say(&mut self, line: String) {
+    fn say(&mut self, line: std::fmt::Arguments<'_>) {
         if self.tracing {
-            self.trace.push(line);
+            self.trace.push(line.to_string());
         }
     }
 
     /// Asserts that a vote, vote request or append acknowledgement from member `id` relies only on state that is
     /// already durable on its disk.
     fn check_durable_before_send(&mut self, id: NodeId, message: &Message) {
-        let stored = self.node(id).stored.clone();
+        let stored = &self.node(id).stored;
         match &message.body {
             Body::AppendAccepted { matched } if *matched > Index(0) => {
                 assert!(stored.last().index >= *matched, "{id} accepted what it had not stored");
