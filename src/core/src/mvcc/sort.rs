@@ -145,6 +145,14 @@ mod tests {
     use super::*;
     use crate::types::Revision;
 
+    /// Values that tie are read again, in a further pass.
+    #[test]
+    fn values_do_not_tie_if_they_differ_in_the_three_bytes_after_what_they_share_with_the_pivot() {
+        let sorted: [&[u8]; 7] = [b"aaa", b"aab", b"maa", b"mmm", b"mzz", b"zza", b"zzz"];
+        let ranks = sorted.map(|value| rank(value, b"mmm"));
+        assert!(ranks.is_sorted_by(|smaller, greater| smaller < greater), "{ranks:x?}");
+    }
+
     proptest! {
         #[test]
         fn a_sort_with_a_limit_keeps_few_items(numbers in vec(0..9_i64, 0..200), wanted in 1..20_usize) {

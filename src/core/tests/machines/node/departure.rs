@@ -10,7 +10,11 @@ use kontiki_core::{
 pub const OWN_ID: NodeId = NodeId(1);
 
 /// Returns a follower of three voters, whose log has `payload` at index 2, not yet applied.
-pub fn follower(payload: Payload) -> Node<()> {
+fn follower(payload: Payload) -> Node<()> {
+    follower_with(payload, RaftOptions::new(OWN_ID, 0))
+}
+
+pub fn follower_with(payload: Payload, raft: RaftOptions) -> Node<()> {
     let config = Configuration::of_voters([1, 2, 3].map(NodeId));
     let restored = Restored {
         hard: HardState { term: Term(1), vote: None, commit: Index(1) },
@@ -20,7 +24,7 @@ pub fn follower(payload: Payload) -> Node<()> {
         config,
     };
     let options = NodeOptions {
-        raft: RaftOptions::new(OWN_ID, 0),
+        raft,
         accepts: |_| Ok(()),
         tick_ms: 100,
         request_timeout_ms: 7_000,

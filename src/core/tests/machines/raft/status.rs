@@ -93,3 +93,16 @@ fn restarted_state_hash_is_not_compared_with_an_old_one_but_is_reported_at_its_l
         assert_eq!(HashMismatch::of(Some(hash.index), true, false), HashMismatch::Outvoted(Index(64)));
     }
 }
+
+#[test]
+fn new_leader_has_committed_in_its_term_once_a_majority_has_its_first_entry() {
+    let mut raft = follower();
+    raft.step(Input::Campaign).expect("taken");
+    for pre in [true, false] {
+        receive(&mut raft, 3, Body::VoteReply { pre, granted: true }).expect("taken");
+    }
+    assert!(!raft.committed_in_term());
+
+    receive(&mut raft, 3, Body::AppendAccepted { matched: Index(5) }).expect("taken");
+    assert!(raft.committed_in_term());
+}
