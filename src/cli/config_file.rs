@@ -19,7 +19,7 @@ use thiserror::Error;
 use super::{
     flags::{Flag, Shape, Value},
     server::unlike_etcd,
-    server_flags::{Settings, needs_a_value},
+    server_flags::{Settings, backup::needs_a_value},
     size,
 };
 use crate::server::settings::{config::INITIAL_CLUSTER_DEFAULT, unlike_etcd::WhyIgnored};

@@ -2,7 +2,7 @@
 //! its value in `Settings`. The command line, the environment, the configuration file and `--help` all use these
 //! tables.
 
-mod backup;
+pub mod backup;
 mod checks;
 mod discovery;
 pub mod ignored;
@@ -12,7 +12,6 @@ mod v2;
 
 use std::time::Duration as Time;
 
-pub(super) use self::backup::needs_a_value;
 use super::{
     flags::{Flag, Value},
     words::path,
@@ -455,7 +454,7 @@ mod tests {
     #[test]
     fn defaults_in_the_help_match_the_real_defaults() {
         for flag in SECTIONS.iter().flat_map(|(_, flags)| *flags) {
-            if flag.name == "snap-db-interval" || super::needs_a_value(flag) {
+            if flag.name == "snap-db-interval" || super::backup::needs_a_value(flag) {
                 assert_eq!(flag.default_text(), "", "no value stands for its default");
                 continue;
             }

@@ -8,7 +8,7 @@ const KEY_FILE: &str = "backup-key-file";
 
 /// Returns whether `flag` without a value is an error, and not the same as a missing flag. A template leaves the value
 /// out if its variable is unset, and that must not give a plain archive.
-pub(in crate::cli) fn needs_a_value(flag: &F) -> bool {
+pub fn needs_a_value(flag: &F) -> bool {
     flag.name == KEY_FILE
 }
 
