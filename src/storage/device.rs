@@ -7,7 +7,7 @@
 use std::{io, path::Path};
 
 use super::{Disk, DiskFile as _, OpenMode};
-use crate::error::Fault;
+use crate::{error::Fault, types::common_prefix_len};
 
 /// Compares the page cache with the storage device for up to `bytes_max` bytes at `offset` of an append-only file, and
 /// returns a corruption error if they differ. Returns the number of bytes compared, which is 0 at the end of the file
@@ -24,7 +24,7 @@ pub(crate) fn compare(disk: &impl Disk, path: &Path, offset: u64, bytes_max: usi
     if cached[..count] == stored[..count] {
         return Ok(count);
     }
-    let equal = cached.iter().zip(&stored).take_while(|(cached, stored)| cached == stored).count();
+    let equal = common_prefix_len(&cached, &stored);
     Err(Fault::corrupt(format!(
         "the backend is corrupt: the device and the page cache differ in {} at offset {}",
         path.display(),

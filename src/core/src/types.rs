@@ -212,6 +212,19 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     }
 }
 
+/// Returns the number of bytes with which both `left` and `right` begin.
+#[doc(hidden)]
+pub fn common_prefix_len(left: &[u8], right: &[u8]) -> usize {
+    // Keys may share thousands of bytes, and a block is compared in about the time of a byte.
+    const BLOCK_BYTES: usize = 32;
+
+    let blocks = left.chunks_exact(BLOCK_BYTES).zip(right.chunks_exact(BLOCK_BYTES));
+    let equal_blocks = blocks.take_while(|(left_block, right_block)| left_block == right_block).count();
+    let skipped = equal_blocks * BLOCK_BYTES;
+    let bytes = left[skipped..].iter().zip(&right[skipped..]);
+    skipped + bytes.take_while(|(left_byte, right_byte)| left_byte == right_byte).count()
+}
+
 /// A key's state at one revision (etcd's `mvccpb.KeyValue`). In a tombstone, only `key` and `modified` are set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyValue {
@@ -249,6 +262,19 @@ impl Instant {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn common_prefix_ends_at_the_first_difference_or_with_the_shorter_input() {
+        let key: Vec<u8> = (0..100).collect();
+        for length in 0..key.len() {
+            let mut changed = key.clone();
+            changed[length] ^= 1;
+            assert_eq!(common_prefix_len(&key, &changed), length);
+            assert_eq!(common_prefix_len(&key, &key[..length]), length);
+            assert_eq!(common_prefix_len(&key[..length], &key), length);
+        }
+        assert_eq!(common_prefix_len(&key, &key), key.len());
+    }
 
     #[test]
     fn prefix_end_increments_the_last_byte_below_0xff() {

@@ -10,7 +10,7 @@ use std::{cmp::Ordering, ops::Range};
 use bytes::Bytes;
 
 use super::{Error, index::Size};
-use crate::types::SubRevision;
+use crate::types::{SubRevision, common_prefix_len};
 
 /// One key of a range that is being sorted: its sort rank, and the revision and size of its backend row.
 #[derive(Clone, Copy)]
@@ -129,7 +129,7 @@ fn rank(value: &[u8], pivot: &[u8]) -> u64 {
     if side == Ordering::Equal {
         return EQUAL;
     }
-    let shared = value.iter().zip(pivot).take_while(|(one, other)| one == other).count();
+    let shared = common_prefix_len(value, pivot);
     let next = (shared..shared + 3).fold(0, |next, at| next << 8 | u64::from(*value.get(at).unwrap_or(&0)));
     if side == Ordering::Less {
         (shared as u64) << 24 | next

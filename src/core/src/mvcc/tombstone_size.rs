@@ -5,7 +5,10 @@
 //! before it only once.
 
 use super::{index::past_end, store::Store};
-use crate::{table::Tables, types::KeyRange};
+use crate::{
+    table::Tables,
+    types::{KeyRange, common_prefix_len},
+};
 
 /// The bytes that a tombstone takes on disk besides its key.
 const ROW_BYTES: u64 = 24;
@@ -16,7 +19,7 @@ const SAMPLED_KEYS: usize = 256;
 /// Estimates the bytes on disk of a tombstone that holds `key`, and follows one that holds `previous`.
 #[doc(hidden)]
 pub fn tombstone_bytes(previous: &[u8], key: &[u8]) -> u64 {
-    let shared = previous.iter().zip(key).take_while(|(one, other)| one == other).count();
+    let shared = common_prefix_len(previous, key);
     ROW_BYTES + (key.len() - shared) as u64
 }
 

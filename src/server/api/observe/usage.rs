@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     mvcc::KvRef,
-    types::{KeyRange, LeaseId, RangeEnd},
+    types::{KeyRange, LeaseId, RangeEnd, common_prefix_len},
     watch::{Frame, StreamId},
 };
 
@@ -168,7 +168,7 @@ impl RequestUsage {
 
 /// Returns the length of the prefix that all keys in the range `[start, end)` share.
 fn shared_by_range(start: &[u8], end: &[u8]) -> usize {
-    let same = start.iter().zip(end).take_while(|(a, b)| a == b).count();
+    let same = common_prefix_len(start, end);
     let ends_prefix =
         end.len() == same + 1 && start.get(same).is_some_and(|byte| byte.checked_add(1) == Some(end[same]));
     same + usize::from(ends_prefix)

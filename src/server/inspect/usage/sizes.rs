@@ -6,6 +6,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 use super::survey::Survey;
 use crate::{
     mvcc::{DEPTH_MAX, KEY_BYTES_MAX, KeyFacts, Sizes, prefix_ends},
+    types::common_prefix_len,
     wire::kontikipb::PrefixSize,
 };
 
@@ -61,7 +62,7 @@ impl Survey for Largest {
 
     fn visit(&mut self, KeyFacts { key, sizes, .. }: KeyFacts<'_>) {
         if !key.starts_with(&self.path) {
-            self.close(key.iter().zip(&self.path).take_while(|(a, b)| a == b).count());
+            self.close(common_prefix_len(key, &self.path));
         }
         let (depth, (length, _)) = (self.open.len() - 1, self.open[self.open.len() - 1]);
         self.path.truncate(length);

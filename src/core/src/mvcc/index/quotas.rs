@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, ops::Bound};
 use bytes::Bytes;
 
 use super::entry::{Entry, Older};
-use crate::types::Revision;
+use crate::types::{Revision, common_prefix_len};
 
 /// The overhead in bytes that quotas count for each revision besides its key-value: the key and the header of its
 /// backend row. The backend size quota counts the same.
@@ -127,7 +127,7 @@ impl Quotas {
             if key.starts_with(before) {
                 return Some(before);
             }
-            key = &key[..key.iter().zip(before).take_while(|(one, other)| one == other).count()];
+            key = &key[..common_prefix_len(key, before)];
         }
     }
 

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     mvcc::values::{Malformed, take, take_varint},
-    types::{LeaseId, Revision},
+    types::{LeaseId, Revision, common_prefix_len},
     varint::put_varint,
 };
 
@@ -41,7 +41,7 @@ impl Entry {
         if older.is_empty() && !with_head {
             return false;
         }
-        let shared = self.key.iter().zip(before).take_while(|(a, b)| a == b).count();
+        let shared = common_prefix_len(&self.key, before);
         put_varint(out, shared as u64);
         put_varint(out, (self.key.len() - shared) as u64);
         out.put_slice(&self.key[shared..]);
