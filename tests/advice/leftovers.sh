@@ -13,14 +13,20 @@ start_from_file() {
 enable_auth() { ctl 1 user add root:secret && ctl 1 auth enable; }
 logs_in() { curl -sf http://127.0.0.1:2379/v3/auth/authenticate -d "$(jq -n '{ name: $ARGS.positional[0], password: $ARGS.positional[1] }' --args "$@")" >/dev/null; }
 
+# takeover_check_says TEXT: the check of etcd.yml must pass, and its output is left in `said`.
+takeover_check_says() {
+    kontiki --config-file etcd.yml --check-takeover >said || fail "the check has failed: $(cat said)"
+    has_text said "$1"
+}
+
 test_takeover_refuses_only_what_would_open_access() {
     local leftover
     member_flags 1 | sed 's/^--//; s/=/: /' >usual.yml
     printf '%s\n' 'enable-v2: true' 'proxy: "off"' 'experimental-compaction-batch-limit: 500' | cat usual.yml - >etcd.yml
     server="$ETCD/etcd" start_from_file
     write 1
-    kontiki --config-file etcd.yml --check-takeover >said
-    has_text said 'etcd has ignored enable-v2, and Kontiki obeys it'
+    # What etcd ignores depends on the cluster's version, which reaches its backend a moment after it starts to serve.
+    eventually takeover_check_says 'etcd has ignored enable-v2, and Kontiki obeys it'
     not has_text said proxy
     enable_auth
     stop 1

@@ -126,6 +126,8 @@ async fn members_with_equal_disks_refuse_writes_and_recover_after_a_compaction()
     until("writes are refused", async || put(member, "data/more").await.is_err()).await;
     let refused = member.ctl().line("lease grant 60").run().await.result().expect_err("a lease adds data");
     assert!(refused.contains(NO_SPACE), "{refused}");
+    // Two low peers suffice for a refusal, even before this member has measured its own disk.
+    until("the member is low", async || cluster.log(0).contains("this member is low on disk space")).await;
     advised(&cluster.log(0), "free up `needs_bytes`, or delete keys and compact");
     ctl(member, "del data/ --prefix").await;
     compact(member).await;
