@@ -190,11 +190,11 @@ impl Excuse {
         COUNTS.take()
     }
 
-    /// Runs `check` without counting the exemptions that it uses. This is for a preliminary check that the final check
-    /// repeats.
+    /// Runs `check` without counting the exemptions that it uses, or the rules that it judges. This is for a preliminary
+    /// check that the final check repeats.
     pub fn uncounted<T>(check: impl FnOnce() -> T) -> T {
         let counts = COUNTS.take();
-        let result = check();
+        let result = super::judged::uncounted(check);
         COUNTS.set(counts);
         result
     }

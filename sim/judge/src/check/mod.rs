@@ -33,6 +33,8 @@ pub mod backup;
 #[doc(hidden)]
 pub mod bank;
 mod excuses;
+#[doc(hidden)]
+pub mod judged;
 pub mod kv;
 pub mod lease;
 pub mod ledger;
@@ -45,6 +47,8 @@ pub mod promises;
 pub mod proxy;
 pub mod raft;
 pub mod revision;
+#[doc(hidden)]
+pub mod rule_list;
 pub mod rules;
 #[doc(hidden)]
 pub mod space;
