@@ -13,6 +13,7 @@ use super::kv::types::{Kv, show};
 /// Returns a violation if the backup is older than `seen`, a response header that its member had sent before the backup
 /// was requested. `restored` is a read of the restored cluster.
 pub fn stale(seen: &pb::ResponseHeader, restored: &pb::RangeResponse) -> Option<String> {
+    crate::judged!("backup/stale");
     let revision = restored.header.as_ref().map_or(0, |header| header.revision);
     (revision < seen.revision).then(|| {
         let seen = seen.revision;
@@ -25,7 +26,8 @@ pub fn stale(seen: &pb::ResponseHeader, restored: &pb::RangeResponse) -> Option<
 pub fn leaseless(leases: &pb::LeaseLeasesResponse, restored: &pb::RangeResponse) -> Option<String> {
     let there: BTreeSet<i64> = leases.leases.iter().map(|lease| lease.id).collect();
     let keys = restored.kvs.iter().filter_map(Kv::from_raw);
-    let lost = keys.filter(|kv| kv.lease != 0).find(|kv| !there.contains(&kv.lease))?;
+    let mut leased = keys.filter(|kv| kv.lease != 0).inspect(|_| crate::judged!("backup/lease"));
+    let lost = leased.find(|kv| !there.contains(&kv.lease))?;
     let key = show(&lost.key);
     Some(format!("backup/lease: {key} was restored on lease {}, which was not", lost.lease))
 }

@@ -38,6 +38,7 @@ pub fn check(history: &History) -> Vec<Violation> {
             return None;
         };
         (*request == read_all(request.serializable)).then_some(())?;
+        crate::judged!("bank/total");
         let total = accounts(response).map(|all| all.iter().map(|(_, balance)| balance).sum::<i64>());
         (total != Some(0)).then(|| violation("bank/total", format!("the balances sum to {total:?}"), &[op]))
     };

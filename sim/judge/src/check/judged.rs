@@ -42,6 +42,15 @@ pub fn count(position: usize) {
     COUNTS.with_borrow_mut(|counts| counts[position] += 1);
 }
 
+/// Counts one judgement of the rule `name`, for a check that learns the name only at run time. It searches [`RULES`],
+/// so frequent checks use [`judged!`](crate::judged!).
+///
+/// # Panics
+/// If there is no such rule.
+pub fn count_by_name(name: &str) {
+    count(position_of(name));
+}
+
 /// Returns how often each rule was judged on this thread, and resets the counts.
 pub fn take_counts() -> impl Iterator<Item = (&'static Rule, u64)> {
     RULES.iter().zip(COUNTS.replace([0; RULES.len()]))

@@ -190,6 +190,7 @@ impl<'a> Leases<'a> {
                 self.logs.entry(request.id).or_default().open_grants.push(op);
             }
             (Call::LeaseKeepAlive(request), Outcome::Ok(Reply::LeaseKeepAlive(reply))) => {
+                crate::judged!("lease/order");
                 if reply.id != request.id {
                     self.report(
                         "lease/order",
@@ -444,6 +445,9 @@ impl<'a> Leases<'a> {
             let passed = Micros(passed.0.saturating_sub(drift(passed)));
             let left = ((ttl.0 - passed.0.min(ttl.0)) / 1_000_000) as i64 + 1;
             let most = left + more * (terms.len() as i64 - 1).max(0);
+            if terms.len() > 1 {
+                crate::judged!("lease/starts-anew");
+            }
             if reply.ttl > most {
                 let text = format!(
                     "{} at {} was answered with {}, at most {most} s are left of lease {lease:x}, granted at {granted}",

@@ -28,6 +28,7 @@ const CONVERGES_WITHIN: Micros = Micros::from_secs(1);
 /// Returns a violation if `messages`, the number of Raft messages sent so far in the run, is so high that the members
 /// must be in a livelock.
 pub fn rest(messages: usize) -> Option<String> {
+    crate::judged!("liveness/rest");
     (messages > MESSAGES_MAX)
         .then(|| format!("liveness/rest: members have sent {messages} messages and go on"))
 }
@@ -35,6 +36,7 @@ pub fn rest(messages: usize) -> Option<String> {
 /// Returns a violation unless `outcome` is a success. It is the outcome of a probing read or write at `member`, which
 /// should be serving `since` after the last fault.
 pub fn serves(member: u32, outcome: &Outcome, since: Micros) -> Option<String> {
+    crate::judged!("liveness");
     let seconds = since.0 / 1_000_000;
     (!matches!(outcome, Outcome::Ok(_)))
         .then(|| format!("liveness: {seconds} s after the last fault member {member} answers {outcome:?}"))
@@ -49,6 +51,7 @@ pub fn writes_soon(since: Micros, last: Option<&Outcome>) -> String {
 /// Returns a violation if the leader changed during a period without faults. `before` and `now` are the (member, term)
 /// of the leader at its start and end; `now` is `None` if there is no leader.
 pub fn leads_on(before: (u32, u64), now: Option<(u32, u64)>) -> Option<String> {
+    crate::judged!("liveness/leader");
     let (member, term) = before;
     (now != Some(before)).then(|| {
         format!("liveness/leader: member {member} led in term {term} and was deposed without a fault: now it is {now:?}")
@@ -58,6 +61,7 @@ pub fn leads_on(before: (u32, u64), now: Option<(u32, u64)>) -> Option<String> {
 /// Checks that reads are scheduled fairly. Returns a violation if a short read that competed with long reads `took`
 /// more time than `long_read`, the duration of one long read alone.
 pub fn takes_turns(took: Micros, long_read: Micros) -> Option<String> {
+    crate::judged!("liveness/fair");
     (took > long_read)
         .then(|| format!("liveness/fair: a short read took {took}, and a long one alone takes {long_read}"))
 }
@@ -133,9 +137,13 @@ fn calls(history: &History) -> Vec<Violation> {
             Some(_) if has_lagging_target(history, op) => continue,
             Some(took) if op.outcome.is_unknown() => format!("failed after {took}: {:?}", op.outcome),
             Some(took) if took > settings.calm_op_max => format!("took {took}"),
-            Some(_) => continue,
+            Some(_) => {
+                crate::judged!("liveness/calls");
+                continue;
+            }
             None => "was never answered".to_owned(),
         };
+        crate::judged!("liveness/calls");
         let text = format!("{} {text}, though the cluster was healthy since {calm}", describe(op));
         violations.push(violation("liveness/calls", text, &[op]));
     }
@@ -162,6 +170,9 @@ fn convergence(history: &History) -> Vec<Violation> {
         return Vec::new();
     }
     let newest = settings.calm_nodes.iter().filter_map(|node| due.get(node)).max().copied().unwrap_or(0);
+    if last.len() > 1 && newest > 0 {
+        crate::judged!("liveness/converge");
+    }
     // A member without any recorded batch was not being observed.
     let behind = |node: &&u64| last.get(node).is_some_and(|index| index + settings.lag_max < newest);
     let tell = |node: &u64| {
@@ -181,6 +192,7 @@ fn catching_up(history: &History) -> Option<Violation> {
     let mut sent: BTreeMap<u64, (Option<u64>, usize)> = BTreeMap::new();
     for message in history.messages.iter().filter(|message| message.at >= from) {
         if let Fact::Snapshot { last, .. } = &message.fact {
+            crate::judged!("liveness/snapshots");
             sent.entry(message.to).or_default().0 = Some(last.index);
         } else if let Fact::AppendAccepted { matched } = message.fact
             && let Some((awaited, passed)) = sent.get_mut(&message.from)

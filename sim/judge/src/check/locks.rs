@@ -250,6 +250,11 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut spans: Vec<(&Held, Micros)> = history.held.iter().map(|held| (held, until(held))).collect();
     spans.sort_by_key(|(held, _)| held.from);
     for (number, (held, until)) in spans.iter().enumerate() {
+        let is_rival = |other: &Held| other.name == held.name && other.key != held.key;
+        let has_rival = history.held.iter().any(is_rival);
+        if has_rival && held.from < *until {
+            crate::judged!("locks/exclusive");
+        }
         let during = spans[number + 1..].iter().take_while(|(other, _)| other.from < *until);
         // Skip holders whose key may already have been gone when their response arrived.
         for (other, _) in during.filter(|(other, until)| other.from <= *until) {
@@ -268,6 +273,9 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
         let now = newest(history, timeline, held.from);
         if now > timeline.sound_until {
             continue;
+        }
+        if has_rival {
+            crate::judged!("locks/in-turn");
         }
         let mut end = held.name.clone().into_bytes();
         if let Some(last) = end.last_mut() {

@@ -26,6 +26,7 @@ fn added(op: &Op) -> Option<Violation> {
         return None;
     };
     let member = reply.member.as_ref()?;
+    crate::judged!("members/added");
     let kind = |learner| if learner { "learner" } else { "voter" };
     (member.is_learner != asked.is_learner).then(|| {
         let text = format!(
@@ -87,6 +88,9 @@ pub(super) fn check_knowing(history: &History, has_ledger: bool) -> Vec<Violatio
             some.map(|member| member.id).collect::<BTreeSet<u64>>()
         };
         let said = (of(false), of(true));
+        if !members.is_empty() && !known.is_empty() {
+            crate::judged!("members/listed");
+        }
         let is_right = match members {
             [] => has_ledger || may_list_no_members(history, op),
             _ => known.is_empty() || known.contains(&said),

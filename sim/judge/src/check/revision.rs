@@ -97,6 +97,7 @@ fn backwards(member: u64, mut ops: Vec<&Op>) -> Vec<Violation> {
         }
         for (what, newest) in [("revision", revision), ("term", term)] {
             let Some(newest) = newest else { continue };
+            crate::judged!("header/monotonic");
             let (was, is) = match what {
                 "revision" => (numbers(newest).0, numbers(op).0),
                 _ => (numbers(newest).1 as i64, numbers(op).1 as i64),

@@ -45,6 +45,9 @@ fn judge(op: &Op) -> Option<Violation> {
     if is_refusal(&op.outcome) && !may_be_refused(&op.call) {
         return Some(violation("space/refusal", format!("{:?} got NOSPACE", op.call), &[op]));
     }
+    if matches!(op.outcome.reply(), Some(Reply::Alarm(_))) {
+        crate::judged!("space/alarm");
+    }
     match op.outcome.reply() {
         Some(Reply::Alarm(listed)) if !listed.alarms.is_empty() => {
             Some(violation("space/alarm", format!("the alarms are {:?}", listed.alarms), &[op]))
@@ -61,6 +64,7 @@ pub fn check(history: &History) -> Vec<Violation> {
 /// Returns a violation if `member`, whose disk only clients fill, is full. It has `room` free bytes, and `unflushed`
 /// bytes still to flush.
 pub fn stays_above_full(member: u32, room: u64, unflushed: u64) -> Option<String> {
+    crate::judged!("space/full");
     (room < FULL_BYTES + unflushed).then(|| {
         format!("space/full: clients have left member {member} {room} free bytes, with {unflushed} to flush")
     })
@@ -68,23 +72,27 @@ pub fn stays_above_full(member: u32, room: u64, unflushed: u64) -> Option<String
 
 /// Returns a violation if `outcome`, that of a write at `member` of a quorum with room, is NOSPACE.
 pub fn quorum_admits(member: u32, outcome: &Outcome) -> Option<String> {
+    crate::judged!("space/quorum");
     is_refusal(outcome)
         .then(|| format!("space/quorum: member {member} refuses a write, and a quorum has room"))
 }
 
 /// Returns a violation unless the `leader` is one of the members `with_room`, of which a quorum is above the low mark.
 pub fn leader_has_room(leader: Option<u32>, with_room: &[u32]) -> Option<String> {
+    crate::judged!("space/leader");
     (!leader.is_some_and(|leader| with_room.contains(&leader)))
         .then(|| format!("space/leader: the leader is {leader:?}, and the members {with_room:?} have room"))
 }
 
 /// Returns a violation unless `member`, which has the space or the reserve for a start, `is_serving`.
 pub fn has_started(member: u32, is_serving: bool) -> Option<String> {
+    crate::judged!("space/start");
     (!is_serving).then(|| format!("space/start: member {member} does not start on its filled disk"))
 }
 
 /// Returns a violation if `count` restarts after a failed write are too many. The last was that of `member`, for the
 /// reason `why`.
 pub fn restarts(member: u32, count: u32, why: &str) -> Option<String> {
+    crate::judged!("space/restarts");
     (count > RESTARTS_MAX).then(|| format!("space/restarts: member {member} makes restart {count}: {why}"))
 }

@@ -42,6 +42,9 @@ fn states(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     for state_hash in state_hashes(history) {
         let (hash, node) = *first.entry(state_hash.index).or_insert((state_hash.hash, state_hash.node));
+        if node != state_hash.node {
+            crate::judged!("state/hash");
+        }
         if hash != state_hash.hash {
             let text = format!(
                 "at index {} the state of {:x} has the hash {:016x}, and that of {node:x} has {hash:016x}",
@@ -69,6 +72,7 @@ fn revisions(history: &History) -> Vec<Violation> {
     }
     let mut before = 0;
     for (index, (revision, node)) in first {
+        crate::judged!("state/revision");
         if revision < before {
             let text =
                 format!("at index {index} the store of {node:x} is at revision {revision}, after {before}");
@@ -92,6 +96,9 @@ fn hash_kv(history: &History) -> Vec<Violation> {
             continue;
         }
         let (hash, other) = *first.entry((at, reply.compact_revision)).or_insert((reply.hash, op));
+        if other.id != op.id {
+            crate::judged!("state/hash-kv");
+        }
         if hash != reply.hash {
             let text = format!(
                 "the keys of members {} and {} have the hashes {:08x} and {hash:08x} at revision {at}",
@@ -107,6 +114,7 @@ fn hash_kv(history: &History) -> Vec<Violation> {
 /// the ids of the members that CORRUPT alarms name, or that repaired themselves. Returns a violation unless that is
 /// exactly `apart`.
 pub fn blame(apart: u64, accused: &[u64]) -> Option<String> {
+    crate::judged!("state/blame");
     (accused != [apart]).then(|| {
         format!(
             "state/blame: member {apart:x} has another state than the others, and those accused are {accused:x?}"
@@ -118,6 +126,7 @@ pub fn blame(apart: u64, accused: &[u64]) -> Option<String> {
 /// says for each member whether it is still running. The leader must keep such an operation out of the log, where it
 /// would stop all members.
 pub fn stopped_by_the_unknown(run: &[bool]) -> Option<String> {
+    crate::judged!("state/unknown-operation");
     let any = run.iter().any(|runs| !runs);
     any.then(|| {
         "state/unknown-operation: a peer forwarded an unknown operation to the members, and one stopped"

@@ -46,6 +46,9 @@ impl Alarms {
     /// must be known to have been served or rejected. A `Status` call must go to a member that has applied all earlier
     /// calls.
     pub fn step(&mut self, call: &Call, outcome: &Outcome) -> Option<String> {
+        if !outcome.is_unknown() {
+            crate::judged!("api/alarm");
+        }
         let wrong = match (call, outcome) {
             (Call::Alarm(request), Outcome::Ok(Reply::Alarm(told))) => {
                 let mut listed: Vec<_> =

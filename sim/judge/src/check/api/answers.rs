@@ -99,6 +99,9 @@ impl Served {
         }
         let steady = !self.leader_changed;
         Excuse::ChangingLeader.applies(self.wants_leader && !steady);
+        if self.wants_leader && steady {
+            crate::judged!("api/has-leader");
+        }
         if status.is_some_and(|status| is(status, NO_LEADER)) {
             let why = if self.wants_leader { "its member had one" } else { "it had not asked for one" };
             return (!self.wants_leader || steady && self.before.leader.is_some())
@@ -116,6 +119,9 @@ impl Served {
         let enforced = !self.may_be_relayed
             && self.before.auth_revision.is_some()
             && self.before.auth_revision == self.after.auth_revision;
+        if enforced {
+            crate::judged!("api/forbidden");
+        }
         (enforced && !status.is_some_and(is_circumstantial)).then(|| {
             format!("a user without roles was not denied it; its error is {:?}", status.map(Status::message))
         })
@@ -126,6 +132,7 @@ impl Served {
     pub fn compacted_under(&self, revision: i64) -> Option<String> {
         let (read, compacted) =
             (if revision > 0 { revision } else { self.before.header.revision.0 }, self.compacted);
+        crate::judged!("api/revision");
         (read >= compacted)
             .then(|| format!("it failed as compacted at revision {read}, which is kept from {compacted} on"))
     }
@@ -133,6 +140,7 @@ impl Served {
     /// Returns a violation unless the response header names the serving member and a revision that this member had
     /// while it served the request.
     pub fn header(&self, header: Option<&pb::ResponseHeader>) -> Option<String> {
+        crate::judged!("api/header");
         let (before, after) = (self.before.header, self.after.header);
         let Some(header) = header else { return Some("it has no header".to_owned()) };
         let newest = if self.may_be_relayed { i64::MAX } else { after.revision.0 };
@@ -194,6 +202,9 @@ impl Served {
     fn learner(&self, call: &Call, status: Option<&Status>) -> Option<String> {
         let allowed =
             matches!(call, Call::Status(_) | Call::Range(pb::RangeRequest { serializable: true, .. }));
+        if self.before.learner && self.after.learner {
+            crate::judged!("api/learner");
+        }
         let wrong = match status {
             Some(status) => {
                 allowed && Refusal::of_text(status.message()) == Some(Refusal::NotSupportedForLearner)
@@ -213,6 +224,9 @@ impl Served {
             _ => return None,
         };
         let (had, compacted) = (self.before.header.revision.0, self.compacted);
+        if is(status, FUTURE) || is(status, COMPACTED) {
+            crate::judged!("api/revision");
+        }
         let wrong =
             is(status, FUTURE) && asked <= had || is(status, COMPACTED) && (asked <= 0 || asked >= compacted);
         wrong.then(|| {
@@ -224,10 +238,12 @@ impl Served {
         match (call, reply) {
             (_, Reply::Status(status)) => {
                 let (before, after) = (self.before.status.as_ref()?, self.after.status.as_ref()?);
+                crate::judged!("api/maintenance");
                 self.status(status, before, after).map(|field| format!("{field} is wrong in {status:?}"))
             }
             (Call::HashKv(request), Reply::HashKv(hash)) => {
                 let now = hash.header.as_ref()?.revision;
+                crate::judged!("api/maintenance");
                 let asked = if request.revision == 0 { now } else { request.revision };
                 let compacted = -1..=self.compacted.min(if asked < 0 { now } else { asked }).max(0);
                 (hash.hash_revision != asked || asked > now || !compacted.contains(&hash.compact_revision))
@@ -275,6 +291,7 @@ impl Served {
             (_, Reply::MemberList(told))
                 if self.before.members == self.after.members && !self.may_be_relayed =>
             {
+                crate::judged!("api/members");
                 let known = self
                     .after
                     .members
@@ -287,6 +304,12 @@ impl Served {
             }
             _ => true,
         };
+        if matches!(
+            reply,
+            Reply::MemberAdd(_) | Reply::MemberRemove(_) | Reply::MemberUpdate(_) | Reply::MemberPromote(_)
+        ) {
+            crate::judged!("api/members");
+        }
         (!right).then(|| format!("{call:?} was answered with {reply:?}"))
     }
 

@@ -58,6 +58,7 @@ pub fn wrong(
                 }
             }
         };
+        crate::judged!("api/observe");
         if !follows {
             let after = previous.map_or("first".to_owned(), |last| format!("after {}", show_kv(&last)));
             return Some(format!("{} at revision {now} can't come {after}", show_kv(&kv)));

@@ -201,6 +201,9 @@ pub fn unmet(required: Error, status: Option<&Status>) -> Option<String> {
     let met = status.is_some_and(|status| {
         is(status, required) || Excuse::OtherRefusal.applies(is_circumstantial(status))
     });
+    if status.is_none_or(|status| is(status, required) || !is_circumstantial(status)) {
+        crate::judged!("api/refusal");
+    }
     let got = status.map(|status| (status.code(), status.message()));
     (!met).then(|| format!("it must be refused with {required:?}, and its error is {got:?}"))
 }

@@ -20,6 +20,7 @@ pub fn join_range(
     keys_max: usize,
     bytes_max: usize,
 ) -> Result<pb::RangeResponse, String> {
+    crate::judged!("api/range-stream");
     let (count, mut joined) = (parts.len(), pb::RangeResponse::default());
     for (part, number) in parts.into_iter().zip(1..) {
         let part = part.range_response.unwrap_or_default();

@@ -381,6 +381,13 @@ impl<'a> Judge<'a> {
         !restarted && last.is_some_and(|(_, at)| at >= index)
     }
 
+    /// Returns whether `op` was served with a token that its member had no reason to reject.
+    fn is_served_with_sure_token(&self, op: &'a Op) -> bool {
+        op.outcome.reply().is_some()
+            && self.token(op.client, op.user.as_deref(), op.start).is_some()
+            && !self.tokens_of(op).any(|token| self.may_be_unknown(token, op))
+    }
+
     fn call(&mut self, op: &'a Op) {
         let Some((by, needs)) = judged_by(&op.call) else { return };
         match &op.outcome {
@@ -406,6 +413,7 @@ impl<'a> Judge<'a> {
             self.report("authz/denied", text, op);
         }
         if is(Refusal::UserEmpty) && !adds_unnamed_user(&op.call) {
+            crate::judged!("authz/nobody");
             let wrong = match (op.user.is_some(), token) {
                 (false, _) => !self.facts.may_be_on(Micros(0), end),
                 // Wrong if the member had applied the token's entry, and auth has been enabled ever since.
@@ -477,6 +485,9 @@ impl<'a> Judge<'a> {
         let (from, to) = (op.start, op.end.unwrap_or(op.start));
         let right = self.facts.may_be_password(&request.name, &request.password, from, to);
         let wrong = self.facts.may_not_be_password(&request.name, &request.password, from, to);
+        if !op.outcome.is_unknown() && !self.facts.may_be_off(from, to) {
+            crate::judged!("authz/enabled");
+        }
         match &op.outcome {
             Outcome::Ok(_) if !right || !self.facts.may_be_on(from, to) => {
                 let text = format!("{} gave {} a token for a wrong password", describe(op), request.name);
@@ -506,6 +517,7 @@ fn adds_unnamed_user(call: &Call) -> bool {
 /// Checks that a token stays valid while it is in use, and expires when it is not. `idle` says whether the token had
 /// been unused for longer than its TTL. Returns a violation if the call's `outcome` does not match that.
 pub fn token_life(idle: bool, outcome: &Outcome) -> Option<String> {
+    crate::judged!("authz/token-life");
     let ended = matches!(outcome, Outcome::Refused { message, .. } if *message == Refusal::InvalidAuthToken.to_string());
     let what = if idle { "was idle for longer than it lasts" } else { "was used all the time" };
     (ended != idle).then(|| format!("authz/token-life: a token {what}, and the answer is {outcome:?}"))
@@ -521,6 +533,10 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     for op in &history.ops {
         judge.call(op);
         judge.authenticate(op);
+    }
+    // Counted once, because the exemption is too slow to compute for each served call.
+    if history.ops.iter().any(|op| judge.is_served_with_sure_token(op)) {
+        crate::judged!("authz/token");
     }
     let mut opened: BTreeMap<u64, Micros> = BTreeMap::new();
     for log in &history.watches {

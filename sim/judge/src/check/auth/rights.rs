@@ -292,6 +292,7 @@ impl Facts {
                     most += change.moves.1;
                 }
             }
+            crate::judged!("authz/revision");
             if !(least..=most).contains(&revision) {
                 let text = format!(
                     "{} returned auth revision {revision}, and the changes that were made make it {least} to {most}",

@@ -103,6 +103,9 @@ impl Claims {
                 }
             }
             let Some(claim) = claim(at, op) else { continue };
+            if claim.wrote && !claims.writes.is_empty() {
+                crate::judged!("linear/one-write-a-revision");
+            }
             if !claim.wrote {
                 claims.reads.push(claim);
             } else if let Some(other) = claims.writes.insert(claim.revision, claim) {

@@ -89,9 +89,13 @@ fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<
     let (revisions, serializable) = asked(&op.call);
     let (oldest, newest) = (*revisions.iter().min()?, *revisions.iter().max()?);
 
+    let is_linearizable_range = !serializable && matches!(op.call, Call::Range(_));
+    if is_linearizable_range && !op.outcome.is_unknown() && compactions.certain(op, oldest).is_some() {
+        crate::judged!("compaction/gone");
+    }
     match &op.outcome {
         // Only ranges are checked: a transaction succeeds if the branch that it took reads no compacted revision.
-        Outcome::Ok(_) if !serializable && matches!(op.call, Call::Range(_)) => {
+        Outcome::Ok(_) if is_linearizable_range => {
             let gone = compactions.certain(op, oldest)?;
             let text = format!(
                 "{} was answered, though {} had been done before it started",
@@ -101,6 +105,9 @@ fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<
             Some(violation("compaction/gone", text, &[op, gone]))
         }
         Outcome::Refused { message, .. } if *message == Refusal::Compacted.to_string() => {
+            if oldest >= -1 {
+                crate::judged!("compaction/refused");
+            }
             let text = format!("{} was refused as compacted, and nobody had asked for that", describe(op));
             // etcd 3.5.1 also rejects `HashKV` at exactly the compaction revision.
             let kept = if matches!(op.call, Call::HashKv(_)) { oldest } else { oldest + 1 };
@@ -109,6 +116,9 @@ fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<
                 .then(|| violation("compaction/refused", text, &[op]))
         }
         Outcome::Refused { message, .. } if *message == Refusal::FutureRevision.to_string() => {
+            if !serializable {
+                crate::judged!("compaction/future");
+            }
             let floor = timeline.seen.floor(op.start);
             let text =
                 format!("{} was refused as of the future, and revision {floor} had been seen", describe(op));
@@ -121,6 +131,9 @@ fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<
 fn compact(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<Violation> {
     let Call::Compact(request) = &op.call else { return None };
     let to = request.revision;
+    if !op.outcome.is_unknown() && compactions.certain(op, to.saturating_sub(1)).is_some() {
+        crate::judged!("compaction/twice");
+    }
     match &op.outcome {
         Outcome::Ok(reply) => {
             let revision = reply.header().map_or(0, |header| header.revision);
@@ -136,10 +149,14 @@ fn compact(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Optio
             Some(violation("compaction/twice", text, &[op, twice.1]))
         }
         Outcome::Refused { message, .. } if *message == Refusal::Compacted.to_string() => {
+            if to >= 0 {
+                crate::judged!("compaction/refused");
+            }
             let text = format!("{} was refused as done, and nobody had done it", describe(op));
             (to >= 0 && !compactions.may_be(op, to)).then(|| violation("compaction/refused", text, &[op]))
         }
         Outcome::Refused { message, .. } if *message == Refusal::FutureRevision.to_string() => {
+            crate::judged!("compaction/future");
             let floor = timeline.seen.floor(op.start);
             let text =
                 format!("{} was refused as of the future, and revision {floor} had been seen", describe(op));
@@ -165,6 +182,7 @@ fn young(history: &History) -> Option<Violation> {
     own.filter_map(|op| if let Call::Compact(asked) = &op.call { Some((op, asked.revision)) } else { None })
         .filter(|(_, to)| !asked(*to))
         .find_map(|(op, to)| {
+            crate::judged!("compaction/young");
             let young = |other: &&Op| {
                 let claims = claim(other.id as usize, other);
                 let wrote = claims.filter(|claim| claim.wrote).map_or(i64::MAX, |claim| claim.revision);

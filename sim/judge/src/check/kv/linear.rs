@@ -53,6 +53,11 @@ fn real_time(history: &History, seen: &Seen) -> Vec<Violation> {
             None => continue,
         };
         let Some((floor, by)) = seen.before(op.start) else { continue };
+        if wrote {
+            crate::judged!("linear/write-in-the-past");
+        } else if !serializable {
+            crate::judged!("linear/stale");
+        }
         if serializable || revision > floor || (revision == floor && !wrote) {
             continue;
         }
@@ -104,6 +109,9 @@ fn well_formed(history: &History) -> Vec<Violation> {
         Excuse::OpenValidity.applies(
             validity == Validity::Open && matches!(op.call, Call::Txn(_)) && !op.outcome.is_unknown(),
         );
+        if matches!(validity, Validity::Wrong(_)) && !op.outcome.is_unknown() {
+            crate::judged!("linear/well-formed");
+        }
         let text = match (&op.outcome, validity) {
             (Outcome::Ok(_), Validity::Wrong(refusal)) => {
                 format!("{} was answered, though it has to be refused: {refusal}", request::describe(op))
@@ -151,6 +159,9 @@ fn absent_keys(history: &History, timeline: &Timeline) -> Vec<Violation> {
                 && started_before(history, timeline, kv.mod_revision, ended)
         });
         let sound = first <= timeline.sound_until && timeline.whole;
+        if sound {
+            crate::judged!("linear/refused");
+        }
         if present && !deleted && sound {
             let text = format!(
                 "{} was refused since its key is not there, which it was at revision {first} and after",
@@ -177,11 +188,38 @@ fn other_rows(timeline: &Timeline) -> Option<Violation> {
     let written = timeline.seen.written()?;
     let mut sound = written.revisions.iter().take_while(|(revision, _)| *revision <= timeline.sound_until);
     sound.find_map(|&(revision, at)| {
+        crate::judged!("linear/rows");
         let (found, due) = (written.keys.changes(revision), timeline.model.changes(revision));
         let text =
             (found != due).then(|| format!("revision {revision} has the rows {found:?}, not {due:?}"))?;
         Some(Violation { rule: "linear/rows", text, ops: Vec::new(), watches: Vec::new(), at })
     })
+}
+
+/// Counts the judgements of the replay. The replay can't count them itself, because it repeats its comparisons when it
+/// backtracks.
+fn count_replayed(history: &History, timeline: &Timeline) {
+    for (at, op) in history.ops.iter().enumerate() {
+        let is_put = matches!(op.call, Call::Put(_));
+        if is_put && timeline.whole && matches!(op.outcome, Outcome::Refused { .. }) {
+            crate::judged!("linear/refused-but-done");
+        }
+        let Some(claim) = claim(at, op) else { continue };
+        if claim.revision > timeline.sound_until {
+            continue;
+        }
+        if is_put {
+            crate::judged!("at_most_once/applied-twice");
+        }
+        if claim.wrote {
+            crate::judged!("linear/write");
+            crate::judged!("linear/unexplained-revision");
+        } else if claim.serializable {
+            crate::judged!("linear/serializable");
+        } else {
+            crate::judged!("linear/read");
+        }
+    }
 }
 
 /// Replays the key-value calls of `history` through the model, and returns the result with any linearizability
@@ -198,6 +236,7 @@ pub(crate) fn timeline_knowing(history: &History, written: Option<Written>) -> T
     violations.extend(real_time(history, &seen));
     violations.extend(well_formed(history));
     let mut timeline = Replay::new(history, seen, claims).run();
+    count_replayed(history, &timeline);
     violations.append(&mut timeline.violations);
     timeline.violations = violations;
     let refused = absent_keys(history, &timeline);

@@ -111,6 +111,9 @@ impl WatchChecker<'_> {
             return self.cancel(response);
         }
         let Some(next) = self.next else { return };
+        if response.fragment {
+            crate::judged!("watch/fragment");
+        }
         if response.fragment && !self.log.create.fragment {
             self.report("watch/fragment", "got a fragment that it did not ask for".to_owned());
         }
@@ -122,6 +125,7 @@ impl WatchChecker<'_> {
     }
 
     fn created(&mut self, response: &pb::WatchResponse) {
+        crate::judged!("watch/created-first");
         if self.next.is_some() {
             return self.report("watch/created-first", "was created twice".to_owned());
         }
@@ -135,6 +139,9 @@ impl WatchChecker<'_> {
         });
         self.canceled = response.canceled;
         let wanted = self.log.create.watch_id;
+        if wanted != 0 && !response.canceled {
+            crate::judged!("watch/id");
+        }
         if wanted != 0 && response.watch_id != wanted && !response.canceled {
             self.report("watch/id", format!("got the id {} and had asked for {wanted}", response.watch_id));
         }
@@ -161,6 +168,9 @@ impl WatchChecker<'_> {
     /// Reports a violation if the revisions `from..=to`, which the watch skipped, have a change that it should have
     /// delivered. `said` starts the violation's text.
     fn nothing_between(&mut self, from: i64, to: i64, said: &str) {
+        if from <= self.timeline.sound_until {
+            crate::judged!("watch/reliable");
+        }
         let to_sound = to.min(self.timeline.sound_until);
         let due = |kv: &Kv| wanted(&self.log.create, kv) && !self.may_be_gone(kv);
         let missed = self.timeline.model.within(&self.span, from, to_sound).find(|(kv, _)| due(kv));
@@ -184,6 +194,7 @@ impl WatchChecker<'_> {
 
     fn delivered(&mut self, response: &pb::WatchResponse) {
         for (number, raw) in response.events.iter().enumerate() {
+            crate::judged!("watch/event");
             let Some(event) = event(raw) else {
                 self.report("watch/event", "got an event that does not decode".to_owned());
                 continue;
@@ -191,6 +202,7 @@ impl WatchChecker<'_> {
             self.one(event, number == 0 && !self.fragment);
         }
         let header = response.header.as_ref().map_or(0, |header| header.revision);
+        crate::judged!("watch/header");
         if header < self.revision {
             let text = format!("got revision {} under a header of revision {header}", self.revision);
             self.report("watch/header", text);
@@ -205,6 +217,9 @@ impl WatchChecker<'_> {
     /// response that does not continue a fragment.
     fn one(&mut self, event: Event, fresh: bool) {
         let revision = event.kv.mod_revision;
+        if self.bookmark > 0 {
+            crate::judged!("watch/bookmark");
+        }
         if revision <= self.bookmark && revision > self.revision {
             let text = format!("got {} after its bookmark {}", show_kv(&event.kv), self.bookmark);
             self.report("watch/bookmark", text);
@@ -223,6 +238,10 @@ impl WatchChecker<'_> {
             let did = model.within(&self.span, revision, revision);
             came > 0 && came >= did.filter(|(kv, _)| same(kv, kv.is_deletion())).count()
         };
+        crate::judged!("watch/unique");
+        if self.revision > 0 {
+            crate::judged!("watch/ordered");
+        }
         if revision < self.revision {
             let text = format!("got {} after revision {}", show_kv(&event.kv), self.revision);
             return self.report("watch/ordered", text);
@@ -248,6 +267,7 @@ impl WatchChecker<'_> {
         if std::mem::replace(&mut self.closed, true) {
             return;
         }
+        crate::judged!("watch/start");
         if revision < next {
             // An event at or below a progress notification has already been reported.
             if revision > self.bookmark {
@@ -266,6 +286,10 @@ impl WatchChecker<'_> {
         let create = &self.log.create;
         let changes = self.timeline.model.within(&self.span, revision, revision);
         let expected: Vec<(&Kv, Option<&Kv>)> = changes.filter(|(kv, _)| wanted(create, kv)).collect();
+        crate::judged!("watch/events");
+        if expected.len() > 1 {
+            crate::judged!("watch/atomic");
+        }
         let seen = &self.events;
         let compacted = self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at);
         // Changes that a compaction may have removed need not be delivered. It keeps the last of equal changes, so
@@ -298,6 +322,9 @@ impl WatchChecker<'_> {
             // The same transaction may have deleted the key first, in which case this put created it.
             let is_new = !kv.is_deletion() && kv.create_revision == kv.mod_revision;
             let due = if create.prev_kv && !is_new { prev.clone() } else { None };
+            if due.is_some() && (seen.is_some() || !compacted) {
+                crate::judged!("watch/prev-kv");
+            }
             if seen != due && !Excuse::CompactedEvent.applies(seen.is_none() && compacted) {
                 let or_nothing = |kv: &Option<Kv>| kv.as_ref().map_or("nothing".to_owned(), show_kv);
                 let (key, seen, due) = (show(&kv.key), or_nothing(&seen), or_nothing(&due));
@@ -308,15 +335,18 @@ impl WatchChecker<'_> {
     }
 
     fn cancel(&mut self, response: &pb::WatchResponse) {
+        crate::judged!("watch/after-cancel");
         self.canceled = true;
         let compacted = response.compact_revision;
         self.keeps_id = compacted != 0 || super::watch_frames::is_revocation(response);
         if compacted == 0 {
+            crate::judged!("watch/canceled");
             if self.log.cancel.is_none() && response.cancel_reason.is_empty() {
                 self.report("watch/canceled", "was canceled without a reason".to_owned());
             }
             return;
         }
+        crate::judged!("watch/compacted");
         if !self.compactions.iter().any(|(to, start)| *to == compacted && *start <= self.at) {
             self.report(
                 "watch/compacted",
@@ -383,6 +413,7 @@ impl WatchChecker<'_> {
         }
         self.at = settings.ended;
         let to = due.min(self.timeline.sound_until);
+        crate::judged!("watch/late");
         let late =
             self.timeline.model.within(&self.span, next, to).find(|(kv, _)| wanted(&self.log.create, kv));
         if let Some((kv, _)) = late {
@@ -398,6 +429,9 @@ impl WatchChecker<'_> {
         }
         let calm = calm.after(settings.settle_max).max(self.log.start);
         let last = self.log.responses.iter().map(|(at, _)| *at).max().unwrap_or(self.log.start).max(calm);
+        if settings.ended.since(calm) > progress {
+            crate::judged!("watch/progress");
+        }
         if settings.ended.since(last) > progress {
             let text = format!("got no progress notice from {last} to the end at {}", settings.ended);
             self.report("watch/progress", text);

@@ -37,6 +37,9 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
     let empty = Span::of_watch(&log.create.key, &log.create.range_end).is_empty();
     let with = |id: i64| earlier.iter().filter(move |other| id_of(other) == Some(id));
     if !response.canceled {
+        if !earlier.is_empty() {
+            crate::judged!("watch/id");
+        }
         let over = |other: &WatchLog| other.responses.iter().any(|(end, ended)| ended.canceled && *end <= at);
         if let Some(other) = with(response.watch_id).find(|other| !over(other)) {
             let (other, own, id) = (other.id, log.id, response.watch_id);
@@ -47,6 +50,7 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
         }
         return empty.then(|| ("watch/refused", "was created for a range that can hold no key".to_owned()));
     }
+    crate::judged!("watch/refused");
     let right = match response.cancel_reason.as_str() {
         // A stream's requests are handled in order. An id stays in use until the client cancels it, even after a
         // compaction.
@@ -63,6 +67,7 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
 /// Returns a violation if the fields of a watch response contradict each other, or if it is a cancellation or progress
 /// notification that the client did not request.
 fn fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
+    crate::judged!("watch/fields");
     let pb::WatchResponse { created, canceled, compact_revision, fragment, .. } = *response;
     let (events, reason) = (!response.events.is_empty(), !response.cancel_reason.is_empty());
     if (created || canceled) && events
@@ -80,6 +85,9 @@ fn fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wr
         return Some(("watch/canceled", format!("was canceled ({}) unasked", response.cancel_reason)));
     }
     let notifies = !created && !canceled && !events && response.watch_id != -1;
+    if notifies {
+        crate::judged!("watch/progress");
+    }
     (notifies && !log.create.progress_notify && log.asked.is_empty())
         .then(|| ("watch/progress", "got a progress notification that it did not ask for".to_owned()))
 }

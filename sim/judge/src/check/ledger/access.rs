@@ -106,6 +106,7 @@ impl<'a> Judge<'a> {
                 && index.is_none_or(|index| at_index(index) == number + 1)
                 && self.accepts(&states.stores[*number].1, request) != Some(false)
         };
+        crate::judged!("authz/password");
         let Some(issued) = numbers.rev().find(fits) else {
             let text = format!("{} gave {} a token where the password was wrong", describe(op), request.name);
             return self.found.push(violation("authz/password", text, &[op]));
@@ -244,6 +245,9 @@ impl<'a> Judge<'a> {
             }
             // A response that fits no state at all is left to the other checks.
             let deciding = self.deciding(op, &window);
+            if !deciding.is_empty() && deciding.iter().all(|state| self.states.store(*state).enabled) {
+                crate::judged!("authz/permitted");
+            }
             if !deciding.is_empty() && !self.may_serve(&caller, &needs, &shown, &deciding) {
                 let text =
                     format!("{} was served, and {who} lacked a permission or a valid token", describe(op));
@@ -274,6 +278,7 @@ impl<'a> Judge<'a> {
                     .filter(|(_, lease)| *lease == 0)
                     .map(|(name, _)| Need::Write(queue(name))),
             );
+            crate::judged!("authz/denied");
             if !self.may_deny(caller.user, &needs, if twice { &shown } else { &window })
                 && !self.waited(op, &caller)
             {
@@ -300,6 +305,9 @@ impl<'a> Judge<'a> {
         let needs = [Need::Read(Span::of_watch(&log.create.key, &log.create.range_end))];
         let shown = self.states.shown(log.member, log.start, *at);
         let denied = created.cancel_reason.contains(&Refusal::PermissionDenied.to_string());
+        if self.states.stores_in(&shown).all(|store| store.enabled) {
+            crate::judged!("authz/watch");
+        }
         let did = if !created.canceled
             && !self.may_serve(&caller, &needs, &shown, &Vec::from_iter(shown.clone()))
         {
@@ -328,6 +336,7 @@ impl<'a> Judge<'a> {
         let wrong = log.responses.iter().find_map(|(at, response)| {
             let shown = || states.shown(log.member, log.start, *at);
             if is_revocation(response) {
+                crate::judged!("authz/revoked");
                 let did = "was canceled, and was permitted all the time";
                 return (!self.may_deny(user, &needs, &shown())).then(|| (*at, did.to_owned()));
             }

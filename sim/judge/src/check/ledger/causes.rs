@@ -34,6 +34,7 @@ fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, Strin
     let (previous, compacted) = (states.all[state - 1], states.all[state].compacted);
     // With a retention period, members compact automatically; the rule `compaction/young` checks that.
     if compacted != previous.compacted && states.history.settings.retention.is_none() {
+        crate::judged!("compaction/cause");
         let is_asked = calls.any(|call| matches!(call, Call::Compact(asked) if asked.revision == compacted));
         return (!is_asked).then(|| ("compaction/cause", format!("the compaction to {compacted}")));
     }
@@ -42,6 +43,7 @@ fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, Strin
     }
     let (before, after) = (states.cluster(state - 1), states.cluster(state));
     if let Some(&(member_id, kind @ AlarmType::Nospace)) = before.alarms.difference(&after.alarms).next() {
+        crate::judged!("api/alarm");
         let disarm = Call::Alarm(disarm_request(member_id, kind));
         return calls
             .all(|call| *call != disarm)
@@ -56,6 +58,9 @@ fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, Strin
         .find(|(old, new)| place(*old) != place(*new))?;
     // The log begins with the initial members.
     let is_initial = after.members.len() == state;
+    if !is_initial {
+        crate::judged!("members/cause");
+    }
     (!is_initial && !calls.any(|call| asks_for(call, old, new)))
         .then(|| ("members/cause", format!("the change from {old:?} to {new:?}")))
 }

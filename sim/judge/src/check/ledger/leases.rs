@@ -141,6 +141,7 @@ impl<'a> Judge<'a> {
                 let first = calls.iter().min_by_key(|op| op.start);
                 let promise = first.map(|op| (self.after(op.start, generation.ttl), *op));
                 self.promises.entry(generation.granted).or_default().extend(promise);
+                crate::judged!("lease/grant");
                 if !used.take(calls.iter().map(|op| op.id).collect()) {
                     let text =
                         format!("lease {id:x} was granted for {} s, and no call explains it", generation.ttl);
@@ -162,6 +163,7 @@ impl<'a> Judge<'a> {
                     ("lease/grant", all.map(|generation| generation.granted).collect())
                 }
                 (Call::LeaseRevoke(request), Some(_)) => {
+                    crate::judged!("lease/revoked");
                     let ends = self.states.generations(request.id).iter().filter_map(|one| one.ended);
                     ("lease/revoked", ends.filter(|ended| self.made(op, *ended)).collect())
                 }
@@ -175,7 +177,11 @@ impl<'a> Judge<'a> {
 
     fn renewal(&mut self, op: &'a Op, reply: &pb::LeaseKeepAliveResponse) {
         let window = self.states.window(op);
+        if !self.states.generations(reply.id).is_empty() && self.present(reply.id, &window).is_empty() {
+            crate::judged!("lease/renewed-after-end");
+        }
         if reply.ttl <= 0 {
+            crate::judged!("lease/absent");
             if reply.ttl < 0 || !self.may_be_absent(reply.id, &window) {
                 self.report("lease/absent", op, &format!("got the TTL {}, and the lease existed", reply.ttl));
             }
@@ -185,6 +191,7 @@ impl<'a> Judge<'a> {
         if present.is_empty() {
             return self.report("lease/renewed-after-end", op, "got a TTL, and the lease did not exist");
         }
+        crate::judged!("lease/ttl");
         present.retain(|generation| generation.ttl == reply.ttl);
         let until = self.after(op.start, reply.ttl);
         let lasts = |generation: &&Generation| {
@@ -221,6 +228,7 @@ impl<'a> Judge<'a> {
             return self.report("lease/keys", op, &format!("{said} of lease {:x}, unasked", reply.id));
         }
         if reply.ttl < 0 {
+            crate::judged!("lease/absent");
             let plain = reply.ttl == -1 && reply.granted_ttl == 0 && reply.keys.is_empty();
             if !plain || !self.may_be_absent(asked.id, &window) {
                 self.report("lease/absent", op, &format!("{said}, and the lease existed"));
@@ -241,6 +249,10 @@ impl<'a> Judge<'a> {
         };
         let mut moments =
             present.into_iter().filter(fits).flat_map(|generation| generation.within(&window)).peekable();
+        crate::judged!("lease/ttl");
+        if asked.keys {
+            crate::judged!("lease/keys");
+        }
         if moments.peek().is_none() {
             self.report("lease/ttl", op, &format!("{said}, which the lease did not have"));
         } else if asked.keys
@@ -261,6 +273,7 @@ impl<'a> Judge<'a> {
         };
         Excuse::StaleLeaseList.applies(!self.states.window(op).any(fits));
         let shown = self.states.shown(op.member, op.start, end_of(op));
+        crate::judged!("lease/list");
         if listed.len() < reply.leases.len() || !shown.rev().any(fits) {
             self.report(
                 "lease/list",
@@ -284,6 +297,7 @@ impl<'a> Judge<'a> {
                 Call::LeaseKeepAlive(request) => request.id,
                 _ => return,
             };
+            crate::judged!("lease/absent");
             if !self.may_be_absent(lease, &window) {
                 self.report("lease/absent", op, "found no lease, and the lease existed");
             }
@@ -297,6 +311,7 @@ impl<'a> Judge<'a> {
             for generation in generations {
                 let Some(ended) = generation.ended else { continue };
                 let Some((until, op)) = self.promised(generation, Micros(u64::MAX)) else { continue };
+                crate::judged!("lease/early");
                 if self.states.all[ended].at < until && !used.take(self.revocations(*id, generation)) {
                     let text =
                         format!("lease {id:x} expired, and {} gave it time until {until}", describe(op));
@@ -315,6 +330,7 @@ impl<'a> Judge<'a> {
             let next = generation.checkpoints.get(number + 1).map(|(next, _)| *next).or(generation.ended);
             let replaced = next.map_or(Micros(u64::MAX), |next| self.states.all[next].at);
             let Some((until, op)) = self.promised(generation, replaced) else { continue };
+            crate::judged!("lease/checkpoint");
             if self.states.all[state].at.after(seconds(left)) < until {
                 let text = format!(
                     "a checkpoint leaves lease {id:x} {left} s, and {} gave it time until {until} while that stood",
@@ -338,6 +354,9 @@ impl<'a> Judge<'a> {
         let drift = Micros(generation.ttl as u64 * settings.clock_drift_ppm);
         let counted_from = last.max(led_since).max(states.all[generation.granted].at);
         let due = counted_from.after(seconds(generation.ttl)).after(drift).after(settings.lease_late_max);
+        if due < settings.ended {
+            crate::judged!("lease/immortal");
+        }
         if ended > due {
             let text =
                 format!("lease {id:x} was granted then, should have ended by {due}, and existed at {ended}");

@@ -115,6 +115,7 @@ impl Judge<'_> {
             }
             _ => return None,
         };
+        crate::check::judged::count_by_name(rule);
         (!right || !self.revisions.contains(&at)).then_some(rule)
     }
 
@@ -140,6 +141,7 @@ impl Judge<'_> {
             }
             _ => return None,
         };
+        crate::check::judged::count_by_name(rule);
         (!right).then_some(rule)
     }
 }
@@ -201,10 +203,14 @@ fn departures(states: &States<'_>, found: &mut Vec<Violation>) {
             let state = state_at(states, revision);
             let expired = states.generations(before.lease).iter().any(|lease| lease.ended == Some(state));
             let causes: Vec<&Op> = ops.iter().filter(|op| may_delete(states, op, before, state)).collect();
+            crate::judged!("locks/taken");
             if expired || causes.iter().any(|op| claim(&op.call).is_none()) {
                 let is_open = !expired && causes.iter().all(|op| op.outcome.is_unknown());
                 Excuse::LockKeyDeleted.applies(is_open && causes.iter().any(|op| claim(&op.call).is_some()));
                 continue;
+            }
+            if !causes.is_empty() {
+                crate::judged!("locks/shared");
             }
             if causes.is_empty() {
                 let text =

@@ -238,12 +238,19 @@ fn broken(states: &States<'_>, op: &Op, window: &Window) -> Option<&'static str>
     if let Some(reply) = op.outcome.reply() {
         // The headers of the cluster service have no revision.
         let header = reply.header().filter(|_| listed(op).is_none());
+        if header.is_some() {
+            crate::judged!("ledger/header");
+        }
         if header.is_some_and(|header| states.at_revision(window, header.revision).is_empty()) {
             return Some("ledger/header");
         }
+        crate::judged!("ledger/response");
         return (!points.any(|point| point.gives(op, reply))).then_some("ledger/response");
     }
     let refusal = REFUSALS.into_iter().find(|refusal| failed_with(op, *refusal))?;
+    if refusal != Refusal::NoSpace {
+        crate::judged!("ledger/refusal");
+    }
     let is_right = validity(&op.call, states.history.settings.txn_ops_max) == Validity::Wrong(refusal)
         || points.any(|point| point.explains(&op.call, refusal))
         || Excuse::NoSpace.applies(refusal == Refusal::NoSpace);

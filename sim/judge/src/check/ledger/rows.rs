@@ -55,6 +55,9 @@ impl Ledger {
         self.batches.entry(member).or_default().push((at, first));
         let mut count = first;
         for (table, key, value) in writes.iter().filter_map(kept) {
+            if count < self.rows.len() {
+                crate::judged!("state/rows");
+            }
             if count == self.rows.len() {
                 self.rows.push(Row { table, key: key.clone(), value: value.cloned(), at, index });
             }

@@ -153,6 +153,7 @@ impl<'a> States<'a> {
         let mut state = first;
         while let Some(row) = ledger.rows.get(state.rows) {
             (state.at, state.index) = (row.at, row.index);
+            crate::judged!("state/row");
             let read = match row.table {
                 Table::Rev => states.read_revision(&mut state),
                 Table::Lease => states.read_lease(&mut state),
@@ -193,6 +194,7 @@ impl<'a> States<'a> {
             }
             let kv = Kv { mod_revision: state.revision, ..decoded(row)?.unwrap_or_default() };
             if kv.lease != 0 {
+                crate::judged!("lease/phantom");
                 if self.generations(kv.lease).last().is_none_or(|last| last.ended.is_some()) {
                     let text =
                         format!("{} was put on lease {:x}, which did not exist", show(&kv.key), kv.lease);
@@ -215,6 +217,7 @@ impl<'a> States<'a> {
         let id = number(row, &row.key)?;
         state.rows += 1;
         let generations = self.leases.entry(id).or_default();
+        crate::judged!("lease/row");
         match (decoded::<LeaseRow>(row)?, generations.last_mut().filter(|last| last.ended.is_none())) {
             (Some(LeaseRow { ttl, remaining: 0 }), None) => {
                 generations.push(Generation { ttl, granted: now, ended: None, checkpoints: Vec::new() });
@@ -225,6 +228,7 @@ impl<'a> States<'a> {
                 old.ended = Some(now);
                 state.leases -= 1;
                 let Some(keys) = self.keys.leased(id).cloned() else { return Ok(()) };
+                crate::judged!("lease/revoked");
                 let read = self.read_revision(state).is_ok();
                 let changes = self.keys.changes(state.revision);
                 let deleted = changes.iter().map(|change| change.kv.is_deletion().then_some(&change.kv.key));

@@ -90,6 +90,7 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let changes: Vec<&Op> = ops.iter().filter(|op| is_change(&op.call)).collect();
     let (mut calls_used, mut changes_used) = (Matching::default(), Matching::default());
     for (number, (state, store)) in states.stores.iter().enumerate().skip(1) {
+        crate::judged!("authz/change");
         if !calls_used.take(changes.iter().filter(|op| makes(states, op, number)).map(|op| op.id).collect()) {
             let before = &states.stores[number - 1].1;
             let text =
@@ -102,6 +103,7 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
         let mut stores = states.stores_in(&window);
         let right = match op.outcome.reply() {
             Some(_) if is_change(&op.call) => {
+                crate::judged!("authz/answer");
                 let made = (1..states.stores.len()).filter(|number| makes(states, op, *number));
                 stores.any(|store| store.after(&op.call, &Bytes::new()).is_ok_and(|after| after == *store))
                     || changes_used.take(made.map(|number| number as u64).collect())
@@ -109,6 +111,9 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
             Some(reply) => stores.any(|store| describes(store, &op.call, reply) != Some(false)),
             None if is_change(&op.call) || matches!(op.call, Call::UserGet(_) | Call::RoleGet(_)) => {
                 let said = REFUSALS.into_iter().find(|said| failed_with(op, *said));
+                if said.is_some() {
+                    crate::judged!("authz/answer");
+                }
                 said.is_none() || stores.any(|store| refusal(store, &op.call) == said)
             }
             None => true,

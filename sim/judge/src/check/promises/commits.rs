@@ -78,6 +78,11 @@ impl Committed {
         self.configs.range(first..=to.max(from)).map(|(_, config)| config)
     }
 
+    /// Returns whether the entry at `index` changes the members, and is not one of those that bootstrap the cluster.
+    fn is_requested_change(&self, index: u64) -> bool {
+        self.changes.contains(&index) && self.log.term_at(index) > Some(1)
+    }
+
     fn config_at(&self, index: u64) -> Result<&Configuration, Broken> {
         let text = || format!("no member has shown a configuration for index {index}");
         self.configs(index, index).next().ok_or_else(|| Broken { rule: "oracle/blind", text: text() })
@@ -100,6 +105,9 @@ impl Promises {
         let holder = self.quorum_behind(node, index)?;
         self.committed.term = self.committed.term.max(self.members[&node].log.term());
         for at in known + 1..=index {
+            if self.committed.is_requested_change(at - 1) {
+                crate::judged!("raft/past-change");
+            }
             if let Some(change) = self.committed.change_within(self.committed.applied, at - 1) {
                 let text = format!(
                     "{node:x} commits index {index}, and nobody has applied the change of the members at {change}"
@@ -126,6 +134,7 @@ impl Promises {
             is_quorum(config, |voter| self.members.get(&voter).is_some_and(holds))
         };
         let held = self.members.iter().filter_map(|(id, member)| Some((member.log.term_at(index)?, *id)));
+        crate::judged!("raft/quorum");
         let Some((_, holder)) = held.filter(|(term, _)| durable(*term)).max() else {
             let text = format!(
                 "{node:x} takes index {index} for committed, and no quorum of {:x?} has that entry on disk",
@@ -157,12 +166,14 @@ impl Promises {
             rule: "state/unknown-operation",
             text: format!("entry {index} is committed, and no member can apply it: {fault}"),
         })?;
-        demand!(
-            request.id == 0 || self.committed.request_ids.insert(request.id),
-            "raft/once",
-            "entry {index} has the request id {:x}, as an earlier one has",
-            request.id
-        );
+        if request.id != 0 {
+            demand!(
+                self.committed.request_ids.insert(request.id),
+                "raft/once",
+                "entry {index} has the request id {:x}, as an earlier one has",
+                request.id
+            );
+        }
         let kind = if matches!(request.command, Command::Auth(_)) { AUTH } else { request.command.name() };
         self.committed.kinds.insert(kind, index);
         self.leases.committed(now, &request)
@@ -200,6 +211,10 @@ impl Promises {
     /// change among them. A change may take effect only if the member would still know of its commit after a restart.
     fn remembers_changes(&self, node: u64, index: u64) -> Kept {
         let member = &self.members[&node];
+        let unapplied = self.committed.change_within(member.applied, index);
+        if unapplied.is_some_and(|change| self.committed.is_requested_change(change)) {
+            crate::judged!("raft/change-synced");
+        }
         let Some(change) = self.committed.change_within(member.log.commit().max(member.applied), index)
         else {
             return Ok(());

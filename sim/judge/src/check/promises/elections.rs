@@ -258,13 +258,15 @@ impl Promises {
         );
         // The votes may arrive so late that a later leader has already committed more.
         let last = self.committed.last();
-        demand!(
-            term <= self.committed.term || member.log.holds(last),
-            "raft/leader-completeness",
-            "{node:x} leads in term {term}, and its disk lacks the committed entry {} of term {}",
-            last.index,
-            last.term
-        );
+        if term > self.committed.term {
+            demand!(
+                member.log.holds(last),
+                "raft/leader-completeness",
+                "{node:x} leads in term {term}, and its disk lacks the committed entry {} of term {}",
+                last.index,
+                last.term
+            );
+        }
         Ok(())
     }
 }

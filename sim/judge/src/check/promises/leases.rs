@@ -40,12 +40,14 @@ impl Lease {
     /// earlier than a client was told.
     fn is_honoured(&self, now: Micros, id: i64) -> Kept {
         let end = now.after(seconds(self.checkpoint)).after(self.extension);
-        demand!(
-            self.checkpoint <= 0 || end >= self.promised,
-            "lease/checkpoint",
-            "lease {id:x} is promised until {}, and a new leader would end it at {end} by the checkpoint in the log",
-            self.promised
-        );
+        if self.checkpoint > 0 {
+            demand!(
+                end >= self.promised,
+                "lease/checkpoint",
+                "lease {id:x} is promised until {}, and a new leader would end it at {end} by the checkpoint in the log",
+                self.promised
+            );
+        }
         Ok(())
     }
 }
@@ -73,11 +75,13 @@ impl Leases {
             Command::LeaseRevoke { id } => {
                 let (id, expires) = (id.0, request.auth_revision == Who::member().revision);
                 let promised = self.promised(id).filter(|_| expires).unwrap_or_default();
-                demand!(
-                    now >= promised,
-                    "lease/early",
-                    "lease {id:x} has expired, and is promised until {promised}"
-                );
+                if promised > Micros(0) {
+                    demand!(
+                        now >= promised,
+                        "lease/early",
+                        "lease {id:x} has expired, and is promised until {promised}"
+                    );
+                }
                 self.all.insert(id, Lease { revoked: Some(now), ..Lease::default() });
             }
             Command::LeaseCheckpoint(left) => {

@@ -9,12 +9,15 @@
 //! Members are identified by their Raft node ids. After the first violation, the oracle's state is no longer reliable.
 
 /// Returns early with a [`Broken`] error for the given rule and formatted text, unless the condition holds.
+///
+/// Each use counts as a judgement of the rule. So a precondition belongs in an `if` around the macro.
 macro_rules! demand {
-    ($holds:expr, $rule:literal, $($text:tt)+) => {
+    ($holds:expr, $rule:literal, $($text:tt)+) => {{
+        $crate::judged!($rule);
         if !$holds {
             return Err($crate::check::promises::Broken { rule: $rule, text: format!($($text)+) });
         }
-    };
+    }};
 }
 
 mod commits;

@@ -93,12 +93,14 @@ impl Promises {
         // A deposed leader may count a follower that has left its term. That follower must drop the reply.
         let is_void = self.has_quorum(node, |voter| voter == to)
             && self.members.get(&to).is_some_and(|follower| follower.reader.highest_term > term);
-        demand!(
-            is_void || index >= arrival.committed,
-            "read/index",
-            "{node:x} gives {to:x} the read index {index}, and {} was committed when the request came",
-            arrival.committed
-        );
+        if !is_void {
+            demand!(
+                index >= arrival.committed,
+                "read/index",
+                "{node:x} gives {to:x} the read index {index}, and {} was committed when the request came",
+                arrival.committed
+            );
+        }
         demand!(
             self.has_quorum(node, |voter| voter == to || has_confirmed(voter)),
             "read/confirmed",

@@ -139,12 +139,13 @@ impl Promises {
         let options = &self.members[&node].options;
         let (tick_ms, silent_max) = (options.tick_ms, SILENT_TIMEOUTS_MAX * options.election_ticks);
         let leadership = self.leadership(term);
-        demand!(
-            leadership.early_transferee.is_none(),
-            "raft/transfer",
-            "{node:x} leads on in term {term}, and has told {:x?} to campaign before that had the whole log",
-            leadership.early_transferee
-        );
+        if leadership.early_transferee.is_some() {
+            let text = format!(
+                "{node:x} leads on in term {term}, and has told {:x?} to campaign before that had the whole log",
+                leadership.early_transferee
+            );
+            return Err(super::Broken { rule: "raft/transfer", text });
+        }
         // A paused process skips its ticks, so count ticks and not elapsed time.
         if clock < leadership.ticked + tick_ms {
             return Ok(());
@@ -190,18 +191,22 @@ impl Promises {
         while peer.inflight.pop_front_if(|(end, _)| *end <= peer.acked).is_some() {}
         let (count, bytes) =
             (peer.inflight.len(), peer.inflight.iter().map(|(_, bytes)| bytes).sum::<usize>());
-        demand!(
-            count == 0 || count < tuning.inflight_max && bytes < tuning.inflight_bytes_max,
-            "raft/flow",
-            "{node:x} sends more entries to {to:x}, with {count} appends of {bytes} bytes in flight"
-        );
+        if count > 0 {
+            demand!(
+                count < tuning.inflight_max && bytes < tuning.inflight_bytes_max,
+                "raft/flow",
+                "{node:x} sends more entries to {to:x}, with {count} appends of {bytes} bytes in flight"
+            );
+        }
         let size = entries.iter().map(Entry::size).sum();
-        demand!(
-            entries.len() == 1 || size <= tuning.append_bytes_max,
-            "raft/flow",
-            "{node:x} sends {} entries of {size} bytes in one append",
-            entries.len()
-        );
+        if entries.len() > 1 {
+            demand!(
+                size <= tuning.append_bytes_max,
+                "raft/flow",
+                "{node:x} sends {} entries of {size} bytes in one append",
+                entries.len()
+            );
+        }
         peer.inflight.push_back((last.index, size));
         Ok(())
     }
@@ -211,12 +216,14 @@ impl Promises {
     pub(super) fn forwards(&self, node: u64, to: u64, payloads: &[Payload]) -> Kept {
         let size: usize = payloads.iter().map(Payload::size).sum();
         let size_max = self.members[&node].options.tuning.append_bytes_max;
-        demand!(
-            payloads.len() == 1 || !payloads.is_empty() && size <= size_max,
-            "raft/flow",
-            "{node:x} forwards {} proposals of {size} bytes in one message",
-            payloads.len()
-        );
+        if payloads.len() != 1 {
+            demand!(
+                !payloads.is_empty() && size <= size_max,
+                "raft/flow",
+                "{node:x} forwards {} proposals of {size} bytes in one message",
+                payloads.len()
+            );
+        }
         self.sends_to_leader(node, to)
     }
 

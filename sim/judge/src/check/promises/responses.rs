@@ -163,11 +163,13 @@ impl Promises {
                     member.applied,
                     arrival.committed
                 );
-                demand!(
-                    matches!(basis, Basis::Current) || self.has_read_index(node, arrival),
-                    "read/confirmed",
-                    "{node:x} responds to {name} without a read index that was confirmed after it came"
-                );
+                if matches!(basis, Basis::ReadIndex) {
+                    demand!(
+                        self.has_read_index(node, arrival),
+                        "read/confirmed",
+                        "{node:x} responds to {name} without a read index that was confirmed after it came"
+                    );
+                }
             }
             Basis::Entry(kind) => demand!(
                 member.applied > arrival.committed
@@ -194,11 +196,13 @@ impl Promises {
                     "response/committed",
                     "{node:x} acknowledges the promotion of {id:x}, which nobody has applied"
                 );
-                demand!(
-                    !was_learner || self.leaderships.values().any(|leadership| leadership.has_caught_up(id)),
-                    "members/promoted",
-                    "{node:x} acknowledges the promotion of {id:x}, which has never caught up with a leader"
-                );
+                if was_learner {
+                    demand!(
+                        self.leaderships.values().any(|leadership| leadership.has_caught_up(id)),
+                        "members/promoted",
+                        "{node:x} acknowledges the promotion of {id:x}, which has never caught up with a leader"
+                    );
+                }
             }
             Basis::Leader(id) => {
                 let leads_later = self.leaderships.range(term + 1..).any(|(_, it)| it.leader == id);
@@ -223,12 +227,14 @@ impl Promises {
             header.member_id
         );
         // A member that has only just started reports no term, and the cluster service reports no revision.
-        demand!(
-            term == 0 || term >= request.term,
-            "header/term",
-            "{node:x} responds to {name} in term {term}, and had term {} on its disk",
-            request.term
-        );
+        if term != 0 {
+            demand!(
+                term >= request.term,
+                "header/term",
+                "{node:x} responds to {name} in term {term}, and had term {} on its disk",
+                request.term
+            );
+        }
         let is_current = matches!(request.basis, Basis::ReadIndex | Basis::Entry(_));
         let least = if is_current && revision != 0 { request.revision } else { 0 };
         demand!(
@@ -248,11 +254,13 @@ impl Promises {
             // A leader without peers sends nothing.
             None => leader == node && member.log.term() >= term,
         };
-        demand!(
-            leader == 0 || has_led,
-            "response/leader",
-            "{node:x} names {leader:x} as the leader of term {term}, which it has not been"
-        );
+        if leader != 0 {
+            demand!(
+                has_led,
+                "response/leader",
+                "{node:x} names {leader:x} as the leader of term {term}, which it has not been"
+            );
+        }
         demand!(
             status.raft_applied_index <= member.applied,
             "response/status",

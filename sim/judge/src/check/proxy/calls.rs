@@ -97,6 +97,9 @@ impl Observer {
 
     /// Returns a violation if the proxy's upstream request names a key outside its namespace.
     pub fn sends(&self, call: &Call) -> Option<String> {
+        if !self.setup.namespace.is_empty() && !spans(call).is_empty() {
+            crate::judged!("proxy/namespace");
+        }
         let Span { key, end } = spans(call).into_iter().find(|span| !self.namespace().covers(span))?;
         let (name, key, end) = (call.name(), show(&key), show(&end));
         Some(format!("proxy/namespace: a {name} names {key} to {end}, outside of {:?}", self.setup.namespace))
@@ -138,8 +141,12 @@ impl Observer {
         let tell = |(rule, why): (&str, String)| {
             format!("proxy/{rule}: {why}: {:?} of {:?} got {outcome:?}", pending.call, pending.who)
         };
+        crate::judged!("proxy/relay");
         let served = self.source(number, &pending, &outcome).map_err(tell)?;
         if let Some(revision) = revision(&outcome) {
+            if self.setup.ordering && is_read(&pending.call) {
+                crate::judged!("proxy/ordering");
+            }
             if self.setup.ordering && is_read(&pending.call) && revision < pending.floor {
                 return Err(tell(("ordering", format!("a response before had revision {}", pending.floor))));
             }
@@ -203,6 +210,7 @@ impl Observer {
     /// Returns the reason why the proxy must not serve `reply` to `range` from its cache, or `None` if it is a valid
     /// cache hit.
     fn not_cached(&self, who: &Who, range: &pb::RangeRequest, reply: &pb::RangeResponse) -> Option<String> {
+        crate::judged!("proxy/cache");
         if !self.cacheable.get(&cache_key(who, range)).is_some_and(|replies| replies.contains(reply)) {
             return Some("it is not a response that this token got since its last linearizable read".into());
         }

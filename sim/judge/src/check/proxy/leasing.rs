@@ -83,6 +83,9 @@ impl Observer {
         let mut model = claims.first().map(|_| timeline.model.clone())?;
         claims.into_iter().find_map(|(at, read)| {
             model.undo_to(at.max(history.settings.first_revision));
+            if !is_bypassed(read, at) {
+                crate::judged!("proxy/leasing");
+            }
             let expected = differs(&mut model, read)
                 .filter(|_| !Excuse::BypassedProxy.applies(is_bypassed(read, at)))?;
             let HeldRead { call, outcome, start, .. } = read;

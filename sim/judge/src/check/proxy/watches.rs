@@ -107,6 +107,9 @@ impl Observer {
     pub fn read(&mut self, number: u64, responses: Vec<pb::WatchResponse>, at: Micros) -> Option<String> {
         self.streams.get_mut(&number)?.drained = self.deliveries;
         let (count, max) = (responses.len(), self.setup.unread_max);
+        if count > 0 {
+            crate::judged!("proxy/limit");
+        }
         let excess =
             (count > max).then(|| format!("proxy/limit: {count} responses were unread, and {max} may be"));
         let wrong = responses.into_iter().filter_map(|mut response| {
@@ -125,6 +128,7 @@ impl Observer {
         response: &pb::WatchResponse,
         at: Micros,
     ) -> Result<(), &'static str> {
+        crate::judged!("proxy/watch");
         let stream = self.streams.get_mut(&number).ok_or("the stream has ended")?;
         let (who, id) = (stream.who.clone(), response.watch_id);
         if response.created {
@@ -312,6 +316,9 @@ impl Observer {
         if let Some((number, _)) = self.streams.iter().find(|(_, stream)| waits(stream)) {
             return Some(format!("proxy/late: a request on stream {number} has no response"));
         }
+        if self.open_watches().any(|(.., begins)| begins <= revision) {
+            crate::judged!("proxy/late");
+        }
         let (log, ..) = self.open_watches().find(|(log, _, begins)| {
             let mut recent =
                 log.responses.iter().map(|(_, response)| response).filter(|r| reach(r) >= revision);
@@ -333,6 +340,9 @@ impl Observer {
             let counts =
                 |shared: &&Shared| begins.is_empty() || shared.current.is_some_and(|since| since < before);
             let open = self.shared.values().filter(|shared| shared.topic == *topic).filter(counts).count();
+            if open > 0 {
+                crate::judged!("proxy/shared");
+            }
             (open > ahead + usize::from(ahead < begins.len())).then(|| {
                 format!("proxy/shared: {open} watches of the cluster serve {} of {topic:?}", begins.len())
             })
@@ -345,7 +355,8 @@ impl Observer {
     pub fn check(&self, history: &History, timeline: &Timeline, is_proxy: fn(u32) -> bool) -> Vec<String> {
         let ops = history.ops.iter().filter(|op| matches!(op.call, Call::Compact(_))).cloned().collect();
         let own = History { ops, watches: self.logs.clone(), ..History::default() };
-        let mut violations = watch::check_with(&own, timeline);
+        // The counts of the `watch` rules are those of the members' watches.
+        let mut violations = crate::check::judged::uncounted(|| watch::check_with(&own, timeline));
         // Unlike a member, a proxy cancels a watch that the cluster refuses to resume. Its reason was already checked.
         let is_refused = |log: &u64| {
             self.logs[*log as usize]

@@ -58,6 +58,9 @@ pub(super) fn keeps(history: &History, found: &mut Found) {
             }
         }
         let held = matched.entry((message.from, message.term)).or_default();
+        if *held > 0 && matches!(message.fact, Fact::AppendAccepted { .. } | Fact::AppendRejected { .. }) {
+            crate::judged!("raft/keeps");
+        }
         if let Fact::AppendAccepted { matched } = message.fact {
             *held = (*held).max(matched);
         } else if let Fact::AppendRejected { prev, .. } = message.fact
@@ -88,6 +91,9 @@ pub(super) fn one_change(history: &History, found: &mut Found) {
                 continue;
             }
             let before = seen.range((this.term, 0)..(this.term, this.index)).next_back();
+            if before.is_some() {
+                crate::judged!("raft/one-change");
+            }
             if let Some((_, before)) = before.filter(|(_, before)| *before > applied) {
                 let text = format!(
                     "{:x} proposes a change of the members at index {}, and nobody has applied the one at {before}",
@@ -111,6 +117,9 @@ pub(super) fn early_change(history: &History, found: &mut Found) {
             }
             if before.term < this.term {
                 first.entry(this.term).or_insert(this.index);
+            }
+            if entry.change && first.contains_key(&this.term) {
+                crate::judged!("raft/early-change");
             }
             if entry.change && first.get(&this.term).is_some_and(|first| commit < first) {
                 let text = format!(

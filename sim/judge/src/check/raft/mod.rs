@@ -60,6 +60,9 @@ fn one_vote(history: &History, found: &mut Found) {
             Fact::Vote { pre: false, .. } => message.from,
             _ => continue,
         };
+        if !forgets.contains(&message.from) {
+            crate::judged!("raft/one-vote");
+        }
         let voted = *votes.entry((message.from, message.term)).or_insert(candidate);
         if voted != candidate && !forgets.contains(&message.from) {
             let text = format!(
@@ -111,6 +114,7 @@ fn committed(history: &History, found: &mut Found) {
 /// violation if the batches in `applied` show another term for that index.
 pub fn misnamed(member: u32, LogFact { term, index }: LogFact, applied: &[Applied]) -> Option<String> {
     let known = applied.iter().rfind(|applied| applied.index == index)?.term;
+    crate::judged!("raft/checkpoint");
     (known != term).then(|| {
         format!("raft/checkpoint: member {member} says that entry {index} is of term {term}, not {known}")
     })
@@ -121,6 +125,7 @@ fn monotonic(history: &History, found: &mut Found) {
     for applied in &history.applied {
         let now = (applied.index, applied.term);
         let before = last.insert((applied.node, applied.incarnation), now).unwrap_or_default();
+        crate::judged!("raft/monotonic");
         if now.0 < before.0 || now.1 < before.1 {
             let text = format!(
                 "{:x} applied index {} of term {} after index {} of term {}",
@@ -307,6 +312,9 @@ fn durable(history: &History, found: &mut Found) {
             let promise = promises.entry(applied.node).or_default();
             promise.applied = promise.applied.max(applied.index);
         }
+        if boot.is_repaired() && promises.contains_key(&boot.node) {
+            crate::judged!("raft/repaired");
+        }
         if boot.is_repaired()
             && let Some(text) = promises.get(&boot.node).and_then(|promise| repaired(boot, promise, history))
         {
@@ -315,6 +323,9 @@ fn durable(history: &History, found: &mut Found) {
         if boot.forgets {
             promises.remove(&boot.node);
             continue;
+        }
+        if promises.contains_key(&boot.node) {
+            crate::judged!("raft/durable");
         }
         if let Some(text) = promises.get(&boot.node).and_then(|promise| keeps(boot, promise, &sent)) {
             found.report("raft/durable", boot.at, text);

@@ -112,6 +112,10 @@ fn size(message: &Message) -> (usize, usize) {
 
 /// Removes and returns the oldest message in `queue`. Returns a violation if that is not `message`.
 fn take_next(queue: &mut VecDeque<Numbered>, message: &Message) -> Judged<Numbered> {
+    crate::judged!("transport/invented");
+    if queue.len() > 1 {
+        crate::judged!("transport/order");
+    }
     if let Some(next) = queue.pop_front_if(|(_, next)| next == message) {
         return Ok(next);
     }
@@ -161,6 +165,9 @@ impl Ledger {
     pub fn offered(&mut self, process: u32, message: &Message) -> Judged {
         self.queue_offered(process)?;
         let member = self.member(process);
+        if !member.removed.is_empty() {
+            crate::judged!("transport/removed");
+        }
         if member.removed.contains(&message.to) {
             return Err(format!("transport/removed: {message:?} is queued for a removed peer"));
         }
@@ -213,6 +220,9 @@ impl Ledger {
             member.offered.take().ok_or("transport/invented: a message is dropped twice")?;
         member.unreported.insert(message.to);
         let (must_be_full, may_be_full) = self.is_full(process, &message);
+        if must_be_full || !may_be_full {
+            crate::judged!("transport/queue");
+        }
         match must_be_full || Excuse::EstimatedQueue.applies(may_be_full) {
             true => Ok(number),
             false => Err(format!("transport/queue: {message:?} is dropped by a queue that has room")),
@@ -271,6 +281,7 @@ impl Ledger {
     /// Returns the message's number in the trace, or a violation if it should not have arrived.
     pub fn received(&mut self, process: u32, kind: Option<StreamKind>, message: &Message) -> Judged<u64> {
         let member = self.member(process);
+        crate::judged!("transport/misdelivered");
         if message.to != member.id {
             return Err(format!("transport/misdelivered: member {} gets {message:?}", member.id));
         }
@@ -293,6 +304,7 @@ impl Ledger {
     /// Records that the transport of `process` reports the peer `id` as unreachable. Returns a violation if the report
     /// has no cause.
     pub fn unreachable(&mut self, process: u32, id: NodeId) -> Judged {
+        crate::judged!("transport/unreachable");
         if self.member(process).unreported.remove(&id) {
             return Ok(());
         }
@@ -330,6 +342,9 @@ impl Ledger {
         let stream = self.streams.entry(stream).or_default();
         stream.unread_bytes += bytes;
         stream.unwritten = 0;
+        if bytes == 0 {
+            crate::judged!("transport/lost");
+        }
         match stream.queue.front().filter(|_| bytes == 0) {
             Some((_, message)) => {
                 Err(format!("transport/lost: {message:?} is left in the queue of an idle stream"))

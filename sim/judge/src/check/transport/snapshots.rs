@@ -78,6 +78,7 @@ impl Snapshots {
     /// Records that the transport of `sender` reports a snapshot transfer as complete (`ok`) or failed. Returns a
     /// violation if the report is a duplicate, or contradicts the receiver's confirmations.
     pub fn reported(&mut self, sender: u32, to: NodeId, ok: bool) -> Judged {
+        crate::judged!("transport/snapshot");
         let wrong = |what: &str| format!("transport/snapshot: a transfer to {to} {what}");
         let open = self.open.get_mut(&(sender, to)).ok_or_else(|| wrong("is reported twice"))?;
         let confirmed = open.confirmed.checked_sub(ok.into());

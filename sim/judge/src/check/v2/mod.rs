@@ -101,6 +101,9 @@ fn replay<'a>(ops: &[V2Op], answered: &[Answered<'a>], violations: &mut Vec<Viol
         let Some((event, node)) = call.event().filter(|_| witnesses) else { continue };
         let index = node.modified_index;
         let value = node.value.as_ref().filter(|_| !node.dir && !is_deletion(event) && !event.refresh);
+        if value.is_some() {
+            crate::judged!("v2/twice");
+        }
         let wrong = if index < next {
             Some(call.broke("v2/watch", "that event is before the requested index"))
         } else if value.is_some_and(|value| !values.insert(value)) {
@@ -129,13 +132,16 @@ fn explain(
     ops: &[V2Op],
 ) -> Result<(), Violation> {
     let (index, before) = (node.modified_index, model.get(&node.key).ok());
+    crate::judged!("v2/previous");
     if event.prev_node.as_ref().map(Entry::of).as_ref() != before {
         return Err(seen.broke("v2/previous", format!("the previous node was {before:?}")));
     }
     if event.action == Action::Expire {
+        crate::judged!("v2/early");
         let due = before.and_then(|entry| entry.expiration).is_some_and(|at| at <= seen.response.wall_max);
         return if due { Ok(()) } else { Err(seen.broke("v2/early", "no clock had reached its expiration")) };
     }
+    crate::judged!("v2/unexplained");
     let after = (!is_deletion(event)).then(|| Entry::of(node));
     let causes = |op: &V2Op| {
         let request = &op.request;
@@ -166,11 +172,13 @@ fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>>
     let model = timeline.model_at(index)?;
     Some(match call.event() {
         Some(made) if call.is_write() => {
+            crate::judged!("v2/write");
             let seen = timeline.events.get(&index);
             let same = seen.is_some_and(|seen| same_change(*seen, made));
             verdict(same, "v2/write", format!("the event at its index is {seen:?}"))
         }
         None if call.is_write() => {
+            crate::judged!("v2/write");
             let expected = model.write(request, index + 1);
             verdict(
                 expected.as_ref().err() == code.as_ref(),
@@ -182,6 +190,7 @@ fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>>
             Err(call.broke("v2/read", "that is not sorted"))
         }
         read => {
+            crate::judged!("v2/read");
             let got = read.map(|(_, node)| flatten(node)).ok_or(code.unwrap_or(ErrorCode(0)));
             let expected = model.read(request);
             verdict(got == expected, "v2/read", format!("the model has {expected:?}"))
@@ -206,6 +215,7 @@ fn compare_watch(call: Answered, timeline: &Timeline) -> Option<Result<(), Viola
     for event in events {
         let (node, next) = (event.node.as_ref()?, due.next());
         timeline.model_at(node.modified_index)?;
+        crate::judged!("v2/watch");
         if !next.is_some_and(|next| same_change(next, (event, node))) {
             return Some(Err(
                 call.broke("v2/watch", format!("{next:?} is due in place of event {}", node.modified_index))
@@ -256,6 +266,7 @@ fn real_time<'a>(answered: &'a [Answered]) -> impl Iterator<Item = Violation> + 
     answered.iter().filter(|call| call.is_write() || call.is_quorum_read()).filter_map(|call| {
         let before = answered.iter().filter(|earlier| earlier.response.end < call.op.start);
         let seen = before.map(|earlier| earlier.response.index()).max()?;
+        crate::judged!("v2/stale");
         let least = seen + u64::from(call.is_write() && call.response.result.is_ok());
         (call.response.index() < least)
             .then(|| call.broke("v2/stale", format!("index {seen} was seen before")))
@@ -268,6 +279,9 @@ fn overdue(answered: &[Answered]) -> Option<Violation> {
         let (Some(now), Some((_, node))) = (call.response.wall_min, call.event()) else { continue };
         for (path, entry) in flatten(node) {
             let count = reads.entry((path.clone(), entry.modified)).or_default();
+            if entry.expiration.is_some() {
+                crate::judged!("v2/late");
+            }
             *count += usize::from(entry.expiration.is_some_and(|at| at < now));
             if *count > OVERDUE_READS_MAX {
                 return Some(call.broke("v2/late", format!("{path} should have expired")));
