@@ -365,6 +365,7 @@ impl<'a, H: Host> Stream<'a, H> {
         let world = self.world;
         world.probe.fold(&prost::Message::encode_to_vec(&response));
         world.probe.watch(&response);
+        judge::judged!("watch/stray");
         let heard: Vec<u64> = if response.created {
             self.created(&response)
         } else if response.watch_id == -1 && !response.canceled {

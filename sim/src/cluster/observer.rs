@@ -85,6 +85,7 @@ impl Machine {
     /// Checks that the member could restart after a power loss now. The state at the log's newest snapshot must be
     /// durable, in the flushed backend or as a received snapshot, and so must the WAL segments from there on.
     fn can_restart(&self, node: u64, log: &DurableLog) -> Kept {
+        judge::judged!("disk/restart");
         let broken = |text| Err(Broken { rule: "disk/restart", text });
         let (snapshot, flushed) = (log.snapshot().last.index, applied_index(&self.tables.crash(0)));
         let needed = match self.rebuilds {
@@ -121,6 +122,9 @@ impl Machine {
         node: u64,
         event: DiskEvent<'_>,
     ) -> Kept {
+        if matches!(event, DiskEvent::Renamed(_)) {
+            judge::judged!("disk/rename");
+        }
         let records = match event {
             DiskEvent::Synced(file) => self.wal.file_synced(&self.disk, file),
             DiskEvent::DirSynced(dir) if dir == self.paths.wal => self.wal.dir_synced(&self.disk),

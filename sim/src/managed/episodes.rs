@@ -59,11 +59,17 @@ pub(super) async fn run(pods: Pods, plan: Plan) {
         replicas = episode.action.replicas_after(replicas);
         let before = std::mem::replace(&mut ids, client.converge(replicas).await);
         for (pod, (old, new)) in (1..).zip(before.iter().zip(&ids)) {
+            if !replaced.contains(&pod) {
+                judge::judged!("identity");
+            }
             if old != new && !replaced.contains(&pod) {
                 pods.fail(format!("identity: m{pod} was member {old} and is {new} now"));
             }
         }
         let gap = client.take_longest_gap();
+        if available {
+            judge::judged!("available");
+        }
         if available && gap > GAP_MAX {
             pods.fail(format!("available: no write for {} s, without a fault", gap / SECOND));
         }

@@ -75,6 +75,7 @@ impl Client {
             let Some(Reply::Put(reply)) = self.call(address, put.into()).await else { continue };
             let (revision, now) = (reply.header.map_or(0, |header| header.revision), self.pods.host.now());
             let mut seen = lock(&self.seen);
+            judge::judged!("not-empty");
             if revision <= seen.revision {
                 self.pods.fail(format!(
                     "not-empty: m{address} is at revision {revision}, after {}",
@@ -126,6 +127,9 @@ impl Client {
                 ..Default::default()
             };
             let Some(Reply::Range(reply)) = self.call(pod, all.into()).await else { return false };
+            if !missing.is_empty() {
+                judge::judged!("durable");
+            }
             for found in reply.kvs.iter().filter_map(|kv| kv.decode_kv().ok()) {
                 missing.remove(&*String::from_utf8_lossy(&found.key));
             }
@@ -142,6 +146,7 @@ impl Client {
     /// Waits until the members are exactly the pods 1 to `replicas` and each serves reads, and returns the member ids
     /// in pod order. After `CONVERGES_WITHIN` it reports a violation and returns no ids.
     pub async fn converge(&self, replicas: u32) -> Vec<NodeId> {
+        judge::judged!("converges");
         let until = self.pods.host.now() + CONVERGES_WITHIN;
         while !(self.has_converged(replicas) && self.all_read(replicas).await && self.has_converged(replicas))
         {

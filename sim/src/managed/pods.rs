@@ -381,6 +381,7 @@ impl Pods {
         let again = reason.as_ref().map_or(Ok(false), |reason| internals::starts_over(&manager, reason));
         let exit = reason.map(Exit::from);
         self.log(format!("m{address} exits: {exit:?}, starts over: {again:?}"));
+        judge::judged!("exits");
         match (&exit, &again) {
             (Some(Exit::Fault(fault)), Ok(false)) | (_, Err(fault)) if !self.disk(address).is_off() => {
                 self.fail(format!("exits: m{address} stopped: {fault}"));
@@ -462,6 +463,7 @@ impl Pods {
             let pods = self.clone();
             // The audit fails only if the member stops.
             let _ = internals::audit(&handle, move |audit| {
+                judge::judged!("derived");
                 pods.probe.count("memory audited");
                 let copy = || pods.with(address, |pod| pod.tables.crash(usize::MAX));
                 if let Err(fault) = atomically(|| audit(copy())) {
@@ -479,6 +481,7 @@ impl Pods {
         manager.settled().await;
         let cluster = handle.header().cluster;
         let first = *self.state().cluster.get_or_insert(cluster);
+        judge::judged!("one-cluster");
         if cluster != first {
             self.fail(format!("one-cluster: m{address} serves cluster {cluster}, others served {first}"));
         }

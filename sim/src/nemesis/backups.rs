@@ -68,6 +68,7 @@ impl<H: Host> Nemesis<H> {
         let kept =
             new.copy_of_tables(address).and_then(|tables| quota_rows(&tables).ok()).unwrap_or_default();
         for (prefix, limits) in quotas().iter().filter(|quota| quotas_before.get(quota.0) == Some(quota.1)) {
+            judge::judged!("quota/kept");
             world.probe.count("quota: restored from a backup");
             if kept.get(prefix) != Some(limits) {
                 world.fail(format!("quota/kept: a restored backup lacks {limits:?} for {prefix:?}"));
@@ -84,6 +85,7 @@ impl<H: Host> Nemesis<H> {
         // A deletion is accepted even if the original cluster had exceeded its quota.
         let delete = pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() };
         let written = call_until_ok(&new, &client, address, delete).await;
+        judge::judged!("backup/serves");
         match (leases, state, written) {
             (Some(_), Some(_), Some(_)) if has_lost_keys => {
                 Excuse::BackupLeaseEnded.count();
@@ -169,6 +171,7 @@ async fn call_until_ok<H: Host>(
 
 /// Restores the backup `file` at `address`, as the only member of the cluster `new`.
 fn restore<H: Host>(new: &World<H>, address: Address, file: &[u8]) -> Result<(), Fault> {
+    judge::judged!("backup/whole");
     let (disk, path) = (MemDisk::new(), "/backup");
     let write = || -> std::io::Result<_> {
         let mut copy = disk.open(Path::new(path), OpenMode::Truncate)?;

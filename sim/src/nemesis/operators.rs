@@ -223,6 +223,7 @@ impl<H: Host> Nemesis<H> {
         let Some(disk) = self.world.unmount(member) else { return };
         self.world.start(member);
         self.wait(self.rng.between(10_000, 3_000_000)).await;
+        judge::judged!("members/forgetful");
         if let Some(handle) = self.world.handle(member)
             && !handle.members().is_empty()
         {

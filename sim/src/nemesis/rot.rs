@@ -251,6 +251,9 @@ impl<H: Host> Nemesis<H> {
         let world = &self.world;
         let (repairs, until) = (world.integrity().repair, self.calm_from + OPERATOR_MAX);
         let has_given_up = |words: &String| !repairs || BEYOND_REPAIR.iter().any(|part| words.contains(part));
+        if repairs {
+            judge::judged!("repair/stopped");
+        }
         let words = loop {
             if !world.excused().contains(&member) || world.is_unmounted(member) {
                 // The member has repaired itself, or was replaced. Only an undamaged member has its disk unmounted.

@@ -103,12 +103,14 @@ impl<H: Host> Nemesis<H> {
             }
         };
         world.probe.count("takeover of an export");
+        judge::judged!("takeover/export");
         stopped.export_and_take_back().unwrap_or_else(|fault| judged("export", fault));
         // The database written for etcd has no lease checkpoints, and a member must not lose any that it got from the
         // log.
         let checkpointed = |leases: Book| leases.iter().any(|(_, lease)| lease.remaining > 0);
         if !Excuse::NoTakeover.applies(!in_place || Book::load(&stopped.tables).is_ok_and(checkpointed)) {
             world.probe.count("takeover");
+            judge::judged!("takeover/kept");
             world
                 .probe
                 .event(|| Event::Fault { member, text: "its directory is taken over from etcd".into() });

@@ -220,6 +220,9 @@ async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
         bytes +=
             reply.kvs.iter().filter_map(|kv| kv.decode_kv().ok()).map(|kv| kv.value.len()).sum::<usize>();
     }
+    if count > 0 {
+        judge::judged!("proxy/limit");
+    }
     if count > site.limits.held_keys_max || bytes > site.limits.held_bytes_max {
         world
             .fail(format!("proxy/limit: it holds {count} keys with {bytes} bytes, beyond {:?}", site.limits));

@@ -49,6 +49,7 @@ pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
     let until = began + WRITES_WITHIN.0 * election + WRITES_WITHIN.1;
     let client = Client::new(world.clone(), 907, (2 * election).max(1_000_000)).as_root();
     let mut last = None;
+    judge::judged!("liveness/soon");
     while world.host.now() < until {
         for member in live_voters(&world) {
             let put = pb::PutRequest { key: "soon".into(), ..Default::default() };
@@ -98,6 +99,7 @@ pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let (voters, serve) = (world.voters(), live_voters(world));
     let whole = voters.len() >= 3 && voters.iter().all(|voter| serve.contains(voter));
     let Some((leader, term)) = leads(world).filter(|_| whole && is_steady(&plan.knobs)) else { return };
+    judge::judged!("liveness/hand-over");
     world.probe.count("leader stopped in peace");
     world.stop(leader, CHECK_TIMEOUT).await;
     if voters.iter().all(|voter| world.term(*voter) <= Some(term)) {

@@ -37,6 +37,7 @@ pub(super) async fn are_done<H: Host>(world: &World<H>) {
     let Some(written) = revisions.min() else { return };
     let until = world.host.now() + DONE_WITHIN;
     for member in members {
+        judge::judged!("liveness/duty");
         while let Some(pending) = pending_work(world, member, written) {
             if world.host.now() >= until {
                 return world.fail(format!("liveness/duty: member {member} {pending}"));

@@ -81,6 +81,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     for member in &lagging {
         world.start(*member);
     }
+    judge::judged!("liveness/damaged-leader");
     if !eventually(world, || lagging.iter().all(|member| applied(member) >= written)).await {
         world.fail(format!(
             "liveness/damaged-leader: members {lagging:?} do not catch up, although a voter has intact data"

@@ -85,6 +85,7 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     serve.drain(2..).for_each(|third| world.crash(third, End::Kill));
     let client = Client::new(world.clone(), 905, CHECK_TIMEOUT).as_root();
     let row = if world.has(Extra::VariedFaults) { rng.bits() } else { 0 };
+    judge::judged!("state/split");
     for (flaw, demand) in [(Some(Flaw::WrongRow(row)), "raised"), (None, "withdrawn")] {
         world.set_flaw(serve[0], flaw);
         let due = world.host.now() + CHECKED_WITHIN;

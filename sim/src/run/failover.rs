@@ -95,6 +95,7 @@ async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: A
 
 async fn kill<H: Host>(world: &World<H>, leader: Address, followers: usize) {
     let (knobs, before) = (&world.knobs, world.term(leader));
+    judge::judged!("liveness/failover");
     world.crash(leader, End::Kill);
     if !world.net.refuses(leader) {
         return world.probe.count("failover: the leader's machine vanished");
@@ -115,6 +116,7 @@ async fn kill<H: Host>(world: &World<H>, leader: Address, followers: usize) {
 async fn prefer<H: Host>(world: &World<H>, member: Address) {
     let (Some(id), Some((_, term))) = (world.id(member), leads(world)) else { return };
     world.probe.count("failover: a follower got a higher priority");
+    judge::judged!("liveness/priority");
     world.net.set_leader_priority(id, 1);
     world.host.sleep(MOVES_WITHIN * world.knobs.election()).await;
     if let now = leads(world)

@@ -90,6 +90,7 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
         may_inherit_alarms: world.has_had_flaw(),
         count: &|what| world.probe.count(what),
     };
+    judge::judged!("force-new-cluster");
     let judged = tokio::select! {
         biased;
         judged = forced.judge(applied) => judged,

@@ -204,6 +204,9 @@ impl<H: Host> Cut<'_, H> {
             let outcome = plain.patient(2_000_000).call_once(self.member, call.clone()).await;
             let has_relayed =
                 self.world.net.has_relayed(self.member, self.began.saturating_sub(RELAY_LOOKBACK));
+            if !local || !has_relayed {
+                judge::judged!("api/leaderless");
+            }
             let wrong = if local {
                 outcome.is_unknown()
                     && !Excuse::BehindItsRelay.applies(has_relayed)

@@ -232,6 +232,9 @@ pub(super) async fn disarm_corrupt_except<H: Host>(world: &World<H>, asked: Addr
 pub(super) fn check_removed_are_rejected<H: Host>(world: &World<H>) {
     let removed = removed(world);
     for member in live_voters(world) {
+        if !removed.is_empty() {
+            judge::judged!("members/removed");
+        }
         for id in removed.iter().filter(|id| !world.net.turns_away(member, **id)) {
             world.fail(format!("members/removed: member {member} would admit the removed member {id}"));
         }

@@ -17,6 +17,7 @@ mod endpoint;
 mod failover;
 mod filling_disks;
 mod forced;
+pub(crate) mod judged;
 mod leaderless;
 mod liveness;
 mod power_losses;
@@ -48,7 +49,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::{self, Excuse},
+    check::{self, Excuse, rule_list::Need},
     clients::{
         client::{Client, Passwords},
         workload::Setup,
@@ -100,7 +101,8 @@ pub struct Verdict {
     /// The CPU time spent on the simulation, and the CPU time spent on the oracles afterwards.
     pub took: (Duration, Duration),
     /// How often each counted event happened, by name. The uses of each exemption ([`Excuse`]) are included under its
-    /// key.
+    /// key. Keys that begin with `judged: ` count the judgements of a rule, and those that begin with `need: ` name the
+    /// properties of the scenario on which rules depend.
     pub counts: BTreeMap<String, u64>,
     /// The number of client calls for each combination of method and outcome. The key is the two names, separated by a
     /// space.
@@ -121,12 +123,13 @@ impl Verdict {
         self.violations.is_empty()
     }
 
-    /// Whether the run had the event, call outcome or exemption that is called `name` in the summary of `sim run`.
+    /// Whether the run had the event, call outcome or exemption, or judged the rule, that is called `name` in the
+    /// summary of `sim run`.
     #[doc(hidden)]
     pub fn reaches(&self, name: &str) -> bool {
         let excuse = Excuse::ALL.iter().find(|excuse| format!("{excuse:?}") == name);
         let count = self.counts.get(excuse.map_or(name, |excuse| excuse.key())).or(self.outcomes.get(name));
-        count.is_some_and(|count| *count > 0)
+        count.is_some_and(|count| *count > 0) || judged::judgements(self, name) > 0
     }
 }
 
@@ -167,6 +170,7 @@ fn once_on_event_loop(
 ) -> Verdict {
     let began = cpu_time();
     Excuse::take_counts();
+    judged::begin();
     let executor = Executor::new();
     let host = AnyHost::EventLoop(executor.clone());
     let mut world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
@@ -204,13 +208,18 @@ fn once_on_event_loop(
 }
 
 fn of_managed(seed: u64) -> Verdict {
+    judged::begin();
     let (began, managed::Outcome { violations, counts, hash, .. }) = (cpu_time(), managed::run(seed));
     Verdict {
         violations: violations
             .iter()
             .map(|text| format!("{text} (see `sim managed --seed {seed} --log`)"))
             .collect(),
-        counts: counts.into_iter().map(|(what, count)| (format!("managed: {what}"), count)).collect(),
+        counts: counts
+            .into_iter()
+            .map(|(what, count)| (format!("managed: {what}"), count))
+            .chain(judged::take(&[Need::Managed]))
+            .collect(),
         hash,
         took: (cpu_time().saturating_sub(began), Duration::ZERO),
         ..Verdict::default()
@@ -229,6 +238,7 @@ pub fn whole(plan: &Plan, keep_trace: bool) -> Verdict {
 pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     let began = cpu_time();
     Excuse::take_counts();
+    judged::begin();
     let Scenario { plan, extras } = scenario.clone();
     let verdict = std::sync::Mutex::new(Verdict::default());
     let panicked = crate::base::panics::caught(|| {
@@ -544,6 +554,7 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
             .counts_with_excuses()
             .into_iter()
             .map(|(what, count)| (what.to_owned(), count))
+            .chain(judged::take(&judged::needs_met(world, plan)))
             .collect(),
         outcomes: world
             .probe

@@ -127,6 +127,7 @@ impl<H: Host> Quiet<'_, H> {
         let (before, beside, keys_before) =
             (self.hash(one).await, self.hash(other).await, self.hash_kv(one).await?);
         if let Some((before, beside)) = before.zip(beside).filter(|(before, beside)| before.0 == beside.0) {
+            judge::judged!("api/hash");
             self.world.probe.count("hashes of backends compared");
             let wrong = format!(
                 "api/hash: members {one} and {other} have the indices and hashes {before:?} and {beside:?}"
@@ -135,6 +136,7 @@ impl<H: Host> Quiet<'_, H> {
         }
         self.client.call(one, self.put("hashed")).await.reply()?;
         let (after, keys_after) = (self.hash(one).await, self.hash_kv(one).await?);
+        judge::judged!("api/hash");
         if keys_before.hash == keys_after.hash
             || before.zip(after).is_some_and(|(before, after)| before.1 == after.1)
         {

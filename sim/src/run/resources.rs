@@ -30,6 +30,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>) {
             Excuse::NotAtRest.count();
             continue;
         };
+        judge::judged!("resources/held");
         world.probe.count("resources judged");
         for (name, amount) in leaked {
             world.fail(format!("resources/held: member {member} is at rest, and keeps {amount} {name}"));

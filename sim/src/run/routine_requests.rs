@@ -86,6 +86,7 @@ impl<H: Host> Operator<'_, H> {
     async fn attempt(&self, member: Address, call: Call, allowed: Option<Refusal>) -> Option<bool> {
         let (world, began) = (self.world, self.world.time());
         let (outcome, ended) = (self.client.call(member, call.clone()).await, world.time());
+        judge::judged!("liveness/routine");
         match &outcome {
             Outcome::Ok(_) => return Some(true),
             Outcome::Refused { message, .. }

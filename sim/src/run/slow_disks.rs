@@ -98,6 +98,9 @@ impl<H: Host> SlowCluster<'_, H> {
             let before = leads(world);
             self.load().await;
             let Some((leader, term)) = before.filter(|_| is_steady(&world.knobs)) else { break };
+            if all_slow || !self.slow.contains(&leader) {
+                judge::judged!("liveness/needless-election");
+            }
             let now = leads(world);
             if now == before {
                 break;
@@ -126,6 +129,7 @@ impl<H: Host> SlowCluster<'_, H> {
     /// Waits until some voter serves a write and a read. Returns a violation if that takes longer than
     /// `RECOVERY_ROUNDS` rounds plus the call timeout.
     async fn serves(&self) -> Checked {
+        judge::judged!("liveness/slow-disks");
         let (began, mut limit) = (self.world.host.now(), RECOVERY_ROUNDS * self.round + CALL_TIMEOUT);
         while self.world.host.now() < began + limit {
             let calls = live_voters(self.world).into_iter().map(|member| self.write_and_read(member));

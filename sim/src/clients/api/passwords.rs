@@ -66,7 +66,11 @@ impl<H: Host> ApiClient<H> {
         };
         self.change(add("given"), add("(none that anybody could give)")).await?;
         for password in ["given", ""] {
-            if let Outcome::Refused { message, .. } = self.log_in_as(WITHOUT, password).await?
+            let outcome = self.log_in_as(WITHOUT, password).await?;
+            if !outcome.is_unknown() {
+                judge::judged!("api/no-password");
+            }
+            if let Outcome::Refused { message, .. } = outcome
                 && message == Refusal::AuthFailed.to_string()
             {
                 self.world.fail(format!(

@@ -198,6 +198,7 @@ impl<H: Host> ApiClient<H> {
     pub(super) async fn idle(&self, client: &Client<H>, member: Address) {
         let opening = self.rng.pick(&[Opening::IdleWatch, Opening::IdleKeepAlive]).clone();
         let Some(mut stream) = Incoming::open(client, member, opening).await else { return };
+        judge::judged!("api/idle");
         let part = tokio::select! {
             biased;
             part = stream.leaving() => part,
@@ -241,6 +242,7 @@ pub(crate) async fn fetch_backup<H: Host>(
     {
         return None;
     }
+    judge::judged!("api/snapshot");
     client.world.probe.count("backup streamed");
     let checked = file.and_then(|file| open_backup(&file).map(|()| file).map_err(|fault| fault.to_string()));
     checked.map_err(|wrong| stream.fail_if("api/snapshot", Some(wrong))).ok()

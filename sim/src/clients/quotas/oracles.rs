@@ -151,6 +151,7 @@ impl<H: Host> Quotas<H> {
         };
         let refused: Vec<_> = self.world.record(|history| history.ops.iter().filter_map(new).collect());
         for (op, code, message) in refused {
+            judge::judged!("quota/refusal");
             self.world.probe.count("quota: write refused");
             if code != Code::ResourceExhausted as i32 || !lock(&self.record).explains(&op, &message) {
                 self.world
@@ -172,6 +173,9 @@ impl<H: Host> Quotas<H> {
         for prefix in TIGHT.into_iter().chain(LOOSE).chain([STEADY]) {
             let (found, possible) =
                 (limits_of(prefix), record.possible(prefix, now, |done| done.index <= index));
+            if !possible.contains(&NO_LIMITS) {
+                judge::judged!("quota/kept");
+            }
             if !possible.contains(&found) {
                 fail("kept", format!("{prefix:?} has {found:?}, expected one of {possible:?}"));
             }
@@ -183,6 +187,9 @@ impl<H: Host> Quotas<H> {
         // A member's share of a quota depends on the number of voters that it knows.
         let parts = if self.changes_members { 1 } else { 2 * members - 1 };
         for ((limit, used), write) in limits_of(STEADY).into_iter().zip(admitted).zip(WRITE_MAX) {
+            if limit.is_some_and(|limit| used + write >= limit) {
+                judge::judged!("quota/exceeded");
+            }
             if let Some(limit) =
                 limit.filter(|limit| used > limit + write + (members - 1) * write.max(limit / parts))
             {
@@ -198,6 +205,9 @@ impl<H: Host> Quotas<H> {
                 (prefix.clone(), *limits, sum(&keys, |key| key.starts_with(prefix)))
             };
             let (found, expected) = (internals::quotas(&handle), Vec::from_iter(stored.iter().map(with_use)));
+            if !expected.is_empty() {
+                judge::judged!("quota/used");
+            }
             if found != expected {
                 fail("used", format!("it counts {found:?}, and its rows give {expected:?}"));
             } else if !found.is_empty() {

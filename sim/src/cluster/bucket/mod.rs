@@ -330,6 +330,9 @@ impl<H: Host> Access<H> {
         let Some(timeline) = timeline_of(name).filter(|_| !name.contains("/about/claim_")) else { return };
         let mut notes = bucket.notes();
         let owner = *notes.owners.entry(timeline).or_insert(cluster);
+        if !notes.has_copies && notes.owners.values().any(|other| *other != cluster) {
+            judge::judged!("archive/sealed");
+        }
         if owner != cluster && !notes.has_copies {
             notes
                 .violations
@@ -406,6 +409,9 @@ impl<H: Host> ArchiveStore for Access<H> {
     }
 
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Call<'a, ()> {
+        if self.must_encrypt.load(Relaxed) {
+            judge::judged!("archive/encrypted");
+        }
         if name.ends_with(".delta") && self.must_encrypt.load(Relaxed) {
             let violation = format!("archive/encrypted: member {} uploads {name} in plain", self.member);
             self.bucket.notes().violations.push(violation);
@@ -467,6 +473,7 @@ impl<H: Host> Upload for Parts<H> {
     fn finish(self: Box<Self>) -> Call<'static, ()> {
         let Self { access, name, bytes } = *self;
         access.call(move |this| {
+            judge::judged!("archive/overwrite");
             if this.bucket.objects.objects().contains_key(&name) {
                 this.bucket.notes().violations.push(format!("archive/overwrite: {name} was uploaded again"));
             }

@@ -43,6 +43,7 @@ impl<H: Host> World<H> {
         let audit = async move {
             // The audit returns an error only if the member is stopping.
             let _ = internals::audit(&handle, move |audit| {
+                judge::judged!("derived/load");
                 world.probe.count("memory audited");
                 if let Some(Err(fault)) = atomically(|| world.copy_of_tables(address).map(audit)) {
                     world.fail(format!(

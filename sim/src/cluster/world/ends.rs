@@ -117,6 +117,7 @@ impl<H: Host> World<H> {
     pub(super) fn expect_exit(&self, address: Address) {
         self.probe.count("flush failed");
         let (Some(process), Some(id)) = (self.process(address), self.id(address)) else { return };
+        judge::judged!("disk/final");
         let world = self.clone();
         let outlive = async move {
             // Sleep in steps, within the member's process, so that time during which it is paused does not count.

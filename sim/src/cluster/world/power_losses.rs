@@ -99,6 +99,7 @@ impl<H: Host> World<H> {
             Err(_) if damaged => return Excuse::RecoveryDamaged.count(),
             Err(fault) => format!("it could not start: {fault}"),
             Ok(found) => {
+                judge::judged!("disk/power-loss");
                 let hard = found.hard_state;
                 let end = found.entries.last().map_or(found.start.last.index, |entry| entry.index).0;
                 let has_vote = hard.term.0 > term || vote.is_none() || hard.vote.map(|id| id.0) == vote;
@@ -152,6 +153,7 @@ impl<H: Host> World<H> {
             contents.are_in(&restored)
         };
         for operation in 0..=disk.operations() {
+            judge::judged!("restore/power-loss");
             self.probe.count("power lost in a restore");
             self.fail_if(
                 judge(operation)

@@ -73,6 +73,7 @@ impl<H: Host> World<H> {
     /// Restarts a member that has stopped to repair itself, as the real binary does by replacing its process. Fails the
     /// run if the member's data was not damaged.
     pub(super) fn restart_for_repair(&self, address: Address, why: String) {
+        judge::judged!("repair/needless");
         if self.slot(address, |slot| slot.health.damaged) == Some(false) {
             self.fail(format!("repair/needless: member {address} has sound data, and stops: {why}"));
         }
@@ -111,11 +112,13 @@ impl<H: Host> World<H> {
             Some((disk, slot.tables.crash(usize::MAX), slot.incarnation, needless))
         });
         let Some((disk, tables, incarnation, needless)) = repaired.flatten() else { return };
+        judge::judged!("repair/needless");
         self.probe.count("member repaired");
         self.probe.event(|| Event::Fault { member: address, text: "it has repaired itself".into() });
         if needless {
             self.fail(format!("repair/needless: member {address} had sound data, and has replaced them"));
         }
+        judge::judged!("repair/promises");
         let Ok(Some(mut boot)) = recover(disk, &tables, self.knobs.segment_bytes) else {
             return self.fail(format!(
                 "repair/promises: the log of member {address} can't be read after its repair"

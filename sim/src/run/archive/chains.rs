@@ -102,6 +102,7 @@ fn lost_by_removal(
     now: Option<&Timeline>,
     expired: Option<SnapshotName>,
 ) -> Option<String> {
+    judge::judged!("archive/retention");
     let needed_from = expired.map(|name| name.at.index).unwrap_or_default();
     let chains = now.map(Timeline::chains).unwrap_or_default();
     let is_kept = |old: &Chain| {
@@ -145,9 +146,13 @@ fn explain_gaps<H: Host>(
     };
     let mut findings = Vec::new();
     if let Some(first) = timeline.deltas.first().filter(|_| follows_another) {
+        judge::judged!("archive/timeline");
         let (member, _, lost) = writer(first.to_string());
         let text = format!("archive/timeline: member {member} has its whole log, and began {}", timeline.id);
         findings.push(if lost > 0 { Ok(Excuse::ArchiveTimeline) } else { Err(text) });
+    }
+    if !timeline.deltas.is_empty() {
+        judge::judged!("archive/gap");
     }
     for gap in timeline.chains().iter().filter_map(|chain| chain.gap) {
         let begins = |name: &&DeltaName| name.entries() == 0 && name.end.index == gap.last;

@@ -103,6 +103,7 @@ async fn catches_up<H: Host>(
         Excuse::UnfinishedCheck.count();
         return false;
     };
+    judge::judged!("archive/lag");
     let until = world.host.now() + within;
     loop {
         let newest = intact(bucket).pop();

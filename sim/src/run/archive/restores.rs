@@ -125,6 +125,7 @@ impl Restoration {
     /// Checks the restored backend against the state that the cluster described by `record` had at the target. Returns
     /// the backend's `HashKV`, or a description of the difference.
     pub fn judge_by<H: Host>(&self, world: &World<H>, record: &Record) -> Result<u32, String> {
+        judge::judged!("archive/restore");
         world.probe.count("archive: restore judged");
         let at = self.report.at;
         let (revision, hash) = truth::hash_kv(&self.tables)?;

@@ -57,6 +57,9 @@ impl<H: Host> Disaster<'_, H> {
                 world.host.sleep(SECOND).await;
             }
         }
+        if !missed.is_empty() {
+            judge::judged!("disaster/splice");
+        }
         if let Some(key) = self.held.values().find_map(|held| held.intersection(&missed).next()) {
             return Err(format!("disaster/splice: member {survivor} was forced without {key:?}, and has it"));
         }

@@ -302,6 +302,7 @@ impl<H: Host> Disaster<'_, H> {
                 Fault::DiskIsLost | Fault::Forced | Fault::Restored => {
                     world.lose_disk(member);
                     if let Some(backup) = self.backup.as_ref().filter(|_| fault == Fault::Restored) {
+                        judge::judged!("disaster/restore");
                         let restored = world.restore_member(member, 1..=world.knobs.members, backup, 0);
                         restored.map_err(|fault| format!("disaster/restore: {fault}"))?;
                     }
@@ -339,6 +340,7 @@ impl<H: Host> Disaster<'_, H> {
     /// Keeps writing for as long as `freeze_minority` stalls disks. Returns a violation if no write succeeds for
     /// `PAUSE_MAX`.
     async fn keep_writing(&mut self) -> Result<(), String> {
+        judge::judged!("disaster/pause");
         let began = self.world.host.now();
         let mut written = began;
         while self.world.host.now() < began + 2 * PAUSE_MAX {
@@ -405,6 +407,9 @@ impl<H: Host> Disaster<'_, H> {
     async fn recover(&mut self) -> Result<bool, String> {
         let members = self.world.addresses();
         let must = self.has_majority();
+        if must && !self.may_lose_writes {
+            judge::judged!("disaster/available");
+        }
         let until = self.world.host.now() + if must { SERVES_WITHIN } else { 10 * SECOND };
         while self.world.host.now() < until {
             if must {
@@ -476,17 +481,26 @@ impl<H: Host> Disaster<'_, H> {
         let all = pb::RangeRequest { key: "k".into(), range_end: "z".into(), ..Default::default() };
         let outcomes = join_all(members.iter().map(|member| self.client.call(*member, all.clone()))).await;
         for (member, outcome) in members.into_iter().zip(outcomes) {
+            if self.acknowledged.is_some() && !self.removed.contains(&member) {
+                judge::judged!("disaster/removed");
+            }
             if !self.world.living().contains(&member)
                 && !self.removed.contains(&member)
                 && !Excuse::LostDisk.applies(self.acknowledged.is_none())
             {
                 return Err(format!("disaster/removed: member {member} has exited as removed"));
             }
+            if self.world.owes_repair(member) {
+                judge::judged!("disaster/amnesia");
+            }
             if self.world.owes_repair(member) && self.world.handle(member).is_some() {
                 return Err(format!("disaster/amnesia: member {member} takes part without a repair"));
             }
             let Outcome::Ok(Reply::Range(found)) = outcome else { continue };
             let kvs: Vec<_> = found.kvs.iter().filter_map(|kv| kv.decode_kv().ok()).collect();
+            if self.outer.has(Extra::Overwrites) {
+                judge::judged!("disaster/contents");
+            }
             if self.outer.has(Extra::Overwrites)
                 && let Some(wrong) =
                     contents::find_mismatch(&kvs, found.header.unwrap_or_default().revision, self.writes)
@@ -495,6 +509,12 @@ impl<H: Host> Disaster<'_, H> {
             }
             let keys: Keys = kvs.into_iter().map(|kv| kv.key).filter(|key| key.starts_with(b"k")).collect();
             let is_judged = !self.may_lose_writes && self.unaware.is_empty();
+            if is_judged && self.held.get(&member).is_some_and(|held| !held.is_empty()) {
+                judge::judged!("disaster/copy");
+            }
+            if is_judged && self.acknowledged.as_ref().is_some_and(|written| !written.is_empty()) {
+                judge::judged!("disaster/durable");
+            }
             for (rule, due) in [("copy", self.held.get(&member)), ("durable", self.acknowledged.as_ref())] {
                 if let Some(key) = due.filter(|_| is_judged).and_then(|due| due.difference(&keys).next()) {
                     return Err(format!("disaster/{rule}: member {member} serves without {key:?}"));

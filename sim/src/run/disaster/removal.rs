@@ -63,6 +63,7 @@ impl<H: Host> Disaster<'_, H> {
             self.note(member, "it was removed, and starts with its first flags".into());
             world.add_slot(member, first.clone(), false);
             if let Some(backup) = &backup {
+                judge::judged!("disaster/restore");
                 let restored = world.restore_member(member, 1..=world.knobs.members, backup, 0);
                 restored.map_err(|fault| format!("disaster/restore: {fault}"))?;
             }
@@ -113,6 +114,7 @@ impl<H: Host> Disaster<'_, H> {
         let (world, until) = (self.world.clone(), self.world.host.now() + SERVES_WITHIN);
         let sound = kept.iter().chain(gone).filter(|member| !self.damaged.contains(member));
         let sound: Vec<_> = sound.filter_map(|member| world.id(*member)).collect();
+        judge::judged!("disaster/split");
         loop {
             kept.iter().for_each(|member| world.start(*member));
             world.host.sleep(SECOND).await;

@@ -133,6 +133,7 @@ impl<H: Host> Check<'_, H> {
 
     /// Counts that `rule` was checked. Unless `holds` is true, fails the run with the message from `wrong`.
     fn require(&self, rule: &'static str, holds: bool, wrong: impl FnOnce() -> String) {
+        crate::check::judged::count_by_name(rule);
         self.world.probe.count(rule);
         self.world.fail_if((!holds).then(|| format!("{rule} at {}: {}", self.world.time(), wrong())));
     }

@@ -44,6 +44,7 @@ impl<H: Host> Filling<'_, H> {
 
     /// Like [`Self::served`], but makes a new call for each attempt, so that the oracles can tell the attempts apart.
     async fn served_anew(&self, rule: &str, members: &[Address], call: impl Fn() -> Call) -> Checked<Reply> {
+        crate::check::judged::count_by_name(rule);
         let until = self.world.host.now() + SERVES_WITHIN;
         loop {
             let member = *self.rng.pick(members);
@@ -91,6 +92,7 @@ impl<H: Host> Filling<'_, H> {
         self.served(rule, members, read_all()).await?;
         self.served(rule, members, pb::LeaseKeepAliveRequest { id: self.lease }).await?;
         self.served(rule, members, pb::AlarmRequest::default()).await?;
+        judge::judged!("space/refusal");
         let delete = pb::DeleteRangeRequest { key: DATA.into(), range_end: DATA_END.into(), prev_kv: false };
         self.served(rule, members, delete).await?;
         // A compaction without a response may have taken effect, so each attempt needs a new revision.

@@ -3,6 +3,7 @@
 //! The exit code is 0 if no violation was found, 1 for a violation, and 2 if the command could not run.
 
 mod explore;
+mod judged;
 mod mix;
 mod report;
 mod run;

@@ -18,6 +18,7 @@ use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{
+    judged::RuleTotals,
     mix::Worlds,
     source::{Driver, Source, SwarmArguments},
     text,
@@ -224,6 +225,7 @@ struct Totals {
     kinds: BTreeMap<Worlds, (u64, Duration)>,
     counts: BTreeMap<String, u64>,
     excuses: BTreeMap<Excuse, u64>,
+    rules: RuleTotals,
     outcomes: BTreeMap<String, u64>,
     undecided: u64,
     /// The number of revisions whose contents the oracles could check with certainty, and the number of all revisions.
@@ -246,6 +248,7 @@ impl Totals {
         self.revisions = (self.revisions.0 + verdict.judged.0, self.revisions.1 + verdict.judged.1);
         self.coverage.merge(&verdict.coverage);
         self.hash = self.hash.wrapping_add(mix(seed ^ verdict.hash));
+        self.rules.take_from(&mut verdict);
         for excuse in Excuse::ALL {
             *self.excuses.entry(*excuse).or_default() += verdict.counts.remove(excuse.key()).unwrap_or(0);
         }
@@ -451,6 +454,7 @@ impl Run {
                 "hash": format!("{:016x}", totals.hash),
                 "happened": totals.counts,
                 "excuses": excuses,
+                "rules": totals.rules,
                 "outcomes": totals.outcomes,
                 "never_reached": if self.coverage { missing } else { Vec::new() },
                 "reach": reach::Report::now().map(|report| report.json()),
@@ -479,6 +483,7 @@ impl Run {
             totals.print_kinds();
             text::table("events", totals.counts.iter().map(|(what, n)| (what.clone(), *n)));
             text::table("calls", totals.outcomes.iter().map(|(what, n)| (what.clone(), *n)));
+            totals.rules.print();
         }
         totals.print_excuses();
         if self.coverage {

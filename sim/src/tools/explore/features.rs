@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
     history::{History, Op, Outcome},
-    run::Verdict,
+    run::{Verdict, judged},
 };
 
 /// The maximum number of later calls that each call is compared with, to find pairs of concurrent calls.
@@ -30,8 +30,8 @@ fn hash(what: impl Hash) -> u64 {
 /// - each sequence of three different actions of a member, where an action is a start, a crash, or sending a kind of
 ///   message.
 pub(crate) fn features(verdict: &Verdict) -> BTreeSet<u64> {
-    let mut all: BTreeSet<u64> =
-        verdict.counts.iter().map(|(what, count)| hash((what, count.checked_ilog(4)))).collect();
+    let events = verdict.counts.iter().filter(|(what, _)| !judged::is_about_rules(what));
+    let mut all: BTreeSet<u64> = events.map(|(what, count)| hash((what, count.checked_ilog(4)))).collect();
     let ops = &verdict.history.ops;
     let kinds: Vec<u64> = ops.iter().map(kind).collect();
     for (at, op) in ops.iter().enumerate() {

@@ -266,8 +266,10 @@ fn check_status<H: Host>(
     let is_stream = stream_kind(request.uri.path()).is_some();
     let meant = request.headers.get("x-raft-to").is_none_or(|to| *to == site.id.to_string());
     let rule = if foreign || client.cluster != site.cluster {
+        judge::judged!("transport/cluster");
         (status != StatusCode::PRECONDITION_FAILED).then_some("cluster")
     } else if was_removed {
+        judge::judged!("transport/removed");
         (status.is_success() || is_stream && status != StatusCode::GONE).then_some("removed")
     } else if matches!(status, StatusCode::GONE | StatusCode::FORBIDDEN) {
         (!site.has_removed(client.id)).then_some("removed")

@@ -46,6 +46,9 @@ pub(super) async fn run<H: Host>(links: Links<H>) {
         let tidy = notes.file_tasks == 0 && !site.disk.is_off() && std::mem::take(&mut notes.touched_files);
         let peers: Vec<NodeId> = notes.peers.keys().copied().collect();
         drop(notes);
+        if !paused && !failures.is_empty() {
+            judge::judged!("transport/dial");
+        }
         let eager = failures
             .into_iter()
             .find(|(_, count)| *count > FAILURES_A_ROUND_MAX && !Excuse::PausedDialer.applies(paused));
@@ -76,6 +79,10 @@ fn staged_body<H: Host>(site: &Site<H>, dir: &Path) -> Option<String> {
 fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
     let (site, transport) = (links.site(), &links.transport);
     let active = transport.active_since(id).is_some();
+    if active {
+        judge::judged!("transport/active");
+        judge::judged!("transport/version");
+    }
     if active && !site.ledger().reads_both(site.process.0, id) {
         return Some(format!("transport/active: {id} counts as connected without its streams"));
     }
@@ -95,6 +102,7 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
     if now < due {
         return None;
     }
+    judge::judged!("transport/down");
     site.net.probe.count("link judged after the faults");
     let Some(streams) = site.ledger().link(peer.site().process.0, site.process.0).filter(|_| active) else {
         return Some(format!(

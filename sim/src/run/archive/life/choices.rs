@@ -39,6 +39,7 @@ impl BackupScenario {
             self.judge_parent(&catalog, timeline)?;
             let restored = self.rng.pick(&catalog.timelines).end().revision;
             let (bump, seen) = (catalog.safe_bump(restored), self.owner(timeline).revision());
+            judge::judged!("archive/bump");
             if restored.0 + bump as i64 <= seen.0 {
                 return Err(format!(
                     "archive/bump: {bump} is added to {restored}, and clients have seen {seen}"
@@ -74,6 +75,7 @@ impl BackupScenario {
             return Err(format!("archive/parent: {id} is restored from {source:?}, and names {recorded:?}"));
         }
         let Some((parent, at, _)) = recorded else { return Ok(()) };
+        judge::judged!("archive/parent");
         self.world.probe.count("life: parent judged");
         let mut parents = catalog.timelines.iter().filter(|one| one.id == parent);
         if parents.any(|parent| !self.share_history(timeline, parent, at.revision)) {
@@ -160,6 +162,7 @@ impl BackupScenario {
             Target::Time(_) => is_home || Excuse::UnrecordedClock.applies(has_wrong_clocks(chosen)),
             _ => is_home,
         };
+        judge::judged!("archive/choice");
         if !is_the_point || !self.share_history(named, chosen, at.revision) {
             return Err(format!(
                 "archive/choice: {target} of {} is taken to be {at} of {}",

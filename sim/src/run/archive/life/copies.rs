@@ -54,6 +54,7 @@ impl BackupScenario {
         for site in both {
             site.stop_members().await;
         }
+        judge::judged!("archive/copies");
         if let [only] = catalog(&self.bucket).candidates(Target::End)[..]
             && Restoration::of(&self.bucket, only, Target::End).is_ok()
         {
@@ -80,6 +81,7 @@ impl BackupScenario {
             let end = restore(&catalog(&self.bucket), Target::End);
             end.is_some_and(|end| end.report.at.revision >= last && judge(&end).is_ok())
         };
+        judge::judged!("archive/copies");
         site.wait_for("archive/copies: a cluster has no timeline of its own", has_caught_up).await?;
         let catalog = catalog(&self.bucket);
         for target in (shared.0..=last.0).map(Revision).map(Target::Revision) {

@@ -63,6 +63,7 @@ fn judge_ages(site: &Site) -> Checked {
     let Some(since) = missing.filter(|since| since + AGE_SLACK < now && !is_excused()) else {
         return Ok(());
     };
+    judge::judged!("archive/health");
     site.world.probe.count("life: age of a lagging backup judged");
     match reports(site).find(|report| since.max(report.started) + report.age + AGE_SLACK < now) {
         Some(Report { member, age, .. }) => Err(format!(
@@ -87,7 +88,9 @@ fn judge_undo(site: &Site) -> Checked {
 /// Returns a violation if that takes too long.
 pub(super) async fn is_reported(site: &Site) -> Checked {
     let looks_healthy = || reports(site).all(|report| report.age <= AGE_SLACK);
+    judge::judged!("archive/health");
     site.wait_for("archive/health: a sound backup looks broken", looks_healthy).await?;
+    judge::judged!("archive/undo");
     site.wait_for("archive/undo: no member finds its timeline", || !undo_timelines(site).is_empty()).await
 }
 

@@ -142,6 +142,7 @@ impl Site {
     pub async fn catch_up(&self) -> Checked {
         self.write().await?;
         let revision = self.revision();
+        judge::judged!("archive/lag");
         self.wait_for("archive/lag: the backup does not catch up", || self.archived() >= revision).await
     }
 
