@@ -7,6 +7,7 @@
 mod archive;
 mod embed;
 mod endpoint;
+mod judged;
 mod names;
 mod pinned;
 mod power_losses;

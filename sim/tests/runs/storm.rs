@@ -1,17 +1,10 @@
-//! Tests the simulator on the event-loop driver. A sample of standard seeds must pass and be deterministic, and the
-//! `sim` command must give the right output and exit codes.
+//! Tests the simulator on the event-loop driver. Each kind of run must pass and be deterministic, and the `sim` command
+//! must give the right output and exit codes.
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "runs the command")]
 
 use std::process::{Command, Output};
 
 use sim::{plan::swarm::Swarm, run};
-
-/// The number of standard seeds, counted from 0, that must run without a violation.
-const SEEDS: u64 = 256;
-
-/// The minimum fraction of all revisions that the oracles must check with certainty. Finding no violation in the other
-/// revisions proves little.
-const CHECKED_MIN: f64 = 0.9;
 
 /// The number of seeds of the managed-membership simulation that must run without a violation.
 const MANAGED_SEEDS: u64 = 60;
@@ -21,15 +14,6 @@ const TWICE: u64 = 10;
 
 fn sim(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_sim")).args(arguments).output().expect("the simulator runs")
-}
-
-#[test]
-fn seeds_are_clean() {
-    let done = sim(&["run", "--keep-going", "--json", "--seeds", &format!("0..{SEEDS}")]);
-    let said: serde_json::Value = serde_json::from_slice(&done.stdout).expect("nothing but JSON");
-    assert_eq!(done.status.code(), Some(0), "{:#}", said["failed"]);
-    let judged = said["revisions_judged"].as_f64().expect("a share");
-    assert!(judged >= CHECKED_MIN, "{judged} of all revisions were judged");
 }
 
 /// Executes `sim run` with `arguments`, asserts that it finds no violation, and returns the event counts as JSON.

@@ -1,0 +1,129 @@
+//! Tests that the default mix of seeds is clean, and that this means something: each rule is really judged in it.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "runs the command, and reads the source"
+)]
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use sim::check::rule_list::RULES;
+
+/// The number of seeds of the default mix, counted from 0, that are run.
+const SEEDS: u64 = 1_024;
+
+/// The minimum fraction of all revisions that the oracles must check with certainty. Finding no violation in the other
+/// revisions proves little.
+const CHECKED_MIN: f64 = 0.9;
+
+/// The percentage of the seeds that could judge a rule in which it must be judged.
+const JUDGED_PERCENT_MIN: u64 = 1;
+
+/// The number of seeds that must be able to judge a rule for its percentage to mean something.
+const COULD_MIN: u64 = 100;
+
+/// The string literals in the source that look like the name of a rule, and are none.
+const NOT_RULES: &[&str] = &[
+    // An oracle's failure to do its check.
+    "oracle/blind",
+    // A prefix and a made-up name in `rules.rs`.
+    "linear/new-rule",
+    "watch/compact",
+    // Keys that clients write.
+    "bank/a",
+    "bank/b",
+    "bank/c",
+    "endpoint/lock",
+    "endpoint/order",
+    "endpoint/other",
+    "endpoint/read",
+    "endpoint/stop0",
+    "endpoint/watched",
+    "endpoint/written",
+    "overload/compared0",
+    "overload/heavy",
+    "overload/large",
+    "overload/light",
+];
+
+#[test]
+fn seeds_are_clean_and_judge_each_rule() {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
+    command.args(["run", "--keep-going", "--json", "--seeds", &format!("0..{SEEDS}")]);
+    let done = command.output().expect("the simulator runs");
+    let said: serde_json::Value = serde_json::from_slice(&done.stdout).expect("nothing but JSON");
+    assert_eq!(done.status.code(), Some(0), "{:#}", said["failed"]);
+
+    let checked = said["revisions_judged"].as_f64().expect("a share");
+    assert!(checked >= CHECKED_MIN, "{checked} of all revisions were judged");
+
+    let mut seldom = Vec::new();
+    for rule in RULES {
+        let row = &said["rules"][rule.name];
+        let seeds = row["seeds"].as_u64().expect("each rule has a row");
+        let could = row["could"].as_u64().expect("each rule has a row");
+        if could >= COULD_MIN && 100 * seeds < JUDGED_PERCENT_MIN * could {
+            seldom.push(format!("{}: judged in {seeds} of the {could} seeds that could", rule.name));
+        }
+    }
+    assert!(seldom.is_empty(), "these rules are judged too seldom:\n{}", seldom.join("\n"));
+}
+
+#[test]
+fn rules_are_sorted_and_distinct() {
+    for pair in RULES.windows(2) {
+        assert!(pair[0].name < pair[1].name, "{} must come after {}", pair[0].name, pair[1].name);
+    }
+}
+
+#[test]
+fn each_rule_in_the_source_is_listed() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut files = source_files(&root.join("src"));
+    files.extend(source_files(&root.join("judge/src")));
+
+    let mut unlisted = BTreeSet::new();
+    for file in files {
+        let source = fs::read_to_string(&file).expect("the source can be read");
+        for name in source.split('"').filter_map(leading_rule) {
+            if !NOT_RULES.contains(&name) && RULES.iter().all(|rule| rule.name != name) {
+                unlisted.insert(format!("{name} in {}", file.display()));
+            }
+        }
+    }
+    assert!(unlisted.is_empty(), "add these to RULES, or to NOT_RULES if they are keys: {unlisted:#?}");
+}
+
+/// Returns the name of the form `oracle/rule` with which the string literal `text` begins.
+fn leading_rule(text: &str) -> Option<&str> {
+    let is_in_name = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit() || "-_/".contains(c);
+    let end = text.find(|c| !is_in_name(c)).unwrap_or(text.len());
+    let (name, rest) = text.split_at(end);
+    let (oracle, rule) = name.split_once('/')?;
+    if oracle.is_empty() || rule.is_empty() || rule.contains('/') {
+        return None;
+    }
+    let is_violation = rest.starts_with(": ") || rest.starts_with(" at ");
+    // A name alone may also be a path or a key, so it counts only if its oracle is known.
+    let is_bare_name =
+        rest.is_empty() && RULES.iter().any(|rule| rule.name.starts_with(&format!("{oracle}/")));
+    if is_violation || is_bare_name { Some(name) } else { None }
+}
+
+fn source_files(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder).expect("the folder can be listed") {
+        let path = entry.expect("the folder can be listed").path();
+        if path.is_dir() {
+            files.extend(source_files(&path));
+        } else if path.extension().is_some_and(|extension| extension == "rs") {
+            files.push(path);
+        }
+    }
+    files
+}
