@@ -10,7 +10,6 @@ pub mod names;
 pub(crate) mod planned;
 pub(crate) mod queues;
 pub(crate) mod quotas;
-mod retries;
 pub(crate) mod revisits;
 mod rude;
 pub mod rush;

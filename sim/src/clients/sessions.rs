@@ -22,7 +22,7 @@ use kontiki::wire::{
     v3lockpb as lockpb,
 };
 
-use super::{client::Client, names::key, retries, worker::Worker};
+use super::{client::Client, names::key, worker::Worker};
 use crate::{
     base::{
         lock::lock,
@@ -36,6 +36,9 @@ use crate::{
     history::{self, Call, Held, HeldKind, Outcome, Reply},
     plan::{Extra, SessionsStep, TurnStep},
 };
+
+/// The probability, per million, of abandoning a call that waits for a lock or an election.
+const LONG_CALLS: u32 = 500_000;
 
 /// The maximum number of times that a client polls a client-side lock before it gives up.
 const LOCK_TRIES_MAX: usize = 20;
@@ -234,7 +237,7 @@ impl<H: Host> Worker<H> {
         let name = turn_name(step.election, step.name);
         let again = self.manners.meddles > 0 || !self.manners.leases.is_empty();
         self.contest(&name, lease);
-        self.abandon(retries::LONG_CALLS, |client, member| {
+        self.abandon(LONG_CALLS, |client, member| {
             let name = name.clone();
             async move { queue_for(&client, member, name, lease, again).await }
         })

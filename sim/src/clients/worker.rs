@@ -18,7 +18,6 @@ use super::{
     client::Client,
     manners::Manners,
     names::lead_request,
-    retries,
     stream::{Reading, Wanted, keep_watching},
 };
 use crate::{
@@ -39,6 +38,12 @@ use crate::{
 
 /// The base and spacing of lease ids: the ids of a plan's lease slot `n` start at `n + 1` times this.
 const LEASES: i64 = 1_000;
+
+/// The maximum number of times that one call is abandoned and retried.
+const ABANDONED_MAX: usize = 3;
+
+/// The probability, per million, of abandoning a call that normally returns at once.
+const SHORT_CALLS: u32 = 50_000;
 
 /// The state of one client while it executes its steps of the plan.
 pub struct Worker<H: Host> {
@@ -168,7 +173,7 @@ impl<H: Host> Worker<H> {
 
     pub(crate) async fn call(&mut self, call: impl Into<Call>) -> Outcome {
         let call = call.into();
-        self.abandon(retries::SHORT_CALLS, |client, member| {
+        self.abandon(SHORT_CALLS, |client, member| {
             let call = call.clone();
             async move { client.call_once(member, call).await }
         })
@@ -192,6 +197,33 @@ impl<H: Host> Worker<H> {
             Outcome::Unknown(_) => self.member = self.world.anywhere(&self.rng).unwrap_or(self.member),
         }
         outcome
+    }
+
+    /// With probability `rate` per million, starts `call` in the background, abandons it and switches to another
+    /// member, up to `ABANDONED_MAX` times. The caller then sends the same call as the retry. Does nothing without
+    /// [`Extra::Retries`].
+    ///
+    /// The first member does not notice the cancellation at once, as when it is frozen or behind a load balancer. So
+    /// the abandoned call may arrive before or after its retry, and may finish long after the retry has returned.
+    pub(super) async fn abandon<F>(&mut self, rate: u32, call: impl Fn(Client<H>, Address) -> F)
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        for _ in 0..ABANDONED_MAX {
+            if !self.world.has(Extra::Retries) || !self.rng.chance(rate) {
+                return;
+            }
+            self.world.probe.count("call abandoned and repeated");
+            let delay = if self.rng.chance(300_000) { self.random_delay() } else { 0 };
+            let (abandoned, noticed) = (self.random_delay(), 4 * self.random_delay());
+            self.spawn_after(delay, call(self.client.patient(abandoned + noticed), self.member));
+            self.world.host.sleep(abandoned).await;
+            let mut others = self.world.addresses();
+            others.retain(|other| *other != self.member);
+            if !others.is_empty() {
+                self.member = *self.rng.pick(&others);
+            }
+        }
     }
 
     fn rev(&self, rev: Rev) -> i64 {

@@ -17,6 +17,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::{
     source::{self, Driver, SwarmArguments},
     text,
+    trial::Trial,
 };
 use crate::{
     base::{
@@ -24,8 +25,8 @@ use crate::{
         rng::Rng,
     },
     plan::{Scenario, swarm::mutate},
-    run::{Verdict, storm_with_history},
-    tools::explore::{Corpus, cost, features},
+    run::Verdict,
+    tools::explore::Corpus,
 };
 
 /// Searches for bugs by coverage: runs seeds, keeps the plans that reach new behaviour, and runs mutations of those
@@ -67,30 +68,6 @@ struct Search {
     failed: u64,
     cpu: Duration,
     stopped: bool,
-}
-
-/// One finished run of an exploration: its scenario, its verdict, and the coverage features that it reached.
-pub(super) struct Trial<'a> {
-    scenario: &'a Scenario,
-    pub verdict: Verdict,
-    reached: Vec<u64>,
-}
-
-impl<'a> Trial<'a> {
-    pub fn of(scenario: &'a Scenario) -> anyhow::Result<Self> {
-        let own = scenario.clone();
-        let verdict = super::run::on_own_thread(scenario.plan.seed, move || storm_with_history(&own))?;
-        Ok(Self { scenario, reached: Vec::from_iter(features(&verdict)), verdict })
-    }
-
-    pub fn cpu(&self) -> Duration {
-        self.verdict.took.0 + self.verdict.took.1
-    }
-
-    /// Offers this run's plan to `corpus`. Returns whether it was kept, because it reached new features.
-    pub fn add_to(self, corpus: &mut Corpus) -> bool {
-        corpus.add(self.scenario, self.reached, cost(&self.verdict))
-    }
 }
 
 impl Explore {

@@ -5,11 +5,13 @@
 mod explore;
 mod judged;
 mod mix;
+mod own_thread;
 mod report;
 mod run;
 mod shrink;
 mod source;
 mod text;
+mod trial;
 mod zoo;
 
 use std::process::ExitCode;

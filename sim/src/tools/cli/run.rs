@@ -20,6 +20,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use super::{
     judged::RuleTotals,
     mix::Worlds,
+    own_thread::on_own_thread,
     source::{Driver, Source, SwarmArguments},
     text,
 };
@@ -128,17 +129,6 @@ pub fn alone(driver: Driver, scenario: &Scenario, keep_trace: bool) -> anyhow::R
         #[cfg(not(madsim))]
         Driver::Whole => Verdict::default(),
     })
-}
-
-/// Calls `run` on a new thread that has a large stack and is named after `seed`, and waits for its verdict.
-///
-/// # Errors
-/// If the thread can't be started.
-#[allow(clippy::disallowed_methods)]
-pub fn on_own_thread(seed: u64, run: impl FnOnce() -> Verdict + Send + 'static) -> anyhow::Result<Verdict> {
-    let thread = std::thread::Builder::new().name(format!("seed {seed}")).stack_size(16 << 20);
-    let run = thread.spawn(run).context("start a thread")?;
-    run.join().map_err(|_| anyhow::anyhow!("the run's thread panicked outside the run"))
 }
 
 /// Runs a plan reproducibly, without a trace: on a fresh thread for the event-loop driver, and in a child process for

@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::Context;
 
-use super::{explore::Trial, mix::Worlds};
+use super::{mix::Worlds, trial::Trial};
 use crate::{
     base::rng::Rng,
     plan::{

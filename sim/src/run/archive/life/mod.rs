@@ -135,6 +135,7 @@ impl BackupScenario {
 
     fn start(&mut self, site: &Site) {
         site.start();
+        site.world.host.spawn(Process::WORLD, Box::pin(health::monitor(site.clone())));
         self.sites.push(site.clone());
     }
 

@@ -9,7 +9,7 @@ use kontiki::{
     wire::etcdserverpb as pb,
 };
 
-use super::{Checked, SECOND, health};
+use super::{Checked, SECOND};
 use crate::{
     base::{lock::lock, units::Micros},
     clients::client::Client,
@@ -55,13 +55,12 @@ impl Site {
         lock(&self.state)
     }
 
-    /// Starts the cluster's members, its background client, and the task that checks their backup reports.
+    /// Starts the cluster's members and its background client.
     pub fn start(&self) {
         self.state().started = self.world.host.now();
         self.set_busy(self.world.rng.chance(700_000));
         self.start_members();
         self.world.host.spawn(Process::WORLD, Box::pin(self.clone().work()));
-        self.world.host.spawn(Process::WORLD, Box::pin(health::monitor(self.clone())));
     }
 
     pub fn start_members(&self) {
