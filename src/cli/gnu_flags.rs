@@ -262,6 +262,14 @@ impl Flags {
     }
 }
 
+/// Prints a warning if a put has arguments after the key and the value. This is not an error, because etcdctl silently
+/// ignores them and scripts may rely on that.
+pub fn warn_of_surplus(flags: &Flags) {
+    if flags.args.iter().skip(2).any(|word| !word.is_empty()) {
+        diag!("Warning: the value is the second argument only. The arguments after it are ignored.");
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,7 +9,7 @@ use super::{
     Context, Session,
     client::{CallError, Retry},
     fail::{Exit, Failure, Outcome},
-    flags::Flags,
+    flags::{Flags, warn_of_surplus},
     output::{Format, Reply},
 };
 use crate::{
@@ -145,14 +145,6 @@ pub fn put_request(flags: &Flags, stdin: Stdin<'_>) -> Result<pb::PutRequest, Fa
         ignore_value,
         ignore_lease,
     })
-}
-
-/// Prints a warning if `put` has arguments after the key and the value. This is not an error, because etcdctl silently
-/// ignores them and scripts may rely on that.
-pub(crate) fn warn_of_surplus(flags: &Flags) {
-    if flags.args.iter().skip(2).any(|word| !word.is_empty()) {
-        diag!("Warning: the value is the second argument only. The arguments after it are ignored.");
-    }
 }
 
 /// Builds the DeleteRange request from the flags and arguments of a `del` command.

@@ -63,8 +63,6 @@ use super::{
 };
 use crate::wire::etcdserverpb::{self as pb, downgrade_request::DowngradeAction};
 
-pub(super) use self::kv::warn_of_surplus;
-
 // Re-exported so that these released public paths keep working.
 pub use super::tree::{API_VERSION, VERSION};
 pub use crate::go::parse_duration;

@@ -17,9 +17,9 @@ use super::{
 };
 use crate::{
     cli::{
-        ctl::warn_of_surplus,
         emit,
         fail::{Exit, Failure, Outcome},
+        gnu_flags::warn_of_surplus,
         words,
     },
     go,
