@@ -60,7 +60,9 @@ impl Managed {
                 *counts.entry(what).or_insert(0) += count;
             }
         }
-        counts.iter().for_each(|(what, count)| println!("{count:>10}  {what}"));
+        for (what, count) in counts {
+            println!("{count:>10}  {}", what.replace("excuse: ", "exemption: "));
+        }
         println!("{failed} of {} seeds failed", self.count);
         Ok(ExitCode::from(u8::from(failed > 0)))
     }

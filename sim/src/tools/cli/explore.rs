@@ -73,7 +73,10 @@ struct Search {
 impl Explore {
     /// Runs the exploration and prints a summary. The exit code is 1 if any plan failed.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
-        anyhow::ensure!(self.swarm.driver() == Driver::Storm, "explore runs only on --driver storm");
+        anyhow::ensure!(
+            self.swarm.driver() == Driver::Storm,
+            "explore needs the event-loop driver: use --driver storm"
+        );
         let stored = self.corpus.as_deref().map(read_plans).transpose()?.unwrap_or_default();
         fs::create_dir_all(&self.out).with_context(|| format!("create {}", self.out.display()))?;
         let (search, rng) =

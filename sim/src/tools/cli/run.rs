@@ -76,7 +76,7 @@ pub struct Run {
     /// Print which methods, request fields and enum values of the API the clients sent.
     #[arg(long)]
     reach: bool,
-    /// Print to standard error each seed whose run has all of these events or exemptions ("excuses"), named as in the
+    /// Print to standard error each seed whose run has all of these events, exemptions or judged rules, named as in the
     /// summary.
     #[arg(long, value_name = "EVENT")]
     reaching: Vec<String>,
@@ -277,13 +277,13 @@ impl Totals {
                 *seeds,
             )
         };
-        text::table("worlds", self.kinds.iter().map(describe));
+        text::table("kinds of runs", self.kinds.iter().map(describe));
     }
 
     /// Prints the exemptions that the runs used: first the relaxed checks, then the withheld faults.
     fn print_excuses(&self) {
         for (title, withholds_fault) in
-            [("excuses: relaxed checks", false), ("excuses: withheld faults", true)]
+            [("exemptions: relaxed checks", false), ("exemptions: withheld faults", true)]
         {
             let used = self
                 .excuses
@@ -497,8 +497,8 @@ impl Replay {
             tracing_subscriber::fmt().without_time().with_ansi(false).init();
         }
         let verdict = alone(self.source.driver(), &scenario, true)?;
-        println!("knobs {}", serde_json::to_string(&scenario.plan.knobs)?);
-        println!("extras {}", serde_json::to_string(&scenario.extras)?);
+        println!("settings {}", serde_json::to_string(&scenario.plan.knobs)?);
+        println!("scenario options {}", serde_json::to_string(&scenario.extras)?);
         for traced in &verdict.trace {
             if text::is_shown(traced, self.member, self.quiet) {
                 println!("{}", text::line(traced));

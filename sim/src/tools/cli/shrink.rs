@@ -33,7 +33,7 @@ pub struct Shrink {
     /// Time limit in seconds.
     #[arg(long, default_value_t = 300)]
     budget: u64,
-    /// Shrink only as long as the run still has this event or exemption ("excuse"), named as in the summary of `run`.
+    /// Shrink only as long as the run still has this event, exemption or judged rule, named as in the summary of `run`.
     /// This also works for a passing run. The output file lists the event, as a pinned plan must.
     #[arg(long, value_name = "EVENT")]
     reaching: Vec<String>,
@@ -105,7 +105,7 @@ impl Shrink {
         }
         source::write(&out, &serde_json::to_string_pretty(&file)?)?;
         println!(
-            "{} of {} events are left after {runs} runs in {:.0} s: {} faults, {} steps of {} clients, {} members, extras {}",
+            "{} of {} events are left after {runs} runs in {:.0} s: {} faults, {} steps of {} clients, {} members, scenario options {}",
             shrink::events(small),
             shrink::events(plan),
             took.as_secs_f64(),

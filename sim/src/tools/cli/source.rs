@@ -21,10 +21,10 @@ use crate::{
 /// The executor that runs the simulated cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Driver {
-    /// The simulator's own event loop. It is fast, because requests go straight to the gRPC router, without HTTP/2 or
-    /// TCP.
+    /// The event-loop driver, the simulator's own. It is fast, because requests go straight to the gRPC router,
+    /// without HTTP/2 or TCP.
     Storm,
-    /// madsim. It is slower, but also runs the production HTTP/2 and gRPC stack over simulated TCP.
+    /// The madsim driver. It is slower, but also runs the production HTTP/2 and gRPC stack over simulated TCP.
     Whole,
 }
 
@@ -37,11 +37,11 @@ pub struct SwarmArguments {
     /// The executor that runs the server.
     #[arg(long, value_enum, default_value_t = Driver::Storm)]
     driver: Driver,
-    /// The kind of simulation to generate from each seed.
-    #[arg(long, value_enum, default_value_t = Worlds::Mixed)]
+    /// The kind of run to generate from each seed.
+    #[arg(long, value_enum, default_value_t = Worlds::Mixed, value_name = "KIND")]
     worlds: Worlds,
     /// Maximum length of the fault phase, in virtual seconds.
-    #[arg(long, default_value_t = 40)]
+    #[arg(long, default_value_t = 40, value_name = "SECONDS")]
     stormy: u64,
     /// Maximum number of client steps, over all clients.
     #[arg(long, default_value_t = 1_000)]
@@ -52,8 +52,8 @@ pub struct SwarmArguments {
     /// Inject no faults.
     #[arg(long)]
     fair_weather: bool,
-    /// Enable these scenario options ("extras") in every run, in addition to those that its seed selects.
-    #[arg(long, value_delimiter = ',', value_parser = extra, value_name = "EXTRA")]
+    /// Enable these scenario options in every run, in addition to those that its seed selects.
+    #[arg(long, value_delimiter = ',', value_parser = extra, value_name = "OPTION")]
     with: Vec<Extra>,
 }
 
@@ -87,16 +87,18 @@ impl SwarmArguments {
         let is_fixed = self.fair_weather || self.members > 0;
         match kind {
             Worlds::Disasters | Worlds::Managed | Worlds::Explored | Worlds::PowerLosses if is_fixed => {
-                Err("these worlds draw their members and faults: omit --members and --fair-weather")
+                Err("this kind of run draws its members and faults: omit --members and --fair-weather")
             }
             Worlds::FillingDisks if self.fair_weather => {
-                Err("these worlds draw their faults: omit --fair-weather")
+                Err("this kind of run draws its faults: omit --fair-weather")
             }
-            Worlds::Lives if is_fixed && self.worlds == Worlds::Mixed => Err("lives draw their own faults"),
+            Worlds::Lives if is_fixed && self.worlds == Worlds::Mixed => {
+                Err("backup scenarios draw their own faults")
+            }
             Worlds::Lives | Worlds::Managed | Worlds::Explored | Worlds::PowerLosses
                 if self.driver != Driver::Storm =>
             {
-                Err("these worlds run only on --driver storm")
+                Err("this kind of run needs the event-loop driver: use --driver storm")
             }
             _ => Ok(()),
         }

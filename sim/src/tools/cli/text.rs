@@ -84,7 +84,17 @@ pub fn line(traced: &Traced) -> String {
         Event::Call { op, client, member, text } => format!("c{client} -> m{member} call {op} {text}"),
         Event::Return { op, text } => format!("call {op} ends: {text}"),
         Event::Watch { client, text } => format!("c{client} watch {text}"),
-        Event::Phase { name } => format!("=== {name}"),
+        Event::Phase { name } => format!("=== {}", phase_title(name)),
     };
     format!("{at} {what}")
+}
+
+/// Returns the words that the docs use for the phase that a trace calls `name`.
+fn phase_title(name: &str) -> &str {
+    match name {
+        "storm" => "fault phase",
+        "calm" => "liveness phase",
+        "judged" => "liveness checks",
+        other => other,
+    }
 }
