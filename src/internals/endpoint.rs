@@ -9,7 +9,7 @@ use crate::{
     runtime::Runtime,
     server::{
         Handle,
-        api::{Api, BodyMemory, Connection, Destination, Grpc, GrpcRouter, PerConnection as _},
+        api::{Api, BodyMemory, Connection, Destination, Grpc, GrpcRouter, MemberApi, PerConnection as _},
         relay::{self, Relay, link::RelayLinks},
     },
 };
@@ -60,4 +60,17 @@ impl<R: Runtime> Endpoint<R> {
         }
         response
     }
+}
+
+/// Returns an `Api` that calls `api`, and reads each response through the body that `map` makes of it.
+pub fn map_responses<M: MemberApi>(
+    api: Api<M>,
+    map: impl Fn(Body) -> Body + Send + Sync + 'static,
+) -> Api<M> {
+    let map = Arc::new(map);
+    Api(Destination::Port(Arc::new(move |request| {
+        let api = api.clone();
+        let map = map.clone();
+        Box::pin(async move { Ok(api.exchange(request).await?.map(&*map)) })
+    })))
 }

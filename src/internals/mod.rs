@@ -6,7 +6,7 @@ mod endpoint;
 #[cfg(madsim)]
 pub mod wire;
 
-pub use endpoint::Endpoint;
+pub use endpoint::{Endpoint, map_responses};
 pub use tonic::body::Body;
 
 pub use crate::archive::{
@@ -163,6 +163,10 @@ pub fn quotas<R: Runtime>(member: &Handle<R>) -> Vec<Quota> {
     quotas
         .map(|(prefix, of)| (prefix, [of.limits.keys, of.limits.bytes], [of.used.keys, of.used.bytes]))
         .collect()
+}
+
+pub fn evict_values<R: Runtime>(member: &Handle<R>, bytes_max: usize) {
+    member.state().store().evict_values(bytes_max);
 }
 
 pub async fn change_quota<R: Runtime>(

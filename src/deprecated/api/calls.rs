@@ -110,13 +110,22 @@ impl<M: MemberApi> Api<M> {
         (*request.headers_mut(), *request.extensions_mut()) = (metadata.into_headers(), extensions);
         // The metadata may come from a compressed request, but the body built here is not compressed.
         request.headers_mut().remove(&COMPRESSION);
-        let Ok(response) = match &self.0 {
-            Destination::Router(grpc) => {
-                grpc.router.serve(request, BodyMemory::Unreserved, current_trace()).await
-            }
-            Destination::Port(send) => Ok(send(request).await?),
-        };
+        let response = self.exchange(request).await?;
         Status::from_header_map(response.headers()).map_or(Ok(response.into_body()), Err)
+    }
+
+    /// Sends an encoded request, and returns the response as soon as its headers have arrived.
+    pub(crate) async fn exchange(
+        &self,
+        request: http::Request<Body>,
+    ) -> Result<http::Response<Body>, Status> {
+        match &self.0 {
+            Destination::Router(grpc) => {
+                let Ok(response) = grpc.router.serve(request, BodyMemory::Unreserved, current_trace()).await;
+                Ok(response)
+            }
+            Destination::Port(send) => send(request).await,
+        }
     }
 }
 

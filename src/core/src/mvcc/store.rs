@@ -291,6 +291,13 @@ impl<T: Tables> Store<T> {
         }
     }
 
+    /// Evicts cached values until at most `bytes_max` bytes remain, as if other keys had filled the cache.
+    #[cfg(feature = "internals")]
+    #[doc(hidden)]
+    pub fn evict_values(&self, bytes_max: usize) {
+        while self.index_mut().evict_unread(bytes_max, COOL_VISITS_MAX.get()) {}
+    }
+
     #[track_caller]
     pub(super) fn index(&self) -> RwLockReadGuard<'_, KeyIndex> {
         self.index.read()
