@@ -15,7 +15,7 @@
 //! | --- | --- |
 //! | [`base`] | units of time, addresses, randomness, locks |
 //! | [`history`], [`check`] | the recorded history and the oracles that check it, from the separate crate `judge` |
-//! | [`plan`] | the settings, faults and client steps of a run, and their generation from the seed |
+//! | [`plan`] | the settings, prologue, faults, client steps and final checks of a run, and their generation from the seed |
 //! | [`drivers`] | the executors that run the tasks of a simulated cluster |
 //! | [`cluster`] | members with their disks, backends and clocks, and the network between them |
 //! | [`clients`] | the simulated clients and their workloads |

@@ -11,11 +11,15 @@ use std::{
     sync::{Arc, Mutex, MutexGuard},
 };
 
-use kontiki::{error::Refusal, server::api::Api, wire::etcdserverpb as pb};
+use kontiki::{
+    error::Refusal,
+    server::api::{Api, Connection, PerConnection as _},
+    wire::etcdserverpb as pb,
+};
 use tokio::sync::mpsc;
 use tonic::{Status, metadata::AsciiMetadataValue};
 
-use super::visit::Visit;
+use super::{redirects, slow_readers, visit::Visit};
 use crate::{
     base::{
         lock::lock,
@@ -127,6 +131,8 @@ pub struct Client<H: Host> {
     /// `Authenticate`.
     certified: bool,
     metadata: Metadata,
+    /// The connection on which the client sends all its calls. With `None`, each call may have its own.
+    connection: Option<Connection>,
     session: Arc<Mutex<Session>>,
 }
 
@@ -134,7 +140,16 @@ impl<H: Host> Client<H> {
     /// Creates an anonymous client. `number` identifies it in the history, and `patience` is its request timeout.
     pub fn new(world: World<H>, number: u32, patience: Micros) -> Self {
         let (passwords, session) = (Passwords::default(), Arc::default());
-        Self { world, number, patience, passwords, certified: false, metadata: &[], session }
+        Self {
+            world,
+            number,
+            patience,
+            passwords,
+            certified: false,
+            metadata: &[],
+            connection: None,
+            session,
+        }
     }
 
     /// Sets the shared password registry that the client uses to log in.
@@ -158,6 +173,11 @@ impl<H: Host> Client<H> {
     /// Returns a clone of the client that sends `metadata` with its unary calls and with the streams of [`super::api`].
     pub(crate) fn sending(&self, metadata: Metadata) -> Self {
         Self { metadata, ..self.clone() }
+    }
+
+    /// Makes the client send all its calls on one connection.
+    pub(crate) fn on_one_connection(self) -> Self {
+        Self { connection: Some(Connection::default()), ..self }
     }
 
     pub(crate) fn wants_leader(&self) -> bool {
@@ -435,6 +455,7 @@ impl<H: Host> Client<H> {
         let (process, api) = self.reach(member).await?;
         let (request, arrived) = (self.world.note_request(member, &call), self.world.host.now());
         let visit = Visit::begin(&self.world, member, Some(&call), self.wants_leader());
+        let api = slow_readers::maybe_slowed(self, api, &call);
         let special = self.special_envelope(proof.as_ref());
         let rpc = Rpc::with_options(|| match &special {
             Some(envelope) => Options::of_envelope(envelope),
@@ -461,11 +482,15 @@ impl<H: Host> Client<H> {
     }
 
     /// Runs the API oracle on a response at the moment it leaves `member`, and fails the run on a violation.
-    fn judge(&self, member: Address, visit: Option<Visit>, call: &Call, answer: Result<&Reply, &Status>) {
+    fn judge(&self, member: Address, visit: Option<Visit<H>>, call: &Call, answer: Result<&Reply, &Status>) {
         let world = &self.world;
-        let Some(served) = visit.and_then(|visit| visit.so_far(world, Some(call))) else {
-            return Excuse::EndedProcess.count();
-        };
+        let Some(visit) = visit else { return Excuse::EndedProcess.count() };
+        let Some(served) = visit.so_far(world, Some(call)) else { return Excuse::EndedProcess.count() };
+        let is_go_client = self.metadata == GO_CLIENT;
+        let redirect = redirects::wrong(call, is_go_client, &served, visit.time_at_member(), answer.err());
+        world.fail_if(
+            redirect.map(|wrong| format!("endpoint/redirect at {}: member {member} {wrong}", world.time())),
+        );
         let refusal = refusals::wrong(call, served.request_bytes_max, answer.err());
         if let Some((rule, wrong)) =
             refusal.map(|wrong| ("api/refusal", wrong)).or_else(|| served.call(call, answer))
@@ -499,7 +524,12 @@ impl<H: Host> Client<H> {
     /// `Unavailable` if the member is down.
     pub(super) async fn reach(&self, member: Address) -> Result<(Process, Api<SimHandle<H>>), Status> {
         self.travel(CLIENTS, member).await;
-        self.world.api(member).ok_or_else(|| Status::unavailable(Outcome::UNDELIVERED))
+        let (process, api) =
+            self.world.api(member).ok_or_else(|| Status::unavailable(Outcome::UNDELIVERED))?;
+        match &self.connection {
+            Some(connection) => Ok((process, api.over(connection))),
+            None => Ok((process, api)),
+        }
     }
 
     /// Waits for one message to cross the link from `from` to `to`. Never returns if the link is cut or drops the

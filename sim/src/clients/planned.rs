@@ -1,14 +1,12 @@
 //! The two workloads that every run has: the clients that execute the plan's steps, and a watch on all keys that gives
 //! the oracles the events of each revision.
 
-use std::sync::Arc;
-
 use kontiki::wire::etcdserverpb as pb;
 
 use super::{
     client::{CHECK_TIMEOUT, Client, GO_CLIENT},
     stream::{Reading, Wanted, keep_watching},
-    worker::{Shared, Worker},
+    worker::Worker,
     workload::{Setup, Workload},
 };
 use crate::{
@@ -17,12 +15,19 @@ use crate::{
     plan::Extra,
 };
 
+/// The client number of root in the prologue. Its other users have the next numbers, and the plan's clients lower ones.
+pub(crate) const PROLOGUE_CLIENTS: u32 = 600;
+
+/// Returns whether the client with this number takes the steps of the plan or of the prologue.
+pub(super) fn is_planned(client: u32) -> bool {
+    (1..PROLOGUE_CLIENTS + 100).contains(&client)
+}
+
 /// The workload that starts one client for each list of steps in the plan.
 pub(crate) struct PlannedClients;
 
 impl<H: Host> Workload<H> for PlannedClients {
-    fn start(&Setup { world, plan, ref passwords, .. }: &Setup<'_, H>) -> Option<Self> {
-        let shared = Arc::new(Shared::default());
+    fn start(&Setup { world, plan, ref passwords, ref shared, .. }: &Setup<'_, H>) -> Option<Self> {
         let metadata = if world.has(Extra::GoClients) { GO_CLIENT } else { &[] };
         for (steps, number) in plan.clients.iter().zip(1..) {
             let client = Client::new(world.clone(), number, plan.knobs.patience)
@@ -36,16 +41,21 @@ impl<H: Host> Workload<H> for PlannedClients {
     }
 }
 
-/// The workload that watches all keys from revision 1, so that the oracles know the events of each revision.
+/// The workload that watches all keys from the first revision, so that the oracles know the events of each revision.
 pub(crate) struct Witness;
 
 impl<H: Host> Workload<H> for Witness {
     fn start(&Setup { world, plan, settled_at, ends_at, .. }: &Setup<'_, H>) -> Option<Self> {
         let client = Client::new(world.clone(), 0, CHECK_TIMEOUT).as_root();
+        let start_revision = match world.first_revision() {
+            1 => 1,
+            // An old cluster is compacted up to its first revision.
+            first => first + 1,
+        };
         let create = pb::WatchCreateRequest {
             key: vec![0].into(),
             range_end: vec![0].into(),
-            start_revision: 1,
+            start_revision,
             progress_notify: true,
             prev_kv: true,
             ..Default::default()

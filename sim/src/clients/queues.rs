@@ -1,9 +1,10 @@
-//! A scripted check of locks and elections, which runs on a healthy cluster in the liveness phase. A waiter that
+//! A final check of locks and elections, which runs on a healthy cluster in the liveness phase. A waiter that
 //! cancels its call must leave the queue, and one that keeps waiting must acquire the lock, no matter when the holder
 //! releases it.
 
 use bytes::Bytes;
 use futures_util::future::join;
+use judge::judged;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::{
@@ -16,10 +17,10 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::{liveness::gets_snapshot, locks::key_of},
+    check::{kv::types::Kv, liveness::skips_revision, locks::key_of},
     cluster::world::World,
     drivers::host::Host,
-    history::{self, Outcome, Reply},
+    history::{Outcome, Reply},
     plan::Extra,
 };
 
@@ -42,11 +43,11 @@ const TURNS: usize = 3;
 /// The TTL of the two leases, in seconds. It is longer than the whole check takes.
 const TTL: i64 = 60;
 
-/// In half of the runs, passes a lock or election back and forth between two leases, and fails the run if a waiter is
+/// Passes a lock or election back and forth between two leases, and fails the run if a waiter is
 /// not woken or a cancelled waiter stays queued. `serve` lists the members that can be called.
 pub(crate) async fn pass_turns<H: Host>(world: &World<H>, seed: u64, serve: &[Address]) {
     let rng = Rng::of(seed, "queue");
-    if serve.is_empty() || !rng.chance(500_000) {
+    if serve.is_empty() {
         return;
     }
     // Lock calls don't retry after a login, so use a certificate, which does not expire.
@@ -72,6 +73,15 @@ pub(crate) async fn pass_turns<H: Host>(world: &World<H>, seed: u64, serve: &[Ad
     world.fail_if(queue.take_without_lease().await);
 }
 
+/// What happened when a holder released a lock for which another lease was waiting.
+struct Handover {
+    is_locked: bool,
+    /// The time from the waiter's request to the release. `None` if either call failed.
+    released_after: Option<Micros>,
+    /// The waiter's key, if its call took long and the key was in the queue.
+    key: Option<Kv>,
+}
+
 struct Queue<'a, H: Host> {
     world: &'a World<H>,
     client: Client<H>,
@@ -95,15 +105,49 @@ impl<H: Host> Queue<'_, H> {
         let told = self.client.call(self.member, pb::LeaseTimeToLiveRequest { id, keys: true }).await;
         self.client.call(self.member, pb::LeaseRevokeRequest { id }).await;
         let Outcome::Ok(Reply::LeaseTimeToLive(told)) = told else { return None };
+        judged!("locks/session");
         (told.granted_ttl != SESSION_TTL || told.keys != [key_of(&self.name, id)]).then(|| {
             format!("locks/session: a call without a lease got its turn, and then there is {told:?}")
         })
     }
 
-    /// Returns whether `member` may have installed a snapshot between `from` and `to`. As in etcd, a call whose log
-    /// entry arrives inside a snapshot never learns that it has joined the queue.
-    fn may_miss_its_entry(&self, member: Address, from: history::Micros, to: history::Micros) -> bool {
-        self.world.record(|recorded| gets_snapshot(recorded, member, from, to))
+    /// Returns the key with which `lease` is in the queue, or `None` if it has none or the read fails.
+    async fn queued_key(&self, lease: i64) -> Option<Kv> {
+        let get = pb::RangeRequest { key: key_of(&self.name, lease), ..Default::default() };
+        let Outcome::Ok(Reply::Range(found)) = self.client.call(self.member, get).await else { return None };
+        Kv::from_raw(found.kvs.first()?)
+    }
+
+    /// Returns whether `member` got the write at `revision` in a snapshot, so that its call never learned of it.
+    fn has_missed(&self, member: Address, revision: i64) -> bool {
+        self.world.record(|history| skips_revision(history, member, revision))
+    }
+
+    /// Waits for the lock with the lease `waiter`, while `holder` releases it. Also returns the waiter's key, as it was
+    /// shortly before the call would time out.
+    async fn wait_for_release(&self, holder: i64, waiter: i64, release_after: Micros) -> Handover {
+        let host = &self.world.host;
+        let requested_at = host.now();
+        let mut handover = Handover { is_locked: false, released_after: None, key: None };
+        let release = async {
+            host.sleep(release_after).await;
+            let unlocked = unlock(&self.client, self.member, key_of(&self.name, holder)).await;
+            unlocked.reply().map(|_| host.now() - requested_at)
+        };
+        let look_late = async {
+            host.sleep(MOVES_WITHIN).await;
+            handover.key = self.queued_key(waiter).await;
+            std::future::pending().await
+        };
+        let wait = async {
+            tokio::select! { biased; outcome = self.wait(waiter, TIMEOUT) => outcome, never = look_late => never }
+        };
+        let (outcome, released_after) = join(wait, release).await;
+        handover.is_locked = outcome.reply().is_some();
+        if handover.is_locked || outcome == Outcome::Unknown(Outcome::NO_ANSWER.into()) {
+            handover.released_after = released_after;
+        }
+        handover
     }
 
     /// Passes the lock between two leases `TURNS` times, then cancels a waiting call and checks that its key is
@@ -115,26 +159,19 @@ impl<H: Host> Queue<'_, H> {
         let commit = host.now() - began;
         self.world.probe.count("turns passed in a healthy cluster");
         for _ in 0..TURNS {
-            let (asked, joined) = (host.now(), self.world.time());
-            let release = async {
-                host.sleep(self.rng.below(2 * commit)).await;
-                unlock(&self.client, self.member, key_of(&self.name, holder))
-                    .await
-                    .reply()
-                    .map(|_| host.now())
-            };
-            let (outcome, released) = join(self.wait(waiter, TIMEOUT), release).await;
-            if outcome.reply().is_none() {
-                let waited = outcome == Outcome::Unknown(Outcome::NO_ANSWER.into());
-                let is_late = waited && released? + MOVES_WITHIN < asked + TIMEOUT;
-                return (is_late && !self.may_miss_its_entry(self.member, joined, self.world.time())).then(
-                    || format!("locks/woken: lease {waiter:x} still waits long after the holder let go"),
-                );
+            let handover = self.wait_for_release(holder, waiter, self.rng.below(2 * commit)).await;
+            let is_due = handover.released_after? + MOVES_WITHIN < TIMEOUT;
+            if !handover.is_locked {
+                let is_missed =
+                    handover.key.is_some_and(|key| self.has_missed(self.member, key.create_revision));
+                return (is_due && !is_missed).then(|| {
+                    format!("locks/woken: lease {waiter:x} still waits long after the holder let go")
+                });
             }
+            judged!("locks/woken");
             (holder, waiter) = (waiter, holder);
         }
         H::CANCELS_CALLS.then_some(())?;
-        let joined = self.world.time();
         let repeat = async {
             let member = self.second?;
             host.sleep(self.rng.below(commit)).await;
@@ -144,21 +181,19 @@ impl<H: Host> Queue<'_, H> {
         let (first, second) = join(self.wait(waiter, self.rng.below(3 * commit)), repeat).await;
         let gave_up = |outcome: &Outcome| *outcome == Outcome::Unknown(Outcome::NO_ANSWER.into());
         (gave_up(&first) && second.iter().all(gave_up)).then_some(())?;
-        let (due, get) = (
-            host.now() + MOVES_WITHIN + second.map_or(0, |_| SHARED_STAYS),
-            pb::RangeRequest { key: key_of(&self.name, waiter), ..Default::default() },
-        );
+        judged!("locks/abandoned");
+        let due = host.now() + MOVES_WITHIN + second.map_or(0, |_| SHARED_STAYS);
         loop {
             host.sleep(2 * commit + POLL_INTERVAL).await;
-            let (late, now) = (host.now() > due, self.world.time());
-            match self.client.call(self.member, get.clone()).await {
-                Outcome::Ok(Reply::Range(found)) if found.count > 0 && late => {
-                    let is_lost = |member| self.may_miss_its_entry(member, joined, now);
-                    return (!self.second.into_iter().chain([self.member]).any(is_lost))
-                        .then(|| format!("locks/abandoned: lease {waiter:x} gave up, and keeps its place"));
-                }
-                Outcome::Ok(Reply::Range(found)) if found.count > 0 => {}
-                Outcome::Ok(_) | Outcome::Refused { .. } | Outcome::Unknown(_) => return None,
+            let is_late = host.now() > due;
+            let key = self.queued_key(waiter).await?;
+            if is_late {
+                // A second call rewrites the key.
+                let is_missed = |member| {
+                    self.has_missed(member, key.create_revision) || self.has_missed(member, key.mod_revision)
+                };
+                return (!self.second.into_iter().chain([self.member]).any(is_missed))
+                    .then(|| format!("locks/abandoned: lease {waiter:x} gave up, and keeps its place"));
             }
         }
     }

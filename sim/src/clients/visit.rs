@@ -3,10 +3,13 @@
 //!
 //! [`check::api`]: crate::check::api
 
+use std::time::Duration;
+
 use futures_util::FutureExt as _;
 use kontiki::{
+    runtime::Clock as _,
     server::api::MemberApi as _,
-    types::{NodeId, Revision},
+    types::{Instant, NodeId, Revision},
 };
 use tokio::sync::watch;
 
@@ -16,17 +19,22 @@ use crate::{
         Excuse,
         api::answers::{Served, State, is_linearizable},
     },
-    cluster::world::{SimHandle, World},
+    cluster::{
+        clock::SimClock,
+        world::{SimHandle, World},
+    },
     drivers::host::{Host, Process},
     history::Call,
 };
 
 /// A request in progress at a member, with the member's state at its arrival. It holds no handle that would keep the
 /// member's state alive after its process exits.
-pub(super) struct Visit {
+pub(super) struct Visit<H: Host> {
     member: Address,
     process: Process,
     arrived: Micros,
+    /// The member's clock, and its reading when the request arrived.
+    clock: (SimClock<H>, Instant),
     leader: watch::Receiver<Option<NodeId>>,
     served: Served,
 }
@@ -49,15 +57,10 @@ fn state<H: Host>(handle: &SimHandle<H>, call: Option<&Call>) -> State {
     state
 }
 
-impl Visit {
+impl<H: Host> Visit<H> {
     /// Captures the state of `member` as a request arrives. `call` is the equivalent unary call, if there is one.
     /// Returns `None` if the member is not running.
-    pub fn begin<H: Host>(
-        world: &World<H>,
-        member: Address,
-        call: Option<&Call>,
-        wants_leader: bool,
-    ) -> Option<Self> {
+    pub fn begin(world: &World<H>, member: Address, call: Option<&Call>, wants_leader: bool) -> Option<Self> {
         let (process, handle) = (world.process(member)?, world.handle(member)?);
         let mut leader = handle.leader().clone();
         leader.mark_unchanged();
@@ -71,12 +74,20 @@ impl Visit {
             let peers = headers.filter(|header| header.cluster == served.before.header.cluster);
             served.committed = peers.map(|header| header.revision.0).max().unwrap_or(0);
         }
-        Some(Self { member, process, arrived: world.host.now(), leader, served })
+        let clock = world.clock(member)?;
+        let reading = clock.now();
+        Some(Self { member, process, arrived: world.host.now(), clock: (clock, reading), leader, served })
+    }
+
+    /// Returns how long the request has been at the member, by the member's own clock.
+    pub fn time_at_member(&self) -> Duration {
+        let (clock, arrived) = &self.clock;
+        Duration::from_millis(clock.now().since(*arrived))
     }
 
     /// Returns the member's state at the request's arrival and now. Returns `None` if the process that received the
     /// request has exited.
-    pub fn so_far<H: Host>(&self, world: &World<H>, call: Option<&Call>) -> Option<Served> {
+    pub fn so_far(&self, world: &World<H>, call: Option<&Call>) -> Option<Served> {
         let handle =
             world.handle(self.member).filter(|_| world.process(self.member) == Some(self.process))?;
         let mut served = self.served.clone();

@@ -100,7 +100,8 @@ impl<H: Host> Worker<H> {
         let rng = Rng::of(plan.seed, &format!("client {}", client.number));
         let member = world.anywhere(&rng).expect("a cluster has members when its clients begin");
         let manners = if world.has(Extra::Rude) { Manners::of(plan.seed) } else { Manners::default() };
-        Self { world, client, rng, member, seen: 1, written: 0, shared, manners, until: plan.calm_from }
+        let seen = world.first_revision();
+        Self { world, client, rng, member, seen, written: 0, shared, manners, until: plan.calm_from }
     }
 
     /// Executes `steps` in order, until they are done or the fault phase ends.
@@ -115,7 +116,8 @@ impl<H: Host> Worker<H> {
         }
     }
 
-    async fn step(&mut self, action: Action) {
+    /// Performs one action, and returns when its calls have ended.
+    pub(crate) async fn step(&mut self, action: Action) {
         let call: Call = match action {
             Action::Range(step) => self.range(&step).into(),
             Action::Put(step) => self.put(&step).into(),

@@ -1,7 +1,9 @@
 //! The `Workload` trait, through which a run starts its groups of clients and collects their checks. `run/workloads.rs`
 //! lists all workloads, and the tutorial in `docs/simulator.md` shows how to add one.
 
-use super::client::Passwords;
+use std::sync::Arc;
+
+use super::{client::Passwords, quotas::Quotas, worker::Shared};
 use crate::{base::units::Micros, cluster::world::World, drivers::host::Host, plan::Plan};
 
 /// The parameters of a run that each [`Workload`] receives when it starts.
@@ -10,6 +12,10 @@ pub(crate) struct Setup<'a, H: Host> {
     pub plan: &'a Plan,
     /// The registry of the users' passwords, which all workloads share.
     pub passwords: Passwords,
+    /// The leases and old requests that the clients of the plan and of the prologue share.
+    pub shared: Arc<Shared>,
+    /// The record of the quotas, if the run's prologue or workload changes any.
+    pub quotas: Option<Arc<Quotas<H>>>,
     /// The end of the grace period after the faults. From then on, each call has to succeed.
     pub settled_at: Micros,
     /// The earliest time at which the run ends, unless it has `Extra::EarlyEnd`.

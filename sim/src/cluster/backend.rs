@@ -20,7 +20,11 @@ use super::{
     volume,
 };
 use crate::{
-    base::{effort, units::Micros},
+    base::{
+        effort,
+        fiber::{Turn, give_up_turn},
+        units::Micros,
+    },
     drivers::holds,
 };
 
@@ -66,6 +70,10 @@ type OnApplied = Arc<dyn Fn(&MemBackend, &Batch, u64) + Send + Sync>;
 /// A callback that receives the applied index before and after a batch, and the batch's writes.
 pub(super) type OnWrites = Arc<dyn Fn((u64, u64), &[Write]) + Send + Sync>;
 
+/// A callback that is invoked between the write of an apply batch and its publication. It returns for how long the
+/// apply worker waits there, if at all.
+pub(super) type BeforePublication = Arc<dyn Fn() -> Option<Micros> + Send + Sync>;
+
 /// What a member's backend needs in a run with a continuous backup: the member's archive, and the callbacks that keep
 /// the backup oracles informed.
 #[derive(Clone)]
@@ -88,6 +96,7 @@ pub struct SimBackend {
     pace: Pace,
     archiving: Option<Archiving>,
     wrote: Option<OnWrites>,
+    before_publication: Option<BeforePublication>,
     flawed: Flawed,
     /// The member's disk if snapshots are sent as table files in this run, and otherwise `None`.
     disk: Option<MemDisk>,
@@ -111,6 +120,7 @@ impl SimBackend {
             pace,
             archiving: None,
             wrote: None,
+            before_publication: None,
             flawed: Flawed::default(),
             integrity,
             limits: None,
@@ -130,6 +140,20 @@ impl SimBackend {
 
     pub(super) fn with_write_log(self, wrote: OnWrites) -> Self {
         Self { wrote: Some(wrote), ..self }
+    }
+
+    pub(super) fn pausing(self, before_publication: Option<BeforePublication>) -> Self {
+        Self { before_publication, ..self }
+    }
+
+    /// Lets other tasks run after an apply batch is written and before it is published.
+    fn wait_before_publication(&self) {
+        self.stops.here(Work::Apply);
+        if threads::is_at(Work::Apply)
+            && let Some(delay) = self.before_publication.as_ref().and_then(|decide| decide())
+        {
+            give_up_turn(Turn::Stopped(delay));
+        }
     }
 
     pub(super) fn with_files_on(self, disk: Option<MemDisk>) -> Self {
@@ -262,8 +286,7 @@ impl Backend for SimBackend {
             }
             Ok::<_, Fault>(())
         })?;
-        // Allow a preemption after the batch is written and before it is published.
-        self.stops.here(Work::Apply);
+        self.wait_before_publication();
         Ok(())
     }
 

@@ -76,6 +76,11 @@ impl<H: Host> SimClock<H> {
         state.rate = rate.max(1);
     }
 
+    /// Moves the monotonic clock forward by `uptime`. Call this before the member starts.
+    pub(crate) fn add_uptime(&self, uptime: Micros) {
+        self.lock().base += uptime;
+    }
+
     /// Moves the wall clock by `by_ms` milliseconds, backwards if negative. Jumps accumulate, and leave the monotonic
     /// clock alone.
     pub fn jump_wall(&self, by_ms: i64) {

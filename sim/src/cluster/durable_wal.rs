@@ -39,6 +39,8 @@ pub(crate) struct DurableWal {
     offset: u64,
     /// The running CRC-32C over the data of all records read so far.
     chain: u32,
+    /// Why the record at the cursor does not decode, although its checksum is valid. The cursor can't move on then.
+    undecodable: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +54,12 @@ struct Segment {
 impl DurableWal {
     /// Creates a cursor positioned before the first record of the WAL in `dir`.
     pub fn new(dir: PathBuf) -> Self {
-        Self { dir, tail: None, offset: 0, chain: 0 }
+        Self { dir, tail: None, offset: 0, chain: 0, undecodable: None }
+    }
+
+    /// Returns why the cursor is stuck at a record with a valid checksum, if it is. Only bit rot can excuse that.
+    pub fn undecodable(&self) -> Option<&str> {
+        self.undecodable.as_deref()
     }
 
     /// Returns the newest consecutive segments whose directory entries would survive any crash, oldest first.
@@ -84,11 +91,16 @@ impl DurableWal {
             return Vec::new();
         }
         let mut records = Vec::new();
-        while let Some((len, frame)) = self.frame(disk, file)
-            && let Ok(record) = decode(frame.kind, frame.data)
-        {
-            (self.offset, self.chain) = (self.offset + len as u64, frame.crc);
-            records.extend(record);
+        while let Some((len, frame)) = self.frame(disk, file) {
+            match decode(frame.kind, frame.data) {
+                Ok(record) => records.extend(record),
+                Err(error) => {
+                    self.undecodable = Some(format!("the WAL record at offset {}: {error}", self.offset));
+                    break;
+                }
+            }
+            self.offset += len as u64;
+            self.chain = frame.crc;
         }
         records
     }
@@ -99,7 +111,9 @@ impl DurableWal {
         let mut records = Vec::new();
         for segment in self.segments(disk) {
             if self.tail.is_none_or(|tail| tail.seq < segment.seq) {
-                (self.tail, self.offset) = (Some(segment), 0);
+                self.tail = Some(segment);
+                self.offset = 0;
+                self.undecodable = None;
                 records.extend(self.file_synced(disk, segment.file));
             }
         }

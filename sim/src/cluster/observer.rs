@@ -125,6 +125,7 @@ impl Machine {
         if matches!(event, DiskEvent::Renamed(_)) {
             judge::judged!("disk/rename");
         }
+        let was_stuck = self.wal.undecodable().is_some();
         let records = match event {
             DiskEvent::Synced(file) => self.wal.file_synced(&self.disk, file),
             DiskEvent::DirSynced(dir) if dir == self.paths.wal => self.wal.dir_synced(&self.disk),
@@ -135,6 +136,10 @@ impl Machine {
             }
             DiskEvent::Renamed(_) | DiskEvent::Removed => return self.can_restart(node, promises.log(node)),
         };
+        // The member has just written this record, so no bit rot has reached it.
+        if !was_stuck && let Some(why) = self.wal.undecodable() {
+            return Err(Broken { rule: "oracle/blind", text: format!("{node:x} has synced {why}") });
+        }
         if records.is_empty() {
             return Ok(());
         }

@@ -136,6 +136,16 @@ impl Truth {
         self.rest
             .entry(index)
             .or_insert_with(|| MetaState::of(tables).expect("a member's leases can be read"));
+        if self.reached.is_empty() {
+            // An aged cluster begins with the row of its revision bump.
+            let scanned = tables.scan(Table::Rev, b"", None, &mut |key, value| {
+                if value.is_empty() {
+                    self.rows.insert(Bytes::copy_from_slice(key), Bytes::new());
+                }
+                Ok(Scan::Continue)
+            });
+            scanned.expect("tables in memory can be read");
+        }
         if index > self.applied() {
             self.reached.push((index, now));
             for write in &batch.writes {

@@ -12,8 +12,11 @@ mod flaws;
 mod lost_responses;
 mod name_servers;
 mod operators;
+mod rollback;
 mod rot;
 mod takeover;
+mod tasks;
+mod unsafe_requests;
 mod upkeep;
 
 use std::{
@@ -136,7 +139,7 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
-    fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
+    pub(crate) fn spawn(&self, work: impl Future<Output = ()> + Send + 'static) {
         let in_flight = self.in_flight.clone();
         in_flight.fetch_add(1, Relaxed);
         let counted = work.map(move |()| _ = in_flight.fetch_sub(1, Relaxed));
@@ -203,7 +206,8 @@ impl<H: Host> Nemesis<H> {
         Box::pin(async move { self.carry_out(fault).await })
     }
 
-    async fn carry_out(&self, fault: Fault) {
+    /// Injects `fault`, and returns when it has ended.
+    pub(crate) async fn carry_out(&self, fault: Fault) {
         let Some(who) = fault.who() else { return self.cluster_fault(&fault).await };
         if let Some(member) = self.resolve_target(who) {
             if !matches!(fault, Fault::Rush { .. }) {

@@ -81,7 +81,7 @@ impl<H: Host> Nemesis<H> {
 
     /// Sends the membership change `call` to members, with retries, and returns its definite outcome. Returns `None` if
     /// the attempts or the time run out, or if an earlier attempt may have taken effect.
-    async fn request(&self, call: impl Into<Call>) -> Option<Outcome> {
+    pub(super) async fn request(&self, call: impl Into<Call>) -> Option<Outcome> {
         let call = call.into();
         let mut open = false;
         for _ in 0..TRIES_MAX {

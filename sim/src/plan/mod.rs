@@ -4,10 +4,13 @@
 //! Values that are known only at run time are symbolic, such as "the leader" or "three revisions before the newest one
 //! seen". So a plan stays valid when faults or steps are removed from it, which `shrink` relies on.
 
+mod check;
 mod fault;
 pub mod link;
+mod prologue;
 mod scenario;
 pub mod swarm;
+mod task;
 mod workload;
 
 use std::time::Duration;
@@ -18,7 +21,12 @@ use serde::{Deserialize, Serialize};
 pub use self::fault::{Fault, Flags, Moment, Who};
 use self::link::Link;
 pub use self::scenario::{Extra, Scenario};
-pub(crate) use self::workload::clients;
+pub(crate) use self::{
+    check::FinalCheck,
+    prologue::{Age, Counters, Prologue, PrologueStep},
+    task::{Peers, Task},
+    workload::clients,
+};
 use crate::base::units::{Address, Micros};
 
 /// The description of one simulated run: the cluster's settings, the faults, and the steps of each client.
@@ -37,6 +45,17 @@ pub struct Plan {
 }
 
 impl Plan {
+    /// Moves all faults and client steps, and the end of the fault phase, by `delay`.
+    pub(crate) fn postpone(&mut self, delay: Micros) {
+        for fault in &mut self.faults {
+            fault.at += delay;
+        }
+        for first_step in self.clients.iter_mut().filter_map(|steps| steps.first_mut()) {
+            first_step.wait += delay;
+        }
+        self.calm_from += delay;
+    }
+
     /// Whether the plan has a fault that may add or remove a member.
     pub fn changes_members(&self) -> bool {
         // A member whose disk is damaged may be replaced.
@@ -152,6 +171,16 @@ impl ClusterSettings {
     /// Returns the time, from the start of the run, by which a cluster without faults has elected its first leader.
     pub(crate) const fn first_leader_by(&self) -> Micros {
         2 * self.election()
+    }
+
+    /// Returns a generous estimate of the time that one write takes in a cluster without faults.
+    pub(crate) const fn write_time(&self) -> Micros {
+        3 * self.link.delay.1 + self.sync.1
+    }
+
+    /// Returns the time within which a member notices that a peer is down, even if their connection stays open.
+    pub(crate) const fn absence_noticed_within(&self) -> Micros {
+        12_000_000 + 4 * self.election()
     }
 
     /// Returns the TTL of an auth token: `token_ttl` seconds, or an hour if that is 0.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::Plan;
+use super::{FinalCheck, Plan, Prologue, Task, Timed, swarm::checks};
 use crate::base::rng::Rng;
 
 /// A scenario option: a workload, fault, setting or check that a simulated run has in addition to its plan. Each option
@@ -56,8 +56,8 @@ pub enum Extra {
     /// Clients send credentials in every accepted form, and use every request option of the v2 API and of the gRPC
     /// proxy's methods.
     EveryOption,
-    /// A client retries old requests on every member, with tokens, permissions, leases and revisions that have since
-    /// been revoked, expired or compacted.
+    /// After a member has recovered, or rights have changed, a client uses each old key, token, lease, watch and
+    /// revision at that member.
     Revisits,
     /// Faults randomize details that the plan does not specify, such as which backend row is corrupted.
     VariedFaults,
@@ -80,21 +80,19 @@ pub enum Extra {
     Bank,
     /// For a while, a member serves its clients' requests, but its responses are lost.
     LostResponses,
-    /// At the end of the run, an operator requests changes of the membership or the leader that would endanger the
-    /// cluster and must be rejected.
+    /// An operator requests changes of the membership or the leader that must be rejected.
     UnsafeRequests,
     /// The run is repeated once for each disk operation of each restarted member, with a power loss in that operation.
     /// Takeovers from etcd and restores are tested with a power loss in each of their operations, too.
     EveryPowerLoss,
-    /// Keeps a short, focused run cheap: it does not test power losses on copies of the members' disks, and ends
-    /// without the expensive scripted checks.
+    /// Keeps a short, focused run cheap: it does not test power losses on copies of the members' disks.
     Dense,
     /// Adds clients of the v2 API to a run with [`Extra::EarlyEnd`].
     V2,
-    /// At the end of a run with [`Extra::EarlyEnd`], a member's state is made to diverge from the others', which the
+    /// At the end of the run, a member's state is made to diverge from the others', which the
     /// cluster must detect.
     Divergence,
-    /// At the end of a run with [`Extra::EarlyEnd`], an operator adds a learner, promotes it, and removes the leader.
+    /// At the end of the run, an operator adds a learner, promotes it, and removes the leader.
     RoutineRequests,
     /// The members' disks have a size. The plan's faults and clients are replaced by episodes in which the clients or
     /// another program fill them.
@@ -103,6 +101,9 @@ pub enum Extra {
     GoClients,
     /// With the madsim driver, members look up their peers' names, and the name servers are slow, fail or lose a name.
     NameServerFaults,
+    /// Clients take responses piece by piece, read between the application of a write and its publication, and find
+    /// cached values evicted.
+    SlowReaders,
 }
 
 /// A table of scenario options that a seed may draw, each with its chance in a million. Options that are in no such
@@ -110,7 +111,8 @@ pub enum Extra {
 type Options = &'static [(Extra, u32)];
 
 /// The scenario options that change how tasks are interleaved, with their chances in a million.
-const SCHEDULERS: Options = &[(Extra::Holds, 500_000), (Extra::Priorities, 400_000)];
+const SCHEDULERS: Options =
+    &[(Extra::Holds, 500_000), (Extra::Priorities, 400_000), (Extra::SlowReaders, 400_000)];
 
 /// The scenario options that change how members are configured and audited, with their chances in a million.
 const CONFIGURATIONS: Options = &[
@@ -145,8 +147,8 @@ const WORKLOADS: Options = &[
 const FAULTS: Options = &[
     (Extra::Aftershocks, 400_000),
     (Extra::Takeovers, 150_000),
-    (Extra::SlowDisks, 200_000),
-    (Extra::DamagedLeader, 120_000),
+    (Extra::SlowDisks, 100_000),
+    (Extra::DamagedLeader, 60_000),
     (Extra::LostResponses, 100_000),
     (Extra::NameServerFaults, 200_000),
 ];
@@ -176,12 +178,29 @@ pub struct Scenario {
     /// The cluster's settings, the faults and the clients' steps.
     #[serde(flatten)]
     pub plan: Plan,
+    #[serde(default, skip_serializing_if = "Prologue::is_empty")]
+    pub(crate) prologue: Prologue,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) tasks: Vec<Timed<Task>>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) checks: Vec<FinalCheck>,
 }
 
 impl Scenario {
     /// Creates a scenario from `plan` with exactly the given scenario options.
     pub fn new(plan: Plan, extras: impl IntoIterator<Item = Extra>) -> Self {
-        Self { extras: extras.into_iter().collect(), plan }
+        Self {
+            extras: extras.into_iter().collect(),
+            plan,
+            prologue: Prologue::default(),
+            tasks: Vec::new(),
+            checks: Vec::new(),
+        }
+    }
+
+    /// Returns the scenario with the final checks that its seed draws for its settings and options.
+    pub(crate) fn with_drawn_checks(self) -> Self {
+        Self { checks: checks::draw(&self), ..self }
     }
 
     /// Creates a scenario from `plan`, with the scenario options that its seed draws. A plan without faults gets no
@@ -189,6 +208,6 @@ impl Scenario {
     pub fn drawn(plan: Plan) -> Self {
         let mut extras = Extra::drawn(plan.seed);
         extras.retain(|extra| !plan.faults.is_empty() || FAULTS.iter().all(|(fault, _)| fault != extra));
-        Self { extras, plan }
+        Self::new(plan, extras).with_drawn_checks()
     }
 }

@@ -1,5 +1,5 @@
 //! Availability checks for the liveness phase. A healthy majority must accept a write soon after the faults, a leader
-//! must keep its leadership under read load, and a leader that is stopped must transfer it. Other scripted checks use
+//! must keep its leadership under read load, and a leader that is stopped must transfer it. The other final checks use
 //! the helpers here to find the leader of a healthy cluster.
 
 use kontiki::{
@@ -16,10 +16,7 @@ use super::{
     liveness::{CHECK_TIMEOUT, live_voters},
 };
 use crate::{
-    base::{
-        rng::Rng,
-        units::{Address, Micros},
-    },
+    base::units::{Address, Micros},
     check::{Excuse, liveness},
     clients::client::Client,
     cluster::{knobs::is_memory_scarce, threads::Stops, world::World},
@@ -107,11 +104,11 @@ pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
     }
 }
 
-/// In some runs, puts a heavy read load on the leader without any fault, and checks that it stays the leader. If
+/// Puts a heavy read load on the leader without any fault, and checks that it stays the leader. If
 /// backend reads are slow, also checks that short reads and a compaction are not starved.
 pub(super) async fn lead_under_load<H: Host>(world: &World<H>, plan: &Plan) {
     let knobs = &plan.knobs;
-    if !is_steady(knobs) || knobs.read == 0 && !Rng::of(plan.seed, "peace").chance(200_000) {
+    if !is_steady(knobs) {
         return;
     }
     let Some((leader, term)) = leads(world) else { return };
@@ -178,6 +175,8 @@ async fn compact_under_a_reader<H: Host>(world: &World<H>, client: &Client<H>, m
 }
 
 async fn read_all<H: Host>(world: World<H>, client: Client<H>, member: Address, until: Micros) {
+    // Reads that take no simulated time can't keep the member busy, however frequent they are.
+    let pause = if world.knobs.read > 0 { 20_000 } else { world.knobs.election() / 2 };
     while world.host.now() < until {
         let range = pb::RangeRequest {
             key: "peace".into(),
@@ -188,7 +187,7 @@ async fn read_all<H: Host>(world: World<H>, client: Client<H>, member: Address, 
             ..Default::default()
         };
         client.call(member, range).await;
-        world.host.sleep(20_000).await;
+        world.host.sleep(pause).await;
     }
 }
 

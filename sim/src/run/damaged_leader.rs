@@ -1,4 +1,4 @@
-//! A scripted final check (`Extra::DamagedLeader`): the leader's backend is damaged while so many followers are down
+//! A final check: the leader's backend is damaged while so many followers are down
 //! that the remaining ones have no quorum without the leader.
 //!
 //! The fault phase avoids such damage (`Excuse::KeepMajority`). But no data are lost as long as one voter has an intact
@@ -24,7 +24,7 @@ use crate::{
         world::{End, World},
     },
     drivers::host::Host,
-    plan::{Extra, Plan},
+    plan::Plan,
 };
 
 const CLIENT: u32 = 861;
@@ -43,12 +43,8 @@ const MISSED_WRITES: usize = 40;
 /// leader priority takes effect.
 const STABLE_FOR: Micros = 16;
 
-/// Whether the run can end with the damaged-leader check, [`examine`]. That needs its scenario option, no continuous
-/// backup, and at least three voters, all healthy.
-pub(super) fn is_enabled<H: Host>(world: &World<H>) -> bool {
-    if !world.has(Extra::DamagedLeader) || world.bucket().is_some() {
-        return false;
-    }
+/// Whether there are at least three voters, all healthy.
+fn is_possible<H: Host>(world: &World<H>) -> bool {
     let (voters, serving) = (world.voters(), live_voters(world));
     voters.len() >= 3
         && voters.iter().all(|voter| serving.contains(voter) && !world.is_damaged(*voter))
@@ -58,6 +54,9 @@ pub(super) fn is_enabled<H: Host>(world: &World<H>) -> bool {
 /// Kills half of the followers, writes, and damages the leader's backend. Then restarts those followers and checks that
 /// they catch up. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+    if !is_possible(world) {
+        return;
+    }
     let (Some(leader), mut lagging) = (world.leader(), world.voters()) else { return };
     lagging.retain(|voter| *voter != leader);
     lagging.truncate(lagging.len() / 2);

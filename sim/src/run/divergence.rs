@@ -1,15 +1,10 @@
-//! Scripted final checks in which the members' states diverge, or would diverge because of an unknown operation. The
+//! Final checks in which the members' states diverge. The
 //! cluster must detect that, and blame the right member. A member named by an alarm stops applying entries, so no other
 //! check can follow these.
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use kontiki::{
-    raft::{Body, Message, Payload},
-    types::Term,
-    wire::etcdserverpb as pb,
-};
+use kontiki::wire::etcdserverpb as pb;
 
 use super::{
     CALM, SETTLE,
@@ -38,15 +33,6 @@ const CHECKED_WITHIN: Micros = 90_000_000;
 
 const POLL_INTERVAL: Micros = 1_000_000;
 
-/// Runs one of the three divergence checks, chosen by the seed. This must be the run's last step.
-pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
-    match Rng::of(plan.seed, "divergence").below(4) {
-        0 => from_a_newer_version(world).await,
-        1 if may_split(world) => no_majority_agrees(world, plan).await,
-        _ => one_member_diverges(world, plan).await,
-    }
-}
-
 /// Returns the live voters whose server is currently up.
 fn serving<H: Host>(world: &World<H>) -> Vec<Address> {
     live_voters(world).into_iter().filter(|member| world.handle(*member).is_some()).collect()
@@ -67,7 +53,7 @@ async fn alarmed<H: Host>(client: &Client<H>, members: &[Address]) -> Option<Vec
 /// Whether the run can end with [`no_majority_agrees`]: periodic consistency checks are on, and there are two or three
 /// voters, all up. With more voters, two would need a wrong row, and a consistency check in progress might see only one
 /// of them.
-pub(super) fn may_split<H: Host>(world: &World<H>) -> bool {
+fn may_split<H: Host>(world: &World<H>) -> bool {
     let voters = world.voters().len();
     world.integrity().check_interval != Duration::ZERO
         && matches!(voters, 2 | 3)
@@ -78,6 +64,9 @@ pub(super) fn may_split<H: Host>(world: &World<H>) -> bool {
 /// tell which is right, so this checks that an alarm is raised instead of a repair. Then it removes the wrong row, and
 /// checks that the members clear their alarms.
 pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
+    if !may_split(world) {
+        return;
+    }
     let (rng, mut serve) = (Rng::of(plan.seed, "split"), serving(world));
     world.probe.count("members without a majority for their data");
     let first = rng.below(serve.len() as u64) as usize;
@@ -131,32 +120,4 @@ pub(super) async fn one_member_diverges<H: Host>(world: &World<H>, plan: &Plan) 
     let alarmed = alarmed(&client, &serve).await;
     Excuse::UnfinishedCheck.applies(alarmed.is_none());
     world.fail_if(world.id(apart).zip(alarmed).and_then(|(id, all)| check::state_hash::blame(id.0, &all)));
-}
-
-/// Sends the leader a proposal with an operation that this version does not know, as a follower of a future version
-/// might. Checks that the leader keeps it out of its log, and that it stops no member. This must be the run's last
-/// step.
-pub(super) async fn from_a_newer_version<H: Host>(world: &World<H>) {
-    const OPERATION: &[u8] = b"\x08\x07\xc2\xb2\x04\x04what";
-    let serve = serving(world);
-    let Some((leader, to)) = world.leader().and_then(|leader| Some((leader, world.id(leader)?))) else {
-        return;
-    };
-    let newer = serve.iter().filter(|member| **member != leader).find_map(|member| world.id(*member));
-    let Some(from) = newer.filter(|_| serve.contains(&leader)) else { return };
-    world.probe.count("entry of a newer version");
-    world.addresses().into_iter().for_each(|member| world.excuse(member));
-    let payloads = vec![Payload::Command(Bytes::from_static(OPERATION))];
-    world.net.bring(leader, Message { from, to, term: Term(0), body: Body::Propose { payloads } });
-    world.until(world.host.now() + CALM).await;
-    let run: Vec<bool> = serve.iter().map(|member| world.runs(*member)).collect();
-    world.fail_if(check::state_hash::stopped_by_the_unknown(&run));
-    // Search for the raw bytes, because the oracles decode entries in the same way as the members.
-    let mut files =
-        world.files(leader).into_iter().filter_map(|path| world.disk(leader)?.contents(&path).ok());
-    if files.any(|bytes| bytes.windows(OPERATION.len()).any(|part| part == OPERATION)) {
-        world.fail(
-            "state/unknown-operation: the leader has an operation in its log that it does not know".into(),
-        );
-    }
 }

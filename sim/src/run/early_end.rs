@@ -57,12 +57,16 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
         history.settings = strict;
         Excuse::uncounted(|| check::with_ledger(history, &ledger)).is_clean()
     });
+    if rests {
+        // Each voter has accepted a write, and sooner than the full phase would demand.
+        judge::judged!("liveness/soon");
+    }
     world.probe.count(if rests { "run ended early" } else { "run went on, with something left to do" });
     rests
 }
 
 /// Waits until no member relays its clients' requests, and returns `false` if that takes longer than `WITHIN`. A member
-/// keeps relaying for a while after it has recovered, and the scripted checks need healthy members.
+/// keeps relaying for a while after it has recovered, and the final checks need healthy members.
 pub(super) async fn relays_end<H: Host>(world: &World<H>) -> bool {
     let until = world.host.now() + WITHIN;
     let relays = |member| world.net.has_relayed(member, world.host.now());
@@ -76,8 +80,11 @@ pub(super) async fn relays_end<H: Host>(world: &World<H>) -> bool {
     true
 }
 
-/// Whether no lease is left, and each live voter has finished its background work and accepts a write.
+/// Whether no client waits for a cleanup, no lease is left, and each live voter has finished its background work and accepts a write.
 async fn is_idle<H: Host>(world: &World<H>, client: &Client<H>) -> bool {
+    if world.owes_something() {
+        return false;
+    }
     let members = live_voters(world);
     let Some(first) = members.first() else { return false };
     let leases = client.call(*first, pb::LeaseLeasesRequest {}).await;

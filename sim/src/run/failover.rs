@@ -1,4 +1,4 @@
-//! The default scripted check at the end of a run. The leader of a healthy cluster is killed, or outranked by a
+//! The final checks of a change of the leader. The leader of a healthy cluster is killed, or outranked by a
 //! follower's leader priority, while clients use the followers. A new leader must emerge quickly, and none of the
 //! clients' requests may fail.
 
@@ -30,9 +30,16 @@ const CALL_TIMEOUT: Micros = 20_000_000;
 /// priority.
 const MOVES_WITHIN: Micros = 16;
 
+/// Why the leader changes.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    Kill,
+    Priority,
+}
+
 /// Kills the leader or raises a follower's leader priority, while clients write and read at all followers. Fails the
 /// run if a request fails or the leader changes too slowly. This must be the run's last step.
-pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, cause: Cause) {
     let (knobs, rng) = (&plan.knobs, Rng::of(plan.seed, "failover"));
     let mut followers = world.voters();
     if followers.len() < 3 || !knobs.pre_vote {
@@ -48,7 +55,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     followers.retain(|voter| *voter != leader);
     let (client, is_over) =
         (Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root(), AtomicBool::new(false));
-    let (moves, preferred) = (rng.chance(150_000), *rng.pick(&followers));
+    let (moves, preferred) = (cause == Cause::Priority, *rng.pick(&followers));
     join_all(followers.iter().map(|member| write_and_read(world, &client, *member))).await;
     let work = async |member: &Address| {
         while !is_over.load(Relaxed) {

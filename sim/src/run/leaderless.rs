@@ -1,4 +1,4 @@
-//! A scripted check, started by `quiet`, in which a member is cut off from its peers but not from its clients. The
+//! A final check, started by `quiet`, in which a member is cut off from its peers but not from its clients. The
 //! member must notice that it has no leader, end the streams of clients that sent `hasleader`, and keep serving
 //! requests that need no leader.
 

@@ -20,7 +20,7 @@ use crate::{
     cluster::world::{End, World},
     drivers::host::{Host, Process},
     history::{Call, Micros as Time, Op, Outcome, Reply},
-    plan::{Extra, Plan},
+    plan::Plan,
 };
 
 /// How long a check waits for a member that it has restarted in the liveness phase to come back.
@@ -110,12 +110,12 @@ pub(super) async fn transfer_to_lost_member<H: Host>(world: &World<H>, plan: &Pl
     write_and_read(world, plan, &client, leader).await;
 }
 
-/// In some runs, grants a long lease, waits for lease checkpoints, and transfers leadership. Then it queries the
+/// Grants a long lease, waits for lease checkpoints, and transfers leadership. Then it queries the
 /// lease's TTL, so that the lease oracle can check that the new leader knows the remaining time.
 pub(super) async fn lease_outlives_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let interval = plan.knobs.lease_checkpoint_ms * 1_000;
     let rng = Rng::of(plan.seed, "outlives");
-    if interval > LEASE_CHECKPOINT_MAX || !rng.chance(500_000) {
+    if interval > LEASE_CHECKPOINT_MAX {
         return;
     }
     let client = Client::new(world.clone(), 904, CHECK_TIMEOUT).as_root();
@@ -163,7 +163,7 @@ pub(super) async fn check_token_expiry<H: Host>(world: &World<H>, plan: &Plan) {
         world.fail_if(check::auth::authz::token_life(pause > life, &outcome));
     }
     // A signed token expires by the wall clock, which may be far behind on another member.
-    if world.has(Extra::Revisits) && !plan.knobs.signed_tokens {
+    if !plan.knobs.signed_tokens {
         for member in live_voters(world) {
             let outcome = client.call_once(member, get.clone().into()).await;
             world.fail_if(check::auth::authz::token_life(true, &outcome));

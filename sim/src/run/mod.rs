@@ -16,11 +16,14 @@ mod early_end;
 mod endpoint;
 mod failover;
 mod filling_disks;
+mod final_checks;
 mod forced;
 pub(crate) mod judged;
 mod leaderless;
 mod liveness;
+mod lost;
 mod power_losses;
+mod prologue;
 mod quiet;
 mod resources;
 mod routine_requests;
@@ -28,7 +31,6 @@ mod services;
 mod settings;
 mod slow_disks;
 pub(crate) mod stuck;
-mod unsafe_requests;
 mod workloads;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -38,11 +40,13 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     coverage::Coverage,
+    final_checks::FinalChecks,
     liveness::{
-        CHECK_TIMEOUT, check_removed_are_rejected, check_token_expiry, disarm_orphaned_alarms,
-        grant_expiring_leases, has_lost_quorum, lead_in_turn, lease_outlives_leader, live_voters,
-        prove_alive, query_final_state, send_puts, stop_removed_members, transfer_to_lost_member,
+        CHECK_TIMEOUT, check_removed_are_rejected, disarm_orphaned_alarms, grant_expiring_leases,
+        has_lost_quorum, lead_in_turn, live_voters, prove_alive, query_final_state, send_puts,
+        stop_removed_members, transfer_to_lost_member,
     },
+    lost::Lost,
 };
 use crate::{
     base::{
@@ -52,22 +56,23 @@ use crate::{
     check::{self, Excuse, rule_list::Need},
     clients::{
         client::{Client, Passwords},
+        quotas::Quotas,
         workload::Setup,
     },
     cluster::{
         knobs,
         probe::{Event, Traced},
-        world::{End, Loss, PlannedLoss, World},
+        world::{End, PlannedLoss, World},
     },
     drivers::{
         AnyHost, holds,
-        host::{Host, Process},
+        host::{Host, Process, Work},
         storm::{Executor, Order},
     },
     history::History,
     managed,
     nemesis::{Nemesis, OPERATOR_MAX},
-    plan::{Extra, Plan, Scenario, link::Link},
+    plan::{Extra, Plan, PrologueStep, Scenario, link::Link},
     proxy,
 };
 
@@ -163,7 +168,7 @@ fn on_event_loop(scenario: &Scenario, keep_trace: bool, keep_history: bool) -> V
 }
 
 fn once_on_event_loop(
-    Scenario { plan, extras }: &Scenario,
+    scenario: &Scenario,
     loss: Option<Arc<PlannedLoss>>,
     keep_trace: bool,
     keep_history: bool,
@@ -171,21 +176,23 @@ fn once_on_event_loop(
     let began = cpu_time();
     Excuse::take_counts();
     judged::begin();
+    let Scenario { plan, extras, .. } = scenario;
     let executor = Executor::new();
     let host = AnyHost::EventLoop(executor.clone());
     let mut world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
     world.planned_loss = loss;
     let order = if plan.knobs.drawn_order { Order::Drawn } else { Order::Turn };
     let rng = Rng::of(plan.seed, "order");
-    let (running, main_plan) = (world.clone(), plan.clone());
+    let running = world.clone();
+    let scenario = scenario.clone();
     let run = || {
         let main = async move {
             if running.has(Extra::ArchiveLife) {
-                return archive::life::run(&running, &main_plan).await;
+                return archive::life::run(&running, &scenario.plan).await;
             }
             tokio::select! {
                 biased;
-                () = drive(&running, &main_plan) => {}
+                () = drive_scenario(&running, &scenario) => {}
                 () = limit_messages(&running) => {}
             }
         };
@@ -239,7 +246,7 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     let began = cpu_time();
     Excuse::take_counts();
     judged::begin();
-    let Scenario { plan, extras } = scenario.clone();
+    let Scenario { plan, extras, .. } = scenario.clone();
     let verdict = std::sync::Mutex::new(Verdict::default());
     let panicked = crate::base::panics::caught(|| {
         let run = async {
@@ -247,11 +254,12 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
             let world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras, keep_trace);
             // Run on the clients' node, because the runtime's own node has no address to call from.
             let (done, ended) = tokio::sync::oneshot::channel();
-            let (driven, own_plan) = (world.clone(), plan.clone());
+            let driven = world.clone();
+            let scenario = scenario.clone();
             world.host.spawn(
                 Process::WORLD,
                 Box::pin(async move {
-                    drive(&driven, &own_plan).await;
+                    drive_scenario(&driven, &scenario).await;
                     let _ = done.send(());
                 }),
             );
@@ -273,6 +281,17 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
 /// Takes the simulated cluster `world` through the fault and liveness phases of `plan`, on either driver. Violations
 /// are recorded in `world`; the caller runs the oracles on the history afterwards.
 pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
+    let options = Extra::chances().into_iter().map(|(option, _)| option).chain([Extra::EarlyEnd]);
+    let scenario = Scenario::new(plan.clone(), options.filter(|option| world.has(*option)));
+    drive_scenario(world, &scenario.with_drawn_checks()).await;
+}
+
+/// Does the work of [`drive`] for a plan that may have a prologue, tasks and final checks. The scenario options are those of `world`.
+async fn drive_scenario<H: Host>(world: &World<H>, scenario: &Scenario) {
+    let plan = &scenario.plan;
+    if let Err(fault) = world.set_age(scenario.prologue.age) {
+        return world.fail(format!("oracle/blind: the cluster's age can't be set: {fault}"));
+    }
     if world.has(Extra::ArchiveLife) {
         return world.fail("oracle/blind: an archive's clusters share addresses; use --driver storm".into());
     }
@@ -285,14 +304,15 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     if world.has(Extra::FillingDisks) {
         filling_disks::run(world, plan).await;
     } else {
-        futures_util::future::join(phases(world, plan), forced::force_new_cluster(world, plan)).await;
+        futures_util::future::join(phases(world, scenario), forced::force_new_cluster(world, plan)).await;
     }
     resources::examine(world).await;
 }
 
-async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
-    let phase = |name: &str| world.probe.event(|| Event::Phase { name: name.to_owned() });
-    phase("storm");
+/// Starts the members, and all that happens to them in the fault phase. Returns the workloads' final checks.
+fn begin_faults<H: Host>(world: &World<H>, scenario: &Scenario, nemesis: &Nemesis<H>) -> Vec<Work> {
+    let plan = &scenario.plan;
+    world.begin_fault_phase(plan.calm_from);
     if world.has(Extra::Holds) {
         let probe = world.probe.clone();
         holds::begin(world.host.clone(), plan.seed, plan.calm_from, move |hold| probe.held(&hold));
@@ -303,11 +323,30 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     for address in world.addresses() {
         world.start(address);
     }
+    nemesis.unleash(plan);
+    nemesis.schedule_tasks(plan, &scenario.tasks);
+    let steps = &scenario.prologue.steps;
+    let has_quotas = world.has(Extra::Quotas) || steps.contains(&PrologueStep::ChangeQuota);
+    let setup = Setup {
+        world,
+        plan,
+        passwords: Passwords::default(),
+        shared: Arc::default(),
+        quotas: has_quotas.then(|| Arc::new(Quotas::new(world, plan))),
+        settled_at: plan.calm_from + SETTLE,
+        ends_at: plan.calm_from + SETTLE + CALM,
+    };
+    prologue::start(&setup, nemesis, steps);
+    workloads::start(&setup)
+}
+
+async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
+    let plan = &scenario.plan;
+    let phase = |name: &str| world.probe.event(|| Event::Phase { name: name.to_owned() });
+    phase("storm");
     let end = plan.calm_from + SETTLE + CALM;
     let nemesis = Nemesis::new(world.clone(), plan);
-    nemesis.unleash(plan);
-    let (passwords, settled_at) = (Passwords::default(), plan.calm_from + SETTLE);
-    let mut checks = workloads::start(&Setup { world, plan, passwords, settled_at, ends_at: end });
+    let mut checks = begin_faults(world, scenario, &nemesis);
     let lost = Lost::draw(plan, !world.has(Extra::EarlyEnd));
     let all: Vec<Address> = (1..=plan.knobs.members).collect();
     world.until(lost.from).await;
@@ -330,7 +369,8 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     }
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
         if nemesis.is_done() {
-            examine_early(world, plan, &lost).await;
+            check_removed_are_rejected(world);
+            FinalChecks::new(world, scenario, !lost.disturbs_elections(plan)).run_early().await;
         }
         return;
     }
@@ -354,35 +394,18 @@ async fn phases<H: Host>(world: &World<H>, plan: &Plan) {
     }
     world.until(plan.calm_from + SETTLE).await;
     phase("judged");
-    examine(world, plan, &lost, end).await;
-}
-
-/// Runs at most one scripted check at the end of a run that settled early (`Extra::EarlyEnd`). The scenario options and
-/// the seed decide which one.
-async fn examine_early<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost) {
-    if world.has(Extra::Relay) && !early_end::relays_end(world).await {
-        return;
-    }
     let can_elect = !lost.disturbs_elections(plan);
-    match () {
-        () if world.has(Extra::Dense) => services::examine(world, plan).await,
-        () if quiet::is_enabled_early(world, plan) => quiet::examine(world, plan).await,
-        () if plan.changes_members() => {}
-        () if plan.knobs.read > 0 => availability::lead_under_load(world, plan).await,
-        () if world.has(Extra::Divergence) => divergence::examine(world, plan).await,
-        () if world.has(Extra::UnsafeRequests) => unsafe_requests::examine(world, plan).await,
-        () if world.has(Extra::RoutineRequests) => routine_requests::examine(world, plan).await,
-        () if can_elect && damaged_leader::is_enabled(world) => damaged_leader::examine(world, plan).await,
-        () if can_elect && endpoint::is_enabled(world, plan) => endpoint::examine(world, plan).await,
-        () if slow_disks::are_enabled(world) => slow_disks::examine(world, plan).await,
-        () if can_elect => failover::examine(world, plan).await,
-        () => {}
-    }
+    examine(world, plan, can_elect, &FinalChecks::new(world, scenario, can_elect), end).await;
 }
 
-/// Runs the liveness checks after the grace period, until at least the time `end`. Then runs one final, possibly
-/// destructive, scripted check that the seed selects.
-async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micros) {
+/// Runs the liveness checks after the grace period, until at least the time `end`, and the `final_checks`.
+async fn examine<H: Host>(
+    world: &World<H>,
+    plan: &Plan,
+    can_elect: bool,
+    final_checks: &FinalChecks<'_, H>,
+    end: Micros,
+) {
     let doomed = has_lost_quorum(world, plan);
     if let Some(member) = live_voters(world).pop() {
         let client = Client::new(world.clone(), 901, CHECK_TIMEOUT).as_root();
@@ -393,15 +416,10 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
         convergence::are_done(world).await;
         archive::examine(world, plan).await;
         check_removed_are_rejected(world);
-        check_token_expiry(world, plan).await;
-        if world.has(Extra::Rude) || world.has(Extra::Retries) {
-            crate::clients::queues::pass_turns(world, plan.seed, &live_voters(world)).await;
-        }
-        availability::lead_under_load(world, plan).await;
-        if !lost.disturbs_elections(plan) {
+        final_checks.run_gentle().await;
+        if can_elect {
             transfer_to_lost_member(world, plan).await;
             lead_in_turn(world, plan).await;
-            lease_outlives_leader(world, plan).await;
         }
     }
     let end = end.max(world.host.now() + CALM);
@@ -411,29 +429,7 @@ async fn examine<H: Host>(world: &World<H>, plan: &Plan, lost: &Lost, end: Micro
     settings.calm_from = settings.calm_from.filter(|_| !doomed);
     world.record(|history| history.settings = settings);
     if !doomed {
-        match Rng::of(plan.seed, "newer").below(20) {
-            0 => divergence::from_a_newer_version(world).await,
-            1 => divergence::one_member_diverges(world, plan).await,
-            8 | 9 if divergence::may_split(world) => divergence::no_majority_agrees(world, plan).await,
-            _ if damaged_leader::is_enabled(world) && !lost.disturbs_elections(plan) => {
-                damaged_leader::examine(world, plan).await
-            }
-            _ if slow_disks::are_enabled(world) && !lost.disturbs_elections(plan) => {
-                slow_disks::examine(world, plan).await
-            }
-            _ if endpoint::is_enabled(world, plan)
-                && world.bucket().is_none()
-                && !lost.disturbs_elections(plan) =>
-            {
-                endpoint::examine(world, plan).await
-            }
-            2..=7 => availability::stop_the_leader(world, plan).await,
-            _ if quiet::is_enabled(world, plan) => quiet::examine(world, plan).await,
-            _ if world.bucket().is_none() && !lost.disturbs_elections(plan) => {
-                failover::examine(world, plan).await
-            }
-            _ => archive::lose_all_disks(world, plan).await,
-        }
+        final_checks.run_disturbing().await;
     }
 }
 
@@ -464,58 +460,6 @@ async fn limit_messages<H: Host>(world: &World<H>) {
         if let Some(wrong) = check::liveness::rest(messages) {
             return world.fail(wrong);
         }
-    }
-}
-
-/// The permanent loss of a minority of the members, which is not healed with the other faults. The remaining members
-/// must keep the cluster available.
-struct Lost {
-    rng: Rng,
-    any: bool,
-    how: Loss,
-    /// When the members are lost: either during the fault phase, while the others still have faults, or at its end.
-    from: Micros,
-}
-
-impl Lost {
-    fn draw(plan: &Plan, may_be: bool) -> Self {
-        let rng = Rng::of(plan.seed, "lost");
-        let (any, how) = (rng.chance(400_000) && may_be, *rng.pick(&Loss::ALL));
-        let early = !plan.changes_members() && rng.chance(500_000);
-        let from = if early { rng.between(plan.calm_from / 3, plan.calm_from) } else { plan.calm_from };
-        Self { rng, any, how, from }
-    }
-
-    /// Whether a lost member may disrupt elections: without pre-vote, one that can send but not receive campaigns
-    /// forever in rising terms. Members ignore it while they have a leader, but it may abort a leadership transfer.
-    fn disturbs_elections(&self, plan: &Plan) -> bool {
-        Excuse::DeafCampaigner.applies(self.any && self.how == Loss::OnlySends && !plan.knobs.pre_vote)
-    }
-
-    /// If this run loses members, takes some of the `voters` out permanently, but leaves a healthy majority. Returns
-    /// the lost members.
-    fn inject<H: Host>(&self, world: &World<H>, voters: &[Address]) -> Vec<Address> {
-        let excused = world.excused();
-        let sound = |member: &Address| {
-            voters.contains(member)
-                && !excused.contains(member)
-                && world.process(*member).is_some()
-                && !world.waits(*member)
-        };
-        let mut sound: Vec<Address> = world.living().into_iter().filter(sound).collect();
-        let spare = sound.len().saturating_sub(voters.len() / 2 + 1);
-        let mut gone = Vec::new();
-        if !self.any || Excuse::KeepMajority.applies(spare == 0) {
-            return gone;
-        }
-        for _ in 0..self.rng.between(1, spare as u64) {
-            let leader = world.leader().and_then(|leader| sound.iter().position(|member| *member == leader));
-            let at = leader.filter(|_| self.rng.chance(500_000));
-            let member = sound.remove(at.unwrap_or_else(|| self.rng.below(sound.len() as u64) as usize));
-            world.lose_by(member, self.how);
-            gone.push(member);
-        }
-        gone
     }
 }
 

@@ -1,6 +1,6 @@
-//! A scripted final check of the less common API on a healthy cluster that no other client uses, so that each response
+//! A final check of the less common API on a healthy cluster that no other client uses, so that each response
 //! can be predicted exactly. It covers hashes, backups and election observers, and then either alarms or a member
-//! without a leader. Some runs with `Extra::WholeApi` end with it.
+//! without a leader.
 
 use futures_util::FutureExt as _;
 use kontiki::{
@@ -33,25 +33,13 @@ use crate::{
         streams::{Opening, Part},
     },
     history::{Call, Outcome, Reply},
-    plan::{Extra, Plan},
+    plan::Plan,
 };
 
 const CLIENT: u32 = 875;
 
 /// How many random requests the alarm check sends, including those that raise and clear alarms.
 const ALARM_STEPS: u64 = 16;
-
-/// Whether the run is selected to end with the quiet-cluster check, [`examine`]. A run with a continuous backup is not,
-/// because it has its own final check.
-pub(super) fn is_enabled<H: Host>(world: &World<H>, plan: &Plan) -> bool {
-    world.has(Extra::WholeApi) && world.bucket().is_none() && Rng::of(plan.seed, "quiet").chance(800_000)
-}
-
-/// Whether a run that has settled early is selected to end with the quiet-cluster check. Few are, to keep such runs
-/// cheap. None with membership changes is, because the outcome of a change may be unknown.
-pub(super) fn is_enabled_early<H: Host>(world: &World<H>, plan: &Plan) -> bool {
-    !plan.changes_members() && is_enabled(world, plan) && Rng::of(plan.seed, "quiet early").chance(150_000)
-}
 
 /// Checks hashes, backups and election observers on the otherwise idle cluster, and then either alarms or a member
 /// without a leader. A part is abandoned if one of its calls has an unknown outcome. This must be the run's last step.

@@ -1,4 +1,4 @@
-//! A scripted final check (the rule `liveness/routine`): an operator replaces the leader of a healthy cluster with a
+//! A final check (the rule `liveness/routine`): an operator replaces the leader of a healthy cluster with a
 //! new member, and each request must succeed at the first attempt.
 //!
 //! The operators of the fault phase retry their requests, so they would not notice a request that fails or stalls for
@@ -10,7 +10,6 @@ use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 use super::{
     availability::{leader_without_relays, leads},
     liveness::CHECK_TIMEOUT,
-    unsafe_requests::{HEALTHY_AFTER, NOTICED_AFTER},
 };
 use crate::{
     base::{
@@ -25,6 +24,10 @@ use crate::{
     plan::Plan,
 };
 
+/// How long a peer has to be connected before `--strict-reconfig-check` counts it as healthy, with a margin for slow
+/// clocks.
+const HEALTHY_AFTER: Micros = 6_000_000;
+
 /// How long a new learner may take to catch up and be promoted. It allows for the ten seconds that the peer transport
 /// may need to open its streams.
 const CATCHES_UP_WITHIN: Micros = 20_000_000;
@@ -37,7 +40,7 @@ const BURST: usize = 8;
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     if world.knobs.strict_reconfig_check {
         // A peer stream that a fault has broken silently is reopened only after its read timeout. Its peer then counts as newly connected.
-        world.host.sleep(NOTICED_AFTER).await;
+        world.host.sleep(world.knobs.absence_noticed_within()).await;
     }
     let Some((leader, _)) = leader_without_relays(world).await else { return };
     let client = Client::new(world.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();

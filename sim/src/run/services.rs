@@ -1,4 +1,4 @@
-//! A cheap final check for dense runs (the rule `liveness/served`): a healthy cluster must respond to each kind of
+//! A cheap final check (the rule `liveness/served`): a healthy cluster must respond to each kind of
 //! request.
 //!
 //! During the faults any call may time out, so the other oracles would accept a method that never succeeds.
@@ -24,11 +24,11 @@ const LEASE: i64 = 0x5e12_1ce5;
 /// entry reaches the member in a snapshot.
 const ATTEMPTS: usize = 3;
 
-/// In a fifth of the runs with a healthy cluster, sends requests of the KV, Lease, Maintenance, Cluster and Auth
+/// If the cluster is healthy, sends requests of the KV, Lease, Maintenance, Cluster and Auth
 /// services to random voters, and checks that each gets a response. The other oracles check the contents.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let (rng, voters) = (Rng::of(plan.seed, "services"), world.voters());
-    if !rng.chance(200_000) || leader_of_healthy(world).is_none() {
+    if leader_of_healthy(world).is_none() {
         return;
     }
     let client = Client::new(world.clone(), CLIENT, CHECK_TIMEOUT).as_root();
@@ -51,6 +51,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     ];
     for call in calls {
         let member = *rng.pick(&voters);
+        judge::judged!("liveness/served");
         for attempt in 1.. {
             let outcome = client.call(member, call.clone()).await;
             if !outcome.is_unknown() {

@@ -29,6 +29,7 @@ pub(super) fn of<H: Host>(world: &World<H>, plan: &Plan, settle: Micros, end: Mi
         .record(|history| history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count());
     let turns = granted / plan.knobs.tuning.revokes_max;
     Settings {
+        first_revision: world.first_revision(),
         clock_drift_ppm: 2 * plan.knobs.drift_ppm,
         lease_late_max: Time(LEASE_LATE_MAX + 4 * election + turns as Micros * REVOKED_EVERY),
         lease_checkpoint: Some(Time(plan.knobs.lease_checkpoint_ms * 1_000)),

@@ -1,4 +1,4 @@
-//! A scripted final check (`Extra::SlowDisks`) in which disks become slow and stay slow, as throttled or shared storage
+//! A final check in which disks become slow and stay slow, as throttled or shared storage
 //! does. That may only add latency. The cluster must keep serving, keep its leader unless another member is faster, and
 //! elect a new one when it has to.
 
@@ -18,7 +18,7 @@ use crate::{
     clients::client::Client,
     cluster::world::{End, World},
     drivers::host::Host,
-    plan::{Extra, Plan},
+    plan::Plan,
 };
 
 const CLIENT: u32 = 876;
@@ -40,12 +40,6 @@ const RECOVERY_ROUNDS: Micros = 20;
 /// The limit on the size of Raft appends below which one append may not hold a write from each member. The slow-disk
 /// check then allows extra time.
 const ROUND_BYTES: usize = 512;
-
-/// Whether the run may end with the slow-disk check. A run with a continuous backup does not, because it has its own
-/// final check.
-pub(super) fn are_enabled<H: Host>(world: &World<H>) -> bool {
-    world.has(Extra::SlowDisks) && world.bucket().is_none()
-}
 
 /// Slows down the disks of some or all members. Checks that the cluster keeps its leader and serves, and that it serves
 /// again after the leader is killed. This must be the run's last step.

@@ -7,7 +7,8 @@ use crate::{
         bank::Bank,
         planned::{PlannedClients, Witness},
         quotas::QuotaClients,
-        revisits::Revisits,
+        slow_readers::SlowReaders,
+        sweeps::Sweeps,
         v2::V2Clients,
         workload::{Setup, Workload},
     },
@@ -25,8 +26,9 @@ pub(super) fn start<H: Host>(setup: &Setup<'_, H>) -> Vec<Work> {
         start_one::<QuotaClients, H>(setup),
         start_one::<ProxyClients, H>(setup),
         start_one::<V2Clients<H>, H>(setup),
-        start_one::<Revisits<H>, H>(setup),
+        start_one::<Sweeps<H>, H>(setup),
         start_one::<Bank<H>, H>(setup),
+        start_one::<SlowReaders<H>, H>(setup),
     ];
     checks.into_iter().flatten().collect()
 }

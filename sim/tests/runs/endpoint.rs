@@ -1,10 +1,11 @@
-//! Runs the scripted `endpoint` and `overload` checks, which verify that a member's client endpoint behaves like a
-//! single server. Fixed seeds select each check on a healthy cluster with default timeouts, on both drivers.
+//! Runs the tasks and final checks which verify that a member's client endpoint behaves like a single server, on a
+//! cluster with default timeouts and no other faults.
 
 use std::process::{Command, Stdio};
 
+use serde_json::{Value, json};
 use sim::{
-    plan::{Extra, Scenario, swarm::Swarm},
+    plan::{Scenario, swarm::Swarm},
     run::{self, Verdict},
 };
 
@@ -20,79 +21,87 @@ fn on_madsim(scenario: &Scenario) -> Verdict {
         sim.arg("one").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("the simulator starts");
     serde_json::to_writer(child.stdin.take().expect("a pipe"), scenario).expect("the plan is read");
     let output = child.wait_with_output().expect("the run ends");
-    serde_json::from_slice::<(Verdict, serde_json::Value)>(&output.stdout).expect("a verdict").0
+    serde_json::from_slice::<(Verdict, Value)>(&output.stdout).expect("a verdict").0
 }
 
-fn passes(run: fn(&Scenario) -> Verdict, scenario: &Scenario, rule: &str) {
-    let (verdict, seed) = (run(scenario), scenario.plan.seed);
-    assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
-    assert!(verdict.counts.contains_key(rule), "seed {seed} no longer ends with the check of {rule}");
-}
+/// The number of seeds within which a scenario must judge the rule that it is made for.
+const SEEDS_MAX: u64 = 40;
 
-fn all_pass(run: fn(&Scenario) -> Verdict, seeds: &[(&str, &[u64])]) {
-    let mut scenario: Scenario =
-        serde_json::from_str(include_str!("../fixtures/healthy.json")).expect("a plan");
-    for (rule, seeds) in seeds {
-        for seed in seeds.iter().copied() {
-            scenario.plan.seed = seed;
-            passes(run, &scenario, rule);
-        }
+/// Returns a healthy cluster of three, with the `fields` of a scenario's file set.
+fn healthy_with(fields: &Value) -> Scenario {
+    let mut file: Value = serde_json::from_str(include_str!("../fixtures/healthy.json")).expect("a plan");
+    for (name, value) in fields.as_object().expect("an object") {
+        file[name] = value.clone();
     }
+    serde_json::from_value(file).expect("a scenario")
 }
 
-#[test]
-fn each_check_passes_on_the_event_loop() {
-    all_pass(
-        on_event_loop,
-        &[
-            ("endpoint/write-order", &[72, 118, 126, 216]),
-            ("endpoint/abandoned-write", &[170, 204, 214]),
-            ("endpoint/reflection", &[19, 29, 51, 80, 113, 181]),
-            ("endpoint/catch-up", &[55, 198]),
-            ("endpoint/closed-watch", &[17]),
-            ("endpoint/failed-lock", &[13, 45]),
-            ("endpoint/paused-leader", &[23]),
-        ],
-    );
-}
-
-#[test]
-fn each_check_passes_on_madsim() {
-    all_pass(
-        on_madsim,
-        &[
-            ("endpoint/write-order", &[0, 92, 255]),
-            ("endpoint/abandoned-write", &[98, 106]),
-            ("endpoint/reflection", &[51, 69]),
-            ("endpoint/catch-up", &[198, 262]),
-            ("endpoint/closed-watch", &[17]),
-            ("endpoint/failed-lock", &[13]),
-            ("endpoint/paused-leader", &[23]),
-            ("endpoint/lost-write", &[20, 34]),
-            ("overload/flood", &[14, 50]),
-            ("overload/slow-disk", &[9, 37]),
-            ("overload/frozen-reader", &[36]),
-            ("endpoint/graceful-stop", &[19, 33, 55, 62]),
-        ],
-    );
-}
-
-#[test]
-fn a_cut_off_member_redirects_the_go_client_and_never_applies_its_put() {
-    let mut scenario: Scenario =
-        serde_json::from_str(include_str!("../fixtures/healthy.json")).expect("a plan");
-    scenario.extras.insert(Extra::GoClients);
-    for seed in [0, 1, 4] {
+/// Runs `scenario` with one seed after another until a run judges `rule`. Each run must be clean.
+fn passes(run: fn(&Scenario) -> Verdict, mut scenario: Scenario, rule: &str) {
+    for seed in 0..SEEDS_MAX {
         scenario.plan.seed = seed;
+        let verdict = run(&scenario);
+        assert!(verdict.is_clean(), "{rule}, seed {seed}: {:?}", verdict.violations);
+        if verdict.reaches(rule) {
+            return;
+        }
+    }
+    panic!("no seed has judged {rule}");
+}
+
+#[test]
+fn each_final_check_passes_on_both_drivers() {
+    for (check, rule) in [
+        ("catch_up", "endpoint/catch-up"),
+        ("paused_leader", "endpoint/paused-leader"),
+        ("lost_write", "endpoint/lost-write"),
+        ("flood", "overload/flood"),
+        ("flood_on_slow_disks", "overload/slow-disk"),
+        ("frozen_readers", "overload/frozen-reader"),
+    ] {
         for run in [on_event_loop, on_madsim] {
-            passes(run, &scenario, "endpoint/redirect: a put was redirected");
+            passes(run, healthy_with(&json!({ "checks": [check] })), rule);
         }
     }
 }
 
 #[test]
-fn a_lock_outlives_its_token() {
-    passes(on_event_loop, &Swarm::default().tiny(28), "endpoint/lock-outlives-token");
+fn a_graceful_stop_delivers_the_responses_in_flight() {
+    passes(on_madsim, healthy_with(&json!({ "checks": ["graceful_stop"] })), "endpoint/graceful-stop");
+}
+
+#[test]
+fn clients_leave_nothing_behind_on_both_drivers() {
+    let close_watch = json!({ "at": 2_500_000, "task": "close_watch", "who": "follower" });
+    let abandon_lock =
+        json!({ "at": 2_500_000, "task": "abandon_lock", "who": "follower", "timeout": 500_000 });
+    for (task, rule) in [(close_watch, "endpoint/closed-watch"), (abandon_lock, "endpoint/failed-lock")] {
+        for run in [on_event_loop, on_madsim] {
+            let fields = json!({ "calm_from": 4_000_000, "tasks": [task] });
+            passes(run, healthy_with(&fields), rule);
+        }
+    }
+}
+
+#[test]
+fn a_degraded_endpoint_acts_like_one_server_on_both_drivers() {
+    for (to, is_go_client, rule) in [
+        ("leader", false, "endpoint/write-order"),
+        ("leader", false, "endpoint/abandoned-write"),
+        ("leader", false, "endpoint/reflection"),
+        ("all", true, "endpoint/redirect"),
+    ] {
+        let who = json!({ "at": 1 });
+        let stay = json!({
+            "at": 3_000_000, "task": "stay_at_endpoint", "who": who, "span": 12_000_000, "is_go_client": is_go_client
+        });
+        let fail = json!({
+            "at": 4_000_000, "task": "fail_links", "who": who, "to": to, "holds": true, "span": 9_000_000
+        });
+        for run in [on_event_loop, on_madsim] {
+            passes(run, healthy_with(&json!({ "calm_from": 15_000_000, "tasks": [stay, fail] })), rule);
+        }
+    }
 }
 
 /// Regression test: a learner joins, and its apply worker is paused before it has applied the entry that adds it. The

@@ -8,14 +8,19 @@
 use std::{
     collections::BTreeSet,
     fs,
+    ops::Range,
     path::{Path, PathBuf},
     process::Command,
 };
 
 use sim::check::rule_list::RULES;
 
-/// The number of seeds of the default mix, counted from 0, that are run.
-const SEEDS: u64 = 1_024;
+/// The number of seeds of the default mix that are run at a time, counted from 0.
+const BATCH_SEEDS: u64 = 1_024;
+
+/// The maximum number of batches. One batch is too small a sample for a rule that is judged in 2 % of the seeds, so
+/// batches are added while a rule is below the minimum.
+const BATCHES_MAX: u64 = 4;
 
 /// The minimum fraction of all revisions that the oracles must check with certainty. Finding no violation in the other
 /// revisions proves little.
@@ -34,6 +39,8 @@ const NOT_RULES: &[&str] = &[
     // A prefix and a made-up name in `rules.rs`.
     "linear/new-rule",
     "watch/compact",
+    // The rule of `raft::misnamed`, which only embedders call.
+    "raft/checkpoint",
     // Keys that clients write.
     "bank/a",
     "bank/b",
@@ -51,27 +58,40 @@ const NOT_RULES: &[&str] = &[
     "overload/light",
 ];
 
+/// Runs the `seeds` of the default mix, checks that they are clean, and returns the summary.
+fn run_clean(seeds: Range<u64>) -> serde_json::Value {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
+    command.args(["run", "--keep-going", "--json", "--jobs", "2", "--seeds", &format!("{seeds:?}")]);
+    let done = command.output().expect("the simulator runs");
+    let summary: serde_json::Value = serde_json::from_slice(&done.stdout).expect("nothing but JSON");
+    assert_eq!(done.status.code(), Some(0), "{:#}", summary["failed"]);
+
+    let checked = summary["revisions_judged"].as_f64().expect("a share");
+    assert!(checked >= CHECKED_MIN, "{checked} of all revisions were judged");
+    summary
+}
+
 #[test]
 fn seeds_are_clean_and_judge_each_rule() {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
-    command.args(["run", "--keep-going", "--json", "--seeds", &format!("0..{SEEDS}")]);
-    let done = command.output().expect("the simulator runs");
-    let said: serde_json::Value = serde_json::from_slice(&done.stdout).expect("nothing but JSON");
-    assert_eq!(done.status.code(), Some(0), "{:#}", said["failed"]);
-
-    let checked = said["revisions_judged"].as_f64().expect("a share");
-    assert!(checked >= CHECKED_MIN, "{checked} of all revisions were judged");
-
+    // For each rule: the seeds that judged it, and those that could.
+    let mut totals = vec![(0, 0); RULES.len()];
     let mut seldom = Vec::new();
-    for rule in RULES {
-        let row = &said["rules"][rule.name];
-        let seeds = row["seeds"].as_u64().expect("each rule has a row");
-        let could = row["could"].as_u64().expect("each rule has a row");
-        if could >= COULD_MIN && 100 * seeds < JUDGED_PERCENT_MIN * could {
-            seldom.push(format!("{}: judged in {seeds} of the {could} seeds that could", rule.name));
+    for batch in 0..BATCHES_MAX {
+        let summary = run_clean(batch * BATCH_SEEDS..(batch + 1) * BATCH_SEEDS);
+        seldom.clear();
+        for (rule, (seeds, could)) in RULES.iter().zip(&mut totals) {
+            let row = &summary["rules"][rule.name];
+            *seeds += row["seeds"].as_u64().expect("each rule has a row");
+            *could += row["could"].as_u64().expect("each rule has a row");
+            if *could >= COULD_MIN && 100 * *seeds < JUDGED_PERCENT_MIN * *could {
+                seldom.push(format!("{}: judged in {seeds} of the {could} seeds that could", rule.name));
+            }
+        }
+        if seldom.is_empty() {
+            return;
         }
     }
-    assert!(seldom.is_empty(), "these rules are judged too seldom:\n{}", seldom.join("\n"));
+    panic!("these rules are judged too seldom:\n{}", seldom.join("\n"));
 }
 
 #[test]

@@ -16,13 +16,18 @@ fn sim(arguments: &[&str]) -> Output {
     Command::new(env!("CARGO_BIN_EXE_sim")).args(arguments).output().expect("the simulator runs")
 }
 
-/// Executes `sim run` with `arguments`, asserts that it finds no violation, and returns the event counts as JSON.
-fn events_of(arguments: &str) -> serde_json::Value {
+/// Executes `sim run` with `arguments`, asserts that it finds no violation, and returns its summary.
+fn summary_of(arguments: &str) -> serde_json::Value {
     let done =
         sim(&["run", "--keep-going", "--json"].into_iter().chain(arguments.split(' ')).collect::<Vec<_>>());
-    let mut said: serde_json::Value = serde_json::from_slice(&done.stdout).expect("nothing but JSON");
+    let said: serde_json::Value = serde_json::from_slice(&done.stdout).expect("nothing but JSON");
     assert_eq!(done.status.code(), Some(0), "{:#}", said["failed"]);
-    said["happened"].take()
+    said
+}
+
+/// Returns the event counts of [`summary_of`].
+fn events_of(arguments: &str) -> serde_json::Value {
+    summary_of(arguments)["happened"].take()
 }
 
 #[test]
@@ -36,7 +41,7 @@ fn replicas_in_dense_runs_lag_restart_and_get_snapshots() {
 }
 
 #[test]
-fn dense_runs_call_each_service_and_run_the_scripted_checks() {
+fn dense_runs_call_each_service_and_run_the_final_checks() {
     let events = events_of("--worlds dense --members 3 --with v2,divergence --seeds 0..30");
     for event in ["each service called", "v2 response judged", "member with another state"] {
         assert!(events[event].is_u64(), "{event}: {events:#}");
@@ -45,8 +50,26 @@ fn dense_runs_call_each_service_and_run_the_scripted_checks() {
 
 #[test]
 fn unsafe_requests_are_refused() {
-    let events = events_of("--worlds tiny --fair-weather --steps 10 --with unsafe_requests --seeds 0..16");
-    assert!(events["unsafe request refused"].as_u64() > Some(10), "{events:#}");
+    let summary = summary_of("--worlds tiny --fair-weather --steps 10 --with unsafe_requests --seeds 0..16");
+    let judged = &summary["rules"]["unsafe/refused"];
+    assert!(judged["seeds"].as_u64() > Some(4), "{judged:#}");
+}
+
+#[test]
+fn prologues_build_pasts_that_sweeps_and_slow_readers_use() {
+    let events = events_of("--worlds dense --members 3 --with revisits,slow_readers --seeds 0..100");
+    for event in [
+        "prologue finished",
+        "disk rolled back",
+        "member repaired",
+        "client of a sweep",
+        "slow reader outlasted a compaction",
+        "slow reader outlasted a snapshot",
+        "read before a publication",
+        "cached values evicted",
+    ] {
+        assert!(events[event].is_u64(), "{event}: {events:#}");
+    }
 }
 
 #[test]

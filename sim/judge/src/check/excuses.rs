@@ -129,7 +129,7 @@ excuses! {
     StalledReader: "under a small memory budget a stalled reader leaves: the HTTP/2 layer that would evict it is not simulated",
     SlowCompaction: "the compaction's pauses or reads outlast any timeout",
     UnrepairableFlaw: "two voters can't tell whose data are right",
-    UnfinishedCheck: "a scripted check needs a cluster that serves each of its calls",
+    UnfinishedCheck: "a final check needs a cluster that serves each of its calls",
 
     // Backups.
     BackupInterrupted: "a backup ends early when its member stops or loses its leader",
@@ -165,6 +165,8 @@ excuses! {
     RelayedCall: "another member may have served the call, so its own member's state does not judge the response",
     BehindItsRelay: "a member that has lost its relay target may lack what it has acknowledged, or have a write in doubt",
     NotAtRest: "the resources of a member are judged only while it serves and has a leader",
+    UnseenCancellation: "a member that has not noticed that a client has left takes its next write for a concurrent one",
+    BriefLoss: "a permission that is revoked and granted again may go unnoticed in a snapshot, or before a watch is mirrored",
 }
 
 thread_local! {

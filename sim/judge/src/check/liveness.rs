@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{
     check::Excuse,
-    history::{Call, Fact, History, MessageFact, Micros, Op, Outcome},
+    history::{Applied, Call, Fact, History, MessageFact, Micros, Op, Outcome},
 };
 use kontiki::error::Refusal;
 
@@ -79,6 +79,19 @@ pub fn gets_snapshot(history: &History, member: u32, from: Micros, to: Micros) -
     let is_new = |index: u64| history.applied.iter().all(|batch| batch.at >= from || batch.index < index);
     let covers = |sent: &MessageFact| matches!(sent.fact, Fact::Snapshot { last, .. } if is_new(last.index));
     Excuse::EntryInSnapshot.applies(sent_between(history, from, to).any(|sent| covers(sent) && at(sent.to)))
+}
+
+/// Returns true if `member` may have got the entry that wrote `revision` in a snapshot. As in etcd, a lock or campaign
+/// call then never learns that it has joined the queue.
+#[doc(hidden)]
+pub fn skips_revision(history: &History, member: u32, revision: i64) -> bool {
+    let Some(up) = history.ups.iter().rfind(|up| up.member == member) else { return false };
+    let reaches = |batch: &&Applied| batch.revision.is_some_and(|reached| reached >= revision);
+    let Some(first) = history.applied.iter().find(reaches) else { return false };
+    // The entry is in the first batch that any member has applied with it, so only a snapshot after that can have it.
+    let own = history.applied.iter().filter(|batch| batch.node == up.node && batch.at >= first.at);
+    let arrival = own.take_while(|batch| !reaches(batch)).any(|batch| batch.snapshot);
+    Excuse::EntryInSnapshot.applies(arrival)
 }
 
 /// Returns true if `op` is a `MoveLeader` call that timed out while its transferee had to catch up with the log.

@@ -138,6 +138,7 @@ const WORDS: &[(&str, &str)] = &[
         "authz/revoked",
         "A watch ends when its user may no longer read it, and only then. Here it was otherwise.",
     ),
+    ("authz/unrevoked", "A watch ends when its user may no longer read it. Here it went on."),
     ("authz/watch", "A watch is made only for who may read all of its range. Here it was otherwise."),
     (
         "authz/",
@@ -198,7 +199,7 @@ const WORDS: &[(&str, &str)] = &[
     ),
     (
         "endpoint/",
-        "To its clients an endpoint is one server, whichever member does the work. Here a scripted check found otherwise.",
+        "To its clients an endpoint is one server, whichever member does the work. Here it was not.",
     ),
     ("backup/stale", "A backup has all that its member had shown before. Here it is of an older moment."),
     (

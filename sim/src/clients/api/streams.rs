@@ -48,7 +48,7 @@ pub(crate) struct Incoming<H: Host> {
     member: Address,
     opening: Opening,
     parts: mpsc::Receiver<Result<Part, Status>>,
-    visit: Option<Visit>,
+    visit: Option<Visit<H>>,
     /// Whether the stream has delivered its first message or error.
     admitted: bool,
 }

@@ -6,7 +6,7 @@
 
 mod oracles;
 
-use std::sync::{Arc, Mutex};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -25,7 +25,7 @@ use crate::{
         reach::{Options, Rpc},
     },
     history::Outcome,
-    plan::Extra,
+    plan::{Extra, Plan},
 };
 
 /// The number that identifies the quota workload's client in traces and the history.
@@ -45,7 +45,8 @@ const LOOSE: [&str; 3] = ["", "k", "lock"];
 
 const NO_LIMITS: QuotaLimits = [None, None];
 
-struct Quotas<H: Host> {
+/// The operator and the client of the quotas, with the record against which the oracles check the members.
+pub(crate) struct Quotas<H: Host> {
     world: World<H>,
     client: Client<H>,
     rng: Rng,
@@ -59,28 +60,37 @@ struct Quotas<H: Host> {
 pub(crate) struct QuotaClients;
 
 impl<H: Host> Workload<H> for QuotaClients {
-    fn start(&Setup { world, plan, ends_at, .. }: &Setup<'_, H>) -> Option<Self> {
-        world.has(Extra::Quotas).then_some(())?;
-        let quotas = Arc::new(Quotas {
-            world: world.clone(),
-            client: Client::new(world.clone(), NUMBER, TIMEOUT).as_root(),
-            rng: Rng::of(plan.seed, "quotas"),
-            calm_from: plan.calm_from,
-            changes_members: plan.changes_members(),
-            record: Mutex::default(),
-        });
-        for _ in 0..quotas.rng.between(4, 20) {
-            let quotas = quotas.clone();
-            world.host.spawn(Process::WORLD, Box::pin(async move { quotas.change_any().await }));
+    fn start(&Setup { world, ends_at, ref quotas, .. }: &Setup<'_, H>) -> Option<Self> {
+        let quotas = quotas.clone()?;
+        if world.has(Extra::Quotas) {
+            for _ in 0..quotas.rng.between(4, 20) {
+                let quotas = quotas.clone();
+                let change = async move {
+                    quotas.wait().await;
+                    quotas.change_any().await;
+                };
+                world.host.spawn(Process::WORLD, Box::pin(change));
+            }
+            let writer = quotas.clone();
+            world.host.spawn(Process::WORLD, Box::pin(async move { writer.fill().await }));
         }
-        let writer = quotas.clone();
-        world.host.spawn(Process::WORLD, Box::pin(async move { writer.fill().await }));
         world.host.spawn(Process::WORLD, Box::pin(async move { quotas.judge(ends_at).await }));
         Some(Self)
     }
 }
 
 impl<H: Host> Quotas<H> {
+    pub fn new(world: &World<H>, plan: &Plan) -> Self {
+        Self {
+            world: world.clone(),
+            client: Client::new(world.clone(), NUMBER, TIMEOUT).as_root(),
+            rng: Rng::of(plan.seed, "quotas"),
+            calm_from: plan.calm_from,
+            changes_members: plan.changes_members(),
+            record: Mutex::default(),
+        }
+    }
+
     /// Returns quota limits that randomly contain the key limit, the byte limit, or both.
     fn limits(&self, keys: u64, bytes: u64) -> QuotaLimits {
         *self.rng.pick(&[[Some(keys), None], [None, Some(bytes)], [Some(keys), Some(bytes)]])
@@ -91,8 +101,8 @@ impl<H: Host> Quotas<H> {
         self.world.until(self.rng.between(self.world.host.now(), self.calm_from)).await;
     }
 
-    async fn change_any(&self) {
-        self.wait().await;
+    /// Sets or removes the quota of a random prefix.
+    pub async fn change_any(&self) {
         let rng = &self.rng;
         // Clients of the proxy must be able to write under `k00`.
         let tight = if self.world.has(Extra::Proxy) { &TIGHT[..2] } else { &TIGHT };
@@ -160,6 +170,9 @@ impl<H: Host> Quotas<H> {
             bound.extend(knows_quota.then_some(id));
             bound.contains(&id)
         };
+        if let Some(process) = process.filter(|_| has_quota) {
+            lock(&self.record).in_flight.insert(key(number), (member, process));
+        }
         let value = format!("quota {number:012}").into();
         let outcome =
             self.client.call(member, pb::PutRequest { key: key(number), value, ..Default::default() }).await;
@@ -167,9 +180,7 @@ impl<H: Host> Quotas<H> {
             world.probe.count("quota: write refused that came before the quota was replayed");
         }
         outcome.reply()?;
-        if has_quota && world.process(member) == process {
-            lock(&self.record).admitted.insert(key(number));
-        }
+        lock(&self.record).settle(world, |sent| *sent == key(number));
         Some(())
     }
 }

@@ -6,7 +6,7 @@
 //! | `quota/kept` | a backend stores the quotas that were acknowledged up to its applied index, or later ones |
 //! | `quota/used` | the limits and usage that a member reports match its backend rows |
 //! | `quota/refusal` | a quota error names a limit that was in force during the call and covers one of the call's puts |
-//! | `quota/exceeded` | acknowledged writes exceed an unchanging quota by at most one write, plus each other member's share |
+//! | `quota/exceeded` | applied writes exceed an unchanging quota by at most one write, plus each other member's share |
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -35,8 +35,9 @@ use crate::{
     cluster::{
         observer::{applied_index, finished_compaction},
         truth::{QuotaLimits, quota_rows},
+        world::World,
     },
-    drivers::host::Host,
+    drivers::host::{Host, Process},
     history::{Op, Outcome},
     plan::Extra,
 };
@@ -65,7 +66,11 @@ pub(super) struct Change {
 #[derive(Default)]
 pub(super) struct Record {
     pub changes: Vec<Change>,
-    /// The keys of the acknowledged puts that were sent to a member that had already applied the quota of `STEADY`.
+    /// The keys of the puts that were sent to a member that had already applied the quota of `STEADY`, each with the
+    /// member and its process. They stay here until they are known to be applied, with or without a response.
+    pub in_flight: BTreeMap<Bytes, (Address, Process)>,
+    /// The keys of those puts that were applied while their process still ran. A later process can't know of a put that
+    /// its predecessor has admitted.
     pub admitted: BTreeSet<Bytes>,
     /// The members that have ever applied the quota of `STEADY`. They must enforce it after a restart, too, while they
     /// replay their logs.
@@ -73,6 +78,13 @@ pub(super) struct Record {
 }
 
 impl Record {
+    /// Counts the puts in flight that `is_applied` selects as admitted, and forgets those whose process has ended.
+    pub fn settle<H: Host>(&mut self, world: &World<H>, is_applied: impl Fn(&Bytes) -> bool) {
+        self.in_flight.retain(|_, (member, process)| world.process(*member) == Some(*process));
+        let applied = self.in_flight.extract_if(.., |key, _| is_applied(key));
+        self.admitted.extend(applied.map(|(key, _)| key));
+    }
+
     /// Returns all limits that `prefix` may have at some time up to `end`. `has_seen` selects the acknowledged changes
     /// that must already be visible, which rules out the limits that they replaced.
     fn possible(
@@ -111,6 +123,10 @@ fn use_by_key(tables: &MemBackend, tombstones_after: &[u8]) -> Result<BTreeMap<B
     let mut keys = BTreeMap::<_, [u64; 2]>::new();
     tables.scan(Table::Rev, b"", None, &mut |row_key, row| {
         let kv = Kv::decode(row).map_err(|error| Fault::corrupt(error.to_string()))?;
+        // The row of a revision bump has no key, and belongs to no client.
+        if kv.key.is_empty() {
+            return Ok(Scan::Continue);
+        }
         // Large sizes are rounded down to 11 significant bits.
         let cut = if row.len() < 32 << 10 { 0 } else { row.len().ilog2() - 10 };
         let used = keys.entry(kv.key).or_default();
@@ -161,7 +177,9 @@ impl<H: Host> Quotas<H> {
     }
 
     fn judge_member(&self, member: Address) -> Result<(), Fault> {
-        let (world, record, now) = (&self.world, lock(&self.record), self.world.host.now());
+        let world = &self.world;
+        let mut record = lock(&self.record);
+        let now = world.host.now();
         let Some((handle, tables)) = world.handle(member).zip(world.copy_of_tables(member)) else {
             return Ok(());
         };
@@ -182,6 +200,7 @@ impl<H: Host> Quotas<H> {
         }
         let Some(compacted) = finished_compaction(&tables) else { return Ok(()) };
         let (keys, members) = (use_by_key(&tables, &compacted)?, world.addresses().len() as u64);
+        record.settle(world, |key| keys.contains_key(key));
         // Deletions are never rejected, so tombstones don't count here.
         let admitted = sum(&use_by_key(&tables, &[u8::MAX])?, |key| record.admitted.contains(key));
         // A member's share of a quota depends on the number of voters that it knows.

@@ -4,7 +4,7 @@
 //! recovers soon enough. Otherwise the connection breaks. A caller that gives up resets its stream, and the reset
 //! travels over the same link.
 
-use std::{io, pin::pin, sync::Arc};
+use std::{collections::BTreeMap, io, pin::pin, sync::Arc};
 
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use http::{Request, Response};
@@ -65,6 +65,11 @@ impl<H: Host> Net<H> {
         if let Some(endpoint) = self.lock().endpoints.get_mut(&address) {
             endpoint.serve_relayed = Some(serve);
         }
+    }
+
+    /// Returns, for each member that has had a relay target, the last time at which it had one.
+    pub(crate) fn relayed_until(&self) -> BTreeMap<Address, Micros> {
+        self.lock().relayed_until.clone()
     }
 
     /// Returns whether the member at `address` has had a relay target at any time since `since`.

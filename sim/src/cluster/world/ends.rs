@@ -184,6 +184,12 @@ impl<H: Host> World<H> {
         });
     }
 
+    /// Returns when the last process of the member at `address` ended. `None` if it runs, or has never served.
+    pub(crate) fn down_since(&self, address: Address) -> Option<Micros> {
+        let NodeId(node) = self.id(address).filter(|_| !self.runs(address))?;
+        self.record(|history| Some(history.crashes.iter().rfind(|crash| crash.node == node)?.at.0))
+    }
+
     /// Kills all members and removes them at the end of a run, which breaks the reference cycles between their tasks
     /// and the cluster.
     pub fn end(&self) {

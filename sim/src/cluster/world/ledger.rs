@@ -3,20 +3,27 @@
 
 use std::sync::Arc;
 
-use super::World;
+use kontiki::table::{Table, Write};
+
+use super::{Occasion, World};
 use crate::{
     base::{lock::lock, units::Address},
-    check::ledger::{Ledger, is_checkpoint},
+    check::ledger::{Circumstances, Ledger, is_checkpoint},
     cluster::backend::OnWrites,
     drivers::host::Host,
     history::Micros,
+    plan::Extra,
 };
 
 impl<H: Host> World<H> {
     /// Returns the callback that records the backend writes of `member` in the run's ledger of rows.
     pub(super) fn on_rows(&self, member: Address) -> OnWrites {
         let (ledger, host, net) = (self.ledger.clone(), self.host.clone(), self.net.clone());
+        let occasions = self.occasions.clone();
         Arc::new(move |indices, writes| {
+            if writes.iter().any(|write| matches!(write, Write::Put(Table::Auth, ..))) {
+                occasions.report(member, Occasion::RightsChanged);
+            }
             // etcd's database format has no lease checkpoints, so stop using it. In a cluster with a real etcd, members
             // clear them.
             if writes.iter().any(is_checkpoint) {
@@ -31,6 +38,19 @@ impl<H: Host> World<H> {
     pub(crate) fn ledger(&self) -> Ledger {
         let mut ledger = lock(&self.ledger).clone();
         lock(&self.hasher.0).iter().for_each(|(hash, password)| ledger.hashed(hash, password));
+        ledger.set_circumstances(self.circumstances());
         ledger
+    }
+
+    fn circumstances(&self) -> Circumstances {
+        let mut circumstances = Circumstances::default();
+        if self.knobs.strict_reconfig_check {
+            circumstances.absence_noticed_within = Some(Micros(self.knobs.absence_noticed_within()));
+        }
+        circumstances.pauses_handlers = self.has(Extra::Holds);
+        circumstances.has_connections = self.host.has_wire();
+        circumstances.relayed_until =
+            self.net.relayed_until().into_iter().map(|(member, until)| (member, Micros(until))).collect();
+        circumstances
     }
 }

@@ -5,6 +5,7 @@
 //! server, started by `Running::start` on the runtime in [`super::seams`].
 
 mod aftershocks;
+mod age;
 mod archives;
 mod audits;
 mod disks;
@@ -14,13 +15,16 @@ mod flags;
 mod ledger;
 mod losses;
 mod notes;
+mod occasions;
 mod order;
 mod peer;
+mod phases;
 mod planned_loss;
 mod power_losses;
 mod promises;
 pub(crate) mod recovery;
 mod repairs;
+mod rollback;
 mod secrets;
 mod transport;
 mod volumes;
@@ -43,11 +47,11 @@ use kontiki::{
     types::NodeId,
 };
 
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 pub use self::ends::End;
-pub(crate) use self::{losses::Loss, planned_loss::PlannedLoss};
-use self::{peer::Peer, secrets::RecordingHasher};
+pub(crate) use self::{losses::Loss, occasions::Occasion, planned_loss::PlannedLoss};
+use self::{occasions::Occasions, peer::Peer, phases::Phases, secrets::RecordingHasher};
 
 use super::{
     backend::SimBackend,
@@ -103,8 +107,9 @@ pub struct World<H: Host> {
     pub(crate) planned_loss: Option<Arc<PlannedLoss>>,
     /// Once this is set, the members' worker threads are no longer preempted.
     pub(crate) stops_ended: Arc<OnceLock<()>>,
-    /// A signal that tells permanently stalled clients to close their streams: the semaphore has no permits, and gets closed.
-    leaving: Arc<Semaphore>,
+    /// The moments in members that workloads can act on, such as a recovery.
+    pub(crate) occasions: Occasions,
+    phases: Phases,
     seed: u64,
     extras: Arc<BTreeSet<Extra>>,
     hasher: Arc<RecordingHasher>,
@@ -207,7 +212,10 @@ impl<H: Host> World<H> {
         };
         let state = Arc::new(Mutex::new(state));
         let (seen, clock, events) = (state.clone(), host.clone(), probe.clone());
+        let ledger = Arc::<Mutex<check::ledger::Ledger>>::default();
+        let proposals = ledger.clone();
         let on_message = move |message: &Message| {
+            lock(&proposals).note_message(history::Micros(clock.now()), message);
             if let Some(fact) = MessageFact::of(history::Micros(clock.now()), message) {
                 notes::check_campaign(&seen, &fact);
                 if notes::is_vote_of_non_member(&seen, &fact) {
@@ -240,20 +248,25 @@ impl<H: Host> World<H> {
             proxies: Arc::default(),
             planned_loss: None,
             stops_ended: Arc::default(),
-            leaving: Arc::new(Semaphore::new(0)),
+            occasions: Occasions::default(),
+            phases: Phases::default(),
             seed,
             extras: Arc::new(extras),
             hasher: Arc::default(),
-            ledger: Arc::default(),
+            ledger,
             state,
         };
         world.choose_network();
-        let cluster: BTreeMap<_, _> =
-            (1..=world.knobs.members).map(|n| (name(n), vec![peer_url(n)])).collect();
-        for address in 1..=world.knobs.members {
-            world.add_slot(address, cluster.clone(), false);
-        }
+        world.add_founders();
         world
+    }
+
+    fn add_founders(&self) {
+        let founders = 1..=self.knobs.members;
+        let cluster: BTreeMap<_, _> = founders.clone().map(|n| (name(n), vec![peer_url(n)])).collect();
+        for address in founders {
+            self.add_slot(address, cluster.clone(), false);
+        }
     }
 
     /// Returns whether the scenario option `extra` is enabled in this run.
@@ -474,6 +487,7 @@ impl<H: Host> World<H> {
                 slot.pace.clone(),
             )
             .with_write_log(self.on_rows(address))
+            .pausing(self.before_publication(address, Rng::of(bits, "publications")))
             .with_files_on(self.has(Extra::TableFiles).then(|| slot.disk.clone()))
             .limited(self.has(Extra::SmallLimits).then_some(self.seed))
             .checked(self.integrity(), slot.health.flawed.clone());
@@ -529,6 +543,7 @@ impl<H: Host> World<H> {
         let at = self.time();
         self.record(|history| history.ups.push(history::Up { at, member: address, node: id.0 }));
         self.probe.event(|| Event::Up { member: address, id: id.to_string() });
+        self.occasions.report(address, Occasion::Recovered);
         let watching = self.clone();
         let process = self.process(address).unwrap_or(Process::WORLD);
         if let Some((_, api)) = self.api(address) {
@@ -559,20 +574,6 @@ impl<H: Host> World<H> {
             Exit::Fault(fault) => self.ended(address, fault.to_string()),
             Exit::Stopped => self.ended(address, "it stopped".into()),
         }
-    }
-
-    /// Tells the permanently stalled clients to close their streams, so that members can release those streams' resources.
-    pub(crate) fn let_clients_leave(&self) {
-        self.leaving.close();
-    }
-
-    pub(crate) fn have_clients_left(&self) -> bool {
-        self.leaving.is_closed()
-    }
-
-    /// Waits until [`Self::let_clients_leave`] tells the permanently stalled clients to close their streams.
-    pub(crate) async fn until_clients_leave(&self) {
-        drop(self.leaving.acquire().await);
     }
 
     /// Sleeps until the virtual time `at`.

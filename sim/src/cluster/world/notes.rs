@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 use kontiki::{server::api::MemberApi as _, state, types::NodeId, wire::etcdserverpb as pb};
 
 use super::{
-    SimHandle, Slot, State, World, order,
+    Occasion, SimHandle, Slot, State, World, order,
     recovery::{is_provisional, recover},
 };
 use crate::{
@@ -69,6 +69,7 @@ impl<H: Host> World<H> {
                     world.probe.count("backend replaced by a snapshot");
                     world.note_install(address, incarnation);
                     world.audit(address);
+                    world.occasions.report(address, Occasion::Recovered);
                     return world.moments.come(Moment::Installs, address);
                 }
             };

@@ -38,6 +38,11 @@ impl<H: Host> World<H> {
         let (node, paths) = (handle.header().member.0, Paths::new(DATA.as_ref(), None));
         let (mut wal, mut log) = (DurableWal::new(paths.wal.clone()), DurableLog::default());
         wal.dir_synced(&disk).into_iter().for_each(|record| log.take(record));
+        if let Some(why) = wal.undecodable()
+            && !Excuse::RecoveryDamaged.applies(self.is_damaged(address))
+        {
+            self.fail(format!("oracle/blind: member {address} has started on {why}"));
+        }
         let flushed = tables.crash(0);
         let position = |tables: &MemBackend| {
             let row = tables.get(Table::Meta, b"confState").expect("tables in memory can be read");

@@ -19,7 +19,7 @@ use crate::{
 const STEPS_MAX: u64 = 24;
 
 /// The scenario options that concern consensus and storage, each with its chance in a million.
-const OPTIONS: [(Extra, u32); 11] = [
+const OPTIONS: [(Extra, u32); 14] = [
     (Extra::Holds, 500_000),
     (Extra::Priorities, 300_000),
     (Extra::Knobs, 400_000),
@@ -28,9 +28,12 @@ const OPTIONS: [(Extra, u32); 11] = [
     (Extra::Transport, 250_000),
     (Extra::TableFiles, 500_000),
     (Extra::EtcdSnapshots, 100_000),
-    (Extra::Relay, 150_000),
+    (Extra::Relay, 300_000),
     (Extra::Aftershocks, 300_000),
     (Extra::VariedFaults, 900_000),
+    (Extra::Revisits, 300_000),
+    (Extra::SlowReaders, 200_000),
+    (Extra::UnsafeRequests, 150_000),
 ];
 
 /// Draws a consensus scenario. `usual` supplies the cluster settings that this kind of scenario does not override. If
@@ -50,8 +53,11 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
     let clients = contending_clients(rng, &knobs, calm_from, Feature::Keys, STEPS_MAX);
     let plan = Plan { seed, knobs, faults, clients, calm_from };
     let mut options = dense::draw(rng, if has_faults { &OPTIONS } else { &[] });
-    options.extend(dense::ending(rng, has_faults && !plan.changes_members() && rng.chance(400_000)));
-    Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]))
+    if !has_faults || rng.chance(700_000) {
+        options.push(Extra::Dense);
+    }
+    let scenario = Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]));
+    if has_faults { scenario.with_drawn_checks() } else { scenario }
 }
 
 /// Returns `usual` adapted to a consensus scenario: an election timeout of few ticks, and a short log with frequent

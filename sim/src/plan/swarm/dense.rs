@@ -22,7 +22,7 @@ use crate::{
 const STEPS_MAX: u64 = 120;
 
 /// The scenario options that concern the state machine and the API, each with its chance in a million.
-const OPTIONS: [(Extra, u32); 13] = [
+const OPTIONS: [(Extra, u32); 18] = [
     (Extra::Holds, 600_000),
     (Extra::Priorities, 300_000),
     (Extra::Knobs, 700_000),
@@ -36,16 +36,10 @@ const OPTIONS: [(Extra, u32); 13] = [
     (Extra::Bank, 50_000),
     (Extra::EtcdSnapshots, 100_000),
     (Extra::V2, 50_000),
-];
-
-/// The scenario options that select the scripted check at the end of a run, each with its chance in a million. If none
-/// selects a check, the run ends with the failover check.
-const CHECKS: [(Extra, u32); 6] = [
-    (Extra::Divergence, 250_000),
-    (Extra::UnsafeRequests, 150_000),
-    (Extra::RoutineRequests, 200_000),
-    (Extra::DamagedLeader, 100_000),
-    (Extra::Relay, 600_000),
+    (Extra::SlowReaders, 400_000),
+    (Extra::UnsafeRequests, 50_000),
+    (Extra::Relay, 150_000),
+    (Extra::Proxy, 80_000),
     (Extra::VariedFaults, 900_000),
 ];
 
@@ -63,8 +57,8 @@ const FEATURES: [Feature; 10] = [
 ];
 
 /// Draws a dense scenario. `usual` supplies the cluster settings that this kind of scenario does not override. If
-/// `scripted` is false, it has no faults and no scripted final check.
-pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool) -> Scenario {
+/// `has_faults` is false, it has no faults and no final checks.
+pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bool) -> Scenario {
     let feature = *rng.pick(&FEATURES);
     let auth = feature == Feature::Auth || feature == Feature::Shared && rng.chance(700_000);
     let knobs =
@@ -83,19 +77,19 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool
         // Every fault then hits a replica that has open watches, both busy and idle.
         clients.extend((1..=knobs.members).map(|member| observer(member, begin, busy)));
     }
-    let events = if scripted { rng.below(2 + u64::from(knobs.members)) } else { 0 };
+    let events = if has_faults { rng.below(2 + u64::from(knobs.members)) } else { 0 };
     let mut faults: Vec<_> =
         (0..events).map(|_| Timed { at: begin + rng.below(busy), what: event(rng, &knobs, busy) }).collect();
     faults.sort_by_key(|fault| fault.at);
     let mut plan = Plan { seed, knobs, faults, clients, calm_from: begin + busy };
     tiny::set_up_users_first(&mut plan, Micros::MAX);
     let mut options = draw(rng, &OPTIONS);
-    // The scripted checks need a healthy cluster, and a dense scenario is the cheapest way to get one.
-    let has_check = scripted && rng.chance(if plan.knobs.members < 3 { 50_000 } else { 250_000 });
-    options.extend(ending(rng, has_check));
-    if has_check && rng.chance(150_000) {
+    if !has_faults || rng.chance(850_000) {
+        options.push(Extra::Dense);
+    }
+    if has_faults && rng.chance(25_000) {
         slow_rows(rng, &mut plan.knobs);
-    } else if scripted && rng.chance(30_000) {
+    } else if has_faults && rng.chance(if feature == Feature::Leases { 200_000 } else { 40_000 }) {
         // Backups overlap with each other, and with the clients' writes.
         let (start, pause) = (plan.calm_from - busy, rng.between(busy / 16, busy / 2));
         let backup =
@@ -104,18 +98,13 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, scripted: bool
         plan.faults.sort_by_key(|fault| fault.at);
         plan.knobs.tuning.backup_piece_bytes_max = 4_096;
     }
-    Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]))
+    let scenario = Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]));
+    if has_faults { scenario.with_drawn_checks() } else { scenario }
 }
 
 /// Returns a random subset of `options`, in which each option is included with its chance in a million.
 pub(super) fn draw(rng: &Rng, options: &[(Extra, u32)]) -> Vec<Extra> {
     options.iter().filter(|(_, chance)| rng.chance(*chance)).map(|(option, _)| *option).collect()
-}
-
-/// Returns the scenario options that decide how a short run ends. With `has_check` they select a scripted check;
-/// otherwise the result is `Extra::Dense`, which skips those checks.
-pub(super) fn ending(rng: &Rng, has_check: bool) -> Vec<Extra> {
-    if has_check { draw(rng, &CHECKS) } else { vec![Extra::Dense] }
 }
 
 /// Returns `usual` adapted to a dense scenario: fast links and disks, rare Raft ticks, a short log, and small queue and

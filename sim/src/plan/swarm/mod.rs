@@ -4,11 +4,14 @@
 //! This is **swarm testing**: each run uses only a random subset of the kinds of faults, steps and options, at random
 //! rates. Many rare bugs show only when some other kind of event is absent or very frequent.
 
+pub(super) mod checks;
 mod consensus;
 mod dense;
 mod faults;
 mod mutate;
+mod prologue;
 mod recoveries;
+mod tasks;
 mod tiny;
 mod tuning;
 mod upkeep;
@@ -68,6 +71,14 @@ impl Swarm {
             knobs.certified = certificates.between(1, clients.len() as u64) as u32;
         }
         Plan { seed, knobs, faults, clients, calm_from }
+    }
+
+    /// Adds tasks and a prologue to a scenario, as far as its seed draws them.
+    pub(crate) fn enrich(&self, mut scenario: Scenario) -> Scenario {
+        let has_faults = !self.fair_weather;
+        tasks::add(&mut scenario, has_faults);
+        prologue::add(&mut scenario, has_faults);
+        scenario
     }
 
     /// Returns a plan with the cluster settings of [`Self::tiny`] and no faults or clients, for runs that generate

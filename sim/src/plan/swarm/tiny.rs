@@ -33,7 +33,7 @@ pub(super) fn world(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Mi
     for (extra, share) in [(Extra::Holds, 700_000), (Extra::EarlyEnd, 950_000)] {
         scenario.extras.extend(rng.chance(share).then_some(extra));
     }
-    scenario
+    scenario.with_drawn_checks()
 }
 
 /// Delays the faults and the other clients until the plan's last client, the administrator, should have enabled
@@ -43,7 +43,7 @@ pub(super) fn set_up_users_first(plan: &mut Plan, stormy: Micros) {
     let knobs = &plan.knobs;
     let Some((admin, others)) = plan.clients.split_last_mut().filter(|_| knobs.auth) else { return };
     let setup = admin.iter().take_while(|step| !matches!(step.action, Action::Auth(AuthStep::Enable)));
-    let commit = 3 * knobs.link.delay.1 + knobs.sync.1;
+    let commit = knobs.write_time();
     let elected = knobs.first_leader_by();
     let done = elected + setup.skip(1).map(|step| step.wait + commit).sum::<Micros>();
     let done = done.min(stormy - plan.calm_from);

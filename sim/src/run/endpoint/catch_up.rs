@@ -1,4 +1,4 @@
-//! The scripted check `endpoint/catch-up`. A follower with little bandwidth is cut off from the leader, and relays its
+//! The final check `endpoint/catch-up`. A follower with little bandwidth is cut off from the leader, and relays its
 //! clients' reads to a peer. After the partition it must catch up, although those relayed reads could saturate its
 //! link.
 

@@ -1,12 +1,10 @@
-//! Scripted final checks that a member's endpoint behaves like a single server, even when it relays requests to a peer,
-//! and that heavy clients don't delay others. Linearizability does not imply these rules, so the history oracles can't
-//! check them. Some runs with `Extra::Relay` end with one of these checks, on a healthy cluster.
+//! The final checks of a member's endpoint that need a healthy cluster: that it catches up while it relays, that
+//! heavy clients don't delay others, and that locks and leases last.
+//! The ledger oracle checks the order of an endpoint's writes and reads in every run.
 
 mod catch_up;
-mod order;
+mod lost_write;
 mod overload;
-mod redirect;
-mod reflection;
 mod resources;
 mod stop;
 
@@ -22,8 +20,8 @@ use crate::{
     clients::client::Client,
     cluster::world::World,
     drivers::host::Host,
-    history::{Outcome, Reply},
-    plan::{Extra, Plan, link::Link},
+    history::Outcome,
+    plan::{Extra, FinalCheck, Plan, link::Link},
 };
 
 const CLIENT: u32 = 868;
@@ -34,51 +32,31 @@ const CALL_TIMEOUT: Micros = 40_000_000;
 /// The fixed part of a member's request timeout. The full timeout is two election timeouts longer.
 const REQUEST_TIMEOUT: Micros = 5_000_000;
 
-/// Whether the run is selected to end with an endpoint check, which depends on `Extra::Relay` and the seed.
-pub(super) fn is_enabled<H: Host>(world: &World<H>, plan: &Plan) -> bool {
-    world.has(Extra::Relay) && (checks_one_server(plan) || Rng::of(plan.seed, "overload").chance(150_000))
-}
-
-/// Whether the seed selects a check that an endpoint behaves like a single server. If not, an endpoint check tests that
-/// clients don't delay each other.
-fn checks_one_server(plan: &Plan) -> bool {
-    Rng::of(plan.seed, "has endpoint check").chance(400_000)
-}
-
-/// Runs one endpoint or overload check, chosen by the seed, if the cluster is healthy. This must be the run's last
-/// step.
-pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+/// Runs the endpoint or overload check `which`, if the cluster is healthy.
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, which: FinalCheck) {
     let Some((leader, _)) = leader_of_healthy(world) else { return };
     let voters = world.voters();
     let check = Check {
         world,
         client: Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root(),
-        rng: Rng::of(plan.seed, "endpoint"),
+        rng: Rng::of(plan.seed, &format!("endpoint {which:?}")),
         election: plan.knobs.election(),
         leader,
         followers: voters.iter().copied().filter(|voter| *voter != leader).collect(),
     };
     let has_spare_member = voters.len() >= 3 && plan.knobs.pre_vote;
-    let finished = match check.rng.below(if has_spare_member { 10 } else { 3 }) {
-        _ if has_spare_member
-            && world.has(Extra::GoClients)
-            && Rng::of(plan.seed, "redirect").chance(500_000) =>
-        {
-            check.cut_off_member_redirects().await
-        }
-        8 | 9 if !checks_one_server(plan) => check.lost_write_holds_no_other().await,
-        _ if !checks_one_server(plan) => check.survives_overload().await,
-        _ if world.host.has_wire() && check.rng.chance(200_000) => check.stop_delivers_responses().await,
-        _ if has_spare_member && H::CANCELS_CALLS && Rng::of(plan.seed, "failed lock").chance(80_000) => {
-            check.failed_lock_leaves_no_key().await
-        }
-        0 => check.closed_watch_ends().await,
-        1 | 2 if plan.knobs.auth && plan.knobs.token_ttl > 0 => check.lock_outlives_token().await,
-        1 | 2 => check.paused_leader_extends_leases().await,
-        3..=5 => check.writes_keep_their_order().await,
-        6 if H::CANCELS_CALLS => check.abandoned_write_stays_lost().await,
-        7 if world.host.has_wire() || !world.has(Extra::Transport) => check.member_catches_up().await,
-        _ => check.acknowledged_write_is_reflected().await,
+    let has_bandwidth_limits = world.host.has_wire() || !world.has(Extra::Transport);
+    let member = *check.rng.pick(&voters);
+    let finished = match which {
+        FinalCheck::LostWrite if has_spare_member => check.lost_write_holds_no_other().await,
+        FinalCheck::CatchUp if has_spare_member && has_bandwidth_limits => check.member_catches_up().await,
+        FinalCheck::GracefulStop if world.host.has_wire() => check.stop_delivers_responses().await,
+        FinalCheck::Flood => check.small_write_passes_a_flood(member).await,
+        FinalCheck::FloodOnSlowDisks => check.slow_disks_refuse_no_flood(member).await,
+        FinalCheck::FrozenReaders => check.frozen_readers_delay_no_other(member).await,
+        FinalCheck::LockOutlivesToken => check.lock_outlives_token().await,
+        FinalCheck::PausedLeader => check.paused_leader_extends_leases().await,
+        _ => return,
     };
     Excuse::UnfinishedCheck.applies(finished.is_none());
 }
@@ -103,12 +81,6 @@ impl<H: Host> Check<'_, H> {
     /// Puts `key` through `member`. Returns the revision of the put, or `None` if it did not succeed.
     async fn put(&self, member: Address, key: &str, value: &str) -> Option<i64> {
         revision(&self.client.call(member, Self::put_request(key, value)).await)
-    }
-
-    async fn get(&self, member: Address, key: &str) -> Option<pb::RangeResponse> {
-        let get = pb::RangeRequest { key: key.to_owned().into(), ..Default::default() };
-        let Outcome::Ok(Reply::Range(found)) = self.client.call(member, get).await else { return None };
-        Some(found)
     }
 
     /// Applies `change` to the network links between `member` and each of `others`, in both directions.

@@ -1,4 +1,4 @@
-//! Scripted overload checks, one of which may end a run. They test that a heavy client mostly delays only itself: when
+//! The final checks of overload. They test that a heavy client mostly delays only itself: when
 //! it floods a member with expensive writes, when disks are slow, and when it stops reading its responses.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -60,15 +60,6 @@ const BUFFER_WAIT: Micros = 150_000;
 const FROZEN_MAX: Micros = 35_000_000;
 
 impl<H: Host> Check<'_, H> {
-    pub(super) async fn survives_overload(&self) -> Option<()> {
-        let member = *self.rng.pick(&self.voters());
-        match self.rng.below(3) {
-            0 => self.small_write_passes_a_flood(member).await,
-            1 => self.slow_disks_refuse_no_flood(member).await,
-            _ => self.frozen_readers_delay_no_other(member).await,
-        }
-    }
-
     /// Returns `Some` if the server runs with its production limits, and `None` under `Extra::Knobs`. In that case the
     /// overload checks assert nothing, and only the general oracles check their load.
     fn has_shipped_limits(&self) -> Option<()> {
@@ -104,7 +95,7 @@ impl<H: Host> Check<'_, H> {
         self.client.call(member, txn).await
     }
 
-    async fn small_write_passes_a_flood(&self, member: Address) -> Option<()> {
+    pub(super) async fn small_write_passes_a_flood(&self, member: Address) -> Option<()> {
         let (usual, ended) = (self.put_compared_keys(member).await?, AtomicUsize::new(0));
         let heavy = async |number| {
             let outcome = self.expensive_write(member, number).await;
@@ -126,7 +117,7 @@ impl<H: Host> Check<'_, H> {
         Some(())
     }
 
-    async fn slow_disks_refuse_no_flood(&self, member: Address) -> Option<()> {
+    pub(super) async fn slow_disks_refuse_no_flood(&self, member: Address) -> Option<()> {
         self.put_compared_keys(member).await?;
         self.voters()
             .into_iter()
@@ -150,7 +141,7 @@ impl<H: Host> Check<'_, H> {
 
     /// Checks that one client that stops reading its responses delays no other client, and stays connected. Then checks
     /// that the member disconnects at least one of several such clients, once they occupy all its buffers.
-    async fn frozen_readers_delay_no_other(&self, member: Address) -> Option<()> {
+    pub(super) async fn frozen_readers_delay_no_other(&self, member: Address) -> Option<()> {
         let knobs = &self.world.knobs;
         let takes_value = knobs.request_bytes_max > VALUE_BYTES && knobs.quota_bytes == 0;
         self.has_shipped_limits().filter(|()| takes_value && !knobs.auth)?;

@@ -1,4 +1,4 @@
-//! The scripted check `endpoint/graceful-stop`: a member that is stopped gracefully must finish sending the responses
+//! The final check `endpoint/graceful-stop`: a member that is stopped gracefully must finish sending the responses
 //! in flight. It runs only on the madsim driver, because only its simulated TCP has socket buffers in which they could
 //! be lost.
 

@@ -35,7 +35,7 @@ pub(super) enum Worlds {
 /// `docs/reference/simulator.md` states and `sim run` prints.
 const MIX: [(Worlds, u64, u64); 9] = [
     (Worlds::PowerLosses, 1_024, 509),
-    (Worlds::Lives, 512, 253),
+    (Worlds::Lives, 128, 61),
     (Worlds::Explored, 512, 381),
     (Worlds::FillingDisks, 64, 13),
     (Worlds::Managed, 64, 29),

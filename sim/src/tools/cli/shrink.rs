@@ -105,7 +105,7 @@ impl Shrink {
         }
         source::write(&out, &serde_json::to_string_pretty(&file)?)?;
         println!(
-            "{} of {} events are left after {runs} runs in {:.0} s: {} faults, {} steps of {} clients, {} members, scenario options {}",
+            "{} of {} events are left after {runs} runs in {:.0} s: {} faults, {} steps of {} clients, {} members, {} tasks, {} steps of the prologue, scenario options {}",
             shrink::events(small),
             shrink::events(plan),
             took.as_secs_f64(),
@@ -113,6 +113,8 @@ impl Shrink {
             shrink::events(small) - small.faults.len(),
             small.clients.iter().filter(|steps| !steps.is_empty()).count(),
             small.knobs.members,
+            scenario.tasks.len(),
+            scenario.prologue.steps.len(),
             serde_json::to_string(&scenario.extras)?,
         );
         for violation in once(self.source.driver(), scenario)?.violations.iter().take(1) {

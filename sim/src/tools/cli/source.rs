@@ -137,17 +137,17 @@ impl SwarmArguments {
     pub fn scenario(&self, seed: u64) -> Scenario {
         let swarm = self.swarm();
         let mut scenario = match self.kind(seed) {
-            (Worlds::Mixed | Worlds::Dense, _) => swarm.dense(seed),
-            (Worlds::Consensus, _) => swarm.consensus(seed),
-            (Worlds::Tiny | Worlds::Explored, _) => swarm.tiny(seed),
-            (Worlds::Large, _) => Scenario::drawn(swarm.plan(seed)),
+            (Worlds::Mixed | Worlds::Dense, _) => swarm.enrich(swarm.dense(seed)),
+            (Worlds::Consensus, _) => swarm.enrich(swarm.consensus(seed)),
+            (Worlds::Tiny | Worlds::Explored, _) => swarm.enrich(swarm.tiny(seed)),
+            (Worlds::Large, _) => swarm.enrich(Scenario::drawn(swarm.plan(seed))),
             (Worlds::Disasters, _) => swarm.disaster(seed),
             (Worlds::FillingDisks, _) => swarm.filling_disks(seed),
             (Worlds::Managed, _) => Scenario::new(swarm.empty(seed), [Extra::Managed]),
             (Worlds::PowerLosses, turn) => swarm.power_losses(seed, turn),
             (Worlds::Lives, _) => {
                 let mut life = swarm.archive_life(seed);
-                life.extras.insert(Extra::Audits);
+                life.extras.extend([Extra::Audits, Extra::WholeApi]);
                 life.extras.extend(Extra::drawn(seed).take(&Extra::Knobs));
                 life
             }

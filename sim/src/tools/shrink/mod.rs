@@ -18,7 +18,7 @@ mod plain;
 
 use crate::{
     base::units::Micros,
-    plan::{Plan, Scenario, Step},
+    plan::{Age, Plan, Prologue, Scenario, Step},
 };
 
 pub use self::ddmin::ddmin;
@@ -74,16 +74,40 @@ pub fn shrink(
     shrinker.plan
 }
 
-/// Minimizes a scenario. It removes the scenario options that the failure does not need, shrinks the plan with
-/// [`shrink`], and then tries to remove options again.
+/// Minimizes a scenario. It removes the scenario options, tasks, final checks and parts of the prologue that the failure does not need,
+/// shrinks the plan with [`shrink`], and then tries to remove those again.
 pub(crate) fn shrink_scenario(
     scenario: Scenario,
     fails: &mut dyn FnMut(&Scenario) -> Option<bool>,
     on_progress: &mut dyn FnMut(Progress<'_>),
 ) -> Scenario {
-    let Scenario { plan, extras } = fewer_extras(scenario, fails);
-    let plan = shrink(plan, &mut |plan| fails(&Scenario::new(plan.clone(), extras.clone())), on_progress);
-    fewer_extras(Scenario { plan, extras }, fails)
+    let scenario = fewer_additions(scenario, fails);
+    let with_plan = |plan: Plan| Scenario { plan, ..scenario.clone() };
+    let plan = shrink(scenario.plan.clone(), &mut |plan| fails(&with_plan(plan.clone())), on_progress);
+    fewer_additions(with_plan(plan), fails)
+}
+
+/// Minimizes all of a scenario but its plan.
+fn fewer_additions(scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Option<bool>) -> Scenario {
+    let mut scenario = fewer_extras(scenario, fails);
+    scenario.tasks =
+        ddmin(scenario.tasks.clone(), |kept| fails(&Scenario { tasks: kept.to_vec(), ..scenario.clone() }));
+    scenario.checks =
+        ddmin(scenario.checks.clone(), |kept| fails(&Scenario { checks: kept.to_vec(), ..scenario.clone() }));
+    let with_prologue = |prologue| Scenario { prologue, ..scenario.clone() };
+    let mut age = scenario.prologue.age;
+    let steps = ddmin(scenario.prologue.steps.clone(), |kept| {
+        fails(&with_prologue(Prologue { age, steps: kept.to_vec() }))
+    });
+    for rejuvenate in [|age| Age { counters: None, ..age }, |age| Age { uptime: 0, ..age }] {
+        let younger = rejuvenate(age);
+        if younger != age
+            && fails(&with_prologue(Prologue { age: younger, steps: steps.clone() })) == Some(true)
+        {
+            age = younger;
+        }
+    }
+    with_prologue(Prologue { age, steps })
 }
 
 fn fewer_extras(mut scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Option<bool>) -> Scenario {
@@ -259,7 +283,7 @@ mod tests {
     use super::*;
     use crate::{
         plan::swarm::Swarm,
-        plan::{Action, Fault},
+        plan::{Action, Fault, PrologueStep},
     };
 
     /// A fake bug for the shrinker's tests. It needs at least three members, a crash, a later compaction, and a put by
@@ -311,6 +335,25 @@ mod tests {
         assert_eq!((small.knobs.drift_ppm, small.knobs.drawn_order), (0, false));
         assert!(matches!(small.faults[0].what, Fault::Crash { power: false, .. }));
         assert!(told > 10);
+    }
+
+    #[test]
+    fn shrinking_leaves_only_the_prologue_and_the_tasks_that_the_bug_needs() {
+        let swarm = Swarm::default();
+        let is_rollback = |step: &PrologueStep| matches!(step, PrologueStep::RollBack { .. });
+        let buggy = |scenario: &Scenario| {
+            scenario.prologue.steps.iter().any(is_rollback) && scenario.prologue.age.uptime > 0
+        };
+        let is_rich =
+            |scenario: &Scenario| !scenario.tasks.is_empty() && scenario.prologue.age.counters.is_some();
+        let mut scenarios = (0..).map(|seed| swarm.enrich(swarm.consensus(seed)));
+        let scenario = scenarios.find(|scenario| buggy(scenario) && is_rich(scenario)).expect("one of many");
+        let small = shrink_scenario(scenario, &mut |scenario| Some(buggy(scenario)), &mut |_| {});
+        assert!(buggy(&small));
+        assert_eq!(
+            (small.prologue.steps.len(), small.prologue.age.counters, small.tasks.len()),
+            (1, None, 0)
+        );
     }
 
     #[test]

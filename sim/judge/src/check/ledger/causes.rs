@@ -11,7 +11,7 @@ use crate::{
 
 /// Returns true if `call` requests the change of a member from `old` to `new`, where `None` means that the member is
 /// absent.
-fn asks_for(call: &Call, old: Option<&pb::Member>, new: Option<&pb::Member>) -> bool {
+pub(super) fn asks_for(call: &Call, old: Option<&pb::Member>, new: Option<&pb::Member>) -> bool {
     match (call, old, new) {
         (Call::MemberAdd(add), None, Some(new)) => {
             add.is_learner == new.is_learner && add.peer_ur_ls.iter().all(|url| new.peer_ur_ls.contains(url))

@@ -354,7 +354,8 @@ impl<'a> Judge<'a> {
         let drift = Micros(generation.ttl as u64 * settings.clock_drift_ppm);
         let counted_from = last.max(led_since).max(states.all[generation.granted].at);
         let due = counted_from.after(seconds(generation.ttl)).after(drift).after(settings.lease_late_max);
-        if due < settings.ended {
+        let has_expired = generation.ended.is_some() && self.revocations(id, generation).is_empty();
+        if has_expired || due < settings.ended {
             crate::judged!("lease/immortal");
         }
         if ended > due {

@@ -21,20 +21,28 @@
 //! | `queues.rs` | locks and elections go to the oldest key; a call changes no queue key but its own |
 //! | `users.rs` | users and roles change as requested, and responses describe them |
 //! | `access.rs` | a request is served if and only if the deciding auth state permits it; invalid tokens are rejected |
+//! | `revocations.rs` | a watch ends when its user loses the permission |
+//! | `unsafe_changes.rs` | invalid and dangerous changes of the membership or the leader are rejected |
+//! | `endpoint.rs` | an endpoint keeps the order of writes, and never shows older data than before |
 
 mod access;
 mod causes;
+mod circumstances;
 mod cluster;
+mod endpoint;
 mod leases;
+mod proposals;
 mod queues;
 mod responses;
+mod revocations;
 mod rows;
 mod states;
 mod store;
+mod unsafe_changes;
 mod users;
 
 use self::states::States;
-pub use self::{rows::Ledger, states::is_checkpoint};
+pub use self::{circumstances::Circumstances, proposals::label, rows::Ledger, states::is_checkpoint};
 use super::{
     Report,
     kv::{model::Model, order::Written},
@@ -58,8 +66,18 @@ pub(super) fn judge(history: &History, ledger: &Ledger, report: &mut Report) -> 
         return None;
     }
     let states = States::of(history, ledger).map_err(|violation| report.violations.push(violation)).ok()?;
-    for oracle in [leases::check, queues::check, users::check, access::check, responses::check, causes::check]
-    {
+    let oracles = [
+        leases::check,
+        queues::check,
+        users::check,
+        access::check,
+        revocations::check,
+        responses::check,
+        causes::check,
+        unsafe_changes::check,
+        endpoint::check,
+    ];
+    for oracle in oracles {
         report.violations.extend(oracle(&states).into_iter().take(LISTED_MAX));
     }
     Some(states.into_written())

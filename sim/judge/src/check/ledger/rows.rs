@@ -4,8 +4,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kontiki::table::{Table, Write};
+use kontiki::{
+    raft::Message,
+    table::{Table, Write},
+};
 
+use super::{circumstances::Circumstances, proposals::Proposals};
 use crate::{
     check::{kv::types::show, violation::Violation},
     history::Micros,
@@ -40,6 +44,8 @@ pub struct Ledger {
     pub(super) gap: Option<String>,
     /// The violation for the first batch whose rows differ from those that another member wrote for the same entries.
     pub(super) conflict: Option<Violation>,
+    pub(super) proposals: Proposals,
+    pub(super) circumstances: Circumstances,
 }
 
 impl Ledger {
@@ -88,6 +94,17 @@ impl Ledger {
             watches: Vec::new(),
             at,
         });
+    }
+
+    /// Records who proposes the writes in `message`, a Raft message that is sent at the time `at`.
+    #[doc(hidden)]
+    pub fn note_message(&mut self, at: Micros, message: &Message) {
+        self.proposals.note_message(at, message);
+    }
+
+    #[doc(hidden)]
+    pub fn set_circumstances(&mut self, circumstances: Circumstances) {
+        self.circumstances = circumstances;
     }
 
     /// Records that `hash` is the hash of `password`, so that the oracle can check logins.

@@ -114,7 +114,6 @@ fn committed(history: &History, found: &mut Found) {
 /// violation if the batches in `applied` show another term for that index.
 pub fn misnamed(member: u32, LogFact { term, index }: LogFact, applied: &[Applied]) -> Option<String> {
     let known = applied.iter().rfind(|applied| applied.index == index)?.term;
-    crate::judged!("raft/checkpoint");
     (known != term).then(|| {
         format!("raft/checkpoint: member {member} says that entry {index} is of term {term}, not {known}")
     })

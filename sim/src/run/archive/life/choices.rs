@@ -31,8 +31,8 @@ pub(super) struct Goal<'a> {
 }
 
 impl BackupScenario {
-    /// Checks the archive: each timeline's recorded parent, the safe revision bump, and `AUDIT_RESTORES` random restores.
-    /// Returns the first violation.
+    /// Checks the archive: each timeline's recorded parent, the safe revision bump, `AUDIT_RESTORES` random restores,
+    /// and a restore to the end. Returns the first violation.
     pub(super) fn audit(&self) -> Checked {
         let catalog = catalog(&self.bucket);
         for timeline in &catalog.timelines {
@@ -48,6 +48,10 @@ impl BackupScenario {
         }
         for timeline in catalog.timelines.iter().rev().cycle().take(AUDIT_RESTORES) {
             self.restore(&catalog, &self.draw_goal(&catalog, timeline))?;
+        }
+        // This is the restore that an operator needs after a disaster.
+        if let Some(newest) = catalog.timelines.last() {
+            self.restore(&catalog, &Goal { named: newest, home: newest, target: Target::End })?;
         }
         Ok(())
     }

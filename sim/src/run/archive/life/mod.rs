@@ -124,6 +124,9 @@ impl BackupScenario {
             site.catch_up().await?;
             health::is_reported(site).await?;
             site.set_busy(self.rng.chance(700_000));
+            if self.world.has(Extra::WholeApi) && self.rng.chance(300_000) {
+                site.archive_change_without_revision().await?;
+            }
             site.state().stable_since.get_or_insert(self.now());
         }
         self.pause(1, 6).await;

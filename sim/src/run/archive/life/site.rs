@@ -145,6 +145,26 @@ impl Site {
         self.wait_for("archive/lag: the backup does not catch up", || self.archived() >= revision).await
     }
 
+    /// Makes a change that writes no revision, and waits until the archive has moved on. A backup that waits for the
+    /// next put would never have it on a quiet cluster.
+    pub async fn archive_change_without_revision(&self) -> Checked {
+        let rng = &self.world.rng;
+        let call: Call = match rng.below(2) {
+            0 => pb::AuthRoleAddRequest { name: format!("role{:x}", rng.bits()) }.into(),
+            _ => pb::LeaseGrantRequest { ttl: 3_600, id: 0 }.into(),
+        };
+        let applied_before = self.bucket.record(|record| record.truth.applied());
+        if !self.call(call).await {
+            return Ok(());
+        }
+        let has_moved_on = || {
+            let mut chains = intact(&self.bucket).into_iter().flat_map(|timeline| timeline.chains());
+            chains.any(|chain| chain.to.index.0 > applied_before)
+        };
+        judge::judged!("archive/lag");
+        self.wait_for("archive/lag: the backup lacks a change that wrote no revision", has_moved_on).await
+    }
+
     /// Waits until `is_met` returns true. Returns an error with the text `violation` if that takes longer than
     /// `RECOVERS_WITHIN`.
     pub async fn wait_for(&self, violation: &str, is_met: impl Fn() -> bool) -> Checked {

@@ -1,0 +1,157 @@
+//! A client that treats one endpoint as a single server: it keeps one connection, writes its own key, and reads it back
+//! in each way that a member can serve alone. The ledger oracle checks the order of its writes and the age of its reads.
+
+use bytes::Bytes;
+use judge::judged;
+use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
+
+use super::{
+    api::back_up,
+    client::{Client, GO_CLIENT},
+    stream::{Reading, Wanted, keep_watching},
+};
+use crate::{
+    base::{
+        rng::Rng,
+        units::{Address, Micros},
+    },
+    check::ledger::label,
+    cluster::world::World,
+    drivers::host::{Host, Process},
+    history::{Call, Outcome},
+};
+
+const FIRST_CLIENT: u32 = 100_000;
+
+/// The timeout of the calls that the client does not give up early. It is longer than a member's own.
+const TIMEOUT: Micros = 12_000_000;
+
+/// The maximum number of writes of one client.
+const WRITES_MAX: u64 = 40;
+
+struct EndpointClient<H: Host> {
+    world: World<H>,
+    client: Client<H>,
+    rng: Rng,
+    member: Address,
+    key: Bytes,
+    has_deleted: bool,
+    /// The newest revision that the member has acknowledged, and the process that did so.
+    acknowledged: Option<(Process, i64)>,
+}
+
+/// Runs a client at `member` until the time `until`.
+pub(crate) async fn stay_at<H: Host>(
+    world: World<H>,
+    rng: Rng,
+    member: Address,
+    until: Micros,
+    is_go_client: bool,
+) {
+    let number = FIRST_CLIENT + world.probe.turn("client that stays at one endpoint");
+    // With a certificate, no login has to get through the degraded member.
+    let client = Client::new(world.clone(), number, TIMEOUT).certified(true).as_root().on_one_connection();
+    let client = client.sending(if is_go_client { GO_CLIENT } else { &[] });
+    let key = format!("endpoint/{number}").into();
+    let mut this = EndpointClient { world, client, rng, member, key, has_deleted: false, acknowledged: None };
+    if this.rng.chance(500_000) {
+        this.watch_until(until);
+    }
+    let pause_max = 3 * until.saturating_sub(this.world.host.now()) / WRITES_MAX;
+    for number in 0..WRITES_MAX {
+        if this.world.host.now() >= until {
+            return;
+        }
+        // A failed write is followed by the next one at once.
+        if !this.write(number).await.is_unknown() {
+            this.read().await;
+            this.world.host.sleep(this.rng.below(pause_max)).await;
+        }
+    }
+}
+
+impl<H: Host> EndpointClient<H> {
+    /// Returns the client, half of the time with a timeout after which it gives up long before the member would.
+    fn impatient_or_not(&self) -> Client<H> {
+        let knobs = &self.world.knobs;
+        if self.rng.chance(500_000) {
+            return self.client.patient(self.rng.between(knobs.write_time(), 2 * knobs.election()));
+        }
+        self.client.clone()
+    }
+
+    async fn write(&mut self, number: u64) -> Outcome {
+        let label = label(self.client.number, number);
+        let key = self.key.clone();
+        let call: Call = if !self.has_deleted && self.rng.chance(100_000) {
+            self.has_deleted = true;
+            let range_end = [&key[..], label.as_bytes()].concat().into();
+            pb::DeleteRangeRequest { key, range_end, prev_kv: false }.into()
+        } else {
+            pb::PutRequest { key, value: label.into(), ..Default::default() }.into()
+        };
+        // A write at another member makes this member's watch mirror an event, or overwrites an abandoned write.
+        let elsewhere = self.world.anywhere(&self.rng).filter(|_| self.rng.chance(200_000));
+        let member = elsewhere.unwrap_or(self.member);
+        let process = self.world.process(member);
+        let outcome = self.impatient_or_not().call(member, call).await;
+        if member == self.member
+            && let Some(header) = outcome.reply().and_then(|reply| reply.header())
+        {
+            self.acknowledged = process.map(|process| (process, header.revision));
+        }
+        outcome
+    }
+
+    async fn read(&self) {
+        let client = self.impatient_or_not();
+        let get =
+            |serializable| pb::RangeRequest { key: self.key.clone(), serializable, ..Default::default() };
+        match self.rng.below(10) {
+            0..=4 => drop(client.call(self.member, get(true)).await),
+            5 => drop(client.call(self.member, get(false)).await),
+            6 => drop(client.call(self.member, pb::HashKvRequest::default()).await),
+            7 | 8 => self.watch_until(self.world.host.now() + self.world.knobs.election()),
+            _ => self.take_snapshot(&client).await,
+        }
+    }
+
+    fn watch_until(&self, until: Micros) {
+        let create = pb::WatchCreateRequest { key: self.key.clone(), ..Default::default() };
+        let reading = Reading { until, slow: 0, slow_until: 0, ask_progress: 0 };
+        let wanted = vec![Wanted::new(create)];
+        let watching = keep_watching(
+            self.world.clone(),
+            self.client.clone(),
+            self.rng.clone(),
+            self.member,
+            wanted,
+            reading,
+        );
+        self.world.host.spawn(Process::WORLD, Box::pin(watching));
+    }
+
+    /// Downloads a snapshot, which is not in the history. A member never relays it, so the member itself must have
+    /// applied all that it has acknowledged.
+    async fn take_snapshot(&self, client: &Client<H>) {
+        let world = &self.world;
+        let is_saved = back_up(client, self.member, 0).await;
+        let Some((process, acknowledged)) = self.acknowledged else { return };
+        let Some(handle) = world.handle(self.member).filter(|_| world.process(self.member) == Some(process))
+        else {
+            return;
+        };
+        let applied = handle.header().revision.0;
+        if applied >= acknowledged {
+            return;
+        }
+        judged!("endpoint/reflection");
+        if is_saved {
+            world.fail(format!(
+                "endpoint/reflection at {}: member {} has acknowledged revision {acknowledged}, and serves a snapshot at {applied}",
+                world.time(),
+                self.member
+            ));
+        }
+    }
+}

@@ -1,0 +1,106 @@
+//! Rolls a follower's disk back to before entries that it has acknowledged. Its leader knows what it had, so the follower
+//! must notice the loss and repair itself (the rule `repair/unnoticed`).
+//!
+//! Raft is safe only if a member keeps its votes, and a committed entry stays on a majority. So the disk is rolled back
+//! only within one term, and at a moment when all other voters have all its entries.
+
+use judge::judged;
+use kontiki::server::api::MemberApi as _;
+
+use super::Nemesis;
+use crate::{
+    base::units::{Address, Micros},
+    check::Excuse,
+    cluster::{probe::Event, world::End},
+    drivers::host::Host,
+    history::LogFact,
+    plan::Who,
+};
+
+const POLL_INTERVAL: Micros = 20_000;
+
+impl<H: Host> Nemesis<H> {
+    /// Copies a follower's disk, awaits `writes`, restarts the follower on the copy, and waits until it has caught up.
+    /// Returns `None` if that would not be safe.
+    pub(crate) async fn roll_back_after(&self, writes: impl Future<Output = ()>) -> Option<()> {
+        let world = &self.world;
+        let member = self.resolve_target(Who::Follower).filter(|_| world.integrity().repair)?;
+        let process = world.process(member);
+        let term = world.term(member)?;
+        let kept = world.last_durable_entry(member).filter(|last| last.term == term)?;
+        if !world.has_entries_after_snapshot(member) {
+            // The oracles would take a start from a snapshot alone for the end of a repair.
+            return None;
+        }
+        let image = world.disk_image(member).filter(|_| world.has_sound_data(member))?;
+        writes.await;
+
+        let lost = self.common_last_entry().await?;
+        let is_unchanged = world.process(member) == process
+            && world.term(member) == Some(term)
+            && world.has_sound_data(member);
+        let leader =
+            world.leader().filter(|leader| *leader != member && world.term(*leader) == Some(term))?;
+        if !is_unchanged || lost == kept || world.voters().len() < 3 || !self.may_lose(member) {
+            return None;
+        }
+        world.probe.count("disk rolled back");
+        world.probe.event(|| Event::Fault {
+            member,
+            text: format!("its disk is rolled back from {lost:?} to {kept:?}"),
+        });
+        let repairs = world.repairs(member);
+        world.crash(member, End::Power);
+        world.roll_back(member, image);
+        world.start(member);
+
+        let applied = || world.handle(member).map(|handle| handle.status().applied.0);
+        let caught_up = async {
+            while world.is_damaged(member) && applied() < Some(lost.index) {
+                world.host.sleep(POLL_INTERVAL).await;
+            }
+        };
+        world.eventually(caught_up).await?;
+        if world.repairs(member) == repairs && applied() < Some(lost.index) {
+            // An operator has replaced the member.
+            return None;
+        }
+        self.judge_recovery(member, repairs, world.term(leader) == Some(term));
+        Some(())
+    }
+
+    /// Waits for up to an election timeout until all voters' durable logs end with the same committed entry, and returns
+    /// that entry.
+    async fn common_last_entry(&self) -> Option<LogFact> {
+        let world = &self.world;
+        let until = (world.host.now() + world.knobs.election()).min(self.calm_from);
+        while world.host.now() < until {
+            let last = world.last_durable_entry(world.leader()?)?;
+            let has_applied =
+                |voter| world.handle(voter).is_some_and(|handle| handle.status().applied.0 == last.index);
+            if world
+                .voters()
+                .into_iter()
+                .all(|voter| world.last_durable_entry(voter) == Some(last) && has_applied(voter))
+            {
+                return Some(last);
+            }
+            world.host.sleep(world.knobs.write_time()).await;
+        }
+        None
+    }
+
+    /// Checks that `member`, which has its lost entries again, got them by a repair. It had `repairs` before.
+    fn judge_recovery(&self, member: Address, repairs: u64, has_same_leader: bool) {
+        let world = &self.world;
+        world.note_caught_up(member);
+        // A new leader does not know what the member had acknowledged.
+        if Excuse::UnnoticedLoss.applies(!has_same_leader) {
+            return;
+        }
+        judged!("repair/unnoticed");
+        if world.repairs(member) == repairs {
+            world.fail(format!("repair/unnoticed: member {member} had lost acknowledged entries, and went on without a repair"));
+        }
+    }
+}

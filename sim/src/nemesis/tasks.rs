@@ -1,0 +1,118 @@
+//! Carries out the [`Task`]s of a scenario.
+
+use bytes::Bytes;
+use kontiki::{
+    raft::{Body, Message, Payload},
+    types::Term,
+};
+
+use super::Nemesis;
+use crate::{
+    base::units::{Address, Micros},
+    clients::{endpoint, leftovers},
+    cluster::probe::Event,
+    drivers::host::Host,
+    plan::{Extra, Peers, Plan, Task, Timed, link::Link},
+};
+
+impl<H: Host> Nemesis<H> {
+    /// Schedules `tasks`, and the task of [`Extra::UnsafeRequests`], beside the faults of `plan`.
+    pub(crate) fn schedule_tasks(&self, plan: &Plan, tasks: &[Timed<Task>]) {
+        let mut tasks = tasks.to_vec();
+        if self.world.has(Extra::UnsafeRequests) {
+            tasks.push(Timed {
+                at: self.rng.between(plan.calm_from / 2, plan.calm_from),
+                what: Task::RequestInvalidChanges,
+            });
+        }
+        let changes_members = plan.changes_members();
+        for Timed { at, what: task } in tasks {
+            let nemesis = self.clone();
+            self.spawn(async move {
+                nemesis.world.until(at).await;
+                if at < nemesis.calm_from {
+                    nemesis.world.probe.event(|| Event::Fault { member: 0, text: format!("{task:?}") });
+                    nemesis.run_task(task, changes_members).await;
+                }
+            });
+        }
+    }
+
+    /// Returns `None` if the task's member has left the cluster, or the task could not get going.
+    async fn run_task(&self, task: Task, changes_members: bool) -> Option<()> {
+        let world = &self.world;
+        match task {
+            Task::FailLinks { who, to, holds, span } => {
+                self.fail_links(self.resolve_target(who)?, to, holds, span).await
+            }
+            Task::StayAtEndpoint { who, span, is_go_client } => {
+                let until = (world.host.now() + span).min(self.calm_from);
+                endpoint::stay_at(
+                    world.clone(),
+                    self.rng.clone(),
+                    self.resolve_target(who)?,
+                    until,
+                    is_go_client,
+                )
+                .await;
+            }
+            Task::CloseWatch { who } => leftovers::close_watch(world, self.resolve_target(who)?).await?,
+            Task::AbandonLock { who, timeout } => {
+                leftovers::abandon_lock(world, self.resolve_target(who)?, timeout).await
+            }
+            Task::RequestInvalidChanges => self.request_invalid_changes(changes_members).await,
+            Task::EndangerQuorum { who } => self.endanger_quorum(self.resolve_target(who)?).await?,
+            Task::ForwardUnknownOperation => self.forward_unknown_operation().await?,
+        }
+        Some(())
+    }
+
+    /// Hands the leader a follower's proposal that it can't apply, and fails the run if that gets into its log. There it
+    /// would stop all members.
+    async fn forward_unknown_operation(&self) -> Option<()> {
+        const OPERATION: &[u8] = b"\x08\x07\xc2\xb2\x04\x04what";
+        let world = &self.world;
+        let leader = world.leader()?;
+        let follower = world.voters().into_iter().find(|voter| *voter != leader)?;
+        let (from, to) = (world.id(follower)?, world.id(leader)?);
+        let payloads = vec![Payload::Command(Bytes::from_static(OPERATION))];
+        world.probe.count("entry of a newer version");
+        world.net.bring(leader, Message { from, to, term: Term(0), body: Body::Propose { payloads } });
+        self.wait(world.knobs.write_time()).await;
+
+        judge::judged!("state/unknown-operation");
+        let disk = world.disk(leader)?;
+        // Search for the raw bytes, because the oracles decode entries in the same way as the members.
+        let mut files = world.files(leader).into_iter().filter_map(|path| disk.contents(&path).ok());
+        if files.any(|bytes| bytes.windows(OPERATION.len()).any(|part| part == OPERATION)) {
+            world.fail(format!(
+                "state/unknown-operation: member {leader} has logged an operation that it does not know"
+            ));
+        }
+        Some(())
+    }
+
+    async fn fail_links(&self, member: Address, to: Peers, holds: bool, span: Micros) {
+        let world = &self.world;
+        let leader = world.leader();
+        let is_affected = |peer: &Address| match to {
+            // The leader has no link to itself, so it loses all.
+            Peers::Leader => Some(*peer) == leader || Some(member) == leader,
+            Peers::Followers => Some(*peer) != leader,
+            Peers::All => true,
+        };
+        let peers: Vec<Address> =
+            world.addresses().into_iter().filter(|peer| *peer != member).filter(is_affected).collect();
+        let set_failed = |has_failed: bool| {
+            let change = |link: &mut Link| if holds { link.held = has_failed } else { link.cut = has_failed };
+            for peer in &peers {
+                world.net.set_link(member, *peer, change);
+                world.net.set_link(*peer, member, change);
+            }
+        };
+        world.probe.count("some links of a member fail");
+        set_failed(true);
+        self.wait(span).await;
+        set_failed(false);
+    }
+}

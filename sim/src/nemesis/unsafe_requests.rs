@@ -1,0 +1,90 @@
+//! An operator who requests changes of the membership or the leader that a cluster must reject, while other faults go
+//! on. The ledger oracle judges the responses and the effects. The other simulated operators request only changes that
+//! should succeed.
+
+use kontiki::{server::api::MemberApi as _, types::NodeId, wire::etcdserverpb as pb};
+
+use super::Nemesis;
+use crate::{
+    base::units::{Address, peer_url},
+    check::api::refusals::STRANGER,
+    drivers::host::Host,
+    history::{Call, Outcome, Reply},
+};
+
+/// Simulated addresses at which no member ever starts.
+const ABSENT: [Address; 2] = [180, 181];
+
+fn add(url: String, is_learner: bool) -> Call {
+    pb::MemberAddRequest { peer_ur_ls: vec![url], is_learner }.into()
+}
+
+impl<H: Host> Nemesis<H> {
+    /// Sends each call once, a leadership transfer to the leader, and any other call to a random member.
+    async fn send_unsafe(&self, calls: impl IntoIterator<Item = Call>) {
+        for call in calls {
+            let leader = self.world.leader().filter(|_| matches!(call, Call::MoveLeader(_)));
+            if self.world.host.now() < self.calm_from {
+                self.operator.call(leader.unwrap_or_else(|| self.any_member()), call).await;
+            }
+        }
+    }
+
+    /// Sends requests that stay invalid whenever they arrive. Which those are depends on whether other operators change
+    /// the members in this run.
+    pub(super) async fn request_invalid_changes(&self, changes_members: bool) {
+        let world = &self.world;
+        let mut calls: Vec<Call> = vec![
+            pb::MemberPromoteRequest { id: STRANGER }.into(),
+            pb::MemberRemoveRequest { id: STRANGER }.into(),
+            pb::MoveLeaderRequest { target_id: STRANGER }.into(),
+        ];
+        if changes_members {
+            self.send_unsafe(calls).await;
+            return self.exclusively(ABSENT[0], self.rely_on_an_absent_learner()).await;
+        }
+        let voter = self.any_member();
+        if let Some(NodeId(id)) = world.id(voter) {
+            calls.push(pb::MemberPromoteRequest { id }.into());
+        }
+        self.send_unsafe(calls).await;
+    }
+
+    /// Adds a learner that never starts, requests what must fail because of it, and removes it.
+    async fn rely_on_an_absent_learner(&self) {
+        let url = peer_url(ABSENT[0]);
+        let Some(Outcome::Ok(Reply::MemberAdd(added))) = self.request(add(url.clone(), true)).await else {
+            return;
+        };
+        let Some(pb::Member { id, .. }) = added.member else { return };
+        let mut calls =
+            vec![pb::MemberPromoteRequest { id }.into(), pb::MoveLeaderRequest { target_id: id }.into()];
+        // One of these that arrives after the learner's removal is valid, and leaves a learner that never starts.
+        calls.extend([add(peer_url(ABSENT[1]), true), add(url, true)]);
+        self.send_unsafe(calls).await;
+        self.request(pb::MemberRemoveRequest { id }).await;
+    }
+
+    /// Asks `member` to add a voter if another has long been down, and to remove itself if the rest would have no
+    /// quorum. Returns `None` if the member is not serving.
+    pub(super) async fn endanger_quorum(&self, member: Address) -> Option<()> {
+        let world = &self.world;
+        // A change that is still under way could make these requests safe.
+        self.operator.call(member, pb::MemberListRequest { linearizable: true }).await.reply()?;
+        let id = world.handle(member)?.header().member.0;
+        let voters = world.voters_known_to(member);
+        let noticed = world.host.now().checked_sub(world.knobs.absence_noticed_within());
+        let down = voters
+            .iter()
+            .filter(|voter| world.down_since(**voter).is_some_and(|since| Some(since) <= noticed))
+            .count();
+        let remaining = voters.len().checked_sub(1)?;
+        if down > 0 {
+            self.operator.call(member, add(peer_url(ABSENT[0]), false)).await;
+        }
+        if voters.contains(&member) && remaining - down <= remaining / 2 {
+            self.operator.call(member, pb::MemberRemoveRequest { id }).await;
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,146 @@
+//! Runs the steps of a scenario's prologue, one after another, with the same clients and nemesis as the rest of the
+//! run. If they take longer than the plan has allowed for, they overlap with its faults.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use futures_util::future::{join, join_all};
+use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
+
+use crate::{
+    base::units::{Address, Micros},
+    clients::{
+        client::Client,
+        names::{key, user_name},
+        planned::PROLOGUE_CLIENTS,
+        quotas::Quotas,
+        worker::Worker,
+        workload::Setup,
+    },
+    cluster::{probe::Event, world::World},
+    drivers::host::Host,
+    nemesis::Nemesis,
+    plan::PrologueStep,
+};
+
+/// The number of the first of the keys that are written while a member is away. The plan's clients use lower ones.
+const FIRST_MISSED_KEY: u8 = 50;
+const MISSED_KEYS: u32 = 4;
+
+/// How many of the writes that a member misses are sent at once.
+const BURST: u32 = 8;
+
+struct Runner<H: Host> {
+    world: World<H>,
+    nemesis: Nemesis<H>,
+    quotas: Option<Arc<Quotas<H>>>,
+    /// The client of each user that makes a request, by the user's number.
+    workers: BTreeMap<u8, Worker<H>>,
+    /// The client that writes while a member is away.
+    writer: Client<H>,
+}
+
+/// Starts the prologue with these `steps` as a task of the nemesis.
+pub(super) fn start<H: Host>(setup: &Setup<'_, H>, nemesis: &Nemesis<H>, steps: &[PrologueStep]) {
+    if steps.is_empty() {
+        return;
+    }
+    let world = setup.world;
+    let client = |user: u8| {
+        let timeout = 2 * world.knobs.election();
+        let client = Client::new(world.clone(), PROLOGUE_CLIENTS + u32::from(user), timeout)
+            .knowing(setup.passwords.clone());
+        client.become_user(Some(user_name(user)));
+        client
+    };
+    let mut workers = BTreeMap::new();
+    for step in steps {
+        if let PrologueStep::Request { user, .. } = *step {
+            workers.entry(user).or_insert_with(|| {
+                Worker::new(world.clone(), client(user), setup.plan, setup.shared.clone())
+            });
+        }
+    }
+    let writer =
+        Client::new(world.clone(), PROLOGUE_CLIENTS + 99, world.knobs.election()).certified(true).as_root();
+    let runner = Runner {
+        world: world.clone(),
+        nemesis: nemesis.clone(),
+        quotas: setup.quotas.clone(),
+        workers,
+        writer,
+    };
+    nemesis.spawn(runner.run(steps.to_vec()));
+}
+
+impl<H: Host> Runner<H> {
+    async fn run(mut self, steps: Vec<PrologueStep>) {
+        self.wait_until_settled(self.world.fault_phase_left()).await;
+        for step in steps {
+            if self.world.fault_phase_left() == 0 {
+                return;
+            }
+            self.take(step).await;
+        }
+        self.world.probe.count("prologue finished");
+        self.world.probe.event(|| Event::Fault { member: 0, text: "the prologue ends".into() });
+    }
+
+    async fn take(&mut self, step: PrologueStep) {
+        match step {
+            PrologueStep::Request { user, action } => {
+                let worker = self.workers.get_mut(&user).expect("each user of the steps has a worker");
+                worker.step(action).await;
+            }
+            PrologueStep::ChangeQuota => {
+                self.quotas
+                    .as_ref()
+                    .expect("a run whose prologue changes quotas records them")
+                    .change_any()
+                    .await;
+            }
+            PrologueStep::Fault { fault, writes } => {
+                // The first burst goes to the old leader, which can't commit it if the fault has cut it off.
+                join(self.nemesis.carry_out(fault), self.write(writes)).await;
+                self.wait_until_settled(2 * self.world.knobs.election()).await;
+            }
+            PrologueStep::RollBack { writes } => {
+                self.nemesis.roll_back_after(self.write(writes)).await;
+            }
+        }
+    }
+
+    /// Sends `count` puts in bursts, each burst to the leader of its moment.
+    async fn write(&self, count: u32) {
+        let world = &self.world;
+        for first in (0..count).step_by(BURST as usize) {
+            let Some(leader) = world.leader().filter(|_| world.fault_phase_left() > 0) else {
+                world.host.sleep(world.knobs.election()).await;
+                continue;
+            };
+            let put = |number: u32| {
+                let key = key(FIRST_MISSED_KEY + (number % MISSED_KEYS) as u8);
+                let value = format!("missed {}", world.probe.turn("write of the prologue")).into();
+                self.writer.call(leader, pb::PutRequest { key, value, ..Default::default() })
+            };
+            join_all((first..count.min(first + BURST)).map(put)).await;
+        }
+    }
+
+    /// Waits for up to `timeout` until each member knows a leader, and has applied what that leader had applied.
+    async fn wait_until_settled(&self, timeout: Micros) {
+        let world = &self.world;
+        let until = world.host.now() + timeout.min(world.fault_phase_left());
+        let applied = |member: Address| {
+            let handle = world.handle(member).filter(|handle| handle.leader().borrow().is_some())?;
+            Some(handle.status().applied)
+        };
+        let mut target = None;
+        while world.host.now() < until {
+            target = target.or_else(|| applied(world.leader()?));
+            if target.is_some() && world.living().into_iter().all(|member| applied(member) >= target) {
+                return;
+            }
+            world.host.sleep(world.knobs.election() / 16).await;
+        }
+    }
+}
