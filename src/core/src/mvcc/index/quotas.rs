@@ -73,10 +73,19 @@ pub(in crate::mvcc) struct Account {
     pub reserve_until: Revision,
 }
 
+/// Whether `key` is that of the row which a restore with `--bump-revision` leaves. No client can read or delete that
+/// row, so it counts against no quota.
+const fn is_bump_marker(key: &[u8]) -> bool {
+    key.is_empty()
+}
+
 impl Account {
     /// Adds a key and its revisions to the quota's usage. `compacted` is the store's compact revision; tombstones up to
     /// it don't count.
     pub fn add_key(&mut self, entry: &Entry, compacted: Revision) {
+        if is_bump_marker(entry.key()) {
+            return;
+        }
         self.quota.used.keys += u64::from(!entry.tombstone);
         entry
             .revisions()
@@ -137,7 +146,7 @@ impl Quotas {
     }
 
     fn for_each_over(&mut self, key: &[u8], change: impl Fn(&mut Account)) {
-        let mut rest = Some(key);
+        let mut rest = Some(key).filter(|key| !is_bump_marker(key));
         while let Some(length) = rest.and_then(|rest| self.longest(rest)).map(Bytes::len)
             && let Some(account) = self.0.get_mut(&key[..length])
         {
