@@ -65,7 +65,7 @@ impl<H: Host> Nemesis<H> {
         self.request(pb::MemberRemoveRequest { id }).await;
     }
 
-    /// Asks `member` to add a voter if another has long been down, and to remove itself if the rest would have no
+    /// Asks `member` to add a voter, and to remove itself, if the voters that have not long been down would then be no
     /// quorum. Returns `None` if the member is not serving.
     pub(super) async fn endanger_quorum(&self, member: Address) -> Option<()> {
         let world = &self.world;
@@ -79,7 +79,8 @@ impl<H: Host> Nemesis<H> {
             .filter(|voter| world.down_since(**voter).is_some_and(|since| Some(since) <= noticed))
             .count();
         let remaining = voters.len().checked_sub(1)?;
-        if down > 0 {
+        let enlarged = voters.len() + 1;
+        if down > 0 && voters.len() - down <= enlarged / 2 {
             self.operator.call(member, add(peer_url(ABSENT[0]), false)).await;
         }
         if voters.contains(&member) && remaining - down <= remaining / 2 {

@@ -56,6 +56,8 @@ async fn never_released<H: Host>(world: &World<H>, member: Address) -> Option<Ve
 async fn held_by<H: Host>(world: &World<H>, member: Address) -> Option<Vec<(&'static str, usize)>> {
     let (process, api) = world.api(member)?;
     let handle = world.handle(member).filter(|handle| handle.leader().borrow().is_some())?;
+    // A learner goes on naming its old leader while the voters can elect none.
+    world.leader()?;
     let ask = run_in(&world.host, process, async move { Ok(internals::resources(&handle, &api).await) });
     let all = tokio::select! {
         biased;

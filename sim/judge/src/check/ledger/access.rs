@@ -243,6 +243,11 @@ impl<'a> Judge<'a> {
                 needs.extend(reply.keys.iter().map(|key| Need::Read(Span::one(key))));
                 needs.retain(|need| !matches!(need, Need::ReadLeased(_)));
             }
+            // A call that waits in a queue needs a valid token only when it arrives. Its user's permissions still apply.
+            let outlives_token =
+                queued_for(&op.call).is_some() && shown.clone().any(|state| self.knows(&caller, state, true));
+            let caller =
+                if outlives_token { Caller { user: caller.user, tokens: Vec::new() } } else { caller };
             // A response that fits no state at all is left to the other checks.
             let deciding = self.deciding(op, &window);
             if !deciding.is_empty() && deciding.iter().all(|state| self.states.store(*state).enabled) {

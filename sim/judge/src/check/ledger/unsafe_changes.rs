@@ -80,7 +80,10 @@ fn endangers_quorum(states: &States<'_>, cluster: &Cluster, op: &Op) -> bool {
         cluster.members.values().filter(|member| !member.is_learner).map(|member| member.id).collect();
     let down = voters.iter().filter(|voter| is_down_throughout(history, **voter, since, end_of(op))).count();
     match &op.call {
-        Call::MemberAdd(add) => !add.is_learner && down > 0,
+        Call::MemberAdd(add) => {
+            let enlarged = voters.len() + 1;
+            !add.is_learner && down > 0 && voters.len() - down <= enlarged / 2
+        }
         Call::MemberRemove(remove) => {
             // As in etcd, any peer that seems to be down may be removed. Only the member itself never seems so.
             let is_itself = history.ups.iter().any(|up| (up.node, up.member) == (remove.id, op.member));
