@@ -28,6 +28,7 @@ use crate::{
     check::{Excuse, api::refusals},
     cluster::{
         moments::Output,
+        net::RETRANSMIT_EVERY,
         probe::Event,
         world::{SimHandle, World},
     },
@@ -133,6 +134,8 @@ pub struct Client<H: Host> {
     metadata: Metadata,
     /// The connection on which the client sends all its calls. With `None`, each call may have its own.
     connection: Option<Connection>,
+    /// Whether a request or response that the network loses is sent again, as by TCP.
+    retransmits: bool,
     session: Arc<Mutex<Session>>,
 }
 
@@ -148,6 +151,7 @@ impl<H: Host> Client<H> {
             certified: false,
             metadata: &[],
             connection: None,
+            retransmits: false,
             session,
         }
     }
@@ -178,6 +182,11 @@ impl<H: Host> Client<H> {
     /// Makes the client send all its calls on one connection.
     pub(crate) fn on_one_connection(self) -> Self {
         Self { connection: Some(Connection::default()), ..self }
+    }
+
+    /// Makes the network delay the client's requests and responses instead of losing them.
+    pub(super) fn retransmitting(self) -> Self {
+        Self { retransmits: true, ..self }
     }
 
     pub(crate) fn wants_leader(&self) -> bool {
@@ -533,11 +542,14 @@ impl<H: Host> Client<H> {
     }
 
     /// Waits for one message to cross the link from `from` to `to`. Never returns if the link is cut or drops the
-    /// message.
+    /// message, unless the client retransmits.
     pub(crate) async fn travel(&self, from: Address, to: Address) {
-        match self.world.net.passage(from, to) {
-            Some(delay) => self.world.net.travel(delay).await,
-            None => std::future::pending().await,
+        loop {
+            match self.world.net.passage(from, to) {
+                Some(delay) => return self.world.net.travel(delay).await,
+                None if self.retransmits => self.world.host.sleep(RETRANSMIT_EVERY).await,
+                None => std::future::pending().await,
+            }
         }
     }
 }

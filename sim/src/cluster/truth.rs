@@ -95,6 +95,11 @@ fn revision_of(key: &[u8]) -> Revision {
 }
 
 impl Truth {
+    /// Returns the record for a cluster that starts at the time `now` with the backend `tables`.
+    pub fn beginning_with(tables: &MemBackend, now: Micros) -> Self {
+        Self::default().branch(Revision(0), tables, now)
+    }
+
     /// Returns the record for a cluster that branches off this one, as by a restore. That cluster starts at the time
     /// `now` with the backend `tables`, and shares this cluster's writes up to the revision `shared`.
     pub fn branch(&self, shared: Revision, tables: &MemBackend, now: Micros) -> Self {
@@ -136,16 +141,6 @@ impl Truth {
         self.rest
             .entry(index)
             .or_insert_with(|| MetaState::of(tables).expect("a member's leases can be read"));
-        if self.reached.is_empty() {
-            // An aged cluster begins with the row of its revision bump.
-            let scanned = tables.scan(Table::Rev, b"", None, &mut |key, value| {
-                if value.is_empty() {
-                    self.rows.insert(Bytes::copy_from_slice(key), Bytes::new());
-                }
-                Ok(Scan::Continue)
-            });
-            scanned.expect("tables in memory can be read");
-        }
         if index > self.applied() {
             self.reached.push((index, now));
             for write in &batch.writes {

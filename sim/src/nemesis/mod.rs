@@ -174,9 +174,13 @@ impl<H: Host> Nemesis<H> {
         }
     }
 
+    /// Returns the time at which a fault ends that begins now, and lasts for `span` or to the end of the fault phase.
+    fn end_after(&self, span: Micros) -> Micros {
+        (self.world.host.now() + span).min(self.calm_from)
+    }
+
     async fn wait(&self, span: Micros) {
-        let at = self.world.host.now() + span;
-        self.world.host.sleep_until(at.min(self.calm_from)).await;
+        self.world.host.sleep_until(self.end_after(span)).await;
     }
 
     fn note(&self, member: Address, fault: &Fault) {
@@ -276,7 +280,7 @@ impl<H: Host> Nemesis<H> {
                 if let Some(process) = world.process(member) {
                     world.host.pause(process, true);
                     self.wait(*span).await;
-                    world.host.pause(process, false);
+                    world.resume(process);
                 }
             }
             Fault::Isolate { inbound, outbound, span, .. } => {
@@ -316,7 +320,7 @@ impl<H: Host> Nemesis<H> {
                 self.lag(member, (*inbound, *outbound), *link, *span).await;
             }
             Fault::Rush { pause, span, looks, leases, .. } => {
-                let until = (world.host.now() + span).min(self.calm_from);
+                let until = self.end_after(*span);
                 let what = Rush { hit: member, looks: *looks, leases: *leases, pause: *pause, until };
                 rush::rush(world.clone(), self.rng.clone(), what).await;
             }
@@ -336,7 +340,7 @@ impl<H: Host> Nemesis<H> {
                 world.crash(member, End::Power);
                 world.start(member);
             }
-            Fault::Stall { span, .. } => pace.stall((world.host.now() + span).min(self.calm_from)),
+            Fault::Stall { span, .. } => pace.stall(self.end_after(*span)),
             Fault::SlowDisk { sync, span, .. } => {
                 pace.set_sync(*sync);
                 self.wait(*span).await;

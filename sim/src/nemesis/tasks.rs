@@ -9,7 +9,7 @@ use kontiki::{
 use super::Nemesis;
 use crate::{
     base::units::{Address, Micros},
-    clients::{endpoint, leftovers},
+    clients::{closed_watch, endpoint, lifetimes, lock_waiter},
     cluster::probe::Event,
     drivers::host::Host,
     plan::{Extra, Peers, Plan, Task, Timed, link::Link},
@@ -45,8 +45,15 @@ impl<H: Host> Nemesis<H> {
             Task::FailLinks { who, to, holds, span } => {
                 self.fail_links(self.resolve_target(who)?, to, holds, span).await
             }
+            Task::ResetRelayConnections { who, span } => {
+                world.net.reset_relay_connections(self.resolve_target(who)?, self.end_after(span))
+            }
+            Task::ListSparePeerUrl { who, down } => {
+                let member = self.resolve_target(who)?;
+                self.exclusively(member, self.list_spare_peer_url(member, down)).await;
+            }
             Task::StayAtEndpoint { who, span, is_go_client } => {
-                let until = (world.host.now() + span).min(self.calm_from);
+                let until = self.end_after(span);
                 endpoint::stay_at(
                     world.clone(),
                     self.rng.clone(),
@@ -56,9 +63,21 @@ impl<H: Host> Nemesis<H> {
                 )
                 .await;
             }
-            Task::CloseWatch { who } => leftovers::close_watch(world, self.resolve_target(who)?).await?,
+            Task::CloseWatch { who } => closed_watch::close_watch(world, self.resolve_target(who)?).await?,
             Task::AbandonLock { who, timeout } => {
-                leftovers::abandon_lock(world, self.resolve_target(who)?, timeout).await
+                lock_waiter::abandon_lock(world, self.resolve_target(who)?, timeout).await
+            }
+            Task::AwaitLock { who, held_for, is_election } => {
+                lock_waiter::await_lock(world, self.resolve_target(who)?, held_for, is_election).await
+            }
+            Task::UseToken { who, span } => {
+                lifetimes::use_token(world, &self.rng, self.resolve_target(who)?, self.end_after(span)).await
+            }
+            // A leader owes checkpoints only in the liveness phase, so this task may outlast the faults.
+            Task::AgeLease { span } => lifetimes::age_lease(world, &self.rng, world.host.now() + span).await,
+            Task::PauseAll { span } => {
+                lifetimes::grant_short_lease(world, world.leader()?).await;
+                world.pause_all_until(self.end_after(span)).await;
             }
             Task::RequestInvalidChanges => self.request_invalid_changes(changes_members).await,
             Task::EndangerQuorum { who } => self.endanger_quorum(self.resolve_target(who)?).await?,

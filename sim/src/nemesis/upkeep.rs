@@ -1,6 +1,7 @@
-//! The routine maintenance that the nemesis performs as a simulated operator: moving a member to another peer URL,
+//! The routine maintenance that the nemesis performs as a simulated operator: changing the peer URLs of a member,
 //! restarting it with other flags, and freeing space after a NOSPACE alarm.
 
+use futures_util::future::join;
 use kontiki::{server::api::MemberApi as _, state::AlarmKind, types::NodeId, wire::etcdserverpb as pb};
 
 use super::{Nemesis, OPERATOR_MAX};
@@ -21,6 +22,9 @@ const STOP_MAX: Micros = 5_000_000;
 
 /// How long an operator waits after restarting a member before restarting the next one.
 const START_MAX: Micros = 1_000_000;
+
+/// The distance from a member's peer port to one on which it never listens.
+const SPARE_PORT_OFFSET: u16 = 1_000;
 
 impl<H: Host> Nemesis<H> {
     /// Returns how long to wait for a graceful shutdown before killing the member. With `Extra::VariedFaults` it is
@@ -65,6 +69,29 @@ impl<H: Host> Nemesis<H> {
             // A member that loses its id is identified by its peer URLs, so the operator must settle the update.
             self.update(member).await;
         }
+    }
+
+    /// Adds a second peer URL to those of `member`, and withdraws it while the member is down. Its peers try both URLs
+    /// in turn meanwhile.
+    pub(super) async fn list_spare_peer_url(&self, member: Address, down: Micros) {
+        let Some(NodeId(id)) = self.world.id(member) else { return };
+        let spare = peer_url_at(member, self.world.port(member) + SPARE_PORT_OFFSET);
+        self.request(pb::MemberUpdateRequest { id, peer_ur_ls: vec![self.world.peer_url(member), spare] })
+            .await;
+        if self.world.fault_phase_left() == 0 || !self.world.living().contains(&member) {
+            return;
+        }
+        self.world.probe.count("member with two peer URLs");
+        self.world.crash(member, End::Kill);
+        let restart = async {
+            self.wait(down).await;
+            self.world.start(member);
+        };
+        let withdrawal = async {
+            self.wait(down / 2).await;
+            self.update(member).await;
+        };
+        join(restart, withdrawal).await;
     }
 
     /// Frees space whenever the backend quota raises a NOSPACE alarm during the fault phase. Afterwards, restarts the

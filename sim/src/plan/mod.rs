@@ -22,7 +22,7 @@ pub use self::fault::{Fault, Flags, Moment, Who};
 use self::link::Link;
 pub use self::scenario::{Extra, Scenario};
 pub(crate) use self::{
-    check::FinalCheck,
+    check::{Ending, EndpointCheck, FinalCheck},
     prologue::{Age, Counters, Prologue, PrologueStep},
     task::{Peers, Task},
     workload::clients,
@@ -181,6 +181,11 @@ impl ClusterSettings {
     /// Returns the time within which a member notices that a peer is down, even if their connection stays open.
     pub(crate) const fn absence_noticed_within(&self) -> Micros {
         12_000_000 + 4 * self.election()
+    }
+
+    /// Returns whether leases get checkpoints so often that a run can wait for several.
+    pub(crate) const fn has_frequent_lease_checkpoints(&self) -> bool {
+        self.lease_checkpoint_ms <= 3_000
     }
 
     /// Returns the TTL of an auth token: `token_ttl` seconds, or an hour if that is 0.

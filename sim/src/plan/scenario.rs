@@ -85,7 +85,8 @@ pub enum Extra {
     /// The run is repeated once for each disk operation of each restarted member, with a power loss in that operation.
     /// Takeovers from etcd and restores are tested with a power loss in each of their operations, too.
     EveryPowerLoss,
-    /// Keeps a short, focused run cheap: it does not test power losses on copies of the members' disks.
+    /// Keeps a short, focused run cheap: it does not test power losses on copies of the members' disks, and a disaster
+    /// has at most two faults.
     Dense,
     /// Adds clients of the v2 API to a run with [`Extra::EarlyEnd`].
     V2,
@@ -206,8 +207,13 @@ impl Scenario {
     /// Creates a scenario from `plan`, with the scenario options that its seed draws. A plan without faults gets no
     /// option that injects faults.
     pub fn drawn(plan: Plan) -> Self {
+        Self::with_drawn_options(plan).with_drawn_checks()
+    }
+
+    /// Creates the scenario of [`Self::drawn`], but without final checks.
+    pub(crate) fn with_drawn_options(plan: Plan) -> Self {
         let mut extras = Extra::drawn(plan.seed);
         extras.retain(|extra| !plan.faults.is_empty() || FAULTS.iter().all(|(fault, _)| fault != extra));
-        Self::new(plan, extras).with_drawn_checks()
+        Self::new(plan, extras)
     }
 }

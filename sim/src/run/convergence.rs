@@ -1,5 +1,6 @@
 //! Convergence checks for the liveness phase. Without any client request, each member must finish its background work:
-//! publishing its client URLs, compacting, taking checkpoints, deleting sent snapshots, and repairing its backend.
+//! publishing its client URLs, following its peers' URLs, compacting, taking checkpoints, deleting sent snapshots, and
+//! repairing its backend.
 
 use futures_util::FutureExt as _;
 use kontiki::{
@@ -10,7 +11,7 @@ use kontiki::{
 
 use super::liveness::live_voters;
 use crate::{
-    base::units::{Address, Micros},
+    base::units::{Address, Micros, place_of},
     check::Excuse,
     cluster::{
         observer::finished_compaction,
@@ -62,6 +63,7 @@ pub(super) fn are_done_now<H: Host>(world: &World<H>) -> bool {
 fn pending_work<H: Host>(world: &World<H>, member: Address, written: Revision) -> Option<String> {
     let handle = world.handle(member)?;
     unpublished(&handle, world.started_with(member)?)
+        .or_else(|| outdated_peer_url(world, member, &handle))
         .or_else(|| uncompacted(world, member, &handle, written))
         .or_else(|| unpurged(world, member, &handle))
         .or_else(|| world.unrepaired_damage(member, handle.members().len() > 1))
@@ -74,6 +76,19 @@ fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option
         return Some(format!("is listed as {listed:?}, and its flags say {flags:?}"));
     }
     handle.status().cluster_version.is_none().then(|| "has no cluster version".into())
+}
+
+/// Describes a peer that `member` dials elsewhere than its own member list says. The peer's own connections hide that
+/// until it needs a snapshot, or becomes the leader.
+fn outdated_peer_url<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
+    for peer in handle.members() {
+        let listed = peer.peer_urls.iter().find_map(|url| place_of(url));
+        let dialled = world.net.place_of_peer(member, peer.id);
+        if peer.id != handle.header().member && dialled != listed {
+            return Some(format!("dials {} at {dialled:?}, and lists it at {listed:?}", peer.id));
+        }
+    }
+    None
 }
 
 fn uncompacted<H: Host>(

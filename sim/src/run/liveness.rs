@@ -1,5 +1,5 @@
 //! The steps of the liveness phase, which `run` calls once all faults have ended. They check that every voter serves
-//! and can lead, that leases and tokens expire correctly, and that removed members stay out. They also do the cleanup
+//! and can lead, that leases expire, and that removed members stay out. They also do the cleanup
 //! that an operator would do, such as disarming orphaned alarms.
 
 use kontiki::{
@@ -23,24 +23,8 @@ use crate::{
     plan::Plan,
 };
 
-/// How long a check waits for a member that it has restarted in the liveness phase to come back.
-pub(super) const RESTART_MAX: Micros = 3_000_000;
-
-/// For how many election timeouts a check waits for a new leader, after a restart has cost the old leader its quorum.
-const ELECTIONS_MAX: Micros = 4;
-
-/// How often a check polls for a leader while it waits for an election.
-const POLL_INTERVAL: Micros = 10_000;
-
 /// How often the simulated operator checks for CORRUPT alarms that need disarming.
 const ALARMS_EVERY: Micros = 1_000_000;
-
-/// The longest interval of lease checkpoints at which [`lease_outlives_leader`] runs. With rarer checkpoints it would have
-/// to wait too long.
-pub(super) const LEASE_CHECKPOINT_MAX: Micros = 3_000_000;
-
-/// The TTL, in seconds, of the lease with which [`lease_outlives_leader`] tests a leader change.
-pub(super) const OUTLIVING_TTL: i64 = 300;
 
 /// In half of the runs, transfers leadership to each live voter in turn, and checks that it then serves a write and a
 /// read.
@@ -108,67 +92,6 @@ pub(super) async fn transfer_to_lost_member<H: Host>(world: &World<H>, plan: &Pl
     let (began, election) = (world.host.now(), plan.knobs.election());
     world.until(began + 2 * election).await;
     write_and_read(world, plan, &client, leader).await;
-}
-
-/// Grants a long lease, waits for lease checkpoints, and transfers leadership. Then it queries the
-/// lease's TTL, so that the lease oracle can check that the new leader knows the remaining time.
-pub(super) async fn lease_outlives_leader<H: Host>(world: &World<H>, plan: &Plan) {
-    let interval = plan.knobs.lease_checkpoint_ms * 1_000;
-    let rng = Rng::of(plan.seed, "outlives");
-    if interval > LEASE_CHECKPOINT_MAX {
-        return;
-    }
-    let client = Client::new(world.clone(), 904, CHECK_TIMEOUT).as_root();
-    let Some(leader) = world.leader() else { return };
-    let grant = pb::LeaseGrantRequest { ttl: OUTLIVING_TTL, id: 0 };
-    let Outcome::Ok(Reply::LeaseGrant(lease)) = client.call(leader, grant).await else { return };
-    world.until(world.host.now() + 2 * interval + 10_000_000).await;
-    let heirs = live_voters(world).into_iter().filter(|member| !world.excused().contains(member));
-    let heir = heirs.into_iter().find(|member| Some(*member) != world.leader());
-    let Some((heir, id)) = heir.and_then(|heir| Some((heir, world.id(heir)?))) else { return };
-    if rng.chance(500_000) {
-        // Restart the transferee, so that it knows the TTL only from its disk.
-        world.crash(heir, if rng.chance(500_000) { End::Power } else { End::Kill });
-        world.start(heir);
-        world.until(world.host.now() + RESTART_MAX).await;
-        // The restart may have cost the leader its quorum. Then there is no leader until the members have elected one.
-        let until = world.host.now() + ELECTIONS_MAX * plan.knobs.election();
-        while world.leader().is_none() && world.host.now() < until {
-            world.host.sleep(POLL_INTERVAL).await;
-        }
-    }
-    if let Some(leader) = world.leader().filter(|leader| *leader != heir) {
-        client.call(leader, pb::MoveLeaderRequest { target_id: id.0 }).await;
-    }
-    client.call(heir, pb::LeaseTimeToLiveRequest { id: lease.id, keys: false }).await;
-    // Otherwise the lease would keep causing checkpoint entries, and the log would never be idle.
-    client.call(heir, pb::LeaseRevokeRequest { id: lease.id }).await;
-}
-
-/// Checks the expiry of auth tokens, if the run gives them a short TTL. A simple token must stay valid while it is in
-/// use, and any token must expire once it is unused for longer than its TTL.
-pub(super) async fn check_token_expiry<H: Host>(world: &World<H>, plan: &Plan) {
-    let life = plan.knobs.token_ttl * 1_000_000;
-    let Some(member) = live_voters(world).pop().filter(|_| plan.knobs.auth && life > 0) else { return };
-    let client = Client::new(world.clone(), 911, CHECK_TIMEOUT).as_root();
-    if !client.log_in(member).await {
-        return;
-    }
-    world.probe.count("token outlived");
-    let get = pb::RangeRequest { key: "token".into(), serializable: true, ..Default::default() };
-    let uses = if plan.knobs.signed_tokens { 1 } else { 6 };
-    for pause in std::iter::repeat_n(life / 4, uses).chain([2 * life]) {
-        world.host.sleep(pause).await;
-        let outcome = client.call_once(member, get.clone().into()).await;
-        world.fail_if(check::auth::authz::token_life(pause > life, &outcome));
-    }
-    // A signed token expires by the wall clock, which may be far behind on another member.
-    if !plan.knobs.signed_tokens {
-        for member in live_voters(world) {
-            let outcome = client.call_once(member, get.clone().into()).await;
-            world.fail_if(check::auth::authz::token_life(true, &outcome));
-        }
-    }
 }
 
 /// Returns the ids of the members for which a `MemberRemove` request has succeeded, according to the recorded history.

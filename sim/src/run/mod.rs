@@ -40,7 +40,6 @@ use serde::{Deserialize, Serialize};
 
 use self::{
     coverage::Coverage,
-    final_checks::FinalChecks,
     liveness::{
         CHECK_TIMEOUT, check_removed_are_rejected, disarm_orphaned_alarms, grant_expiring_leases,
         has_lost_quorum, lead_in_turn, live_voters, prove_alive, query_final_state, send_puts,
@@ -72,7 +71,7 @@ use crate::{
     history::History,
     managed,
     nemesis::{Nemesis, OPERATOR_MAX},
-    plan::{Extra, Plan, PrologueStep, Scenario, link::Link},
+    plan::{Ending, Extra, FinalCheck, Plan, PrologueStep, Scenario, link::Link},
     proxy,
 };
 
@@ -281,8 +280,7 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
 /// Takes the simulated cluster `world` through the fault and liveness phases of `plan`, on either driver. Violations
 /// are recorded in `world`; the caller runs the oracles on the history afterwards.
 pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
-    let options = Extra::chances().into_iter().map(|(option, _)| option).chain([Extra::EarlyEnd]);
-    let scenario = Scenario::new(plan.clone(), options.filter(|option| world.has(*option)));
+    let scenario = Scenario::new(plan.clone(), world.scenario_options());
     drive_scenario(world, &scenario.with_drawn_checks()).await;
 }
 
@@ -367,10 +365,15 @@ async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
             check.await;
         }
     }
+    let ending = |is_early| Ending {
+        is_early,
+        can_elect: !lost.disturbs_elections(plan),
+        has_archive: world.bucket().is_some(),
+    };
     if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
         if nemesis.is_done() {
             check_removed_are_rejected(world);
-            FinalChecks::new(world, scenario, !lost.disturbs_elections(plan)).run_early().await;
+            final_checks::run(world, plan, &scenario.final_checks(ending(true))).await;
         }
         return;
     }
@@ -394,18 +397,14 @@ async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
     }
     world.until(plan.calm_from + SETTLE).await;
     phase("judged");
-    let can_elect = !lost.disturbs_elections(plan);
-    examine(world, plan, can_elect, &FinalChecks::new(world, scenario, can_elect), end).await;
+    examine(world, scenario, ending(false), end).await;
 }
 
-/// Runs the liveness checks after the grace period, until at least the time `end`, and the `final_checks`.
-async fn examine<H: Host>(
-    world: &World<H>,
-    plan: &Plan,
-    can_elect: bool,
-    final_checks: &FinalChecks<'_, H>,
-    end: Micros,
-) {
+/// Runs the liveness checks after the grace period, until at least the time `end`, and the final checks.
+async fn examine<H: Host>(world: &World<H>, scenario: &Scenario, ending: Ending, end: Micros) {
+    let plan = &scenario.plan;
+    let (disturbing_calls, leaving_calls_alone): (Vec<FinalCheck>, Vec<FinalCheck>) =
+        scenario.final_checks(ending).into_iter().partition(|check| check.disturbs_calls());
     let doomed = has_lost_quorum(world, plan);
     if let Some(member) = live_voters(world).pop() {
         let client = Client::new(world.clone(), 901, CHECK_TIMEOUT).as_root();
@@ -416,8 +415,8 @@ async fn examine<H: Host>(
         convergence::are_done(world).await;
         archive::examine(world, plan).await;
         check_removed_are_rejected(world);
-        final_checks.run_gentle().await;
-        if can_elect {
+        final_checks::run(world, plan, &leaving_calls_alone).await;
+        if ending.can_elect {
             transfer_to_lost_member(world, plan).await;
             lead_in_turn(world, plan).await;
         }
@@ -428,8 +427,13 @@ async fn examine<H: Host>(
     let mut settings = settings::of(world, plan, SETTLE, end);
     settings.calm_from = settings.calm_from.filter(|_| !doomed);
     world.record(|history| history.settings = settings);
-    if !doomed {
-        final_checks.run_disturbing().await;
+    if doomed {
+        return;
+    }
+    if ending.has_archive && disturbing_calls.is_empty() {
+        archive::lose_all_disks(world, plan).await;
+    } else {
+        final_checks::run(world, plan, &disturbing_calls).await;
     }
 }
 
@@ -445,7 +449,7 @@ fn heal<H: Host>(world: &World<H>) {
             }
         }
         if let Some(process) = world.process(address) {
-            world.host.pause(process, false);
+            world.resume(process);
         }
         world.start(address);
     }

@@ -14,10 +14,13 @@ use kontiki::{
 
 use super::{
     leaderless,
-    liveness::{CHECK_TIMEOUT, RESTART_MAX, live_voters},
+    liveness::{CHECK_TIMEOUT, live_voters},
 };
 use crate::{
-    base::{rng::Rng, units::Address},
+    base::{
+        rng::Rng,
+        units::{Address, Micros},
+    },
     check::{
         Excuse,
         api::{alarms::Alarms, refusals::STRANGER},
@@ -35,6 +38,9 @@ use crate::{
     history::{Call, Outcome, Reply},
     plan::Plan,
 };
+
+/// How long the check waits for a member that it has restarted to come back.
+const RESTART_MAX: Micros = 3_000_000;
 
 const CLIENT: u32 = 875;
 

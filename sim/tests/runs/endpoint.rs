@@ -53,7 +53,7 @@ fn passes(run: fn(&Scenario) -> Verdict, mut scenario: Scenario, rule: &str) {
 fn each_final_check_passes_on_both_drivers() {
     for (check, rule) in [
         ("catch_up", "endpoint/catch-up"),
-        ("paused_leader", "endpoint/paused-leader"),
+        ("turns", "locks/session"),
         ("lost_write", "endpoint/lost-write"),
         ("flood", "overload/flood"),
         ("flood_on_slow_disks", "overload/slow-disk"),
@@ -79,6 +79,30 @@ fn clients_leave_nothing_behind_on_both_drivers() {
         for run in [on_event_loop, on_madsim] {
             let fields = json!({ "calm_from": 4_000_000, "tasks": [task] });
             passes(run, healthy_with(&fields), rule);
+        }
+    }
+}
+
+#[test]
+fn locks_and_leases_last_through_faults_on_both_drivers() {
+    let await_lock = json!({
+        "at": 2_500_000, "task": "await_lock", "who": "follower", "held_for": 5_000, "is_election": false
+    });
+    let pause_all = json!({ "at": 2_500_000, "task": "pause_all", "span": 4_000_000 });
+    let age_lease = json!({ "at": 2_500_000, "task": "age_lease", "span": 25_000_000 });
+    for (task, rule) in [
+        (&await_lock, "locks/woken"),
+        (&pause_all, "endpoint/paused-leader"),
+        (&age_lease, "lease/starts-anew"),
+        (&age_lease, "lease/no-checkpoint"),
+    ] {
+        let crash =
+            json!({ "at": 7_000_000, "fault": "crash", "who": "leader", "power": false, "down": 1_000 });
+        let mut scenario =
+            healthy_with(&json!({ "calm_from": 8_000_000, "tasks": [task], "faults": [crash] }));
+        scenario.plan.knobs.lease_checkpoint_ms = 1_000;
+        for run in [on_event_loop, on_madsim] {
+            passes(run, scenario.clone(), rule);
         }
     }
 }

@@ -500,7 +500,7 @@ impl<'a> Leases<'a> {
 pub(crate) const EXTENDED_MAX: i64 = 2;
 
 /// The allowance, in seconds, for a lease checkpoint being late and for the rounding up of its TTL.
-const CHECKPOINT_LATE_MAX: i64 = 3;
+pub(crate) const CHECKPOINT_LATE_MAX: i64 = 3;
 
 /// Checks that each key in a `LeaseTimeToLive` response was attached to that lease at some time, and is listed only
 /// once.

@@ -26,7 +26,7 @@ pub enum Need {
     ExpiringTokens,
     /// Members compact automatically.
     Retention,
-    /// The leader writes checkpoints of leases.
+    /// The leader writes checkpoints of leases often enough for a run to wait for them.
     LeaseCheckpoints,
     /// Reads of the backend take time.
     SlowReads,
@@ -56,6 +56,8 @@ pub enum Need {
     EveryPowerLoss,
     /// Members write a continuous backup.
     Archive,
+    /// Members encrypt their continuous backup.
+    EncryptedArchive,
     /// The run is a backup scenario, with several clusters.
     BackupScenario,
     /// The run is a disaster.
@@ -109,7 +111,7 @@ pub const RULES: &[Rule] = &[
     rule("archive/bump", &[BackupScenario]),
     rule("archive/choice", &[BackupScenario]),
     rule("archive/copies", &[BackupScenario]),
-    rule("archive/encrypted", &[Archive]),
+    rule("archive/encrypted", &[EncryptedArchive]),
     rule("archive/gap", &[Archive]),
     rule("archive/health", &[BackupScenario]),
     rule("archive/lag", &[Archive]),
@@ -191,6 +193,7 @@ pub const RULES: &[Rule] = &[
     rule("lease/immortal", &[History]),
     rule("lease/keys", &[History]),
     rule("lease/list", &[History]),
+    rule("lease/no-checkpoint", &[History, LeaseCheckpoints]),
     rule("lease/order", &[History]),
     rule("lease/phantom", &[History]),
     rule("lease/renewed-after-end", &[History]),

@@ -113,6 +113,7 @@ const WORDS: &[(&str, &str)] = &[
         "lease/checkpoint",
         "A new leader gives a lease the time that its last checkpoint says. Here that was less than a client was told.",
     ),
+    ("lease/no-checkpoint", "A leader records how much of a long lease's TTL is left. Here it did not."),
     ("lease/immortal", "A lease that is not renewed expires. Here it did not."),
     (
         "lease/",

@@ -96,7 +96,7 @@ pub(crate) struct Bucket<H> {
     /// If set, members whose address equals this one modulo 3 run without a continuous backup.
     without: Option<Address>,
     /// Whether members get keys. Those that `without` names then run with a backup, but without a key.
-    is_encrypted: bool,
+    pub is_encrypted: bool,
     faults: Arc<Mutex<Faults>>,
     notes: Arc<Mutex<BackupRecords>>,
     /// The number of the cluster that uses this handle, among the clusters that share the store. It indexes
@@ -198,6 +198,16 @@ impl<H: Host> Bucket<H> {
             objects.insert(name.to_owned(), self.damage(&bytes));
             notes.damaged.insert(name.to_owned());
         }
+    }
+
+    /// Runs `read` while the object `name` is damaged, and then mends the object. No member runs meanwhile. Returns
+    /// `None` if the object is missing or empty.
+    pub fn while_damaged<T>(&self, name: &str, read: impl FnOnce() -> T) -> Option<T> {
+        let intact = self.objects.objects().get(name).filter(|bytes| !bytes.is_empty())?.clone();
+        self.objects.objects().insert(name.to_owned(), self.damage(&intact));
+        let result = read();
+        self.objects.objects().insert(name.to_owned(), intact);
+        Some(result)
     }
 
     /// Deletes all objects in the store, to simulate the loss of the whole archive.

@@ -188,6 +188,8 @@ struct Inner {
     short_of_space: BTreeMap<NodeId, Headroom>,
     /// For each address, the time until which its member had a relay target. It is `Micros::MAX` while the member still has one.
     relayed_until: BTreeMap<Address, Micros>,
+    /// For each address, the time until which some of its member's relay connections are reset.
+    relay_resets_until: BTreeMap<Address, Micros>,
     /// The bandwidth limit on one member's incoming peer traffic, if there is such a limit.
     narrow: Option<bandwidth::BandwidthLimit>,
 }
@@ -222,6 +224,9 @@ enum Held {
 
 /// How often traffic with a long delay checks whether the network has healed, which makes it arrive sooner.
 const POLL_INTERVAL: Micros = 500_000;
+
+/// How often a connection retransmits data while its link is down.
+pub(crate) const RETRANSMIT_EVERY: Micros = 200_000;
 
 /// How often a member dials its peers, and so finds out whether one of them rejects it as removed.
 const DIAL_EVERY: Micros = 1_000_000;
@@ -448,6 +453,12 @@ impl<H: Host> Net<H> {
     pub fn turns_away(&self, address: Address, id: NodeId) -> bool {
         let theirs = self.lock().endpoints.get(&address).map(|endpoint| endpoint.peers.clone());
         theirs.is_some_and(|theirs| lock(&theirs).removed.contains(&id))
+    }
+
+    /// Returns the address and the port at which the member at `address` dials its peer `id`.
+    pub(crate) fn place_of_peer(&self, address: Address, id: NodeId) -> Option<(Address, u16)> {
+        let peers = self.lock().endpoints.get(&address)?.peers.clone();
+        lock(&peers).places.get(&id).copied()
     }
 
     /// Returns whether the member at `address` listens on `port`. Also returns `true` if no member is running there.

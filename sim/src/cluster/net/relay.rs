@@ -15,7 +15,7 @@ use kontiki::{
 };
 use tokio::sync::{mpsc, oneshot};
 
-use super::Net;
+use super::{Net, RETRANSMIT_EVERY};
 use crate::{
     base::{
         lock::lock,
@@ -27,11 +27,11 @@ use crate::{
 /// A member's handler for client requests that a degraded peer has forwarded to it.
 pub(crate) type ServeRelayed = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
 
-/// How often a relay connection retransmits data while its link is down.
-const RETRANSMIT_EVERY: Micros = 200_000;
-
 /// The flow-control window of a relayed body: the number of frames that can be buffered for its reader.
 const WINDOW_FRAMES: usize = 4;
+
+/// The chance in a million that a reset takes the place of a response, while a member's relay connections are reset.
+const RESETS: u32 = 250_000;
 
 /// The relay connections over which the member at `from` forwards its clients' calls to peers.
 #[derive(Clone)]
@@ -65,6 +65,16 @@ impl<H: Host> Net<H> {
         if let Some(endpoint) = self.lock().endpoints.get_mut(&address) {
             endpoint.serve_relayed = Some(serve);
         }
+    }
+
+    /// Until the time `until`, makes some calls that the member at `from` relays fail after the target has served them.
+    pub(crate) fn reset_relay_connections(&self, from: Address, until: Micros) {
+        self.lock().relay_resets_until.insert(from, until);
+    }
+
+    fn draws_relay_reset(&self, from: Address) -> bool {
+        let until = self.lock().relay_resets_until.get(&from).copied().unwrap_or(0);
+        self.host.now() < until && self.rng.chance(RESETS)
     }
 
     /// Returns, for each member that has had a relay target, the last time at which it had one.
@@ -121,7 +131,7 @@ impl<H: Host> RelayLink for Link<H> {
         }
         let ((reply, replied), request) =
             (oneshot::channel(), request.map(|body| self.pipe(*from, self.to, body)));
-        net.host.spawn(Process::WORLD, Box::pin(Self::clone(&self).exchange(request, reply)));
+        net.host.spawn(Process::WORLD, Box::pin(Self::clone(&self).exchange(lane, request, reply)));
         Box::pin(async move { replied.await.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionReset.into())) })
     }
 
@@ -151,7 +161,12 @@ impl<H: Host> Link<H> {
         Some(())
     }
 
-    async fn exchange(self, request: Request<Body>, mut reply: oneshot::Sender<io::Result<Response<Body>>>) {
+    async fn exchange(
+        self,
+        lane: Lane,
+        request: Request<Body>,
+        mut reply: oneshot::Sender<io::Result<Response<Body>>>,
+    ) {
         let (net, from, to) = (&self.links.net, self.links.from, self.to);
         // A connection can't be opened or kept open unless the reverse link works too.
         let (Some(()), Some(())) = (self.cross(to, from, 0).await, self.cross(from, to, 0).await) else {
@@ -175,6 +190,10 @@ impl<H: Host> Link<H> {
             () = reply.closed() => return self.cross(from, to, 0).await.unwrap_or_default(),
             () = self.breaks() => return,
         };
+        // A member whose probes fail would give the target up, and relay nothing.
+        if lane != Lane::Probes && net.draws_relay_reset(from) {
+            return net.probe.count("relay: connection reset");
+        }
         if let (Ok(response), Some(())) = (response, self.cross(to, from, 0).await) {
             drop(reply.send(Ok(response)));
         }

@@ -42,6 +42,14 @@ impl<H: Host> World<H> {
         ledger
     }
 
+    /// Returns the most that any member's wall clock has been behind, and the most that any has been ahead, in
+    /// milliseconds.
+    pub(crate) fn wall_errors(&self) -> (u64, u64) {
+        let errors =
+            self.addresses().into_iter().filter_map(|member| Some(self.clock(member)?.wall_errors()));
+        errors.fold((0, 0), |most, one| (most.0.max(one.0), most.1.max(one.1)))
+    }
+
     fn circumstances(&self) -> Circumstances {
         let mut circumstances = Circumstances::default();
         if self.knobs.strict_reconfig_check {
@@ -51,6 +59,11 @@ impl<H: Host> World<H> {
         circumstances.has_connections = self.host.has_wire();
         circumstances.relayed_until =
             self.net.relayed_until().into_iter().map(|(member, until)| (member, Micros(until))).collect();
+        circumstances.pauses_of_all =
+            self.lock().pauses.of_all.iter().map(|pause| Micros(pause.start)..Micros(pause.end)).collect();
+        circumstances.token_ttl = Some(Micros::from_secs(self.knobs.token_life().as_secs()));
+        let (behind_ms, ahead_ms) = self.wall_errors();
+        circumstances.wall_clock_spread = Micros::from_millis(behind_ms + ahead_ms);
         circumstances
     }
 }

@@ -17,6 +17,7 @@ mod losses;
 mod notes;
 mod occasions;
 mod order;
+mod pauses;
 mod peer;
 mod phases;
 mod planned_loss;
@@ -131,6 +132,7 @@ struct State<H: Host> {
     /// The object store of the continuous backup, if the run has one.
     bucket: Option<Bucket<H>>,
     aftershocks: Option<aftershocks::Aftershocks>,
+    pauses: pauses::Pauses,
 }
 
 struct Slot<H: Host> {
@@ -209,6 +211,7 @@ impl<H: Host> World<H> {
             has_had_flaw: false,
             bucket: None,
             aftershocks: None,
+            pauses: pauses::Pauses::default(),
         };
         let state = Arc::new(Mutex::new(state));
         let (seen, clock, events) = (state.clone(), host.clone(), probe.clone());
@@ -272,6 +275,11 @@ impl<H: Host> World<H> {
     /// Returns whether the scenario option `extra` is enabled in this run.
     pub(crate) fn has(&self, extra: Extra) -> bool {
         self.extras.contains(&extra)
+    }
+
+    /// Returns the scenario options that are enabled in this run.
+    pub(crate) fn scenario_options(&self) -> BTreeSet<Extra> {
+        BTreeSet::clone(&self.extras)
     }
 
     fn lock(&self) -> MutexGuard<'_, State<H>> {

@@ -8,7 +8,11 @@ use std::sync::{
 use tokio::sync::Semaphore;
 
 use super::World;
-use crate::{base::units::Micros, drivers::host::Host};
+use crate::{
+    base::units::{Address, Micros},
+    check::Excuse,
+    drivers::host::{Host, Process},
+};
 
 /// How long after the faults the cluster has to do what it still owes a client. It is shorter than the liveness phase.
 const OWED_WITHIN: Micros = 29_000_000;
@@ -52,6 +56,12 @@ impl<H: Host> World<H> {
         };
         self.phases.obligations.fetch_sub(1, Relaxed);
         outcome
+    }
+
+    /// Returns whether `process` still runs as a member that is expected to serve. No other owes a client anything.
+    pub(crate) fn is_in_service(&self, member: Address, process: Process) -> bool {
+        let has_ended = self.process(member) != Some(process) || !self.living().contains(&member);
+        !Excuse::EndedProcess.applies(has_ended)
     }
 
     /// Returns whether a task still waits in [`Self::eventually`].

@@ -3,25 +3,21 @@
 
 use crate::{
     base::rng::Rng,
-    plan::{Extra, FinalCheck, Scenario},
+    plan::{EndpointCheck, Extra, FinalCheck, Scenario},
 };
 
 /// Each check in the order of running, with its chance in a million in a scenario that can have it. The chances of the
 /// checks that must be last add up to less than a million.
-const CHANCES: [(FinalCheck, u32); 22] = [
+const CHANCES: [(FinalCheck, u32); 18] = [
     (FinalCheck::Services, 150_000),
-    (FinalCheck::TokenExpiry, 150_000),
     (FinalCheck::Turns, 60_000),
     (FinalCheck::ReadLoad, 35_000),
-    (FinalCheck::LeaseOutlivesLeader, 40_000),
-    (FinalCheck::LockOutlivesToken, 100_000),
-    (FinalCheck::PausedLeader, 35_000),
-    (FinalCheck::Flood, 60_000),
-    (FinalCheck::FrozenReaders, 50_000),
-    (FinalCheck::LostWrite, 100_000),
-    (FinalCheck::FloodOnSlowDisks, 60_000),
-    (FinalCheck::CatchUp, 120_000),
-    (FinalCheck::GracefulStop, 50_000),
+    (FinalCheck::Endpoint(EndpointCheck::Flood), 60_000),
+    (FinalCheck::Endpoint(EndpointCheck::FrozenReaders), 70_000),
+    (FinalCheck::Endpoint(EndpointCheck::LostWrite), 100_000),
+    (FinalCheck::Endpoint(EndpointCheck::FloodOnSlowDisks), 60_000),
+    (FinalCheck::Endpoint(EndpointCheck::CatchUp), 120_000),
+    (FinalCheck::Endpoint(EndpointCheck::GracefulStop), 50_000),
     (FinalCheck::HandOver, 45_000),
     (FinalCheck::Failover, 100_000),
     (FinalCheck::Priority, 50_000),
@@ -49,7 +45,7 @@ pub(crate) fn draw(scenario: &Scenario) -> Vec<FinalCheck> {
     let rng = Rng::of(scenario.plan.seed, "final checks");
     let mut checks = Vec::new();
     let mut lot = rng.below(1_000_000) as u32;
-    for (check, chance) in CHANCES.into_iter().filter(|(check, _)| is_possible(*check, scenario)) {
+    for (check, chance) in CHANCES.into_iter().filter(|(check, _)| check.fits(scenario)) {
         if check.must_be_last() {
             if lot < chance {
                 checks.push(check);
@@ -64,34 +60,6 @@ pub(crate) fn draw(scenario: &Scenario) -> Vec<FinalCheck> {
         }
     }
     checks
-}
-
-/// Whether the settings and the options of `scenario` are such that `check` can reach a verdict.
-fn is_possible(check: FinalCheck, scenario: &Scenario) -> bool {
-    let settings = &scenario.plan.knobs;
-    let has_shipped_limits = !scenario.extras.contains(&Extra::Knobs);
-    let has_spare_member = settings.members >= 3;
-    let elects_calmly = has_spare_member && settings.pre_vote;
-    match check {
-        FinalCheck::Services
-        | FinalCheck::Turns
-        | FinalCheck::ReadLoad
-        | FinalCheck::LeaseOutlivesLeader
-        | FinalCheck::PausedLeader
-        | FinalCheck::GracefulStop
-        | FinalCheck::SlowDisks
-        | FinalCheck::RoutineRequests
-        | FinalCheck::QuietApi => true,
-        FinalCheck::TokenExpiry | FinalCheck::LockOutlivesToken => settings.auth && settings.token_ttl > 0,
-        FinalCheck::Flood | FinalCheck::FloodOnSlowDisks => has_shipped_limits,
-        FinalCheck::FrozenReaders => has_shipped_limits && !settings.auth,
-        FinalCheck::LostWrite | FinalCheck::CatchUp => {
-            elects_calmly && scenario.extras.contains(&Extra::Relay)
-        }
-        FinalCheck::Failover | FinalCheck::Priority => elects_calmly,
-        FinalCheck::HandOver | FinalCheck::DamagedLeader | FinalCheck::Divergence => has_spare_member,
-        FinalCheck::Split => matches!(settings.members, 2 | 3),
-    }
 }
 
 #[cfg(test)]

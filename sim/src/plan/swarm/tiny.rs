@@ -29,7 +29,8 @@ pub(super) fn world(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Mi
     };
     let calm_from = (2 * election + busy).min(stormy);
     let clients = contending_clients(rng, &knobs, calm_from, feature, STEPS_MAX);
-    let mut scenario = Scenario::drawn(Plan { seed, knobs, faults: Vec::new(), clients, calm_from });
+    let mut scenario =
+        Scenario::with_drawn_options(Plan { seed, knobs, faults: Vec::new(), clients, calm_from });
     for (extra, share) in [(Extra::Holds, 700_000), (Extra::EarlyEnd, 950_000)] {
         scenario.extras.extend(rng.chance(share).then_some(extra));
     }

@@ -2,13 +2,13 @@
 //! needed, and each gap in the archived entries must have a legitimate cause. Ordinary runs and backup scenarios both
 //! use these checks.
 
-use std::ops::RangeInclusive;
+use std::{collections::BTreeSet, ops::RangeInclusive};
 
 use kontiki::archive::{Catalog, Chain, DeltaName, Listed, SnapshotName, Timeline};
 
 use super::times::note_clocks;
 use crate::{
-    base::units::Micros,
+    base::units::{Address, Micros},
     check::Excuse,
     cluster::{
         bucket::{Bucket, WrongClock},
@@ -146,13 +146,18 @@ fn explain_gaps<H: Host>(
     };
     let mut findings = Vec::new();
     if let Some(first) = timeline.deltas.first().filter(|_| follows_another) {
-        judge::judged!("archive/timeline");
         let (member, _, lost) = writer(first.to_string());
         let text = format!("archive/timeline: member {member} has its whole log, and began {}", timeline.id);
         findings.push(if lost > 0 { Ok(Excuse::ArchiveTimeline) } else { Err(text) });
     }
     if !timeline.deltas.is_empty() {
         judge::judged!("archive/gap");
+    }
+    // A member that takes over the uploads decides whether it can continue the timeline.
+    let uploaders: BTreeSet<Address> =
+        timeline.deltas.iter().map(|name| writer(name.to_string()).0).collect();
+    if follows_another || uploaders.len() > 1 {
+        judge::judged!("archive/timeline");
     }
     for gap in timeline.chains().iter().filter_map(|chain| chain.gap) {
         let begins = |name: &&DeltaName| name.entries() == 0 && name.end.index == gap.last;

@@ -23,7 +23,7 @@ use kontiki::wire::etcdserverpb as pb;
 pub(super) use self::total_loss::lose_all_disks;
 use self::{
     chains::{catalog, intact, judge_continuity, watch_removals},
-    restores::restore_some,
+    restores::{restore_despite_damage, restore_some},
 };
 use super::liveness::{CHECK_TIMEOUT, live_voters};
 use crate::{
@@ -32,6 +32,7 @@ use crate::{
     clients::client::Client,
     cluster::{
         bucket::{self, Bucket},
+        truth::Truth,
         world::World,
     },
     drivers::host::{Host, Process},
@@ -54,6 +55,9 @@ pub(super) fn begin<H: Host>(world: &World<H>, plan: &Plan) {
     let bucket =
         Bucket::draw(world.host.clone(), world.probe.clone(), plan.seed, plan.knobs.members, plan.calm_from);
     let bucket = if plan.seed % 27 == 7 { bucket.encrypted() } else { bucket };
+    // An aged cluster has rows before its first start.
+    let truth = Truth::beginning_with(&world.copy_of_tables(1).unwrap_or_default(), world.host.now());
+    bucket.record(|record| record.truth = truth);
     world.back_up_to(bucket.clone());
     world.host.spawn(Process::WORLD, Box::pin(watch_removals(world.clone(), bucket)));
 }
@@ -86,6 +90,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     times::note_clocks(world);
     for timeline in &catalog(&bucket).timelines {
         restore_some(world, plan, &bucket, timeline, stable_since);
+        world.fail_if(restore_despite_damage(world, &bucket, timeline).err());
     }
 }
 

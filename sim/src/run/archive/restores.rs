@@ -28,6 +28,9 @@ use crate::{
     plan::Plan,
 };
 
+/// How many of a timeline's deltas [`restore_despite_damage`] damages.
+const DAMAGED_DELTAS: usize = 2;
+
 /// Checks restores from each of the last three chains of `timeline`: to the chain's end, to a random revision, and to
 /// three random times. `stable_since` is the time from which the cluster had no faults.
 pub(super) fn restore_some<H: Host>(
@@ -56,6 +59,25 @@ pub(super) fn restore_some<H: Host>(
             world.fail_if(wrong.map(|wrong| format!("archive/restore: to {target}: {wrong}")));
         }
     }
+}
+
+/// Damages the newest snapshot of `timeline` and its newest deltas, one at a time, and restores to the end. No member
+/// has a chance to notice and repair that. The restore may refuse, but must not succeed with anything wrong or missing.
+pub(super) fn restore_despite_damage<H: Host>(
+    world: &World<H>,
+    bucket: &Bucket<H>,
+    timeline: &Timeline,
+) -> Result<(), String> {
+    let snapshot = timeline.snapshots.last().map(ToString::to_string);
+    let deltas = timeline.deltas.iter().rev().take(DAMAGED_DELTAS).map(ToString::to_string);
+    for name in deltas.chain(snapshot) {
+        let restored = bucket.while_damaged(&name, || Restoration::of(bucket, timeline, Target::End));
+        if let Some(Ok(restored)) = restored {
+            let judged = restored.judge(world, bucket);
+            judged.map_err(|wrong| format!("archive/restore: to the end, with damage in {name}: {wrong}"))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the time of the last delta of `timeline` that a permanently lost member uploaded, or 0 if there is none.
@@ -126,7 +148,6 @@ impl Restoration {
     /// the backend's `HashKV`, or a description of the difference.
     pub fn judge_by<H: Host>(&self, world: &World<H>, record: &Record) -> Result<u32, String> {
         judge::judged!("archive/restore");
-        world.probe.count("archive: restore judged");
         let at = self.report.at;
         let (revision, hash) = truth::hash_kv(&self.tables)?;
         if revision != at.revision || matches!(self.target, Target::Revision(wanted) if wanted != revision) {

@@ -33,8 +33,7 @@ pub(super) fn is_recorded(clock: &WrongClock) -> bool {
 /// run. Only ordinary runs need this; a backup scenario records each error itself.
 pub(super) fn note_clocks<H: Host>(world: &World<H>) {
     let Some(bucket) = world.bucket() else { return };
-    let errors = world.addresses().into_iter().filter_map(|member| Some(world.clock(member)?.wall_errors()));
-    let (behind_ms, ahead_ms) = errors.fold((0, 0), |most, one| (most.0.max(one.0), most.1.max(one.1)));
+    let (behind_ms, ahead_ms) = world.wall_errors();
     if behind_ms + ahead_ms > 0 {
         let clock = WrongClock {
             behind_ms,

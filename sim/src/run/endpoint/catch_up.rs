@@ -6,7 +6,7 @@ use futures_util::future::{join, join_all};
 use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use super::Check;
-use crate::drivers::host::Host;
+use crate::{drivers::host::Host, plan::Extra};
 
 const VALUE_BYTES: usize = 2_000;
 
@@ -23,7 +23,12 @@ const CATCH_UP_MAX: u64 = 30;
 
 impl<H: Host> Check<'_, H> {
     pub(super) async fn member_catches_up(&self) -> Option<()> {
-        let (member, value) = (*self.rng.pick(&self.followers), "v".repeat(VALUE_BYTES));
+        let has_bandwidth_limits = self.world.host.has_wire() || !self.world.has(Extra::Transport);
+        if !has_bandwidth_limits {
+            return None;
+        }
+        let member = self.follower_that_can_relay()?;
+        let value = "v".repeat(VALUE_BYTES);
         self.put(member, "endpoint/read", &value).await?;
         self.world.net.limit_bandwidth(member, LINK_VALUES * VALUE_BYTES as u64 * 1_000_000 / self.election);
         let write = async {

@@ -11,7 +11,7 @@ impl<H: Host> Check<'_, H> {
     /// Loses a follower's write on a cut link to the leader. Checks that a later write at that follower is relayed, and
     /// succeeds before the lost write times out.
     pub(super) async fn lost_write_holds_no_other(&self) -> Option<()> {
-        let member = *self.rng.pick(&self.followers);
+        let member = self.follower_that_can_relay()?;
         self.put(member, KEY, "first").await.filter(|_| self.election <= REQUEST_TIMEOUT / 5)?;
         self.set_links(member, &[self.leader], |link| link.cut = true);
         let timeout = self.world.host.now() + REQUEST_TIMEOUT + 2 * self.election;

@@ -1,11 +1,10 @@
 //! The final checks of a member's endpoint that need a healthy cluster: that it catches up while it relays, that
-//! heavy clients don't delay others, and that locks and leases last.
+//! heavy clients don't delay others, and that it stops gracefully.
 //! The ledger oracle checks the order of an endpoint's writes and reads in every run.
 
 mod catch_up;
 mod lost_write;
 mod overload;
-mod resources;
 mod stop;
 
 use kontiki::wire::etcdserverpb as pb;
@@ -21,7 +20,7 @@ use crate::{
     cluster::world::World,
     drivers::host::Host,
     history::Outcome,
-    plan::{Extra, FinalCheck, Plan, link::Link},
+    plan::{EndpointCheck, Plan, link::Link},
 };
 
 const CLIENT: u32 = 868;
@@ -33,7 +32,7 @@ const CALL_TIMEOUT: Micros = 40_000_000;
 const REQUEST_TIMEOUT: Micros = 5_000_000;
 
 /// Runs the endpoint or overload check `which`, if the cluster is healthy.
-pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, which: FinalCheck) {
+pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, which: EndpointCheck) {
     let Some((leader, _)) = leader_of_healthy(world) else { return };
     let voters = world.voters();
     let check = Check {
@@ -44,19 +43,14 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, which: Final
         leader,
         followers: voters.iter().copied().filter(|voter| *voter != leader).collect(),
     };
-    let has_spare_member = voters.len() >= 3 && plan.knobs.pre_vote;
-    let has_bandwidth_limits = world.host.has_wire() || !world.has(Extra::Transport);
     let member = *check.rng.pick(&voters);
     let finished = match which {
-        FinalCheck::LostWrite if has_spare_member => check.lost_write_holds_no_other().await,
-        FinalCheck::CatchUp if has_spare_member && has_bandwidth_limits => check.member_catches_up().await,
-        FinalCheck::GracefulStop if world.host.has_wire() => check.stop_delivers_responses().await,
-        FinalCheck::Flood => check.small_write_passes_a_flood(member).await,
-        FinalCheck::FloodOnSlowDisks => check.slow_disks_refuse_no_flood(member).await,
-        FinalCheck::FrozenReaders => check.frozen_readers_delay_no_other(member).await,
-        FinalCheck::LockOutlivesToken => check.lock_outlives_token().await,
-        FinalCheck::PausedLeader => check.paused_leader_extends_leases().await,
-        _ => return,
+        EndpointCheck::LostWrite => check.lost_write_holds_no_other().await,
+        EndpointCheck::CatchUp => check.member_catches_up().await,
+        EndpointCheck::GracefulStop => check.stop_delivers_responses().await,
+        EndpointCheck::Flood => check.small_write_passes_a_flood(member).await,
+        EndpointCheck::FloodOnSlowDisks => check.slow_disks_refuse_no_flood(member).await,
+        EndpointCheck::FrozenReaders => check.frozen_readers_delay_no_other(member).await,
     };
     Excuse::UnfinishedCheck.applies(finished.is_none());
 }
@@ -91,6 +85,14 @@ impl<H: Host> Check<'_, H> {
         }
     }
 
+    /// Returns a random follower, if another is left that can be its relay target. The faults may have removed members.
+    fn follower_that_can_relay(&self) -> Option<Address> {
+        if self.followers.len() < 2 {
+            return None;
+        }
+        Some(*self.rng.pick(&self.followers))
+    }
+
     fn voters(&self) -> Vec<Address> {
         self.followers.iter().copied().chain([self.leader]).collect()
     }
@@ -106,7 +108,6 @@ impl<H: Host> Check<'_, H> {
     /// Counts that `rule` was checked. Unless `holds` is true, fails the run with the message from `wrong`.
     fn require(&self, rule: &'static str, holds: bool, wrong: impl FnOnce() -> String) {
         crate::check::judged::count_by_name(rule);
-        self.world.probe.count(rule);
         self.world.fail_if((!holds).then(|| format!("{rule} at {}: {}", self.world.time(), wrong())));
     }
 }

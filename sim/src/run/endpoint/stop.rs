@@ -25,6 +25,9 @@ const KILL_AFTER: Micros = 30_000_000;
 
 impl<H: Host> Check<'_, H> {
     pub(super) async fn stop_delivers_responses(&self) -> Option<()> {
+        if !self.world.host.has_wire() {
+            return None;
+        }
         let member = *self.rng.pick(&self.voters());
         for number in 0..VALUES {
             self.put(member, &format!("endpoint/stop/{number}"), &"v".repeat(VALUE_BYTES)).await?;

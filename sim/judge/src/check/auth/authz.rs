@@ -516,6 +516,7 @@ fn adds_unnamed_user(call: &Call) -> bool {
 
 /// Checks that a token stays valid while it is in use, and expires when it is not. `idle` says whether the token had
 /// been unused for longer than its TTL. Returns a violation if the call's `outcome` does not match that.
+#[deprecated = "`check::with_ledger` checks the rule `authz/token-life`"]
 pub fn token_life(idle: bool, outcome: &Outcome) -> Option<String> {
     crate::judged!("authz/token-life");
     let ended = matches!(outcome, Outcome::Refused { message, .. } if *message == Refusal::InvalidAuthToken.to_string());

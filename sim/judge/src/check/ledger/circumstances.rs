@@ -1,6 +1,6 @@
 //! What the ledger oracle must know of a simulated run besides its history and its rows.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, ops::Range};
 
 use crate::history::Micros;
 
@@ -17,6 +17,12 @@ pub struct Circumstances {
     pub has_connections: bool,
     /// For each member that has had a relay target, the last time at which it had one.
     pub relayed_until: BTreeMap<u32, Micros>,
+    /// The times in which no member ran, in ascending order.
+    pub pauses_of_all: Vec<Range<Micros>>,
+    /// The members' `--auth-token-ttl`.
+    pub token_ttl: Option<Micros>,
+    /// The most by which any two readings of members' wall clocks can disagree about the true time.
+    pub wall_clock_spread: Micros,
 }
 
 impl Circumstances {

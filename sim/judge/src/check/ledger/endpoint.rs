@@ -28,12 +28,6 @@ use crate::{
     judged,
 };
 
-/// Returns the start of the process of `member` that ran throughout the time from `from` to `to`, if there is one.
-fn process_during<'a>(states: &States<'a>, member: u32, from: Micros, to: Micros) -> Option<&'a Up> {
-    let newest = states.history.ups.iter().rfind(|up| up.member == member && up.at <= to)?;
-    (newest.at < from).then_some(newest)
-}
-
 /// For each process, as (member, time of its start): the revisions that it has shown to clients, each with the time at
 /// which a client got it. Both rise.
 #[derive(Default)]
@@ -66,7 +60,7 @@ impl Shown {
     }
 
     fn add(&mut self, states: &States<'_>, member: u32, requested: Micros, received: Micros, revision: i64) {
-        if let Some(up) = process_during(states, member, requested, received) {
+        if let Some(up) = states.process_during(member, requested, received) {
             self.0.entry((member, up.at)).or_default().push((received, revision));
         }
     }
@@ -130,7 +124,7 @@ fn reflection(states: &States<'_>) -> Vec<Violation> {
     let shown = Shown::of(states);
     let mut found = Vec::new();
     for read in local_reads(states) {
-        let Some(up) = process_during(states, read.member, read.start, read.end) else { continue };
+        let Some(up) = states.process_during(read.member, read.start, read.end) else { continue };
         let Some(floor) = shown.before(up, read.start) else { continue };
         if is_behind(states, up, floor, read.start) {
             judged!("endpoint/reflection");
@@ -184,7 +178,7 @@ fn rule_against_overtaking(
     newer: &LabeledWrite<'_>,
 ) -> Option<&'static str> {
     let circumstances = &states.ledger.circumstances;
-    let up = process_during(states, older.op.member, older.op.start, end_of(newer.op))?;
+    let up = states.process_during(older.op.member, older.op.start, end_of(newer.op))?;
     let is_same_endpoint = older.op.member == newer.op.member;
     if older.op.outcome == Outcome::Unknown(Outcome::NO_ANSWER.into()) {
         let may_miss_cancellation =

@@ -13,7 +13,7 @@ use crate::{
     check::{
         Excuse,
         kv::request::describe,
-        lease::{EXTENDED_MAX, led_since, seconds},
+        lease::{CHECKPOINT_LATE_MAX, EXTENDED_MAX, led_since, seconds},
         matching::Matching,
         violation::{Violation, violation},
     },
@@ -23,6 +23,9 @@ use crate::{
 /// How far a reported remaining TTL may fall short of the true one, because it is rounded down to seconds and counted
 /// from the leader's last tick.
 const ROUNDED_MAX: Micros = Micros::from_millis(1_250);
+
+/// How much of a pause a leader may fail to notice, because it sees only how late its next tick is.
+const PAUSE_UNNOTICED_MAX: Micros = Micros::from_millis(500);
 
 /// A guarantee to a client: the time until which a lease must last, and the grant or renewal that was told so.
 type Promise<'a> = (Micros, &'a Op);
@@ -236,6 +239,9 @@ impl<'a> Judge<'a> {
             return;
         }
         let present = self.present(asked.id, &window);
+        if let [only] = present[..] {
+            self.keeps_counting(op, reply, only);
+        }
 
         Excuse::ExtendedTtl.applies(reply.ttl > reply.granted_ttl);
 
@@ -259,6 +265,32 @@ impl<'a> Judge<'a> {
             && !moments.any(|state| states.keys_of(asked.id, state).eq(listed.iter().copied()))
         {
             self.report("lease/keys", op, &format!("{said}, which were not the lease's keys at any moment"));
+        }
+    }
+
+    /// Checks that the remaining TTL in `reply` is no more than a new leader would take from the checkpoints of
+    /// `generation`, unless the lease may have been renewed.
+    fn keeps_counting(&mut self, op: &Op, reply: &pb::LeaseTimeToLiveResponse, generation: &Generation) {
+        if self.last_renewal(reply.id, end_of(op)).is_some() {
+            return;
+        }
+        let window = self.states.window(op);
+        let checkpoints = &generation.checkpoints;
+        let before_call = checkpoints.partition_point(|(state, _)| state <= window.start());
+        let Some(newest) = before_call.checked_sub(1) else { return };
+        let during_call = checkpoints[newest..].iter().take_while(|(state, _)| state <= window.end());
+        let lefts = during_call.map(|(_, left)| if *left == 0 { generation.ttl } else { *left });
+        let most = lefts.max().unwrap_or(generation.ttl) + EXTENDED_MAX;
+
+        let term_of = |op: &Op| Some(op.outcome.reply()?.header()?.raft_term);
+        let grants = self.calls.get(&reply.id).into_iter().flat_map(|calls| &calls.grants);
+        let has_new_leader = grants.filter_map(|grant| term_of(grant)).any(|term| Some(term) < term_of(op));
+        if has_new_leader && most < generation.ttl {
+            crate::judged!("lease/starts-anew");
+        }
+        if reply.ttl > most {
+            let text = format!("got {} s, and the lease's checkpoints leave it at most {most} s", reply.ttl);
+            self.report("lease/starts-anew", op, &text);
         }
     }
 
@@ -316,8 +348,27 @@ impl<'a> Judge<'a> {
                     let text =
                         format!("lease {id:x} expired, and {} gave it time until {until}", describe(op));
                     self.found.push(self.states.violation("lease/early", ended, text, &[op]));
+                } else if self.revocations(*id, generation).is_empty() {
+                    self.outlasts_pauses(*id, ended, (until, op));
                 }
             }
+        }
+    }
+
+    /// Checks that the lease `id`, which expired in the state `ended`, did not count down while all members were paused.
+    /// Its client had no chance to renew it then.
+    fn outlasts_pauses(&mut self, id: i64, ended: usize, (until, op): Promise<'_>) {
+        let mut extended = until;
+        for pause in &self.states.ledger.circumstances.pauses_of_all {
+            if end_of(op) <= pause.start && pause.start < extended {
+                crate::judged!("endpoint/paused-leader");
+                extended = extended.after(pause.end.since(pause.start).since(PAUSE_UNNOTICED_MAX));
+            }
+        }
+        if extended > until && self.states.all[ended].at < extended {
+            let text =
+                format!("lease {id:x} expired, and a pause of all members gave it time until {extended}");
+            self.found.push(self.states.violation("endpoint/paused-leader", ended, text, &[op]));
         }
     }
 
@@ -341,18 +392,47 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Checks that in the liveness phase a lease expires in time once it is no longer renewed. `led_since` is the time
-    /// from which a stable leader has been counting down leases.
-    fn expires(&mut self, id: i64, generation: &Generation, led_since: Micros) {
-        let (states, settings) = (self.states, &self.states.history.settings);
-        let ended = generation.ended.map_or(settings.ended, |ended| states.all[ended].at.min(settings.ended));
+    /// Returns the end of the last call that may have renewed the lease `id`, of those that began by the time `by`.
+    fn last_renewal(&self, id: i64, by: Micros) -> Option<Micros> {
         let renewals = self.calls.get(&id).into_iter().flat_map(|calls| &calls.renewals);
         // While a lock or election call waits, the member renews the lease that it granted for that call.
         let sessions = self.calls.get(&0).into_iter().flat_map(|calls| &calls.grants);
         let renewals = renewals.chain(sessions.filter(|op| gets_a_session(&op.call)));
-        let last = renewals.filter(|op| op.start <= ended).map(|op| end_of(op)).max().unwrap_or_default();
+        renewals.filter(|op| op.start <= by).map(|op| end_of(op)).max()
+    }
+
+    /// Checks that a stable leader keeps writing checkpoints of a lease that it counts down from `counted_from` until
+    /// `ended`. Without them, the next leader would start the TTL anew.
+    fn is_checkpointed(&mut self, id: i64, generation: &Generation, counted_from: Micros, ended: Micros) {
+        let settings = &self.states.history.settings;
+        let Some(interval) = settings.lease_checkpoint else { return };
+        // No checkpoint is written while a new leader's extension lasts, or once the lease has expired.
+        let gap_max = interval.after(interval).after(seconds(EXTENDED_MAX + CHECKPOINT_LATE_MAX));
+        let due = counted_from.after(gap_max).after(Micros(gap_max.0 / 1_000_000 * settings.clock_drift_ppm));
+        let may_have_expired = self.after(self.states.all[generation.granted].at, generation.ttl) <= due;
+        if ended <= due || may_have_expired {
+            return;
+        }
+        crate::judged!("lease/no-checkpoint");
+        let is_in_time = |(state, left): &(usize, i64)| {
+            *left > 0 && (counted_from..=due).contains(&self.states.all[*state].at)
+        };
+        if !generation.checkpoints.iter().any(is_in_time) {
+            let text =
+                format!("lease {id:x} was granted then, and got no checkpoint from {counted_from} to {due}");
+            self.found.push(self.states.violation("lease/no-checkpoint", generation.granted, text, &[]));
+        }
+    }
+
+    /// Checks that in the liveness phase a lease that is no longer renewed gets checkpoints, and expires in time.
+    /// `led_since` is the time from which a stable leader has been counting down leases.
+    fn expires(&mut self, id: i64, generation: &Generation, led_since: Micros) {
+        let (states, settings) = (self.states, &self.states.history.settings);
+        let ended = generation.ended.map_or(settings.ended, |ended| states.all[ended].at.min(settings.ended));
+        let last = self.last_renewal(id, ended).unwrap_or_default();
         let drift = Micros(generation.ttl as u64 * settings.clock_drift_ppm);
         let counted_from = last.max(led_since).max(states.all[generation.granted].at);
+        self.is_checkpointed(id, generation, counted_from, ended);
         let due = counted_from.after(seconds(generation.ttl)).after(drift).after(settings.lease_late_max);
         let has_expired = generation.ended.is_some() && self.revocations(id, generation).is_empty();
         if has_expired || due < settings.ended {

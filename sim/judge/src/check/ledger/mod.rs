@@ -17,10 +17,11 @@
 //! |---|---|
 //! | `responses.rs` | headers, errors, members and alarms fit one state between a call and its return |
 //! | `causes.rs` | membership changes, compactions and the clearing of NOSPACE happen only on request |
-//! | `leases.rs` | each lease was granted, lasts for its TTL and then expires; responses describe it |
+//! | `leases.rs` | each lease was granted, lasts for its TTL and then expires, also across pauses and leaders; responses describe it |
 //! | `queues.rs` | locks and elections go to the oldest key; a call changes no queue key but its own |
 //! | `users.rs` | users and roles change as requested, and responses describe them |
 //! | `access.rs` | a request is served if and only if the deciding auth state permits it; invalid tokens are rejected |
+//! | `tokens.rs` | a token lasts for its TTL and then expires, but not for a call that waits for a lock |
 //! | `revocations.rs` | a watch ends when its user loses the permission |
 //! | `unsafe_changes.rs` | invalid and dangerous changes of the membership or the leader are rejected |
 //! | `endpoint.rs` | an endpoint keeps the order of writes, and never shows older data than before |
@@ -38,11 +39,14 @@ mod revocations;
 mod rows;
 mod states;
 mod store;
+mod tokens;
 mod unsafe_changes;
 mod users;
 
 use self::states::States;
-pub use self::{circumstances::Circumstances, proposals::label, rows::Ledger, states::is_checkpoint};
+pub use self::{
+    circumstances::Circumstances, proposals::label, rows::Ledger, states::is_checkpoint, tokens::token_probe,
+};
 use super::{
     Report,
     kv::{model::Model, order::Written},
@@ -71,6 +75,7 @@ pub(super) fn judge(history: &History, ledger: &Ledger, report: &mut Report) -> 
         queues::check,
         users::check,
         access::check,
+        tokens::check,
         revocations::check,
         responses::check,
         causes::check,

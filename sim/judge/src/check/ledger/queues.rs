@@ -38,7 +38,7 @@ pub(super) const fn claim(call: &Call) -> Option<(&Bytes, i64)> {
 
 /// Returns true if `key` may be the queue key of a `Lock` or `Campaign` call. If the call names no lease, the member
 /// grants one, so any key of the queue may be the call's.
-fn is_key_of(call: &Call, key: &[u8]) -> bool {
+pub(super) fn is_key_of(call: &Call, key: &[u8]) -> bool {
     claim(call).is_some_and(|(name, lease)| match lease {
         0 => queue(name).contains(key),
         _ => key_of(name, lease) == key,
@@ -146,11 +146,6 @@ impl Judge<'_> {
     }
 }
 
-/// Returns the number of the first cluster state whose revision is at least `revision`.
-fn state_at(states: &States<'_>, revision: i64) -> usize {
-    states.all.partition_point(|state| state.revision < revision)
-}
-
 /// Returns true if `op` may have deleted the queue key `kv` in the change that led to `state`.
 fn may_delete(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
     let (key, created) = (&kv.key, kv.create_revision);
@@ -164,7 +159,7 @@ fn may_delete(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
         }
         // An abandoned call deletes its key only if it was the last to write it.
         call @ (Call::Lock(_) | Call::Campaign(_)) => {
-            let written = state_at(states, kv.mod_revision);
+            let written = states.first_with(kv.mod_revision);
             op.outcome.is_unknown() && is_key_of(call, key) && states.may_make(op, written)
         }
         call => !op.is_note() && Writes::of(call).deletes.iter().any(|span| span.contains(key)),
@@ -183,9 +178,9 @@ fn relies_on(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
     let lost = failed_with(op, Refusal::SessionExpired) || failed_with(op, Refusal::NotElected);
     let window = states.window(op);
     let deletions = states.keys.versions(&kv.key).iter().filter(|kv| kv.is_deletion());
-    let deletions = deletions.map(|kv| state_at(states, kv.mod_revision)).filter(|at| window.contains(at));
+    let deletions = deletions.map(|kv| states.first_with(kv.mod_revision)).filter(|at| window.contains(at));
     // Above version 2, both the call that created the key and the one that released it have written it.
-    let written = states.all[state_at(states, kv.mod_revision)].at;
+    let written = states.all[states.first_with(kv.mod_revision)].at;
     let unclaimed = kv.version > 2 && written.after(CLAIM_WITHIN) <= states.all[state].at;
     lost && deletions.eq([state]) && !Excuse::LockUnclaimed.applies(unclaimed)
 }
@@ -200,7 +195,7 @@ fn departures(states: &States<'_>, found: &mut Vec<Violation>) {
     for (key, versions) in queued {
         for pair in versions.windows(2).filter(|pair| pair[1].is_deletion()) {
             let (before, revision) = (&pair[0], pair[1].mod_revision);
-            let state = state_at(states, revision);
+            let state = states.first_with(revision);
             let expired = states.generations(before.lease).iter().any(|lease| lease.ended == Some(state));
             let causes: Vec<&Op> = ops.iter().filter(|op| may_delete(states, op, before, state)).collect();
             crate::judged!("locks/taken");

@@ -28,7 +28,7 @@ use crate::{
         },
         violation::Violation,
     },
-    history::{Call, History, Micros, Op, Outcome, Reply},
+    history::{Call, History, Micros, Op, Outcome, Reply, Up},
 };
 
 /// A range of cluster states, as indices into `States::all`. State 0 is the empty cluster.
@@ -359,6 +359,12 @@ impl<'a> States<'a> {
         ups.map(|up| up.at).max().unwrap_or_default()
     }
 
+    /// Returns the start of the process of `member` that ran throughout the time from `from` to `to`, if there is one.
+    pub fn process_during(&self, member: u32, from: Micros, to: Micros) -> Option<&'a Up> {
+        let newest = self.history.ups.iter().rfind(|up| up.member == member && up.at <= to)?;
+        (newest.at < from).then_some(newest)
+    }
+
     /// Returns the states that the backend of `member` may have been in between the times `from` and `to`.
     pub fn held(&self, member: u32, from: Micros, to: Micros) -> Window {
         let up = self.last_up(member, to);
@@ -388,9 +394,14 @@ impl<'a> States<'a> {
         same_users_from.max(*self.held(member, from, to).start())..=*shown.end()
     }
 
+    /// Returns the number of the first state whose revision is at least `revision`.
+    pub fn first_with(&self, revision: i64) -> usize {
+        self.all.partition_point(|state| state.revision < revision)
+    }
+
     /// Returns the part of `window` whose states have the given `revision`, which may be empty.
     pub fn at_revision(&self, window: &Window, revision: i64) -> Window {
-        let first = self.all.partition_point(|state| state.revision < revision);
+        let first = self.first_with(revision);
         match self.all.partition_point(|state| state.revision <= revision).checked_sub(1) {
             Some(last) => first.max(*window.start())..=last.min(*window.end()),
             None => RangeInclusive::new(1, 0),

@@ -14,7 +14,7 @@ use crate::{
     cluster::clock::true_time,
     run::archive::{
         chains::{catalog, intact_chains},
-        restores::{Restoration, must_succeed},
+        restores::{Restoration, must_succeed, restore_despite_damage},
         times::is_recorded,
     },
 };
@@ -32,7 +32,7 @@ pub(super) struct Goal<'a> {
 
 impl BackupScenario {
     /// Checks the archive: each timeline's recorded parent, the safe revision bump, `AUDIT_RESTORES` random restores,
-    /// and a restore to the end. Returns the first violation.
+    /// and restores to the end. Returns the first violation.
     pub(super) fn audit(&self) -> Checked {
         let catalog = catalog(&self.bucket);
         for timeline in &catalog.timelines {
@@ -52,6 +52,7 @@ impl BackupScenario {
         // This is the restore that an operator needs after a disaster.
         if let Some(newest) = catalog.timelines.last() {
             self.restore(&catalog, &Goal { named: newest, home: newest, target: Target::End })?;
+            restore_despite_damage(&self.world, &self.bucket, newest)?;
         }
         Ok(())
     }
@@ -80,7 +81,6 @@ impl BackupScenario {
         }
         let Some((parent, at, _)) = recorded else { return Ok(()) };
         judge::judged!("archive/parent");
-        self.world.probe.count("life: parent judged");
         let mut parents = catalog.timelines.iter().filter(|one| one.id == parent);
         if parents.any(|parent| !self.share_history(timeline, parent, at.revision)) {
             return Err(format!("archive/parent: {id} has left {parent} before {at}"));
@@ -105,7 +105,12 @@ impl BackupScenario {
         let first_revision =
             home.snapshots.first().map_or(last_revision, |first| first.at.revision).min(last_revision);
         let started = self.owner(home).state().started;
+        // A member that starts must date the entries that it had not uploaded, and knows little about them.
+        let mut restarts: Vec<Micros> =
+            self.owner(home).world.record(|history| history.ups.iter().map(|up| up.at.0).collect());
+        restarts.retain(|at| (started + SECOND..last_time).contains(at));
         let target = match rng.below(6) {
+            1 if !restarts.is_empty() => Target::Time(true_time(rng.pick(&restarts) - rng.below(SECOND))),
             0 => return Goal { named, home: named, target: Target::End },
             1..=3 if started < last_time => {
                 let recent: Micros = last_time.saturating_sub(20 * SECOND).max(started);

@@ -61,7 +61,7 @@ impl BackupScenario {
             Some(end) => self.some_members().into_iter().for_each(|member| site.world.crash(member, end)),
             None => site.stop_members().await,
         }
-        self.pause(0, 4).await;
+        self.pause(0, 8).await;
         site.start_members();
     }
 

@@ -64,7 +64,6 @@ fn judge_ages(site: &Site) -> Checked {
         return Ok(());
     };
     judge::judged!("archive/health");
-    site.world.probe.count("life: age of a lagging backup judged");
     match reports(site).find(|report| since.max(report.started) + report.age + AGE_SLACK < now) {
         Some(Report { member, age, .. }) => Err(format!(
             "archive/health: member {member} of cluster {} reports an age of {} ms, and a write is missing for {} ms",

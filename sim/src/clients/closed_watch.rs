@@ -1,0 +1,33 @@
+//! A client that leaves a watch stream without watches behind, which the member must then end, whatever faults come
+//! between.
+
+use judge::judged;
+use kontiki::wire::etcdserverpb::{self as pb, watch_request::RequestUnion};
+use tokio::sync::mpsc;
+
+use super::client::Client;
+use crate::{base::units::Address, cluster::world::World, drivers::host::Host};
+
+/// Cancels the only watch of a stream and closes the stream's sending side. The member must then end the stream.
+/// Returns `None` if the watch was not created.
+pub(crate) async fn close_watch<H: Host>(world: &World<H>, member: Address) -> Option<()> {
+    let client = Client::for_task(world);
+    let (process, api) = world.api(member)?;
+    let (requests, requests_at_member) = mpsc::unbounded_channel();
+    let (responses_at_member, mut responses) = mpsc::channel(1);
+    world.host.watch(process, member, api, client.shown().0, requests_at_member, responses_at_member);
+    let send = |request| requests.send(pb::WatchRequest { request_union: Some(request) }).ok();
+    send(RequestUnion::CreateRequest(pb::WatchCreateRequest { key: "closed".into(), ..Default::default() }))?;
+    let created = client.within(responses.recv()).await??.ok()?;
+    send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: created.watch_id }))?;
+    drop(requests);
+
+    judged!("endpoint/closed-watch");
+    let ended = world.eventually(async { while responses.recv().await.is_some() {} }).await;
+    if ended.is_none() && world.is_in_service(member, process) {
+        world.fail(format!(
+            "endpoint/closed-watch: member {member} keeps a stream that has no watch and can get none"
+        ));
+    }
+    Some(())
+}
