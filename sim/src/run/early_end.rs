@@ -80,13 +80,18 @@ pub(super) async fn relays_end<H: Host>(world: &World<H>) -> bool {
     true
 }
 
-/// Whether no client waits for a cleanup, no lease is left, and each live voter has finished its background work and accepts a write.
+/// Whether no client waits for a cleanup, no lease is left, and each live voter has streams to the others, has finished
+/// its background work, and accepts a write.
 async fn is_idle<H: Host>(world: &World<H>, client: &Client<H>) -> bool {
     if world.owes_something() {
         return false;
     }
     let members = live_voters(world);
     let Some(first) = members.first() else { return false };
+    // Messages also get through without a stream, and the transport oracle demands one only after seconds.
+    if world.net.missing_stream(&members).is_some() {
+        return false;
+    }
     let leases = client.call(*first, pb::LeaseLeasesRequest {}).await;
     if !matches!(leases.reply(), Some(Reply::LeaseLeases(left)) if left.leases.is_empty()) {
         return false;

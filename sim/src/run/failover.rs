@@ -46,10 +46,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, cause: Cause
         return;
     }
     let Some((leader, _)) = leader_without_relays(world).await else { return };
-    if !followers
-        .iter()
-        .all(|from| followers.iter().all(|to| from == to || world.net.has_streams(*from, *to)))
-    {
+    if world.net.missing_stream(&followers).is_some() {
         return Excuse::StreamsDown.count();
     }
     followers.retain(|voter| *voter != leader);

@@ -108,16 +108,32 @@ impl<H: Host> Filling<'_, H> {
             } else if !is_small {
                 self.other_program_fills_disks().await?;
             }
-            for member in &self.members {
-                self.volume(*member).free();
-            }
-            self.note(0, "the other program has freed its space".into());
+            self.free_space().await;
             self.all_take_writes().await?;
             // A member may have taken that write before it has measured its space again.
             self.world.host.sleep(MEASURED_WITHIN).await;
         }
         self.client.call(self.members[0], pb::LeaseRevokeRequest { id: self.lease }).await;
         Ok(())
+    }
+
+    /// Takes the other program's files off all disks. Sometimes each member but one is down meanwhile, as when an
+    /// operator enlarges its disk.
+    async fn free_space(&self) {
+        let restarts = self.world.has(Extra::VariedFaults) && self.rng.chance(400_000);
+        if restarts {
+            self.world.probe.count("space: freed while members are down");
+            let running = *self.rng.pick(&self.members);
+            for member in self.members.iter().copied().filter(|member| *member != running) {
+                self.take_down(member).await;
+                self.volume(member).free();
+                self.world.start(member);
+            }
+        }
+        for member in &self.members {
+            self.volume(*member).free();
+        }
+        self.note(0, "the other program has freed its space".into());
     }
 
     /// Returns whether a member that lags can catch up from the leader's log. A leader that is low on space may be
@@ -151,14 +167,8 @@ impl<H: Host> Filling<'_, H> {
     }
 
     fn missing_stream(&self) -> Option<String> {
-        for from in &self.members {
-            for to in &self.members {
-                if from != to && !self.world.net.has_streams(*from, *to) {
-                    return Some(format!("space/resume: member {from} has no stream to member {to}"));
-                }
-            }
-        }
-        None
+        let (from, to) = self.world.net.missing_stream(&self.members)?;
+        Some(format!("space/resume: member {from} has no stream to member {to}"))
     }
 
     fn volume(&self, member: Address) -> Volume {

@@ -117,7 +117,7 @@ impl<H: Host> Net<H> {
 
     /// Returns whether both Raft streams from the member at `from` to the member at `to` are established. Always `true`
     /// in a run without the production peer transport.
-    pub(crate) fn has_streams(&self, from: Address, to: Address) -> bool {
+    fn has_streams(&self, from: Address, to: Address) -> bool {
         if let Some(reader) = self.http_peers(to) {
             let writer = self.lock().endpoints.get(&from).map(|end| end.id);
             return writer.is_some_and(|id| reader.active_since(id).is_some());
@@ -128,6 +128,18 @@ impl<H: Host> Net<H> {
                 .zip(process(to))
                 .is_some_and(|(from, to)| lock(&all.ledger).link(from, to).is_some())
         })
+    }
+
+    /// Returns the first pair of `members`, as (from, to), that lacks one of its Raft streams.
+    pub(crate) fn missing_stream(&self, members: &[Address]) -> Option<(Address, Address)> {
+        for from in members {
+            for to in members {
+                if from != to && !self.has_streams(*from, *to) {
+                    return Some((*from, *to));
+                }
+            }
+        }
+        None
     }
 
     /// Returns whether the latest proposal that contains `value` was dropped by a full send queue in the transport of
