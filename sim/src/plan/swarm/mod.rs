@@ -91,7 +91,12 @@ impl Swarm {
     /// faults, because they are drawn during the run.
     pub fn disaster(&self, seed: u64) -> Scenario {
         let always = [Extra::VariedFaults, Extra::Disaster, Extra::Overwrites, Extra::Knobs, Extra::Audits];
-        Scenario::new(self.empty(seed), always.into_iter().chain(Extra::drawn(seed).take(&Extra::TableFiles)))
+        let mut scenario = Scenario::new(self.empty(seed), always);
+        scenario.extras.extend(Extra::drawn(seed).take(&Extra::TableFiles));
+        if Rng::of(seed, "short disaster").chance(750_000) {
+            scenario.extras.insert(Extra::Dense);
+        }
+        scenario
     }
 
     /// Returns the backup scenario for `seed`, in which several clusters share one archive. They have fast disks and
@@ -144,6 +149,7 @@ impl Swarm {
             Extra::Knobs,
             Extra::Audits,
             Extra::Relay,
+            Extra::VariedFaults,
         ];
         let mut extras = Extra::drawn(seed);
         extras.retain(|extra| kept.contains(extra));

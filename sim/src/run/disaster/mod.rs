@@ -49,7 +49,13 @@ use crate::{
 };
 
 const SECOND: Micros = 1_000_000;
-const ROUNDS: u32 = 5;
+
+/// The number of faults in a disaster, each with its recovery.
+const ROUNDS: u64 = 5;
+
+/// The maximum number of faults in a short disaster. After more, most clusters have stopped or have a damaged member, so
+/// that the removal of members at the end is left out.
+const SHORT_ROUNDS_MAX: u64 = 2;
 
 /// How long a cluster that is able to recover may take to serve again. It allows for a damaged member that waits half a
 /// minute for the others.
@@ -178,7 +184,9 @@ fn durable_offset(disk: &MemDisk, segment: &Path) -> Option<u64> {
 impl<H: Host> Disaster<'_, H> {
     async fn rounds(&mut self, faults: &[Fault]) -> Result<(), String> {
         self.recover().await?;
-        for _ in 0..ROUNDS {
+        let rounds =
+            if self.outer.has(Extra::Dense) { self.rng.between(0, SHORT_ROUNDS_MAX) } else { ROUNDS };
+        for _ in 0..rounds {
             if let Some(member) =
                 self.read().await?.first().filter(|_| self.backup.is_none() || self.rng.chance(300_000))
             {

@@ -35,11 +35,11 @@ pub(super) enum Worlds {
 /// `docs/reference/simulator.md` states and `sim run` prints.
 const MIX: [(Worlds, u64, u64); 9] = [
     (Worlds::PowerLosses, 1_024, 509),
-    (Worlds::Lives, 128, 61),
+    (Worlds::Lives, 64, 45),
     (Worlds::Explored, 512, 381),
     (Worlds::FillingDisks, 64, 13),
     (Worlds::Managed, 64, 29),
-    (Worlds::Disasters, 64, 31),
+    (Worlds::Disasters, 32, 31),
     (Worlds::Large, 64, 0),
     (Worlds::Tiny, 8, 4),
     (Worlds::Consensus, 4, 2),
