@@ -52,14 +52,17 @@ impl<H: Host> Caller<'_, H> {
             }
             // In a namespace, the empty key would map to the prefix itself.
             (_, Call::Range(range)) if rng.chance(10_000) => {
-                self.call(pb::RangeRequest { key: Bytes::new(), ..range }).await
+                self.call(pb::RangeRequest { key: Bytes::new(), ..range }).await;
             }
             (3..14, call) if !matches!(call, Call::Range(_)) => self.read_around(proxies, call).await,
-            (_, call) => self.call(call).await,
+            (_, call) => {
+                self.call(call).await;
+            }
         }
     }
 
-    async fn call(&self, call: impl Into<Call>) {
+    /// Sends `call` through the proxy, and returns whether its outcome is known.
+    async fn call(&self, call: impl Into<Call>) -> bool {
         let Site { world, logins, rng, requests, .. } = self.site;
         let (mut call, mut metadata) = (call.into(), logins.metadata(self.identity));
         // Most reads stay as they are, so that they hit the cache.
@@ -70,12 +73,13 @@ impl<H: Host> Caller<'_, H> {
         if world.has(Extra::Revisits) && rng.chance(100_000) {
             metadata = logins.old_metadata(rng).unwrap_or(metadata);
         }
-        let ended = self.instance.call(metadata, call).await;
-        if let Some((Outcome::Refused { message, .. } | Outcome::Unknown(message), _)) = ended
-            && asks_who(&message)
+        let Some((outcome, _)) = self.instance.call(metadata, call).await else { return false };
+        if let Outcome::Refused { message, .. } | Outcome::Unknown(message) = &outcome
+            && asks_who(message)
         {
             logins.log_in(self.identity, &self.site.rng).await;
         }
+        !outcome.is_unknown()
     }
 
     /// Sends `call` through a random proxy, and reads the keys that it changes before, during and after it. The reads
@@ -93,8 +97,20 @@ impl<H: Host> Caller<'_, H> {
                 self.call(read.clone()).await;
             }
         };
-        join(writer.call(call), during).await;
+        let patience = if site.rng.chance(200_000) { site.rng.log_between(100, 20 * MS) } else { 8 * SECOND };
+        let write = async {
+            tokio::select! {
+                biased;
+                is_known = writer.call(call) => is_known,
+                () = site.world.host.sleep(patience) => false,
+            }
+        };
+        let (is_known, ()) = join(write, during).await;
         self.call(read.clone()).await;
+        if !is_known {
+            // The write may take effect after the last read has put the old value into a cache.
+            site.world.host.sleep(site.rng.log_between(MS, 200 * MS)).await;
+        }
         self.call(read).await;
     }
 
