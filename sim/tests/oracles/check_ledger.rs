@@ -1,7 +1,10 @@
 //! Tests the ledger oracles, which check a history against the backend rows that the members wrote. Each test builds a
 //! history and its rows by hand, and asserts which rules are violated. This file covers leases, locks and auth.
 
+mod endpoint;
+mod lifetimes;
 mod responses;
+mod unsafe_changes;
 
 use bytes::Bytes;
 use kontiki::{
@@ -15,9 +18,9 @@ use sim::{
     check::{
         Report,
         kv::types::Kv,
-        ledger::{self, Ledger},
+        ledger::{self, Circumstances, Ledger},
     },
-    history::{Call, Micros, Outcome, Reply},
+    history::{Call, Micros, Outcome, Reply, Up},
 };
 
 use crate::histories::*;
@@ -44,6 +47,31 @@ impl Run {
     fn ok(&mut self, at: u64, call: impl Into<Call>, reply: impl Into<Reply>, writes: &[Write]) -> &mut Self {
         self.builder.ok((at, at + 10), call, reply);
         self.wrote(at + 5, writes)
+    }
+
+    /// Adds a call that starts at `at` and never gets a response, but whose `writes` the member applies at once.
+    fn unanswered(&mut self, at: u64, call: impl Into<Call>, writes: &[Write]) -> &mut Self {
+        self.builder.open(at, call);
+        self.wrote(at + 1, writes)
+    }
+
+    fn refused(&mut self, at: u64, call: impl Into<Call>, why: Refusal) -> &mut Self {
+        self.builder.refused((at, at + 10), call, why);
+        self
+    }
+
+    /// Records that the member starts as the node 1 at the time `at`.
+    fn starts(&mut self, at: u64) -> &mut Self {
+        self.builder.history.ups.push(Up { at: Micros(at), member: 0, node: 1 });
+        self
+    }
+
+    /// Replaces the run's circumstances with the default ones, as modified by `change`.
+    fn given(&mut self, change: impl FnOnce(&mut Circumstances)) -> &mut Self {
+        let mut circumstances = Circumstances::default();
+        change(&mut circumstances);
+        self.ledger.set_circumstances(circumstances);
+        self
     }
 
     fn by(&mut self, user: &str) -> &mut Self {

@@ -10,17 +10,6 @@ use sim::{
 use super::*;
 
 impl Run {
-    /// Adds a call that starts at `at` and never gets a response, but whose `writes` the member applies at once.
-    fn unanswered(&mut self, at: u64, call: impl Into<Call>, writes: &[Write]) -> &mut Self {
-        self.builder.open(at, call);
-        self.wrote(at + 1, writes)
-    }
-
-    fn refused(&mut self, at: u64, call: impl Into<Call>, why: Refusal) -> &mut Self {
-        self.builder.refused((at, at + 10), call, why);
-        self
-    }
-
     /// Asserts that this run is clean, and that its extension by `goes_on` violates `rule` when checked with the
     /// ledger, but not when checked by its history alone.
     #[track_caller]
