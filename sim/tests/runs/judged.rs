@@ -6,20 +6,22 @@
 )]
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     fs,
     ops::Range,
     path::{Path, PathBuf},
     process::Command,
 };
 
-use sim::check::rule_list::RULES;
+use sim::check::rule_list::{Need, RULES, Rule};
 
-/// The number of seeds of the default mix that are run at a time, counted from 0.
-const BATCH_SEEDS: u64 = 1_024;
+/// A value of `--worlds`, with the number of its seeds that are run at a time, counted from 0.
+type Kind = (&'static str, u64);
 
-/// The maximum number of batches. One batch is too small a sample for a rule that is judged in 2 % of the seeds, so
-/// batches are added while a rule is below the minimum.
+const MIX: Kind = ("mixed", 1_024);
+
+/// The maximum number of batches of one kind. One batch is too small a sample for a rule that is judged in 2 % of the
+/// seeds, so batches are added while a rule is below the minimum.
 const BATCHES_MAX: u64 = 4;
 
 /// The minimum fraction of all revisions that the oracles must check with certainty. Finding no violation in the other
@@ -28,9 +30,6 @@ const CHECKED_MIN: f64 = 0.9;
 
 /// The percentage of the seeds that could judge a rule in which it must be judged.
 const JUDGED_PERCENT_MIN: u64 = 1;
-
-/// The number of seeds that must be able to judge a rule for its percentage to mean something.
-const COULD_MIN: u64 = 100;
 
 /// The string literals in the source that look like the name of a rule, and are none.
 const NOT_RULES: &[&str] = &[
@@ -45,7 +44,6 @@ const NOT_RULES: &[&str] = &[
     "bank/a",
     "bank/b",
     "bank/c",
-    "endpoint/lock",
     "endpoint/order",
     "endpoint/other",
     "endpoint/read",
@@ -58,40 +56,76 @@ const NOT_RULES: &[&str] = &[
     "overload/light",
 ];
 
-/// Runs the `seeds` of the default mix, checks that they are clean, and returns the summary.
-fn run_clean(seeds: Range<u64>) -> serde_json::Value {
+/// Runs the `seeds` of the kind `worlds`, checks that they are clean, and returns the summary.
+fn run_clean(worlds: &str, seeds: Range<u64>) -> serde_json::Value {
     let mut command = Command::new(env!("CARGO_BIN_EXE_sim"));
-    command.args(["run", "--keep-going", "--json", "--jobs", "2", "--seeds", &format!("{seeds:?}")]);
+    command.args(["run", "--keep-going", "--json", "--jobs", "2"]);
+    command.args(["--worlds", worlds, "--seeds", &format!("{seeds:?}")]);
     let done = command.output().expect("the simulator runs");
     let summary: serde_json::Value = serde_json::from_slice(&done.stdout).expect("nothing but JSON");
     assert_eq!(done.status.code(), Some(0), "{:#}", summary["failed"]);
 
-    let checked = summary["revisions_judged"].as_f64().expect("a share");
-    assert!(checked >= CHECKED_MIN, "{checked} of all revisions were judged");
+    if worlds == MIX.0 {
+        let checked = summary["revisions_judged"].as_f64().expect("a share");
+        assert!(checked >= CHECKED_MIN, "{checked} of all revisions were judged");
+    }
     summary
+}
+
+/// Returns the kind of run that gives the best sample for `rule`. The mix has too few seeds of the special kinds.
+fn kind_for(rule: &Rule) -> Kind {
+    for need in rule.needs {
+        match need {
+            Need::Disaster => return ("disasters", 48),
+            Need::Archive | Need::BackupScenario => return ("lives", 32),
+            Need::EncryptedArchive => return ("large", 8),
+            Need::FillingDisks => return ("filling-disks", 32),
+            Need::Managed => return ("managed", 16),
+            Need::EveryPowerLoss => return ("power-losses", 4),
+            _ => {}
+        }
+    }
+    MIX
+}
+
+#[derive(Clone, Copy, Default)]
+struct Seeds {
+    judged: u64,
+    could: u64,
 }
 
 #[test]
 fn seeds_are_clean_and_judge_each_rule() {
-    // For each rule: the seeds that judged it, and those that could.
-    let mut totals = vec![(0, 0); RULES.len()];
-    let mut seldom = Vec::new();
-    for batch in 0..BATCHES_MAX {
-        let summary = run_clean(batch * BATCH_SEEDS..(batch + 1) * BATCH_SEEDS);
-        seldom.clear();
-        for (rule, (seeds, could)) in RULES.iter().zip(&mut totals) {
+    // These seeds use the event loop. `endpoint.rs` has the rule that only madsim can judge.
+    let rules: Vec<&Rule> = RULES.iter().filter(|rule| !rule.needs.contains(&Need::Madsim)).collect();
+    let mut totals = vec![Seeds::default(); rules.len()];
+    let mut batches: BTreeMap<Kind, u64> = BTreeMap::new();
+    let mut kind = MIX;
+    loop {
+        let (worlds, size) = kind;
+        let batch = batches.entry(kind).or_default();
+        let summary = run_clean(worlds, *batch * size..(*batch + 1) * size);
+        *batch += 1;
+
+        let mut seldom = Vec::new();
+        for (rule, total) in rules.iter().zip(&mut totals) {
             let row = &summary["rules"][rule.name];
-            *seeds += row["seeds"].as_u64().expect("each rule has a row");
-            *could += row["could"].as_u64().expect("each rule has a row");
-            if *could >= COULD_MIN && 100 * *seeds < JUDGED_PERCENT_MIN * *could {
-                seldom.push(format!("{}: judged in {seeds} of the {could} seeds that could", rule.name));
+            total.judged += row["seeds"].as_u64().expect("each rule has a row");
+            total.could += row["could"].as_u64().expect("each rule has a row");
+            if total.judged == 0 || 100 * total.judged < JUDGED_PERCENT_MIN * total.could {
+                let text = format!(
+                    "{}: judged in {} of the {} seeds that could",
+                    rule.name, total.judged, total.could
+                );
+                seldom.push((kind_for(rule), text));
             }
         }
         if seldom.is_empty() {
             return;
         }
+        let next = seldom.iter().find(|(kind, _)| batches.get(kind) < Some(&BATCHES_MAX));
+        kind = next.unwrap_or_else(|| panic!("these rules are judged too seldom: {seldom:#?}")).0;
     }
-    panic!("these rules are judged too seldom:\n{}", seldom.join("\n"));
 }
 
 #[test]

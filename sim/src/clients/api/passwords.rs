@@ -67,7 +67,8 @@ impl<H: Host> ApiClient<H> {
         self.change(add("given"), add("(none that anybody could give)")).await?;
         for password in ["given", ""] {
             let outcome = self.log_in_as(WITHOUT, password).await?;
-            if !outcome.is_unknown() {
+            // etcd's error for such a user has no gRPC code of its own.
+            if outcome == Outcome::Unknown(Refusal::NoPasswordUser.to_string()) {
                 judge::judged!("api/no-password");
             }
             if let Outcome::Refused { message, .. } = outcome
