@@ -25,7 +25,8 @@ const EXTRA_ROWS: [(Table, &[u8], &[u8]); 5] = [
     (Table::AuthUsers, b"wrong", b"\x0a\x05wrong"),
     (Table::Auth, b"wrong", &[1]),
     (Table::Lease, b"\0\0\0wrong", b"\x10\x01"),
-    (Table::Rev, b"\0\0\0wrong_\0\0\0\0\0\0\0\0", b"\x0a\x05wrong"),
+    // The revision is above those of an aged cluster. A check ignores a stray row below the compact revision.
+    (Table::Rev, b"\x7f\0\0wrong_\0\0\0\0\0\0\0\0", b"\x0a\x05wrong"),
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,6 +104,10 @@ fn compared_rows(tables: &MemBackend, table: Table) -> Result<Vec<(Bytes, Bytes)
     let (mut rows, mut kept) = (Vec::new(), BTreeMap::new());
     tables.scan(table, &[], None, &mut |key, value| {
         let row = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
+        if table == Table::Rev && value.is_empty() {
+            // The row of a revision bump belongs to no key, and is compacted from the start.
+            return Ok(Scan::Continue);
+        }
         if table == Table::Rev && key.get(..8) <= compacted.get(..8) {
             let (name, is_tombstone) =
                 (RawKeyValue(row.1.clone()).decode_kv().ok().map(|kv| kv.key), key.len() > 17);

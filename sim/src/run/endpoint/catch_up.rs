@@ -6,13 +6,21 @@ use futures_util::future::{join, join_all};
 use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use super::Check;
-use crate::{drivers::host::Host, plan::Extra};
+use crate::{
+    base::units::Address, check::kv::types::Span, drivers::host::Host, history::WatchLog, plan::Extra,
+};
 
 const VALUE_BYTES: usize = 2_000;
 
 /// The follower's bandwidth, as the number of values of `VALUE_BYTES` per election timeout. Replicating the check's
 /// writes needs two.
 const LINK_VALUES: u64 = 10;
+
+/// The bandwidth that the follower gets in addition for each watch of the written key that other clients have open at
+/// it. A mirrored watch carries each write, with its previous value.
+const VALUES_PER_WATCH: u64 = 4;
+
+const WRITTEN_KEY: &str = "endpoint/written";
 
 const READERS: usize = 16;
 
@@ -22,6 +30,16 @@ const OUTAGE: u64 = 8;
 const CATCH_UP_MAX: u64 = 30;
 
 impl<H: Host> Check<'_, H> {
+    fn watches_of_written_key(&self, member: Address) -> u64 {
+        let is_open = |log: &&WatchLog| {
+            log.member == member
+                && log.ended.is_none()
+                && log.cancel.is_none()
+                && Span::of_watch(&log.create.key, &log.create.range_end).contains(WRITTEN_KEY.as_bytes())
+        };
+        self.world.record(|history| history.watches.iter().filter(is_open).count() as u64)
+    }
+
     pub(super) async fn member_catches_up(&self) -> Option<()> {
         let has_bandwidth_limits = self.world.host.has_wire() || !self.world.has(Extra::Transport);
         if !has_bandwidth_limits {
@@ -30,14 +48,12 @@ impl<H: Host> Check<'_, H> {
         let member = self.follower_that_can_relay()?;
         let value = "v".repeat(VALUE_BYTES);
         self.put(member, "endpoint/read", &value).await?;
-        self.world.net.limit_bandwidth(member, LINK_VALUES * VALUE_BYTES as u64 * 1_000_000 / self.election);
+        let link_values = LINK_VALUES + VALUES_PER_WATCH * self.watches_of_written_key(member);
+        self.world.net.limit_bandwidth(member, link_values * VALUE_BYTES as u64 * 1_000_000 / self.election);
         let write = async {
             loop {
-                join(
-                    self.put(self.leader, "endpoint/written", &value),
-                    self.world.host.sleep(self.election / 2),
-                )
-                .await;
+                join(self.put(self.leader, WRITTEN_KEY, &value), self.world.host.sleep(self.election / 2))
+                    .await;
             }
         };
         let read = async |_| {

@@ -64,7 +64,18 @@ fn lock_call_needs_its_token_only_on_arrival() {
     run.builder.refused((SECOND, 20 * SECOND), lock, Refusal::InvalidAuthToken);
     run.by("root");
     run.breaks(&[], |run| run);
-    run.breaks(&["endpoint/lock-outlives-token"], |run| run.wrote(SECOND + 5, &[row("l/7", 2, Some(7))]));
+    run.wrote(SECOND + 5, &[row("l/7", 2, Some(7))]);
+    run.breaks(&["endpoint/lock-outlives-token"], |run| run);
+    // A new password ends the wait.
+    run.breaks(&[], |run| {
+        let request = pb::AuthUserChangePasswordRequest {
+            name: "root".into(),
+            password: "two".into(),
+            ..Default::default()
+        };
+        let changed = pb::AuthUserChangePasswordResponse::default();
+        run.ok(2 * SECOND, request, changed, &user("root", "#2", &["root"], 4)).by("root")
+    });
 }
 
 #[test]

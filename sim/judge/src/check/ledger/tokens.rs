@@ -3,7 +3,7 @@
 //! | rule | requirement |
 //! |---|---|
 //! | `authz/token-life` | a simple token expires one TTL after its last use, and a signed one after its login; neither sooner |
-//! | `endpoint/lock-outlives-token` | a lock or campaign call that has joined its queue does not fail for its token |
+//! | `endpoint/lock-outlives-token` | a lock or campaign call that has joined its queue does not fail for its token, unless that is revoked |
 //!
 //! The history lacks some uses of most tokens, such as those by streams. So the first rule judges only the calls of
 //! [`token_probe`], whose clients use a token for nothing else, at one member, and only until a call fails.
@@ -122,11 +122,26 @@ fn has_joined_queue(states: &States<'_>, op: &Op) -> bool {
     })
 }
 
+/// Returns whether the tokens of the user of `op` may have been revoked during the call: by a new password, the user's
+/// deletion, or the end of authentication.
+fn may_be_revoked(states: &States<'_>, op: &Op) -> bool {
+    let shown = states.shown(op.member, op.start, end_of(op));
+    let mut hashes = states.stores_in(&shown).map(|store| {
+        let user = store.users.get(op.user.as_ref()?).filter(|_| store.enabled)?;
+        Some(&user.hash)
+    });
+    let first = hashes.next().flatten();
+    first.is_none() || hashes.any(|hash| hash != first)
+}
+
 fn judge_waiter(states: &States<'_>, ttl: Micros, op: &Op) -> Option<Violation> {
     if op.outcome.reply().is_some() && end_of(op) > op.start.after(ttl) {
         judged!("endpoint/lock-outlives-token");
     }
-    if !failed_with(op, Refusal::InvalidAuthToken) || !has_joined_queue(states, op) {
+    if !failed_with(op, Refusal::InvalidAuthToken)
+        || !has_joined_queue(states, op)
+        || may_be_revoked(states, op)
+    {
         return None;
     }
     let text = format!("{} had joined its queue, and then failed for its token", describe(op));
