@@ -97,7 +97,9 @@ impl<H: Host> Caller<'_, H> {
                 self.call(read.clone()).await;
             }
         };
-        let patience = if site.rng.chance(200_000) { site.rng.log_between(100, 20 * MS) } else { 8 * SECOND };
+        let varies = site.world.has(Extra::VariedFaults);
+        let patience =
+            if varies && site.rng.chance(200_000) { site.rng.log_between(100, 20 * MS) } else { 8 * SECOND };
         let write = async {
             tokio::select! {
                 biased;
@@ -107,7 +109,7 @@ impl<H: Host> Caller<'_, H> {
         };
         let (is_known, ()) = join(write, during).await;
         self.call(read.clone()).await;
-        if !is_known {
+        if varies && !is_known {
             // The write may take effect after the last read has put the old value into a cache.
             site.world.host.sleep(site.rng.log_between(MS, 200 * MS)).await;
         }

@@ -38,11 +38,12 @@ fn run_all(scenarios: impl IntoIterator<Item = Scenario>) -> BTreeMap<String, u6
     all
 }
 
+/// Asserts that the runs had each of the `wanted` events, or judged each such rule.
 #[track_caller]
 fn assert_reached(all: &BTreeMap<String, u64>, wanted: &[&str]) {
     for what in wanted {
         let is_counted = |area| all.contains_key(&format!("{area}: {what}"));
-        assert!(is_counted("archive") || is_counted("life"), "never {what}: {all:?}");
+        assert!(is_counted("archive") || is_counted("life") || is_counted("judged"), "never {what}: {all:?}");
     }
 }
 
@@ -52,7 +53,7 @@ fn the_backup_outlives_its_leaders_and_all_disks() {
         total(3, &[4, 13, 22, 40, 58], &Fault::Crash { who: Who::Leader, power: true, down: 1_500_000 });
     assert_reached(
         &all,
-        &["caught up", "restore judged", "object expired", "store full", "answer lost", "all disks lost"],
+        &["caught up", "archive/restore", "object expired", "store full", "answer lost", "all disks lost"],
     );
 }
 
@@ -61,14 +62,14 @@ fn encrypted_backup_is_restored_after_its_keys_have_rotated() {
     // These seeds encrypt, and the restarts move the next key to the top of the key file.
     let seeds = [7, 34, 61, 88, 115];
     let all = total(3, &seeds, &Fault::Crash { who: Who::Leader, power: true, down: 1_500_000 });
-    assert_reached(&all, &["caught up", "restore judged", "object expired"]);
+    assert_reached(&all, &["caught up", "archive/restore", "object expired"]);
     assert!(all["archive: key switched"] >= 2 * seeds.len() as u64, "{all:?}");
 }
 
 #[test]
 fn single_member_resumes_the_backup_from_its_wal() {
     let all = total(1, &[4, 13, 22, 31, 40, 49], &Fault::CrashAll { power: true, down: 200_000 });
-    assert_reached(&all, &["caught up", "restore judged"]);
+    assert_reached(&all, &["caught up", "archive/restore"]);
     assert!(!all.contains_key(Excuse::ArchiveLogGone.key()), "{all:?}");
 }
 
@@ -85,7 +86,7 @@ fn backup_scenarios_reach_each_episode_and_each_check() {
         &["clock wrong since a start", "clock set in an outage", "copy runs beside the original"],
         &["archive vanished", "object damaged", "object deleted", "harm reported"],
         &["timeline chosen by the command", "choice left to the operator", "restored from an ancestor"],
-        &["time judged", "parent judged", "age of a lagging backup judged"],
+        &["time judged", "archive/parent", "archive/health"],
     ] {
         assert_reached(&all, wanted);
     }

@@ -147,7 +147,7 @@ impl SwarmArguments {
             (Worlds::PowerLosses, turn) => swarm.power_losses(seed, turn),
             (Worlds::Lives, _) => {
                 let mut life = swarm.archive_life(seed);
-                life.extras.extend([Extra::Audits, Extra::WholeApi]);
+                life.extras.extend([Extra::Audits, Extra::WholeApi, Extra::VariedFaults]);
                 life.extras.extend(Extra::drawn(seed).take(&Extra::Knobs));
                 life
             }

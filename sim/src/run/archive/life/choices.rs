@@ -12,6 +12,7 @@ use crate::{
     base::units::Micros,
     check::Excuse,
     cluster::clock::true_time,
+    plan::Extra,
     run::archive::{
         chains::{catalog, intact_chains},
         restores::{Restoration, must_succeed, restore_despite_damage},
@@ -52,7 +53,9 @@ impl BackupScenario {
         // This is the restore that an operator needs after a disaster.
         if let Some(newest) = catalog.timelines.last() {
             self.restore(&catalog, &Goal { named: newest, home: newest, target: Target::End })?;
-            restore_despite_damage(&self.world, &self.bucket, newest)?;
+            if self.world.has(Extra::VariedFaults) {
+                restore_despite_damage(&self.world, &self.bucket, newest)?;
+            }
         }
         Ok(())
     }
@@ -110,7 +113,9 @@ impl BackupScenario {
             self.owner(home).world.record(|history| history.ups.iter().map(|up| up.at.0).collect());
         restarts.retain(|at| (started + SECOND..last_time).contains(at));
         let target = match rng.below(6) {
-            1 if !restarts.is_empty() => Target::Time(true_time(rng.pick(&restarts) - rng.below(SECOND))),
+            1 if self.world.has(Extra::VariedFaults) && !restarts.is_empty() => {
+                Target::Time(true_time(rng.pick(&restarts) - rng.below(SECOND)))
+            }
             0 => return Goal { named, home: named, target: Target::End },
             1..=3 if started < last_time => {
                 let recent: Micros = last_time.saturating_sub(20 * SECOND).max(started);

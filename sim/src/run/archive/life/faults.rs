@@ -7,6 +7,7 @@ use super::{BackupScenario, Checked, SECOND, health, site::Site};
 use crate::{
     base::units::Address,
     cluster::{bucket::OutageKind, world::End},
+    plan::Extra,
     run::archive::chains::intact,
 };
 
@@ -61,7 +62,7 @@ impl BackupScenario {
             Some(end) => self.some_members().into_iter().for_each(|member| site.world.crash(member, end)),
             None => site.stop_members().await,
         }
-        self.pause(0, 8).await;
+        self.pause(0, if self.world.has(Extra::VariedFaults) { 8 } else { 4 }).await;
         site.start_members();
     }
 
