@@ -1,15 +1,66 @@
-//! Models what members learn when they dial each other: that a peer's process has exited, because its port refuses
-//! connections, and the leader priority and the disk headroom of each peer.
+//! Models what members learn when they dial each other: whether a peer listens at the URL that they know, that its
+//! process has exited or it rejects them as removed, and its leader priority and disk headroom.
 
 use kontiki::{
     runtime::{Headroom, PeerEvent},
     types::NodeId,
 };
 
-use super::Net;
-use crate::{base::units::Address, drivers::host::Host};
+use super::{Net, Peers};
+use crate::{
+    base::{
+        lock::lock,
+        units::{Address, Micros},
+    },
+    drivers::host::Host,
+};
+
+/// How often a member dials its peers, and so finds out whether one of them rejects it as removed.
+const DIAL_EVERY: Micros = 1_000_000;
 
 impl<H: Host> Net<H> {
+    /// Dials the member's peers periodically, as production's streams do, and notifies the member if a peer rejects it as removed.
+    pub(super) async fn dial(self, address: Address, id: NodeId, peers: Peers) {
+        loop {
+            self.host.sleep(DIAL_EVERY).await;
+            let known = lock(&peers).places.clone();
+            let reached = |(_, (peer, port)): &(NodeId, (Address, u16))| {
+                !self.link(address, *peer).cut && !self.link(*peer, address).cut && self.listens(*peer, *port)
+            };
+            for (by, (peer, _)) in known.into_iter().filter(reached) {
+                if self.turns_away(peer, id) {
+                    self.notify(address, PeerEvent::TurnedAwayBy(by));
+                }
+            }
+        }
+    }
+
+    /// Returns whether the member at `address` would reject a connection from `id` because `id` was removed from the cluster.
+    pub fn turns_away(&self, address: Address, id: NodeId) -> bool {
+        let theirs = self.lock().endpoints.get(&address).map(|endpoint| endpoint.peers.clone());
+        theirs.is_some_and(|theirs| lock(&theirs).removed.contains(&id))
+    }
+
+    /// Returns the address and the port at which the member at `address` dials its peer `id`.
+    pub(crate) fn place_of_peer(&self, address: Address, id: NodeId) -> Option<(Address, u16)> {
+        let peers = self.lock().endpoints.get(&address)?.peers.clone();
+        lock(&peers).places.get(&id).copied()
+    }
+
+    /// Returns whether the member at `address` listens on `port`. Also returns `true` if no member is running there.
+    pub(super) fn listens(&self, address: Address, port: u16) -> bool {
+        self.lock().endpoints.get(&address).is_none_or(|endpoint| endpoint.ports.contains(&port))
+    }
+
+    /// Returns whether the member at `from` has a correct address and port for the member at `to`, and so can dial it.
+    pub(super) fn dialled(&self, from: Address, to: Address) -> bool {
+        let peers = self.lock().endpoints.get(&from).map(|endpoint| endpoint.peers.clone());
+        peers.is_some_and(|peers| {
+            let known: Vec<(Address, u16)> = lock(&peers).places.values().copied().collect();
+            known.into_iter().any(|(address, port)| address == to && self.listens(address, port))
+        })
+    }
+
     /// Handles the exit of the member `id` on a machine that stays up: its connections are closed, and shortly
     /// afterwards its peers find that `address` refuses connections.
     pub(super) fn refuse_at(&self, address: Address, id: NodeId) {
