@@ -65,7 +65,9 @@ impl<H: Host> Nemesis<H> {
             // An operator has replaced the member.
             return None;
         }
-        self.judge_recovery(member, repairs, world.term(leader) == Some(term));
+        // A leader that is cut off stays in its term, although the others have elected another.
+        let has_later_term = world.addresses().into_iter().any(|other| world.term(other) > Some(term));
+        self.judge_recovery(member, repairs, world.term(leader) == Some(term) && !has_later_term);
         Some(())
     }
 

@@ -134,7 +134,8 @@ impl<H: Host> Operator<'_, H> {
     async fn promote(&self, learner: Address) -> Option<()> {
         let (world, until) = (self.world, self.world.host.now() + CATCHES_UP_WITHIN);
         let mut is_promoted = false;
-        while !is_promoted || world.learns(learner) {
+        // A member that still awaits its first snapshot does not know yet that it is a learner.
+        while !is_promoted || !world.voters_known_to(learner).contains(&learner) {
             if world.host.now() >= until {
                 world.fail(format!("liveness/routine: the new learner {learner} has not become a voter"));
                 return None;

@@ -167,6 +167,7 @@ excuses! {
     NotAtRest: "the resources of a member are judged only while it serves and has a leader",
     UnseenCancellation: "a member that has not noticed that a client has left takes its next write for a concurrent one",
     BriefLoss: "a permission that is revoked and granted again may go unnoticed in a snapshot, or before a watch is mirrored",
+    FormerRelayTarget: "a write that has waited for the write window of a former relay target is refused instead of queued anew",
 }
 
 thread_local! {

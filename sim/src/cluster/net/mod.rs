@@ -188,6 +188,8 @@ struct Inner {
     short_of_space: BTreeMap<NodeId, Headroom>,
     /// For each address, the time until which its member had a relay target. It is `Micros::MAX` while the member still has one.
     relayed_until: BTreeMap<Address, Micros>,
+    /// For each address, the last time at which its member gave up a relay target.
+    left_target_at: BTreeMap<Address, Micros>,
     /// For each address, the time until which some of its member's relay connections are reset.
     relay_resets_until: BTreeMap<Address, Micros>,
     /// The bandwidth limit on one member's incoming peer traffic, if there is such a limit.

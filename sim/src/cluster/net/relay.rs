@@ -86,6 +86,11 @@ impl<H: Host> Net<H> {
     pub(crate) fn has_relayed(&self, address: Address, since: Micros) -> bool {
         self.lock().relayed_until.get(&address).is_some_and(|until| *until >= since)
     }
+
+    /// Returns whether the member at `address` has given up a relay target at any time since `since`.
+    pub(crate) fn has_left_target(&self, address: Address, since: Micros) -> bool {
+        self.lock().left_target_at.get(&address).is_some_and(|at| *at >= since)
+    }
 }
 
 impl<H: Host> RelayLinks for Links<H> {
@@ -116,6 +121,9 @@ impl<H: Host> RelayLinks for Recording<H> {
         self.net.probe.count(if is_active { "relay: target found" } else { "relay: target given up" });
         let until = if is_active { Micros::MAX } else { self.net.host.now() };
         self.net.lock().relayed_until.insert(self.from, until);
+        if !is_active {
+            self.net.lock().left_target_at.insert(self.from, until);
+        }
     }
 }
 

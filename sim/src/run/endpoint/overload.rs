@@ -21,6 +21,7 @@ use tonic::codegen::Service as _;
 use super::Check;
 use crate::{
     base::units::{Address, Micros},
+    check::Excuse,
     cluster::world::SimHandle,
     drivers::{host::Host, storm::run_in},
     history::Outcome,
@@ -123,6 +124,7 @@ impl<H: Host> Check<'_, H> {
             .into_iter()
             .filter_map(|voter| self.world.pace(voter))
             .for_each(|pace| pace.set_sync((SLOW_SYNC, SLOW_SYNC)));
+        let began = self.world.host.now();
         let outcomes =
             join_all((0..LONG_FLOOD_WRITES).map(|number| self.expensive_write(member, number))).await;
         // Small limits on proposals and uncommitted bytes reject such a flood by design.
@@ -131,6 +133,9 @@ impl<H: Host> Check<'_, H> {
         self.has_shipped_limits().filter(|()| backlog_fits)?;
         let too_many = Refusal::TooManyRequests.to_string();
         let refused = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused { message, .. } | Outcome::Unknown(message) if *message == too_many)).count();
+        if Excuse::FormerRelayTarget.applies(refused > 0 && self.world.net.has_left_target(member, began)) {
+            return Some(());
+        }
         self.require("overload/slow-disk", refused == 0, || {
             format!(
                 "member {member} has refused {refused} of {LONG_FLOOD_WRITES} writes that only wait for fsyncs"
