@@ -5,7 +5,7 @@
 //! no reason.
 
 use futures_util::future::join_all;
-use kontiki::{error::Refusal, wire::etcdserverpb as pb};
+use kontiki::{error::Refusal, server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use super::{
     availability::{leader_without_relays, leads},
@@ -123,7 +123,13 @@ impl<H: Host> Operator<'_, H> {
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(address)], is_learner: true };
         self.demand(self.voter(), add).await?;
         self.settle().await?;
-        let peers = self.voters.iter().map(|voter| (name(*voter), vec![world.peer_url(*voter)]));
+        // As `etcdctl member add` prints them. A member may be listed with more URLs than it listens on.
+        let listed = world.handle(world.leader()?)?.members();
+        let urls_of = |voter: Address| {
+            let member = listed.iter().find(|member| Some(member.id) == world.id(voter));
+            member.map(|member| member.peer_urls.clone()).unwrap_or_default()
+        };
+        let peers = self.voters.iter().map(|voter| (name(*voter), urls_of(*voter)));
         world.add_slot(address, peers.chain([(name(address), vec![peer_url(address)])]).collect(), true);
         world.start(address);
         Some(address)
