@@ -473,7 +473,9 @@ impl Hub {
                 .streams
                 .get(&key.stream)
                 .is_some_and(|stream| stream.queue.len() >= self.options.stream_queue_max);
-            let pause = if is_crowded { scramble(key.id.0 as u64) % interval } else { interval };
+            // The jitter differs at each attempt. A fixed one can keep a watch behind the others for ever.
+            let jitter = scramble(key.id.0 as u64 ^ scramble(self.now.0)) % interval;
+            let pause = if is_crowded { jitter } else { interval };
             // Always later than `soon`, so that each watch is handled at most once per tick.
             idle.due =
                 if quiet_until > soon { quiet_until } else { self.now.after(pause).max(soon.after(1)) };
