@@ -154,7 +154,9 @@ pub(super) async fn disarm_corrupt_except<H: Host>(world: &World<H>, asked: Addr
 /// record of its removal must survive restarts and snapshots.
 pub(super) fn check_removed_are_rejected<H: Host>(world: &World<H>) {
     let removed = removed(world);
-    for member in live_voters(world) {
+    // A removed member goes on running for a second.
+    let remains = |member: &Address| world.id(*member).is_none_or(|id| !removed.contains(&id));
+    for member in live_voters(world).into_iter().filter(remains) {
         if !removed.is_empty() {
             judge::judged!("members/removed");
         }

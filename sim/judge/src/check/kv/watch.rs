@@ -414,8 +414,8 @@ impl WatchChecker<'_> {
         self.at = settings.ended;
         let to = due.min(self.timeline.sound_until);
         crate::judged!("watch/late");
-        let late =
-            self.timeline.model.within(&self.span, next, to).find(|(kv, _)| wanted(&self.log.create, kv));
+        let is_owed = |kv: &Kv| wanted(&self.log.create, kv) && !self.may_be_gone(kv);
+        let late = self.timeline.model.within(&self.span, next, to).find(|(kv, _)| is_owed(kv));
         if let Some((kv, _)) = late {
             let text = format!("is open to the end and was never told of {}", show_kv(kv));
             self.report("watch/late", text);
