@@ -13,7 +13,7 @@ use crate::{
     check::Excuse,
     cluster::{probe::Event, world::End},
     drivers::host::Host,
-    history::LogFact,
+    history::{Fact, LogFact},
     plan::Who,
 };
 
@@ -67,7 +67,8 @@ impl<H: Host> Nemesis<H> {
         }
         // A leader that is cut off stays in its term, although the others have elected another.
         let has_later_term = world.addresses().into_iter().any(|other| world.term(other) > Some(term));
-        self.judge_recovery(member, repairs, world.term(leader) == Some(term) && !has_later_term);
+        let has_same_leader = world.term(leader) == Some(term) && !has_later_term;
+        self.judge_recovery(member, repairs, has_same_leader && self.has_leader_counted_on(member, kept));
         Some(())
     }
 
@@ -92,12 +93,23 @@ impl<H: Host> Nemesis<H> {
         None
     }
 
+    /// Returns whether the leader has shown that it knows `member` to have entries after `kept`. Their acknowledgements
+    /// may have been lost on the way.
+    fn has_leader_counted_on(&self, member: Address, kept: LogFact) -> bool {
+        let Some(id) = self.world.id(member) else { return false };
+        self.world.record(|history| {
+            let mut to_member =
+                history.messages.iter().filter(|sent| sent.to == id.0 && sent.term == kept.term);
+            to_member.any(|sent| matches!(sent.fact, Fact::Heartbeat { commit, .. } if commit > kept.index))
+        })
+    }
+
     /// Checks that `member`, which has its lost entries again, got them by a repair. It had `repairs` before.
-    fn judge_recovery(&self, member: Address, repairs: u64, has_same_leader: bool) {
+    fn judge_recovery(&self, member: Address, repairs: u64, leader_knows: bool) {
         let world = &self.world;
         world.note_caught_up(member);
-        // A new leader does not know what the member had acknowledged.
-        if Excuse::UnnoticedLoss.applies(!has_same_leader) {
+        // Only a leader that got the member's acknowledgements can tell it what it has lost.
+        if Excuse::UnnoticedLoss.applies(!leader_knows) {
             return;
         }
         judged!("repair/unnoticed");
