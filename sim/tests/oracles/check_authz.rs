@@ -255,6 +255,12 @@ fn denying_a_permitted_request_is_a_violation() {
     let mut replaced = token.builder.clone();
     replaced.history.ups.push(Up { at: Micros(token.at - 5), member: 0, node: 2 });
     right(&replaced);
+    // Another member's restart matters only while this one lacks the login, and may relay the call.
+    let mut relayed = token.builder.clone();
+    relayed.history.boots.push(Boot::new(Micros(token.at - 5), 2, 1));
+    wrong(&relayed, "authz/token", "nothing had ended");
+    relayed.history.applied = vec![applied(2, 1)];
+    right(&relayed);
     token.refused(Some("root"), pb::MemberPromoteRequest { id: 3 }, Refusal::UserEmpty);
     wrong(&token.builder, "authz/nobody", "came from root");
     // A member keeps serving from its old state until it has built the new one from a snapshot.

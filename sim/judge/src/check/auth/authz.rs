@@ -345,8 +345,9 @@ impl<'a> Judge<'a> {
             return true;
         }
         let Some(nodes) = self.nodes.get(&op.member) else { return true };
-        // If users have changed, the relay target validates the token instead of the relaying member.
-        let may_decide = |node: &u64| nodes.contains(node) || self.facts.may_change(given, end);
+        // A relaying member leaves the token to its relay target if users have changed, or if it lacks the login.
+        let target_may_decide = self.facts.may_change(given, end) || !self.has_applied(token, op);
+        let may_decide = |node: &u64| nodes.contains(node) || target_may_decide;
         // A member forgets the token when it restarts, and never learns it if its entry arrives in a snapshot.
         let restarted = self.history.boots.iter().any(|boot| boot.at >= given && may_decide(&boot.node));
         // A replacement member at the same address does not know the token either.
