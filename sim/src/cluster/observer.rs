@@ -268,7 +268,7 @@ impl Observer {
     /// Records that a member, while starting, has replayed the entries up to `index` that its flushed backend lacked.
     pub fn replayed(&self, node: u64, index: u64, config: Option<Configuration>) {
         self.judge(node, |promises, _, _| {
-            promises.replayed(index, config);
+            promises.applied_during_start(node, index, config);
             Ok(())
         });
     }

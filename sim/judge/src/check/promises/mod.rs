@@ -172,9 +172,16 @@ impl Promises {
         Ok(())
     }
 
-    /// Records that a member applied the entries up to `index` during its start, before the oracle observed it.
-    /// `config` is its Raft configuration at that index.
+    /// Records that the member `node` applied the entries up to `index` during its start, before the oracle observed
+    /// it. `config` is its Raft configuration at that index.
     #[doc(hidden)]
+    pub fn applied_during_start(&mut self, node: u64, index: u64, config: Option<Configuration>) {
+        self.member(node).applied = index;
+        self.committed.note_applied(index, None, config);
+    }
+
+    #[doc(hidden)]
+    #[deprecated = "use `applied_during_start`, which also updates the member's applied index"]
     pub fn replayed(&mut self, index: u64, config: Option<Configuration>) {
         self.committed.note_applied(index, None, config);
     }
