@@ -111,6 +111,11 @@ fn a_pod_without_data_notices_members_whose_probes_are_held_up() {
 }
 
 #[test]
+fn a_member_that_restarts_right_after_a_long_join_is_not_removed() {
+    managed_stays_clean("restart-right-after-a-long-join.json", 1, "learner cut off");
+}
+
+#[test]
 fn pods_that_are_scaled_away_together_all_leave() {
     managed_stays_clean("shrink-from-five-to-one.json", 12, "shrink in two steps");
 }

@@ -395,6 +395,10 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             if step == Step::Retire {
                 return Ok(Some(StopReason::Removed));
             }
+            // Probes can take seconds. A member that has joined meanwhile must not be removed for missing them.
+            if matches!(step, Step::Remove(..)) && handle.members() != local.members {
+                continue;
+            }
             let change = change_for(handle, step).or_else(|| self.move_sole_member(handle, &local));
             if let Some(change) = change.filter(|_| !self.state().leaving) {
                 if !self.propose(handle, change).await {

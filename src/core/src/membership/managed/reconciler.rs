@@ -91,11 +91,19 @@ pub struct Reconciler {
     /// Whether the data directory was last used without managed membership, so that its earlier lists are unknown. It
     /// is cleared at the first decision, with a quorum, that finds no unlisted member to remove.
     adopting: bool,
-    unreachable_since: BTreeMap<NodeId, Instant>,
+    outages: BTreeMap<NodeId, Outage>,
     removed_since: Option<Instant>,
     /// Whether a linearizable read has succeeded since a leader first reported this member's removal. That shows that
     /// the leader belongs to a second cluster.
     is_removal_refuted: bool,
+}
+
+/// The time for which a member has been unreachable in each round of probes.
+#[derive(Clone, Debug)]
+struct Outage {
+    /// The member's record during that time.
+    member: Member,
+    since: Instant,
 }
 
 impl Local {
@@ -138,7 +146,7 @@ impl Reconciler {
             list,
             listed,
             adopting,
-            unreachable_since: BTreeMap::new(),
+            outages: BTreeMap::new(),
             removed_since: None,
             is_removal_refuted: false,
         }
@@ -175,7 +183,7 @@ impl Reconciler {
         let fine = |member: &Member| {
             member.id == local.id && !member.learner || local.connected.contains(&member.id)
         };
-        let timing = !self.unreachable_since.is_empty() || self.removed_since.is_some();
+        let timing = !self.outages.is_empty() || self.removed_since.is_some();
         !self.adopting && !timing && local.me().is_some() && local.members.iter().all(fine)
     }
 
@@ -244,11 +252,7 @@ impl Reconciler {
             return if now.since(since) >= REMOVED_MS { Step::Retire } else { Step::Idle };
         }
         let responds = |member: &Member| local.responds(member, reports);
-        let unreachable =
-            |member: &&Member| local.confirmed && !responds(member) && !local.connected.contains(&member.id);
-        let since =
-            |member: &Member| (member.id, self.unreachable_since.get(&member.id).copied().unwrap_or(now));
-        self.unreachable_since = local.members.iter().filter(unreachable).map(since).collect();
+        self.update_outages(now, local, reports);
         let Some(me) = local.me() else { return Step::Idle };
         if !has_quorum(local.voters(), responds) {
             return Step::Wait(explain_no_quorum(&self.list, &local.members, reports, responds));
@@ -275,8 +279,27 @@ impl Reconciler {
         removal.or_else(|| self.admit(now, local, reports)).unwrap_or(Step::Idle)
     }
 
+    /// Records which members this round of probes has found unreachable, and since when.
+    fn update_outages(&mut self, now: Instant, local: &Local, reports: &Reports) {
+        let earlier = std::mem::take(&mut self.outages);
+        if !local.confirmed {
+            return;
+        }
+        for member in &local.members {
+            if local.responds(member, reports) || local.connected.contains(&member.id) {
+                continue;
+            }
+            // A member that has published its URLs or promoted itself was running between two rounds.
+            let since = match earlier.get(&member.id) {
+                Some(outage) if outage.member == *member => outage.since,
+                _ => now,
+            };
+            self.outages.insert(member.id, Outage { member: member.clone(), since });
+        }
+    }
+
     fn is_long_unreachable(&self, now: Instant, member: &Member) -> bool {
-        self.unreachable_since.get(&member.id).is_some_and(|since| now.since(*since) >= UNREACHABLE_MS)
+        self.outages.get(&member.id).is_some_and(|outage| now.since(outage.since) >= UNREACHABLE_MS)
     }
 
     /// Returns the removal of an unreachable member that a scale-down has taken off `--initial-cluster`, if there is
@@ -284,7 +307,7 @@ impl Reconciler {
     fn remove_unlisted(&self, now: Instant, local: &Local, reports: &Reports) -> Option<Step> {
         let (listed, unlisted): (Vec<&Member>, Vec<&Member>) =
             local.members.iter().partition(|member| lists(&self.list, member));
-        let unreachable = |member: &Member| self.unreachable_since.contains_key(&member.id);
+        let unreachable = |member: &Member| self.outages.contains_key(&member.id);
         let peers = listed.iter().filter(|member| member.id != local.id);
         let peers: Option<Vec<_>> = peers.map(|member| report_of(reports, local.cluster, member)).collect();
         let all_managed = peers.as_ref().is_some_and(|peers| peers.iter().all(|peer| peer.managed.is_some()));
@@ -322,9 +345,8 @@ impl Reconciler {
             if added || !is_there || newcomer.joins != Some(local.cluster) || !is_expected(&self.list, urls) {
                 continue;
             }
-            let moved = |member: &Member| {
-                member.name == newcomer.name && self.unreachable_since.contains_key(&member.id)
-            };
+            let moved =
+                |member: &Member| member.name == newcomer.name && self.outages.contains_key(&member.id);
             let old = local.members.iter().find(|member| overlap(&member.peer_urls, urls) || moved(member));
             // The newcomer takes the id of a voter that never started.
             if old.is_some_and(|old| !old.learner && !old.is_started() && urls_of(old) == *urls) {

@@ -94,6 +94,18 @@ fn member_is_not_removed_if_unconfirmed_connected_or_added_manually() {
 }
 
 #[test]
+fn member_that_ran_between_two_rounds_gets_a_new_grace_period() {
+    let round = reports("2=runs/1 3=runs/1");
+    for (before, after) in [("4?~", "4*~"), ("4*~", "4*")] {
+        let (mut reconciler, mut local) = running(1, &format!("1*,2*,3*,{before}"), "1,2,3", "1,2,3");
+        reconciler.step(Instant(0), &local, &round);
+        local.members = members(&format!("1*,2*,3*,{after}"));
+        assert_eq!(describe(reconciler.step(Instant(UNREACHABLE_MS), &local, &round)), "Idle");
+        assert_eq!(describe(reconciler.step(Instant(2 * UNREACHABLE_MS), &local, &round)), "removes 4");
+    }
+}
+
+#[test]
 fn only_urls_of_replicas_in_the_same_stateful_set_are_expected() {
     let list = List::from([("db-0".to_owned(), vec!["https://db-0.db.team1.svc:2380".to_owned()])]);
     for (url, expected) in [
