@@ -40,6 +40,8 @@ const TAG_CRC: u8 = 2 << 3;
 const TAG_DATA: u8 = 3 << 3 | 2;
 const FIELD_DURABLE: u32 = 100;
 const FIELD_CHECK: u32 = 101;
+/// The field that [`TAG_CHECK`] reads as if only the first of its two bytes was written, and zeros follow.
+const FIELD_TORN_CHECK: u32 = FIELD_CHECK % 16;
 const TAG_DURABLE: u64 = (FIELD_DURABLE as u64) << 3;
 const TAG_CHECK: u64 = (FIELD_CHECK as u64) << 3 | 5;
 
@@ -55,6 +57,8 @@ pub(super) struct Record<'a> {
     /// Whether Kontiki wrote this record, and not etcd: it has Kontiki's per-record checksum, and that checksum is
     /// valid.
     pub by_kontiki: bool,
+    /// Whether a crash has torn Kontiki's write within the tag of the per-record checksum. The record's data are whole.
+    pub has_torn_check: bool,
 }
 
 /// The ways in which the frame of a WAL record can be damaged. Recovery uses them to tell a torn write from corruption.
@@ -150,7 +154,11 @@ impl Encoder {
         self.out[head..head + 8].copy_from_slice(&(len as u64 | flag << 56).to_le_bytes());
         self.out.resize(self.out.len() + pad as usize, 0);
         let durable = durable.filter(|_| self.stamped);
-        self.check_last(head, Record { kind, crc: self.chain, data, durable, by_kontiki: self.stamped });
+        let by_kontiki = self.stamped;
+        self.check_last(
+            head,
+            Record { kind, crc: self.chain, data, durable, by_kontiki, has_torn_check: false },
+        );
     }
 
     /// Asserts that the record just encoded, at offset `head` in the buffer, decodes to `written` as it will in
@@ -241,6 +249,7 @@ struct Fields<'a> {
     data: Option<&'a [u8]>,
     durable: Option<u64>,
     check: Option<u32>,
+    has_torn_check: bool,
 }
 
 fn parse(mut buf: &[u8]) -> Option<Fields<'_>> {
@@ -263,6 +272,10 @@ fn parse(mut buf: &[u8]) -> Option<Fields<'_>> {
                 fields.check = Some(u32::from_le_bytes(*check));
                 buf = rest;
             }
+            (FIELD_TORN_CHECK, WireType::ThirtyTwoBit) if buf == [0; 4] => {
+                fields.has_torn_check = true;
+                break;
+            }
             (tag, wire) => skip_field(wire, tag, &mut buf, DecodeContext::default()).ok()?,
         }
     }
@@ -280,7 +293,7 @@ fn checked(fields: Fields<'_>, seq: u64, offset: usize) -> Result<Record<'_>, &'
         None => false,
     };
     let durable = fields.durable.filter(|_| by_kontiki);
-    Ok(Record { kind, crc, data: fields.data, durable, by_kontiki })
+    Ok(Record { kind, crc, data: fields.data, durable, by_kontiki, has_torn_check: fields.has_torn_check })
 }
 
 /// Reads WAL records in order from the in-memory bytes of a segment, and verifies their checksums.

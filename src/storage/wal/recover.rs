@@ -153,7 +153,14 @@ impl Findings {
         let mut chain = (names[first].seq == 0).then_some(0);
         for name in names[first..].iter().copied() {
             let reader = SegmentReader::open(disk, &name.path(dir), name.seq, chain)?;
-            let mut pass = SegmentScan { dir, name, found: &mut found, durable: 0, has_metadata: false };
+            let mut pass = SegmentScan {
+                dir,
+                name,
+                found: &mut found,
+                durable: 0,
+                has_metadata: false,
+                has_torn_check: false,
+            };
             chain = Some(pass.run(reader, name == tail)?);
             let durable = pass.durable;
             found.durable = durable;
@@ -191,6 +198,8 @@ struct SegmentScan<'a> {
     /// Whether the segment's metadata record has been read. A segment gets its name only after its header is synced, so
     /// missing metadata means corruption.
     has_metadata: bool,
+    /// Whether the last valid record is Kontiki's, but has lost the checksum that would prove it.
+    has_torn_check: bool,
 }
 
 impl SegmentScan<'_> {
@@ -241,7 +250,8 @@ impl SegmentScan<'_> {
         if durable > end as u64 {
             return Err(self.corrupt(end, &format!("{what} (the first {durable} bytes were synced)")));
         }
-        let torn = self.found.by_kontiki || matches!(damage, Damage::Cut | Damage::Hole);
+        let torn =
+            self.found.by_kontiki || self.has_torn_check || matches!(damage, Damage::Cut | Damage::Hole);
         if !torn {
             return Err(self.corrupt(end, what));
         }
@@ -289,6 +299,7 @@ impl SegmentScan<'_> {
             }
         }
         self.found.by_kontiki = record.by_kontiki;
+        self.has_torn_check = record.has_torn_check;
         if let Some(durable) = record.durable {
             if durable > offset as u64 {
                 return Err(self.corrupt(offset, "synced offset is beyond its own record"));

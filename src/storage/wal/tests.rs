@@ -288,6 +288,31 @@ fn record_checksum_covers_segment_position_and_durable_offset() {
     assert!(read(&forged, 5).is_err(), "another offset");
 }
 
+/// A crash may tear each sector of a write at any byte, and so two records in a row.
+#[test]
+fn any_two_tears_in_consecutive_records_are_a_torn_tail() {
+    let whole = fixture("wal-0.wal");
+    let mut reader = Reader::new(&whole, 0, None);
+    while reader.next().expect("sound").is_some() {}
+    let synced = reader.offset;
+    let mut encoder = Encoder::new(0, synced as u64, reader.chain.expect("it has records"));
+    let mut ends = Vec::new();
+    for _ in 0..3 {
+        encoder.push(Kind::Crc, None, Some(synced as u64));
+        ends.push(encoder.out.len());
+    }
+    for first_tear in ends[0]..ends[1] {
+        for second_tear in ends[1]..ends[2] {
+            let mut written = encoder.out.clone();
+            written[first_tear..ends[1]].fill(0);
+            written[second_tear..].fill(0);
+            let bytes = [&whole[..synced], &written].concat();
+            let read = super::survey(&etcds(&bytes), &dir());
+            assert!(read.is_ok(), "tears at {first_tear} and {second_tear}: {read:?}");
+        }
+    }
+}
+
 /// Appends one etcd-style record with the given `kind` and `data` to the fixture `wal-0`, and returns the result of
 /// opening that WAL.
 fn with_one_more(kind: Kind, data: &[u8]) -> Result<super::Recovered, Fault> {
