@@ -88,6 +88,14 @@ impl<'a, H: Host> Waiter<'a, H> {
         read_queue_key(&self.client, leader, &self.name, self.lease).await
     }
 
+    /// Returns whether the waiter's key and the holder's are both in the queue. If another client has deleted the
+    /// holder's key, the waiter may have acquired the lock, and then rightly keeps its key.
+    async fn waits_behind_holder(&self) -> bool {
+        let Some(leader) = self.world.leader() else { return false };
+        let holder = read_queue_key(&self.client, leader, &self.name, 0).await;
+        matches!(holder, QueueKey::Queued(_)) && matches!(self.read_key().await, QueueKey::Queued(_))
+    }
+
     /// Returns whether `process` still serves, and has learned that the waiter is in the queue with `key`.
     fn is_responsible(&self, process: Process, key: &Kv) -> bool {
         self.world.is_in_service(self.member, process)
@@ -116,8 +124,7 @@ impl<'a, H: Host> Waiter<'a, H> {
                 world.host.sleep(POLL_INTERVAL).await;
             }
         };
-        if world.eventually(deletion).await.is_none() && matches!(self.read_key().await, QueueKey::Queued(_))
-        {
+        if world.eventually(deletion).await.is_none() && self.waits_behind_holder().await {
             world.fail(format!(
                 "endpoint/failed-lock: member {} leaves {:?} in the queue",
                 self.member, key.key

@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// The first client number for the clients that keep using one auth token and never log in again.
-const STALE_TOKEN_CLIENTS: u32 = 100_000;
+const STALE_TOKEN_CLIENTS: u32 = 120_000;
 
 /// The number of requests that a client sends with an auth token that may have been invalidated.
 const TOKEN_USES: usize = 6;

@@ -161,7 +161,8 @@ async fn compact_under_a_reader<H: Host>(world: &World<H>, client: &Client<H>, m
             Ok(Scan::Continue)
         })
     });
-    let rows = rows + ((READERS + 1) * KEYS) as Micros;
+    // A compaction reads each row to hash it, and may read it again to learn its size.
+    let rows = 2 * rows + ((READERS + 1) * KEYS) as Micros;
     if !matches!(counted, Some(Ok(()))) || rows * world.knobs.read > COMPACTION_MAX {
         return Excuse::SlowCompaction.count();
     }

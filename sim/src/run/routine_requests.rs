@@ -9,6 +9,7 @@ use kontiki::{error::Refusal, server::api::MemberApi as _, wire::etcdserverpb as
 
 use super::{
     availability::{leader_without_relays, leads},
+    early_end::relays_end,
     liveness::CHECK_TIMEOUT,
 };
 use crate::{
@@ -65,6 +66,10 @@ impl<H: Host> Operator<'_, H> {
         self.promote(learner).await?;
         self.voters.push(learner);
         self.settle().await?;
+        // The burst may have made a slow member relay to the leader, and a relayed write fails with its target.
+        if !relays_end(self.world).await {
+            return None;
+        }
         self.voters.retain(|voter| *voter != leader);
         self.demand(self.voter(), pb::MemberRemoveRequest { id: self.world.id(leader)?.0 }).await?;
         // The leader transfers its leadership first, so that the cluster waits for no election timeout.
