@@ -78,7 +78,8 @@ async fn round<H: Host>(proxies: &Proxies<H>) -> Option<()> {
 
 /// Waits until `wrong` returns no violation, and fails the run with that violation if the proxy stays idle or keeps
 /// calling the cluster for too long. Time does not count as idle while `is_owed` says that the cluster has yet to send
-/// events. Returns `None` if an upstream request fails meanwhile.
+/// events. Returns `None` if an upstream request fails meanwhile, or a proxy replaces a lost leasing session: the keys
+/// of that session stay held until its lease expires.
 async fn demand<H: Host>(
     site: &Site<H>,
     is_owed: impl Fn() -> bool,
@@ -89,9 +90,10 @@ async fn demand<H: Host>(
         (traffic.failures, traffic.calls, traffic.in_flight)
     };
     let ((failed, called, _), mut idle) = (traffic(), 0);
+    let known_sessions = site.traffic().sessions.len();
     while let Some(wrong) = wrong() {
         let (failures, calls, in_flight) = traffic();
-        if failures > failed {
+        if failures > failed || site.traffic().sessions.len() > known_sessions {
             return None;
         }
         if idle > IDLE_MAX || calls > called + CALLS_MAX {
