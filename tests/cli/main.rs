@@ -4,6 +4,7 @@
 #![cfg(not(madsim))]
 #![allow(clippy::disallowed_types, clippy::disallowed_methods, reason = "real processes, files and time")]
 
+mod bench;
 mod ctl2;
 mod ctl_cli;
 mod ctl_lock;

@@ -77,7 +77,13 @@ impl Shared {
     }
 
     /// Records an operation's latency, measured from `due`, or its error in `tally`. Pauses briefly after an error.
-    async fn note(&self, tally: &mut Tally, kind: &'static str, due: Instant, outcome: Result<(), Status>) {
+    pub async fn note(
+        &self,
+        tally: &mut Tally,
+        kind: &'static str,
+        due: Instant,
+        outcome: Result<(), Status>,
+    ) {
         self.ended.fetch_add(1, Ordering::Relaxed);
         match outcome {
             Ok(()) => tally.done(kind, due.elapsed()),
@@ -105,7 +111,7 @@ pub async fn key_values(shared: Arc<Shared>, channel: Channel, number: u64) -> T
             Load::Mixed { read_percent, serializable } if random.below(100) < u64::from(read_percent) => {
                 ("range", range(shared, &channel, 1, serializable, &mut random).await)
             }
-            Load::Put | Load::Mixed { .. } | Load::Watch | Load::KeepAlive => {
+            Load::Put | Load::Mixed { .. } | Load::Watch | Load::KeepAlive | Load::Kubernetes { .. } => {
                 let key = shared.keys.get(shared.keys.choose(1, &mut random));
                 ("put", put(&mut client, key, shared.value.clone()).await)
             }

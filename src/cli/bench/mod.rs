@@ -16,6 +16,7 @@
 
 mod clients;
 mod keys;
+mod kubernetes;
 pub(super) mod options;
 mod raw;
 mod report;
@@ -103,6 +104,7 @@ async fn measure(options: BenchOptions) -> Result<Report, String> {
     let bar = progress(shared.clone());
     let tally = match shared.options.load {
         Load::Watch => watch_load(&shared, &channels).await?,
+        Load::Kubernetes { compact_every } => kubernetes_load(&shared, &channels, compact_every).await?,
         Load::KeepAlive => {
             gather((0..common.clients).map(|at| clients::keep_alive(shared.clone(), share(&channels, at))))
                 .await
@@ -183,6 +185,25 @@ async fn watch_load(shared: &Arc<Shared>, channels: &[Channel]) -> Result<Tally,
     let _ = expect.send(Some(written));
     tally.merge(events.await.map_err(|error| error.to_string())?);
     Ok(tally)
+}
+
+/// Runs the `kubernetes` workload, which ends early if the watches of a connection fail.
+async fn kubernetes_load(
+    shared: &Arc<Shared>,
+    channels: &[Channel],
+    compact_every: u32,
+) -> Result<Tally, String> {
+    let mut watches: JoinSet<_> = channels.iter().cloned().map(kubernetes::watch_all_kinds).collect();
+    let clients = (0..shared.options.common.clients)
+        .map(|at| kubernetes::run_client(shared.clone(), share(channels, at), at as u64, compact_every));
+    tokio::select! {
+        biased;
+        tally = gather(clients) => Ok(tally),
+        Some(ended) = watches.join_next() => {
+            let Err(status) = ended.map_err(|error| error.to_string())?;
+            Err(status.message().to_string())
+        }
+    }
 }
 
 /// Spawns a task that draws a progress bar for the run. Returns `None` if standard error is not a terminal.

@@ -51,6 +51,12 @@ pub enum Load {
         #[arg(long)]
         serializable: bool,
     },
+    /// Sends the requests of a Kubernetes API server: compare-and-swap, gets, lists, leases and watches.
+    Kubernetes {
+        /// Compact the whole store's history each time it has grown by this many revisions; 0 for never.
+        #[arg(long, default_value_t = 0)]
+        compact_every: u32,
+    },
 }
 
 /// Options common to all workloads.
@@ -137,10 +143,13 @@ impl BenchOptions {
         let group = match self.load {
             Load::TxnPut { txn_ops } => txn_ops,
             Load::Range { range_keys, .. } => range_keys,
-            Load::Put | Load::Watch | Load::KeepAlive | Load::Mixed { .. } => 1,
+            Load::Put | Load::Watch | Load::KeepAlive | Load::Mixed { .. } | Load::Kubernetes { .. } => 1,
         };
         if group == 0 || group > common.key_space_size {
             return Err("--txn-ops and --range-keys are between 1 and --key-space-size".into());
+        }
+        if common.fill && matches!(self.load, Load::Kubernetes { .. }) {
+            return Err("the workload kubernetes creates its own keys, and takes no --fill".into());
         }
         Ok(())
     }
@@ -154,6 +163,7 @@ impl BenchOptions {
             Load::Watch => "watch",
             Load::KeepAlive => "keep-alive",
             Load::Mixed { .. } => "mixed",
+            Load::Kubernetes { .. } => "kubernetes",
         }
     }
 }
