@@ -41,6 +41,16 @@ var kubernetesHeadlines = []headline{
 	{"peak resident memory", "peak resident memory", mebibytes},
 }
 
+var everydayHeadlines = []headline{
+	{"CPU", "all", cpuTime},
+	{"bytes written", "all", writtenTotal},
+	{"resident memory", "all", residentMemory},
+	{"CPU", "quiet day", cpuRate},
+	{"CPU while idle", "idle", cpuRate},
+	{"bytes written", "quiet day", writtenRate},
+	{"resident memory", "quiet day", residentMemory},
+}
+
 func chartPanels(summaries []*summary) (panels []*panel) {
 	// Setups that differ only in the number of members share a panel.
 	type key struct {
@@ -53,6 +63,9 @@ func chartPanels(summaries []*summary) (panels []*panel) {
 		if !ok || s.Simultaneous { // the chart's unit is etcd
 			return
 		}
+		if s.isWithinNoise(h.row, h.column) {
+			ratio = 1
+		}
 		k := key{s.setup, subject}
 		k.Members = 0
 		if known[k] == nil {
@@ -61,7 +74,12 @@ func chartPanels(summaries []*summary) (panels []*panel) {
 		}
 		known[k].set(h.label, s.Members, ratio)
 	}
-	// The two panels of small requests are first, so that they stand side by side.
+	// The control plane and the quiet day stand side by side, and so do the two panels of small requests.
+	for _, s := range summaries {
+		for _, h := range everydayHeadlines {
+			add(s, "", h)
+		}
+	}
 	for _, s := range summaries {
 		for _, l := range loads {
 			if s.Objects == 0 {

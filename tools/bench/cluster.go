@@ -38,8 +38,9 @@ type cluster struct {
 	disks   map[int]*disk // nil unless syncs are to be delayed
 	network *network      // nil unless a link is to be cut
 
-	rootPassword string // empty unless auth is enabled
-	separateWAL  bool   // the WAL is outside the data directory
+	rootPassword  string // empty unless auth is enabled
+	separateWAL   bool   // the WAL is outside the data directory
+	isLikeKubeadm bool   // peers use TLS too, and the third port is for probes
 
 	barrier      barrier       // nil unless another build runs at the same time
 	quietTimeout time.Duration // the limit for one wait for quiet
@@ -71,6 +72,13 @@ func (c *cluster) httpAddr(i int) string   { return fmt.Sprint("127.0.0.1:", c.p
 func (c *cluster) peerURL(i int) string {
 	if c.network != nil {
 		return "http://" + c.httpAddr(i)
+	}
+	return c.listenPeerURL(i)
+}
+
+func (c *cluster) listenPeerURL(i int) string {
+	if c.isLikeKubeadm {
+		return "https://" + c.peerAddr(i)
 	}
 	return "http://" + c.peerAddr(i)
 }
@@ -127,9 +135,11 @@ func (c *cluster) start(i, size int, state string) error {
 	}
 	command := slices.Concat(c.server.command, c.identity(i, size), []string{
 		"--listen-client-urls", c.clientURL(i), "--advertise-client-urls", c.clientURL(i),
-		"--listen-peer-urls", "http://" + c.peerAddr(i), "--initial-cluster-state", state, "--log-level", "error",
+		"--listen-peer-urls", c.listenPeerURL(i), "--initial-cluster-state", state, "--log-level", "error",
 	}, c.flags, c.server.flags)
-	if c.tls != nil {
+	if c.isLikeKubeadm {
+		command = append(command, "--listen-metrics-urls", "http://"+c.httpAddr(i))
+	} else if c.tls != nil {
 		// As etcd recommends: on a TLS port that it shares with HTTP, it serves gRPC much more slowly.
 		command = append(command, "--listen-client-http-urls", "https://"+c.httpAddr(i))
 	}

@@ -98,10 +98,19 @@ func (s *store) recordSize(row string, mib float64) { s.run.record(row, figures{
 // timed records a row with the time of `work`, the members' CPU time and memory, and the figures that `work` adds.
 // CPU time and memory include the wait for quiet after `work`.
 func (s *store) timed(ctx context.Context, row string, work func(figures) error) error {
+	f, _, err := s.measure(ctx, row, work)
+	if err == nil {
+		s.run.record(row, f)
+	}
+	return err
+}
+
+// measure returns the figures of `timed`, and the cost from which they come.
+func (s *store) measure(ctx context.Context, row string, work func(figures) error) (figures, phaseCost, error) {
 	f := figures{}
 	cost, err := s.cluster.measurePhase(ctx, s.run, row, f, func() error { return work(f) })
 	if err != nil {
-		return err
+		return nil, cost, err
 	}
 	if _, ok := f[elapsed]; !ok {
 		f[elapsed] = cost.seconds
@@ -109,13 +118,16 @@ func (s *store) timed(ctx context.Context, row string, work func(figures) error)
 	f[cpuTime], f[backgroundCPU] = cost.cpu, cost.backgroundCPU
 	f[peakMemory] = s.cluster.sum((*process).takePeak)
 	s.peak = max(s.peak, f[peakMemory])
-	s.run.record(row, f)
-	return nil
+	return f, cost, nil
 }
 
 // timedWithWriter is timed, with the longest latency of a client that writes steadily meanwhile.
 func (s *store) timedWithWriter(ctx context.Context, row string, work func() error) error {
-	return s.timed(ctx, row, func(f figures) error {
+	return s.timed(ctx, row, s.withWriter(ctx, work))
+}
+
+func (s *store) withWriter(ctx context.Context, work func() error) func(figures) error {
+	return func(f figures) error {
 		begin := time.Now()
 		stop, longest := make(chan struct{}), make(chan time.Duration)
 		go func() { longest <- s.writeUntil(ctx, stop) }()
@@ -124,7 +136,7 @@ func (s *store) timedWithWriter(ctx context.Context, row string, work func() err
 		close(stop)
 		f[maxLatency] = milliseconds(<-longest)
 		return err
-	})
+	}
 }
 
 // writeUntil completes its last write after `stop`. A write that fails counts with the time that it took.

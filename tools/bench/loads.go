@@ -51,7 +51,7 @@ var loads = []load{
 }
 
 func loadNames() []string {
-	return slices.Concat([]string{kubernetesLoad}, requestLoadNames(), []string{neighbourLoad, faultsLoad, agingLoad})
+	return slices.Concat([]string{controlPlaneLoad, quietDayLoad, kubernetesLoad}, requestLoadNames(), []string{neighbourLoad, faultsLoad, agingLoad})
 }
 
 func requestLoadNames() (names []string) {

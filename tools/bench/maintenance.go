@@ -18,14 +18,35 @@ import (
 
 const idleTime = 30 * time.Second
 
-func (s *store) compact(ctx context.Context) error { return s.timeCompaction(ctx, "compact") }
+func (s *store) compact(ctx context.Context) error {
+	return s.timeCompaction(ctx, "compact and free the space")
+}
 
+// timeCompaction measures until the space is free. Kontiki frees it in the background, so the time includes that work.
 func (s *store) timeCompaction(ctx context.Context, row string) error {
-	last := s.lastRevision()
-	return s.timedWithWriter(ctx, row, func() error {
-		_, err := s.apis[0].Compact(ctx, last, clientv3.WithCompactPhysical())
+	f, cost, err := s.measure(ctx, row, s.withWriter(ctx, func() error { return s.compactAndFree(ctx) }))
+	if err != nil {
 		return err
-	})
+	}
+	f[elapsed] += cost.backgroundSeconds
+	s.run.record(row, f)
+	return nil
+}
+
+// compactAndFree compacts all history. etcd needs a defragmentation of each member to free the space.
+func (s *store) compactAndFree(ctx context.Context) error {
+	if _, err := s.apis[0].Compact(ctx, s.lastRevision(), clientv3.WithCompactPhysical()); err != nil {
+		return err
+	}
+	if s.run.Server != etcdName {
+		return nil
+	}
+	for member := range s.Members {
+		if _, err := s.apis[0].Defragment(ctx, s.cluster.clientURL(member)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // compactUpdates compacts exactly as many revisions as there are updates. No watcher or compaction runs beside those.
@@ -41,7 +62,7 @@ func (s *store) compactUpdates(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return s.timeCompaction(ctx, "compact those updates")
+	return s.timeCompaction(ctx, "compact those updates and free the space")
 }
 
 func (s *store) idle(ctx context.Context) error {

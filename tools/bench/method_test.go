@@ -93,7 +93,7 @@ func TestBaselineReplacesEtcdInThreeRounds(t *testing.T) {
 	for i, r := range runs {
 		runs[i].Rows = []row{{"put", figures{cpuPerOperation: cpu[r.Server]}}}
 	}
-	wantContains(t, markdown(summarize(runs)), "| put | 8.00 / 2.00 / **0.25** |",
+	wantContains(t, markdown(summarize(runs)), "| put | 8.00 ±0% / 2.00 ±0% / **0.25** |",
 		"baseline / Kontiki / **ratio**, medians of 3 runs. Both builds ran at the same time.\n")
 	if len(chartPanels(summarize(runs))) > 0 {
 		t.Error("the chart shows the baseline as etcd")

@@ -14,7 +14,11 @@ var oneShotClient = &http.Client{Transport: &http.Transport{DisableKeepAlives: t
 
 // httpGet returns the body of member i's response, which must have status 200.
 func (c *cluster) httpGet(ctx context.Context, i int, path string) (string, error) {
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, c.clientURL(i)+path, nil)
+	return getOnce(ctx, c.clientURL(i)+path)
+}
+
+func getOnce(ctx context.Context, url string) (string, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
 	if err != nil {
 		return "", err
 	}
@@ -25,7 +29,7 @@ func (c *cluster) httpGet(ctx context.Context, i int, path string) (string, erro
 	defer response.Body.Close()
 	body, err := io.ReadAll(response.Body)
 	if err == nil && response.StatusCode != http.StatusOK {
-		err = fmt.Errorf("%s of member %s: %s: %s", path, memberName(i), response.Status, body)
+		err = fmt.Errorf("%s: %s: %s", url, response.Status, body)
 	}
 	return string(body), err
 }

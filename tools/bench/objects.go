@@ -59,18 +59,25 @@ func (s *store) concurrently(ctx context.Context, n int, f figures, send func(co
 	return err
 }
 
-// write creates or updates an object by compare-and-swap, as an API server does.
+// compareAndSwap creates or updates a key as an API server does, and returns the revision of that write.
+func compareAndSwap(ctx context.Context, api *clientv3.Client, key string, lastRevision int64, value string) (int64, error) {
+	response, err := api.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", lastRevision)).
+		Then(clientv3.OpPut(key, value)).Else(clientv3.OpGet(key)).Commit()
+	if err != nil {
+		return 0, err
+	}
+	if !response.Succeeded {
+		return 0, fmt.Errorf("%s is not at revision %d of its last write", key, lastRevision)
+	}
+	return response.Header.Revision, nil
+}
+
 func (s *store) write(ctx context.Context, api *clientv3.Client, object int) error {
-	key := objectKey(object)
-	response, err := api.Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(key), "=", s.revisions[object])).
-		Then(clientv3.OpPut(key, objectValue(s.Size))).Else(clientv3.OpGet(key)).Commit()
+	revision, err := compareAndSwap(ctx, api, objectKey(object), s.revisions[object], objectValue(s.Size))
 	if err != nil {
 		return err
 	}
-	if !response.Succeeded {
-		return fmt.Errorf("%s is not at revision %d of its last write", key, s.revisions[object])
-	}
-	s.revisions[object] = response.Header.Revision
+	s.revisions[object] = revision
 	return nil
 }
 

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"log"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -40,6 +41,8 @@ type options struct {
 	objects, size, updates  int
 	batch                   int
 	neighbourKeys           int
+	minutes, nodes          int
+	kubernetes              string // the directory of its programs
 	years                   float64
 	duration, timeout       time.Duration
 	maxDuration             time.Duration
@@ -77,7 +80,7 @@ func parseOptions(args []string) (*options, error) {
 	flags.StringVar(&o.baseline, "baseline", "", "`path` of another build of Kontiki, which replaces etcd and runs at the same time as -kontiki")
 	flags.StringVar(&o.etcdFlags, "etcd-flags", "", "more `flags` for etcd, separated by spaces")
 	flags.StringVar(&o.kontikiFlags, "kontiki-flags", "", "more `flags` for Kontiki, separated by spaces")
-	loads := flags.String("loads", strings.Join(loadNames(), ","), "`list` of loads; \"requests\" is all but kubernetes, neighbour, faults and aging")
+	loads := flags.String("loads", strings.Join(loadNames(), ","), "`list` of loads; \"requests\" is those of small requests")
 	members := flags.String("members", "1,3", "`list` of cluster sizes; faults and aging always have 3")
 	flags.IntVar(&o.rounds, "rounds", defaultRounds, "runs of each load on each server; aging has one")
 	flags.DurationVar(&o.duration, "duration", 3*time.Second, "shortest measured time of a load of small requests, and beside each neighbour")
@@ -90,6 +93,9 @@ func parseOptions(args []string) (*options, error) {
 	flags.IntVar(&o.batch, "batch", 0, "kubernetes: create so many objects in each transaction, up to 128; 0 for compare-and-swap")
 	flags.IntVar(&o.updates, "updates", 60_000, "kubernetes: number of updates")
 	flags.IntVar(&o.neighbourKeys, "keys", 200_000, "neighbour: number of keys that are listed and deleted")
+	flags.IntVar(&o.minutes, "minutes", 2, "quiet-day: measured minutes, with one compaction in each")
+	flags.IntVar(&o.nodes, "nodes", 100, "control-plane: number of Nodes, each with 15 Pods")
+	flags.StringVar(&o.kubernetes, "kubernetes", "", "control-plane: `directory` of kube-apiserver, kube-controller-manager and kube-scheduler")
 	flags.Float64Var(&o.years, "years", 1, "aging: scale of the load; a year has 100,000 compactions")
 	scenarios := flags.String("scenarios", "all",
 		"faults: `list` of faults (killed, restarted, frozen, disk-stalled, disk-slow, link-cut), roles (leader, follower) or FAULT/ROLE")
@@ -109,7 +115,23 @@ func parseOptions(args []string) (*options, error) {
 		o.scenarios = chosen
 	}
 	serversErr := o.findServers(*etcd, *kontiki, func(path string) []string { return []string{path} })
-	return o, errors.Join(loadsErr, phasesErr, scenariosErr, o.parseMembers(*members), o.checkNumbers(), serversErr)
+	kubernetesErr := o.prepareControlPlane(*loads == flags.Lookup("loads").DefValue)
+	return o, errors.Join(loadsErr, phasesErr, scenariosErr, kubernetesErr, o.checkEverydaySizes(), o.parseMembers(*members), o.checkNumbers(), serversErr)
+}
+
+// prepareControlPlane finds Kubernetes' programs if they are needed. Without them, a run of all loads leaves that one out.
+func (o *options) prepareControlPlane(runsAllLoads bool) error {
+	if !slices.Contains(o.loads, controlPlaneLoad) {
+		return nil
+	}
+	directory, err := findKubernetes(o.kubernetes)
+	if err != nil && runsAllLoads && o.kubernetes == "" {
+		log.Printf("bench: the load %s is left out: %v", controlPlaneLoad, err)
+		o.loads = slices.DeleteFunc(o.loads, func(load string) bool { return load == controlPlaneLoad })
+		return nil
+	}
+	o.kubernetes = directory
+	return err
 }
 
 func parseFlags(flags *flag.FlagSet, args []string) error {
@@ -152,6 +174,13 @@ func (o *options) checkNumbers() error {
 	}
 	if o.maxDuration < 0 || o.quietTimeout < quietIntervals*quietInterval {
 		return fmt.Errorf("-max-duration must not be negative, and -quiet-timeout must be at least %v", quietIntervals*quietInterval)
+	}
+	return nil
+}
+
+func (o *options) checkEverydaySizes() error {
+	if o.minutes < 1 || o.nodes < 1 {
+		return errors.New("-minutes and -nodes must be positive")
 	}
 	return nil
 }
@@ -209,6 +238,10 @@ func (o *options) setup(load string, members int) setup {
 	switch load {
 	case kubernetesLoad:
 		s.Objects, s.Size, s.Updates, s.Batch = o.objects, o.size, o.updates, o.batch
+	case quietDayLoad:
+		s.Minutes = o.minutes
+	case controlPlaneLoad:
+		s.Nodes = o.nodes
 	case neighbourLoad:
 		s.NeighbourKeys = o.neighbourKeys
 	case faultsLoad:

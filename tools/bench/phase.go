@@ -8,9 +8,10 @@ import (
 
 // A phaseCost is what one measured phase took, in seconds.
 type phaseCost struct {
-	seconds       float64 // without the wait for quiet
-	cpu           float64 // of all members, including backgroundCPU
-	backgroundCPU float64 // during the wait for quiet
+	seconds           float64 // without the wait for quiet
+	cpu               float64 // of all members, including backgroundCPU
+	backgroundCPU     float64 // during the wait for quiet
+	backgroundSeconds float64 // until the end of the last busy interval of that wait
 }
 
 // measurePhase runs `work`, and then waits for quiet. If `work` adds latencies to f, the probe's longest oversleep is added too.
@@ -33,7 +34,9 @@ func (c *cluster) measurePhase(ctx context.Context, r *run, name string, f figur
 		f[oversleep] = milliseconds(longest)
 	}
 	cost.cpu = c.sum((*process).cpu) - cpuBefore
-	cost.backgroundCPU, err = c.awaitQuiet(ctx, r, name)
+	background, err := c.awaitQuiet(ctx, r, name)
+	cost.backgroundCPU = background.cpu
+	cost.backgroundSeconds = background.seconds
 	cost.cpu += cost.backgroundCPU
 	return cost, err
 }

@@ -43,14 +43,14 @@ func (w *quietWait) backgroundCPU(idleRate float64) float64 {
 	return max(0, w.busy.cpu-idleRate*w.busy.seconds)
 }
 
-// awaitQuiet waits until the cluster is quiet, and returns the CPU seconds of its background work. If the wait reaches
+// awaitQuiet waits until the cluster is quiet, and returns the time and the CPU of its background work. If the wait reaches
 // -quiet-timeout, the run goes on, and its report names the phase `after`.
-func (c *cluster) awaitQuiet(ctx context.Context, r *run, after string) (cpu float64, err error) {
+func (c *cluster) awaitQuiet(ctx context.Context, r *run, after string) (background cpuSpan, err error) {
 	var w quietWait
 	for deadline := time.Now().Add(c.quietTimeout); !w.isQuiet() && time.Now().Before(deadline); {
 		interval, busiest, err := c.sampleCPU(ctx)
 		if err != nil {
-			return 0, err
+			return cpuSpan{}, err
 		}
 		w.add(interval, busiest)
 	}
@@ -60,7 +60,7 @@ func (c *cluster) awaitQuiet(ctx context.Context, r *run, after string) (cpu flo
 		r.NotQuietAfter = append(r.NotQuietAfter, after)
 		log.Printf("  %s is not quiet %v after %q; raise -quiet-timeout", r.Server, c.quietTimeout, after)
 	}
-	return w.backgroundCPU(c.idleRate), c.barrier.wait(ctx)
+	return cpuSpan{w.busy.seconds, w.backgroundCPU(c.idleRate)}, c.barrier.wait(ctx)
 }
 
 // finishPreparation waits for quiet after work that is not measured, so that no row pays for that work.

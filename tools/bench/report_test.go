@@ -55,12 +55,43 @@ etcd / Kontiki / **ratio**, medians of 2 to 3 runs. Figures from fewer than 3 ru
 
 | load | CPU µs/op |
 |---|---|
-| put | 2,000 / 60.0 / **0.03** |
+| put | 2,000 ±200% / 60.0 ±33% / **0.03** |
 
 `
 	if got := markdown(summarize(runs)); got != want {
 		t.Errorf("got:\n%s\nwant:\n%s", got, want)
 	}
+}
+
+func TestOverlappingRangesAreNoDifference(t *testing.T) {
+	summaries := summarize([]run{putRun(etcdName, 1, 90), putRun(etcdName, 1, 110), putRun(kontikiName, 1, 60), putRun(kontikiName, 1, 100)})
+	wantContains(t, markdown(summaries), "| put | 100 ±10% / 80.0 ±25% / same |")
+	if ratio := chartPanels(summaries)[0].lines[0].ratios[1]; ratio != 1 {
+		t.Errorf("the chart shows %v", ratio)
+	}
+}
+
+func TestEverydayLoadsHaveTheirOwnTablesAndComeFirst(t *testing.T) {
+	text := markdown(summarize([]run{
+		putRun(kontikiName, 1, 5),
+		{Setup: setup{Members: 3, Minutes: 2, WaitsForQuiet: true}, Server: kontikiName, Rows: []row{{"idle", figures{cpuRate: 4}}}},
+		{Setup: setup{Members: 1, Nodes: 100, WaitsForQuiet: true}, Server: kontikiName, Rows: []row{{"all", figures{writtenTotal: 7}}}},
+	}))
+	wantContains(t, text, "### A control plane: 100 Nodes and 1,500 Pods, 1 member",
+		"| phase | written MiB |\n|---|---|\n| all | 7.00 |\n\n### A quiet day: 2 min, 3 members", "| idle | 4.00 |\n\n### Requests")
+}
+
+func TestControlPlaneWithoutKubernetesIsLeftOutOnlyIfNobodyNamedIt(t *testing.T) {
+	t.Setenv("PATH", t.TempDir())
+	t.Setenv("KONTIKI_CACHE", t.TempDir())
+	o, err := parseCommand([]string{"-kontiki", "/bin/true"})
+	if err != nil || slices.Contains(o.loads, controlPlaneLoad) || !slices.Contains(o.loads, quietDayLoad) {
+		t.Errorf("got the loads %v and %v", o.loads, err)
+	}
+	if _, err = parseCommand([]string{"-kontiki", "/bin/true", "-loads", controlPlaneLoad}); err == nil {
+		t.Fatal("the load is accepted")
+	}
+	wantContains(t, err.Error(), "kube-apiserver is not in", "-kubernetes")
 }
 
 func TestOtherServerFlagsGetTheirOwnTableAndNoRatio(t *testing.T) {

@@ -23,6 +23,11 @@ const (
 	peakMemory      column = "peak anonymous MiB"
 	mebibytes       column = "MiB"
 
+	cpuRate      column = "CPU ms/s"
+	wakeUpRate   column = "wake-ups/s"
+	writtenRate  column = "written KiB/s"
+	writtenTotal column = "written MiB"
+
 	backgroundCPU column = "background CPU s" // the part of a row's CPU that was used in the wait for quiet
 	sampleCount   column = "samples"          // the number of latencies
 	oversleep     column = "oversleep ms"     // the longest of the probe for freezes
@@ -42,6 +47,7 @@ const (
 
 var columns = []column{
 	throughput, cpuPerOperation, elapsed, cpuTime, backgroundCPU, p50, p99, maxLatency, sampleCount, oversleep,
+	cpuRate, wakeUpRate, writtenRate, writtenTotal,
 	residentMemory, peakMemory, mebibytes, neighbourThroughput,
 	writePause, slowestRequest, failedRequests, lostLeases, watchPause, missedEvents,
 	beforeAging, afterAging,
@@ -70,7 +76,9 @@ type setup struct {
 	Objects       int     `json:"objects,omitempty"` // of the kubernetes load
 	Keys          int     `json:"keys,omitempty"`    // of the restart load
 	NeighbourKeys int     `json:"neighbour_keys,omitempty"`
-	Years         float64 `json:"years,omitempty"` // of the aging load
+	Years         float64 `json:"years,omitempty"`   // of the aging load
+	Minutes       int     `json:"minutes,omitempty"` // of the quiet-day load
+	Nodes         int     `json:"nodes,omitempty"`   // of the control-plane load
 	Faults        bool    `json:"faults,omitempty"`
 	Updates       int     `json:"updates,omitempty"`
 	Batch         int     `json:"batch,omitempty"`

@@ -22,7 +22,8 @@ type cell struct {
 	server string
 }
 
-// summarize groups runs by setup: the kubernetes load by size, the small requests, the neighbours, the faults, and then aging.
+// summarize groups runs by setup: the control plane, the quiet day, the kubernetes load by size, the small requests, the
+// neighbours, the faults, and then aging.
 func summarize(runs []run) (summaries []*summary) {
 	names := loadNames()
 	runs = slices.SortedStableFunc(slices.Values(runs), func(a, b run) int {
@@ -36,6 +37,9 @@ func summarize(runs []run) (summaries []*summary) {
 		summaries[i].add(r)
 	}
 	slices.SortStableFunc(summaries, func(a, b *summary) int {
+		if order := cmp.Or(cmp.Compare(b.Nodes, a.Nodes), cmp.Compare(b.Minutes, a.Minutes)); order != 0 {
+			return order
+		}
 		if a.Years != b.Years {
 			return cmp.Compare(a.Years, b.Years)
 		}
@@ -100,13 +104,16 @@ func (s *summary) median(row string, c column, server string) (value float64, ok
 	return (sorted[(n-1)/2] + sorted[n/2]) / 2, true
 }
 
+func (s *summary) referenceServer() string {
+	if s.Simultaneous {
+		return baselineName
+	}
+	return etcdName
+}
+
 // ratio is Kontiki's median over etcd's, or over the baseline's.
 func (s *summary) ratio(row string, c column) (value float64, ok bool) {
-	other := etcdName
-	if s.Simultaneous {
-		other = baselineName
-	}
-	reference, _ := s.median(row, c, other)
+	reference, _ := s.median(row, c, s.referenceServer())
 	kontiki, ok := s.median(row, c, kontikiName)
 	return kontiki / reference, ok && reference > 0 && c.hasRatio()
 }

@@ -14,6 +14,8 @@ func markdown(summaries []*summary) string {
 		switch {
 		case s.Years > 0:
 			out.WriteString(s.agingTable())
+		case s.Minutes > 0 || s.Nodes > 0:
+			out.WriteString(s.table("phase", columns))
 		case s.Faults:
 			out.WriteString(s.table("scenario", columns))
 		case s.NeighbourKeys > 0:
@@ -32,6 +34,12 @@ func markdown(summaries []*summary) string {
 }
 
 func (s setup) title() string {
+	if s.Nodes > 0 {
+		return fmt.Sprintf("A control plane: %s Nodes and %s Pods", thousands(s.Nodes), thousands(s.Nodes*podsPerNode))
+	}
+	if s.Minutes > 0 {
+		return fmt.Sprintf("A quiet day: %d min", s.Minutes)
+	}
 	if s.Years > 0 {
 		return fmt.Sprintf("Aging: %s keys of %s, %.0f days", thousands(agingKeys), byteSize(s.Size), s.Years*daysPerYear)
 	}
@@ -142,7 +150,7 @@ func (s *summary) cellText(row string, c column) string {
 	for _, server := range s.servers() {
 		part := "–"
 		if value, ok := s.median(row, c, server); ok {
-			part, empty = c.format(value), false
+			part, empty = c.format(value)+s.spreadText(row, c, server), false
 		}
 		parts = append(parts, part)
 	}
@@ -150,7 +158,11 @@ func (s *summary) cellText(row string, c column) string {
 		return ""
 	}
 	if ratio, ok := s.ratio(row, c); ok {
-		parts = append(parts, "**"+ratioText(ratio)+"**")
+		text := "**" + ratioText(ratio) + "**"
+		if s.isWithinNoise(row, c) {
+			text = "same"
+		}
+		parts = append(parts, text)
 	}
 	return strings.Join(parts, " / ")
 }

@@ -35,10 +35,15 @@ func (c *cluster) enableTLS() error {
 		return err
 	}
 	certPEM := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certDER})
-	keyPEM := pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: keyDER})
-	certFile, keyFile := filepath.Join(c.dir, "cert.pem"), filepath.Join(c.dir, "key.pem")
-	c.flags = append(c.flags, "--cert-file", certFile, "--key-file", keyFile)
+	c.flags = append(c.flags, "--cert-file", c.certFile(), "--key-file", c.keyFile())
 	c.tls = &tls.Config{RootCAs: x509.NewCertPool()}
 	c.tls.RootCAs.AppendCertsFromPEM(certPEM)
-	return errors.Join(os.WriteFile(certFile, certPEM, 0o600), os.WriteFile(keyFile, keyPEM, 0o600))
+	return errors.Join(writePEM(c.certFile(), "CERTIFICATE", certDER), writePEM(c.keyFile(), "PRIVATE KEY", keyDER))
+}
+
+func (c *cluster) certFile() string { return filepath.Join(c.dir, "cert.pem") }
+func (c *cluster) keyFile() string  { return filepath.Join(c.dir, "key.pem") }
+
+func writePEM(path, kind string, der []byte) error {
+	return os.WriteFile(path, pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der}), 0o600)
 }
