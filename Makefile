@@ -29,6 +29,9 @@ LINKED = link="$$(tools/link-flags $(2))"; mapfile -t flags <<<"$$link"; \
 	$(BUILD) "compiling the release binary" cargo rustc --locked --profile $(1) --bin kontiki -- "$${flags[@]}"
 RELEASE = $(SETUP); $(call LINKED,release,dynamic)
 STATIC = $(call SETUP,--optimized); $(call LINKED,static,static)
+PROFILED = $(call SETUP,--optimized); binary="$$(tools/build-profiled $(if $(PROFILE),"$(PROFILE)"))"
+# Sets $$binary to BINARY, else to a new build of `make build`.
+GIVEN_OR_RELEASE = $(if $(BINARY),$(SETUP); binary="$(or $(realpath $(BINARY)),$(error BINARY names no file))",$(RELEASE); binary="$$CARGO_TARGET_DIR/release/kontiki")
 
 # In a target directory of its own: with madsim nearly every crate is another.
 SIM = CARGO_TARGET_DIR="$$CARGO_TARGET_DIR-sim" RUSTFLAGS="--cfg madsim"
@@ -187,18 +190,18 @@ zoo: ## Plant historic bugs one by one, and count those that the simulator finds
 ##@ Long runs
 .PHONY: bench small-disk conformance judges clients chaos upgrade fuzz mutants
 
-bench: ## Beside real etcd, with Go: make bench [ETCD=/path/to/etcd] [BENCH="-members 1 -loads put,get"]
-	etcd="$(or $(ETCD),$$(tools/build-etcd))"; $(RELEASE); \
+bench: ## Beside real etcd, with Go: make bench [BINARY=FILE] [ETCD=/path/to/etcd] [BENCH="-members 1 -loads put,get"]
+	etcd="$(or $(ETCD),$$(tools/build-etcd))"; $(GIVEN_OR_RELEASE); \
 	results="$$CARGO_TARGET_DIR/bench/$$(date +%Y%m%d-%H%M%S)"; mkdir -p "$${results%/*}"; \
-	exec tools/bench/run -etcd "$$etcd" -kontiki "$$CARGO_TARGET_DIR/release/kontiki" -json "$$results.json" -svg "$$results.svg" $(BENCH)
+	exec tools/bench/run -etcd "$$etcd" -kontiki "$$binary" -json "$$results.json" -svg "$$results.svg" $(BENCH)
 
 small-disk: ## Three members on volumes little larger than their data, with Go: make small-disk [SMALL_DISK="-fs xfs -recovery"] [BINARY=FILE]; as root
 	$(if $(BINARY),,$(RELEASE);) exec tools/bench/run small-disk -kontiki "$(or $(BINARY),$$CARGO_TARGET_DIR/release/kontiki)" $(SMALL_DISK)
 
-conformance: ## etcd's and Kubernetes' own tests, with Go: make conformance [SUITE="common e2e kubernetes robustness"] [TESTS=REGEX]
-	$(RELEASE); k="$$CARGO_TARGET_DIR/release/kontiki"; cd tests/go; worse=0; \
+conformance: ## etcd's and Kubernetes' own tests, with Go: make conformance [BINARY=FILE] [SUITE="common e2e kubernetes robustness"] [TESTS=REGEX]
+	$(GIVEN_OR_RELEASE); cd tests/go; worse=0; \
 	for suite in $(or $(SUITE),common e2e kubernetes robustness); do \
-	go run . -server "$$k" -ctl "$$k" -utl "$$k" -out "$$CARGO_TARGET_DIR/judges" "$$suite" '$(TESTS)' || worse=1; done; exit $$worse
+	go run . -server "$$binary" -ctl "$$binary" -utl "$$binary" -out "$$CARGO_TARGET_DIR/judges" "$$suite" '$(TESTS)' || worse=1; done; exit $$worse
 
 # The deprecated name of `conformance`.
 judges: conformance
@@ -223,10 +226,13 @@ mutants: ## Mutation testing of kontiki-core: make mutants [MUTANTS="raft lease/
 	fuzz/mutants $(MUTANTS)
 
 ##@ Releases
-.PHONY: static dist
+.PHONY: static profiled dist
 
-static: ## Build the binary of a release, linked statically and with all of RocksDB optimized, and print its path
+static: ## Build a binary that is linked statically and has all of RocksDB optimized, and print its path
 	$(STATIC); echo "$$CARGO_TARGET_DIR/static/kontiki"
 
-dist: ## Pack the binary of `make static` as an archive, a Debian package, an RPM and an image: make dist [DIST=target/dist] [BINARY=FILE]
-	tools/dist --check; $(if $(BINARY),,$(STATIC);) tools/dist "$(or $(BINARY),$$CARGO_TARGET_DIR/static/kontiki)" "$(DIST)"
+profiled: ## Build the binary of a release: that of `make static`, optimized with a profile. Print its path: make profiled [PROFILE=FILE]
+	$(PROFILED); echo "$$binary"
+
+dist: ## Pack the binary of `make profiled` as an archive, a Debian package, an RPM and an image: make dist [DIST=target/dist] [PROFILE=FILE] [BINARY=FILE]
+	tools/dist --check; $(if $(BINARY),tools/dist "$(BINARY)" "$(DIST)" $(if $(PROFILE),"$(PROFILE)"),$(PROFILED); tools/dist "$$binary" "$(DIST)" "$$binary.profdata")

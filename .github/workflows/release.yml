@@ -22,7 +22,7 @@ jobs:
     # This job runs the dependencies' code, so it can neither sign nor publish.
     permissions:
       contents: read
-    timeout-minutes: 180
+    timeout-minutes: 240
     strategy:
       fail-fast: false
       matrix:
