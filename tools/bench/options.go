@@ -116,7 +116,7 @@ func parseOptions(args []string) (*options, error) {
 	}
 	serversErr := o.findServers(*etcd, *kontiki, func(path string) []string { return []string{path} })
 	kubernetesErr := o.prepareControlPlane(*loads == flags.Lookup("loads").DefValue)
-	return o, errors.Join(loadsErr, phasesErr, scenariosErr, kubernetesErr, o.checkEverydaySizes(), o.parseMembers(*members), o.checkNumbers(), serversErr)
+	return o, errors.Join(loadsErr, phasesErr, scenariosErr, kubernetesErr, o.parseMembers(*members), o.checkNumbers(), serversErr)
 }
 
 // prepareControlPlane finds Kubernetes' programs if they are needed. Without them, a run of all loads leaves that one out.
@@ -169,18 +169,14 @@ func (o *options) checkNumbers() error {
 	if min(o.rounds, o.size, o.updates, o.neighbourKeys, o.port) < 1 || min(o.duration, o.timeout) <= 0 {
 		return errors.New("-rounds, -size, -updates, -keys, -port, -duration and -timeout must be positive")
 	}
+	if o.minutes < 1 || o.nodes < 1 {
+		return errors.New("-minutes and -nodes must be positive")
+	}
 	if !(o.years > 0) {
 		return errors.New("-years must be positive")
 	}
 	if o.maxDuration < 0 || o.quietTimeout < quietIntervals*quietInterval {
 		return fmt.Errorf("-max-duration must not be negative, and -quiet-timeout must be at least %v", quietIntervals*quietInterval)
-	}
-	return nil
-}
-
-func (o *options) checkEverydaySizes() error {
-	if o.minutes < 1 || o.nodes < 1 {
-		return errors.New("-minutes and -nodes must be positive")
 	}
 	return nil
 }
