@@ -85,22 +85,20 @@ async fn demand<H: Host>(
     is_owed: impl Fn() -> bool,
     wrong: impl Fn() -> Option<String>,
 ) -> Option<()> {
-    let traffic = || {
-        let traffic = site.traffic();
-        (traffic.failures, traffic.calls, traffic.in_flight)
-    };
-    let ((failed, called, _), mut idle) = (traffic(), 0);
-    let known_sessions = site.traffic().sessions.len();
+    let before = site.traffic().clone();
+    let mut idle = 0;
     while let Some(wrong) = wrong() {
-        let (failures, calls, in_flight) = traffic();
-        if failures > failed || site.traffic().sessions.len() > known_sessions {
+        let now = site.traffic().clone();
+        if now.failures > before.failures || now.sessions.len() > before.sessions.len() {
             return None;
         }
-        if idle > IDLE_MAX || calls > called + CALLS_MAX {
+        if idle > IDLE_MAX || now.calls > before.calls + CALLS_MAX {
             site.world.fail(wrong);
             return std::future::pending().await;
         }
-        idle += if in_flight > 0 || is_owed() { 0 } else { POLL_INTERVAL };
+        if now.in_flight == 0 && !is_owed() {
+            idle += POLL_INTERVAL;
+        }
         site.world.host.sleep(POLL_INTERVAL).await;
     }
     Some(())

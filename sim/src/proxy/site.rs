@@ -46,7 +46,7 @@ pub(super) struct Site<H: Host> {
 
 /// Counters and routing state for the traffic from all proxies to the cluster. The liveness checks use them to tell a
 /// stalled proxy from a slow cluster.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Traffic {
     /// If set, the only member to which the proxies may connect. The liveness checks set it to the leader.
     pub pinned: Option<Address>,

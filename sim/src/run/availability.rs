@@ -12,8 +12,8 @@ use kontiki::{
 };
 
 use super::{
-    early_end::relays_end,
     liveness::{CHECK_TIMEOUT, live_voters},
+    preconditions::relays_end,
 };
 use crate::{
     base::units::{Address, Micros},

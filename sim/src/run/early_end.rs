@@ -65,21 +65,6 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
     rests
 }
 
-/// Waits until no member relays its clients' requests, and returns `false` if that takes longer than `WITHIN`. A member
-/// keeps relaying for a while after it has recovered, and the final checks need healthy members.
-pub(super) async fn relays_end<H: Host>(world: &World<H>) -> bool {
-    let until = world.host.now() + WITHIN;
-    let relays = |member| world.net.has_relayed(member, world.host.now());
-    while world.living().into_iter().any(relays) {
-        if Excuse::UnfinishedCheck.applies(world.host.now() >= until) {
-            return false;
-        }
-        world.probe.count("relay: outlasted the faults");
-        world.host.sleep(POLL_INTERVAL).await;
-    }
-    true
-}
-
 /// Whether no client waits for a cleanup, no lease is left, and each live voter has streams to the others, has finished
 /// its background work, and accepts a write.
 async fn is_idle<H: Host>(world: &World<H>, client: &Client<H>) -> bool {

@@ -23,6 +23,7 @@ mod leaderless;
 mod liveness;
 mod lost;
 mod power_losses;
+mod preconditions;
 mod prologue;
 mod quiet;
 mod resources;

@@ -9,8 +9,8 @@ use kontiki::{error::Refusal, server::api::MemberApi as _, wire::etcdserverpb as
 
 use super::{
     availability::{leader_without_relays, leads},
-    early_end::relays_end,
     liveness::CHECK_TIMEOUT,
+    preconditions::relays_end,
 };
 use crate::{
     base::{
