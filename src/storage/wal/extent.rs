@@ -17,7 +17,11 @@ use std::{
 
 use bytes::Buf as _;
 
-use super::{frame::Damage, segment, segment_reader::SegmentReader};
+use super::{
+    frame::{Author, Damage},
+    segment,
+    segment_reader::SegmentReader,
+};
 use crate::{
     error::Fault,
     storage::{Disk, DiskFile, OpenMode, Paths, read_all, remove_durably},
@@ -133,7 +137,7 @@ pub(crate) fn is_replaced_by_etcd(disk: &impl Disk, paths: &Paths) -> Result<boo
     while (reader.offset as u64) < until
         && let Ok(Some(record)) = reader.next()?
     {
-        is_etcds = !record.by_kontiki;
+        is_etcds = record.author == Author::Etcd;
     }
     // Kontiki's records may follow a damaged one.
     Ok(is_etcds && reader.furthest_durable(reader.used()?)? == 0)

@@ -40,8 +40,6 @@ const TAG_CRC: u8 = 2 << 3;
 const TAG_DATA: u8 = 3 << 3 | 2;
 const FIELD_DURABLE: u32 = 100;
 const FIELD_CHECK: u32 = 101;
-/// The field that [`TAG_CHECK`] reads as if only the first of its two bytes was written, and zeros follow.
-const FIELD_TORN_CHECK: u32 = FIELD_CHECK % 16;
 const TAG_DURABLE: u64 = (FIELD_DURABLE as u64) << 3;
 const TAG_CHECK: u64 = (FIELD_CHECK as u64) << 3 | 5;
 
@@ -54,11 +52,19 @@ pub(super) struct Record<'a> {
     /// The durable offset: how many bytes of the segment were synced when this record was written. `None` unless the
     /// record has this field and a valid per-record checksum.
     pub durable: Option<u64>,
-    /// Whether Kontiki wrote this record, and not etcd: it has Kontiki's per-record checksum, and that checksum is
-    /// valid.
-    pub by_kontiki: bool,
-    /// Whether a crash has torn Kontiki's write within the tag of the per-record checksum. The record's data are whole.
-    pub has_torn_check: bool,
+    pub author: Author,
+}
+
+/// The program that wrote a WAL record, as far as the record shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Author {
+    /// The record has no field beyond etcd's three.
+    Etcd,
+    /// The record has Kontiki's per-record checksum, and that checksum is valid.
+    Kontiki,
+    /// The record has a field that etcd does not write, but no per-record checksum. A crash leaves such a record if it
+    /// tears Kontiki's write behind the data.
+    Unknown,
 }
 
 /// The ways in which the frame of a WAL record can be damaged. Recovery uses them to tell a torn write from corruption.
@@ -154,11 +160,8 @@ impl Encoder {
         self.out[head..head + 8].copy_from_slice(&(len as u64 | flag << 56).to_le_bytes());
         self.out.resize(self.out.len() + pad as usize, 0);
         let durable = durable.filter(|_| self.stamped);
-        let by_kontiki = self.stamped;
-        self.check_last(
-            head,
-            Record { kind, crc: self.chain, data, durable, by_kontiki, has_torn_check: false },
-        );
+        let author = if self.stamped { Author::Kontiki } else { Author::Etcd };
+        self.check_last(head, Record { kind, crc: self.chain, data, durable, author });
     }
 
     /// Asserts that the record just encoded, at offset `head` in the buffer, decodes to `written` as it will in
@@ -249,13 +252,15 @@ struct Fields<'a> {
     data: Option<&'a [u8]>,
     durable: Option<u64>,
     check: Option<u32>,
-    has_torn_check: bool,
+    /// Whether the record has any field beyond etcd's three.
+    is_extended: bool,
 }
 
 fn parse(mut buf: &[u8]) -> Option<Fields<'_>> {
     let mut fields = Fields::default();
     while !buf.is_empty() {
         let (tag, wire) = decode_key(&mut buf).ok()?;
+        fields.is_extended |= tag > 3;
         match (tag, wire) {
             (1, WireType::Varint) => fields.kind = decode_varint(&mut buf).ok()?,
             (2, WireType::Varint) => fields.crc = decode_varint(&mut buf).ok()?,
@@ -272,10 +277,6 @@ fn parse(mut buf: &[u8]) -> Option<Fields<'_>> {
                 fields.check = Some(u32::from_le_bytes(*check));
                 buf = rest;
             }
-            (FIELD_TORN_CHECK, WireType::ThirtyTwoBit) if buf == [0; 4] => {
-                fields.has_torn_check = true;
-                break;
-            }
             (tag, wire) => skip_field(wire, tag, &mut buf, DecodeContext::default()).ok()?,
         }
     }
@@ -287,13 +288,14 @@ fn parse(mut buf: &[u8]) -> Option<Fields<'_>> {
 fn checked(fields: Fields<'_>, seq: u64, offset: usize) -> Result<Record<'_>, &'static str> {
     let kind = Kind::from_number(fields.kind).ok_or("unknown record type")?;
     let crc = u32::try_from(fields.crc).map_err(|_| "record checksum is out of range")?;
-    let by_kontiki = match fields.check {
-        Some(found) if found == check(seq, offset as u64, kind, crc, fields.durable) => true,
+    let author = match fields.check {
+        Some(found) if found == check(seq, offset as u64, kind, crc, fields.durable) => Author::Kontiki,
         Some(_) => return Err("per-record checksum mismatch"),
-        None => false,
+        None if fields.is_extended => Author::Unknown,
+        None => Author::Etcd,
     };
-    let durable = fields.durable.filter(|_| by_kontiki);
-    Ok(Record { kind, crc, data: fields.data, durable, by_kontiki, has_torn_check: fields.has_torn_check })
+    let durable = if author == Author::Kontiki { fields.durable } else { None };
+    Ok(Record { kind, crc, data: fields.data, durable, author })
 }
 
 /// Reads WAL records in order from the in-memory bytes of a segment, and verifies their checksums.

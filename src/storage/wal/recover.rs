@@ -9,7 +9,7 @@ use std::path::Path;
 
 use super::{
     Identity,
-    frame::{Damage, Kind, Record},
+    frame::{Author, Damage, Kind, Record},
     segment::{self, Name},
     segment_reader::SegmentReader,
     stored::{Location, StoredLog},
@@ -100,8 +100,8 @@ pub(super) struct Findings {
     /// The highest durable offset recorded in the last WAL segment: the number of its bytes that are known to have been
     /// synced.
     pub durable: u64,
-    /// Whether Kontiki, and not etcd, wrote the last valid record of the WAL.
-    pub by_kontiki: bool,
+    /// Who wrote the last valid record of the WAL.
+    pub last_author: Author,
     pub torn: Option<Torn>,
     /// The index of the most recently written entry in the WAL, or of a later snapshot record if that is higher. It is
     /// used to locate damage in error messages.
@@ -146,21 +146,14 @@ impl Findings {
             end: 0,
             chain: 0,
             durable: 0,
-            by_kontiki: false,
+            last_author: Author::Etcd,
             torn: None,
             last: Index(0),
         };
         let mut chain = (names[first].seq == 0).then_some(0);
         for name in names[first..].iter().copied() {
             let reader = SegmentReader::open(disk, &name.path(dir), name.seq, chain)?;
-            let mut pass = SegmentScan {
-                dir,
-                name,
-                found: &mut found,
-                durable: 0,
-                has_metadata: false,
-                has_torn_check: false,
-            };
+            let mut pass = SegmentScan { dir, name, found: &mut found, durable: 0, has_metadata: false };
             chain = Some(pass.run(reader, name == tail)?);
             let durable = pass.durable;
             found.durable = durable;
@@ -198,8 +191,6 @@ struct SegmentScan<'a> {
     /// Whether the segment's metadata record has been read. A segment gets its name only after its header is synced, so
     /// missing metadata means corruption.
     has_metadata: bool,
-    /// Whether the last valid record is Kontiki's, but has lost the checksum that would prove it.
-    has_torn_check: bool,
 }
 
 impl SegmentScan<'_> {
@@ -250,8 +241,7 @@ impl SegmentScan<'_> {
         if durable > end as u64 {
             return Err(self.corrupt(end, &format!("{what} (the first {durable} bytes were synced)")));
         }
-        let torn =
-            self.found.by_kontiki || self.has_torn_check || matches!(damage, Damage::Cut | Damage::Hole);
+        let torn = self.found.last_author != Author::Etcd || matches!(damage, Damage::Cut | Damage::Hole);
         if !torn {
             return Err(self.corrupt(end, what));
         }
@@ -298,8 +288,7 @@ impl SegmentScan<'_> {
                 self.found.snapshot_records.push(snapshot);
             }
         }
-        self.found.by_kontiki = record.by_kontiki;
-        self.has_torn_check = record.has_torn_check;
+        self.found.last_author = record.author;
         if let Some(durable) = record.durable {
             if durable > offset as u64 {
                 return Err(self.corrupt(offset, "synced offset is beyond its own record"));

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::frame::{self, Damage, Kind, Reader, Record};
+use super::frame::{self, Author, Damage, Kind, Reader, Record};
 use crate::{
     error::Fault,
     knob::Knob,
@@ -77,7 +77,7 @@ impl<F: DiskFile> SegmentReader<F> {
         for at in (damaged..end).step_by(8) {
             if let Some((record, length)) = self.file.unverified(self.seq, at)? {
                 (self.offset, self.chain) = (at + length, Some(record.crc));
-                return Ok((at == damaged && record.by_kontiki).then_some(record.kind));
+                return Ok((at == damaged && record.author == Author::Kontiki).then_some(record.kind));
             }
         }
         self.offset = end.next_multiple_of(8);
@@ -97,7 +97,8 @@ impl<F: DiskFile> SegmentReader<F> {
                 return Ok(None);
             }
         }
-        let found = self.file.unverified(self.seq, next)?.filter(|(record, _)| record.by_kontiki);
+        let found =
+            self.file.unverified(self.seq, next)?.filter(|(record, _)| record.author == Author::Kontiki);
         let Some((record, length)) = found else { return Ok(None) };
         (self.offset, self.chain) = (next + length, Some(record.crc));
         Ok(Some(record))

@@ -13,7 +13,7 @@ use super::{
     Identity,
     content::Content,
     extent::missing_end,
-    frame::{Encoder, Kind},
+    frame::{Author, Encoder, Kind},
     salvage::identity,
     segment::{self, Name},
     segment_reader::SegmentReader,
@@ -86,7 +86,9 @@ impl Suffix {
             let used = reader.used().ok().filter(|used| *used > 0)?;
             while reader.offset < used {
                 match reader.next().ok()? {
-                    Ok(Some(record)) if record.by_kontiki => run.take(Content::of(record)?, applied),
+                    Ok(Some(record)) if record.author == Author::Kontiki => {
+                        run.take(Content::of(record)?, applied)
+                    }
                     // Only Kontiki's per-record checksum proves that a record is at its original position.
                     Ok(Some(_)) => run = IntactRecords::default(),
                     Ok(None) | Err(_) => {

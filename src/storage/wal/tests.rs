@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{
     Identity, RECORD_MAX, Wal, WalOptions,
-    frame::{Damage, Encoder, Kind, LARGE_RECORD, Reader},
+    frame::{Author, Damage, Encoder, Kind, LARGE_RECORD, Reader},
     segment::Name,
     segment_reader::SegmentReader,
 };
@@ -63,7 +63,7 @@ fn round_trip(name: &str, seq: u64) {
         assert_eq!(record.kind, kind_of(expected["type"].as_str().expect("type")));
         assert_eq!(format!("{:08x}", record.crc), expected["crc"]);
         assert_eq!(record.data.map(<[u8]>::to_vec), expected["data_hex"].as_str().map(unhex));
-        assert!(!record.by_kontiki && record.durable.is_none());
+        assert!(record.author == Author::Etcd && record.durable.is_none());
         let data = record.data.map(|data| recode(record.kind, data));
         encoder.push(record.kind, data.as_deref(), None);
     }
@@ -274,10 +274,9 @@ fn without_durable_offsets_an_empty_sector_inside_a_record_is_torn() {
 fn record_checksum_covers_segment_position_and_durable_offset() {
     let mut encoder = Encoder::new(5, 0, 0);
     encoder.push(Kind::Crc, None, Some(0));
-    let read = |bytes: &[u8], seq| {
-        Reader::new(bytes, seq, None).next().map(|record| record.map(|(_, r)| r.by_kontiki))
-    };
-    assert_eq!(read(&encoder.out, 5), Ok(Some(true)));
+    let read =
+        |bytes: &[u8], seq| Reader::new(bytes, seq, None).next().map(|record| record.map(|(_, r)| r.author));
+    assert_eq!(read(&encoder.out, 5), Ok(Some(Author::Kontiki)));
     assert!(read(&encoder.out, 6).is_err(), "another segment");
     let mut moved = Encoder::new(5, 64, 0);
     moved.push(Kind::Crc, None, Some(0));

@@ -11,7 +11,7 @@ use prost::Message as _;
 use super::{
     Identity, RECORD_MAX, RECORD_OVERHEAD, Recovered, StoredLog, WalOptions,
     extent::Extent,
-    frame::{Encoder, Kind},
+    frame::{Author, Encoder, Kind},
     recover::{self, Findings},
     segment::{self, Name},
 };
@@ -235,9 +235,9 @@ impl<D: Disk> Wal<D> {
         }
         self.tail.sync().map_err(fault)?;
         self.disk.sync_dir(&self.dir).map_err(fault)?;
-        if !found.by_kontiki {
-            // etcd wrote the last record, and Kontiki's rule for a torn tail applies from here on. So first durably
-            // mark where that begins.
+        if found.last_author != Author::Kontiki {
+            // Kontiki's rule for a torn tail applies from here on, and the last record does not show that. So first
+            // durably mark where the rule begins.
             let mut batch = self.encoder();
             batch.push(Kind::Crc, None, Some(self.durable));
             self.write(batch)?;
