@@ -93,8 +93,7 @@ pub async fn run_client(shared: Arc<Shared>, channel: Channel, number: u64, comp
         mod_revisions: BTreeMap::new(),
         revision: 0,
         next_compaction: None,
-        lease: 0,
-        lease_granted: None,
+        lease: None,
     };
     let compacts = number == 0 && compact_every > 0;
     let mut tally = Tally::new();
@@ -124,8 +123,13 @@ struct Client {
     revision: i64,
     /// The revision to which this client compacts next.
     next_compaction: Option<i64>,
-    lease: i64,
-    lease_granted: Option<Instant>,
+    lease: Option<Lease>,
+}
+
+/// The lease to which a client attaches objects.
+struct Lease {
+    id: i64,
+    granted_at: Instant,
 }
 
 impl Client {
@@ -213,13 +217,16 @@ impl Client {
 
     /// Returns a lease that is not about to expire. The leases are never renewed.
     async fn fresh_lease(&mut self) -> Result<i64, Status> {
-        if self.lease_granted.is_none_or(|granted| granted.elapsed() > LEASE_REUSE) {
-            let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL, id: 0 };
-            let granted = LeaseClient::new(self.channel.clone()).lease_grant(grant).await?;
-            self.lease = granted.into_inner().id;
-            self.lease_granted = Some(Instant::now());
+        if let Some(lease) = &self.lease
+            && lease.granted_at.elapsed() <= LEASE_REUSE
+        {
+            return Ok(lease.id);
         }
-        Ok(self.lease)
+        let grant = pb::LeaseGrantRequest { ttl: LEASE_TTL, id: 0 };
+        let granted = LeaseClient::new(self.channel.clone()).lease_grant(grant).await?;
+        let id = granted.into_inner().id;
+        self.lease = Some(Lease { id, granted_at: Instant::now() });
+        Ok(id)
     }
 
     /// Returns whether the store has advanced by `revisions` since the revision of the next compaction.
