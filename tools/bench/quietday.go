@@ -31,6 +31,9 @@ const (
 	// The interval of compactions. The other intervals divide it.
 	dayCycle = time.Minute
 
+	// When clients pause, Kontiki refreshes member/snap/db once. That belongs to their writes, and not to idling.
+	pauseBeforeIdle = 10 * time.Second
+
 	// The requests of this many cycles fill a WAL segment. So they also include a snapshot, a flush and a check of the data.
 	cyclesOfOneSegment = 80
 )
@@ -68,6 +71,9 @@ func runQuietDay(ctx context.Context, c *cluster, r *run) error {
 	}
 	r.record("quiet day", c.ratesSince(before, time.Duration(r.Setup.Minutes)*dayCycle))
 
+	if err := sleep(ctx, pauseBeforeIdle); err != nil {
+		return err
+	}
 	if err := c.finishPreparation(ctx, r); err != nil {
 		return err
 	}
