@@ -33,6 +33,26 @@ struct Pinned {
     scenario: Scenario,
 }
 
+/// How many other seeds are tried for a plan that has lost its situation.
+const OTHER_SEEDS: u64 = 100;
+
+/// Says how to mend a plan that has lost its situation. Any change of the server's timing can cause that, and the same
+/// steps and faults often reach it again with another seed.
+fn advise(mut scenario: Scenario, reaches: &[String], run: fn(&Scenario, bool) -> Verdict) -> String {
+    for _ in 0..OTHER_SEEDS {
+        scenario.plan.seed += 1;
+        let seed = scenario.plan.seed;
+        let verdict = run(&scenario, false);
+        if !verdict.is_clean() {
+            return format!("With the seed {seed} it fails: {:?}", verdict.violations);
+        }
+        if reaches.iter().all(|event| verdict.reaches(event)) {
+            return format!("Set its seed to {seed}");
+        }
+    }
+    "Find it anew with `sim run --reaching`".into()
+}
+
 /// Runs each pinned plan in the fixture directory `folder`. Fails with a list of all plans that have a violation or
 /// don't reach their events.
 fn stay_clean(folder: &str, run: fn(&Scenario, bool) -> Verdict) {
@@ -47,12 +67,14 @@ fn stay_clean(folder: &str, run: fn(&Scenario, bool) -> Verdict) {
         if !verdict.is_clean() {
             return Some(format!("{name}: {:?}", verdict.violations));
         }
-        (reaches.is_empty() || !reaches.iter().all(|event| verdict.reaches(event))).then(|| {
-            format!(
-                "{name} must reach its situation, {reaches:?}. It has {:?} {:?}",
-                verdict.counts, verdict.outcomes
-            )
-        })
+        if reaches.is_empty() {
+            return Some(format!("{name} must list the events that it reaches"));
+        }
+        let missed: Vec<&String> = reaches.iter().filter(|event| !verdict.reaches(event)).collect();
+        if missed.is_empty() {
+            return None;
+        }
+        Some(format!("{name} no longer reaches {missed:?}. {}", advise(scenario, &reaches, run)))
     };
     let failures: Vec<String> = plans.iter().filter_map(judge).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
