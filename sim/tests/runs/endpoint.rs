@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use serde_json::{Value, json};
 use sim::{
+    cluster::probe::Event,
     plan::{Scenario, swarm::Swarm},
     run::{self, Verdict},
 };
@@ -62,6 +63,37 @@ fn each_final_check_passes_on_both_drivers() {
         for run in [on_event_loop, on_madsim] {
             passes(run, healthy_with(&json!({ "checks": [check] })), rule);
         }
+    }
+}
+
+/// The health checks of an idle cluster must wake no member but the follower that gets a read index.
+#[test]
+fn health_checks_leave_with_heartbeats() {
+    const SECOND: u64 = 1_000_000;
+    let scenario = healthy_with(&json!({ "calm_from": 20 * SECOND }));
+    let verdict = run::storm_scenario(&scenario, true);
+    assert!(verdict.is_clean(), "{:?}", verdict.violations);
+
+    // The times and senders of the messages of one kind, in ten idle seconds.
+    let sent = |wanted: &str| {
+        let mut found = Vec::new();
+        for traced in &verdict.trace {
+            if let Event::Send { from, kind, .. } = &traced.event
+                && kind == wanted
+                && (8 * SECOND..18 * SECOND).contains(&traced.at)
+            {
+                found.push((traced.at, *from));
+            }
+        }
+        found
+    };
+    assert_eq!(sent("Heartbeat").len(), 200, "each tick sends one heartbeat to each follower");
+
+    let replies = sent("HeartbeatReply");
+    let checks = sent("ReadIndex");
+    assert!(checks.len() >= 80, "each follower checks four times a second: {checks:?}");
+    for check in checks {
+        assert!(replies.contains(&check), "{check:?} left alone");
     }
 }
 

@@ -16,6 +16,7 @@ use super::{
     blocking_pool::Readers,
     deferred_reads::{DeferredReads, Reads},
     disk::status::DiskStatus,
+    heartbeat_read::HeartbeatRead,
     history_file::Known,
     hooks::{BackupHooks, IntegrityHooks},
     jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, PendingAnswer, Waiter},
@@ -74,6 +75,7 @@ pub(super) struct Shared<R: Runtime> {
     pub current: Arc<Current<R::Backend>>,
     pub peers: R::PeerNet,
     pub driver: mpsc::UnboundedSender<Event<Waiter>>,
+    pub heartbeat_read: HeartbeatRead,
     /// The channel to the log worker. It is weak, so that the WAL is closed once the components that write to it are
     /// dropped.
     pub log: mpsc::WeakUnboundedSender<LogJob>,

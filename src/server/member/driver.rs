@@ -276,14 +276,27 @@ impl<R: Runtime> Core<R> {
         self.check_histories();
         self.detect_etcd_members();
         self.node.set_priorities(self.shared.leader_priorities(now));
+        if self.leads() {
+            // Before the tick, whose heartbeats then confirm the read.
+            self.begin_heartbeat_read(now);
+        }
         self.node.step(Event::Tick(now));
         self.check_leader();
-        drop(self.shared.hub.send(HubJob::Tick(now)));
+        if self.shared.watch_activity.is_tick_due(now) {
+            drop(self.shared.hub.send(HubJob::Tick(now)));
+        }
         if self.node.state_hashes_agree() {
             self.shared.stats.checked.state_hash.set(self.clock.unix_millis() / 1000);
         }
         // After a pause of the process, the missed ticks are skipped.
         next.after(self.tick_ms).max(now)
+    }
+
+    /// Passes the read barrier that waits for a heartbeat to the node, if it is due.
+    fn begin_heartbeat_read(&mut self, now: Instant) {
+        if let Some(waiter) = self.shared.heartbeat_read.take_due(now) {
+            self.node.step(Event::Request(Request::Read { waiter }));
+        }
     }
 
     /// Stops the member if it must yield to peers from a different bootstrap or restore of the cluster. A member that
@@ -354,6 +367,9 @@ impl<R: Runtime> Core<R> {
                 }
                 if let Body::Propose { payloads } = &mut message.body {
                     lock(&self.shared.facts.withdrawn).filter(payloads, || self.clock.now());
+                }
+                if let Body::Heartbeat { .. } = message.body {
+                    self.begin_heartbeat_read(self.clock.now());
                 }
                 self.note_awaited_entries(&message);
                 self.node.step(Event::Message(message));

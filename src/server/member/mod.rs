@@ -32,6 +32,7 @@ pub(crate) mod forcing;
 mod gather;
 mod handle;
 mod handover;
+mod heartbeat_read;
 mod history;
 pub(crate) mod history_file;
 pub(super) mod hooks;

@@ -9,7 +9,7 @@ use std::{
     collections::{BTreeMap, VecDeque},
     sync::{
         Arc,
-        atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst, fence},
+        atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::SeqCst, fence},
     },
 };
 
@@ -76,8 +76,8 @@ const COUNT_MS: u64 = 2_000;
 /// from blaming clients for its own delay.
 const STALL_STEP_MS: u64 = 500;
 
-/// Tracks whether any watch stream is open, and how many bytes of events are queued for the watch hub. While no stream
-/// is open, the apply worker does not wake the hub.
+/// Tells the other threads when the watch hub needs to be woken: the apply worker sends it no events while no stream is
+/// open, and the driver sends it only the ticks that it has asked for. It also counts the events that are queued.
 ///
 /// No event may be lost when the first stream opens. The apply worker publishes a revision, then reads the flag. The
 /// hub sets the flag, then reads the revision. Both put a fence between their two steps. So either the apply worker
@@ -87,7 +87,11 @@ pub(crate) struct WatchActivity {
     has_watchers: AtomicBool,
     /// The size of the events that are queued for the watch hub, in bytes.
     backlog: AtomicUsize,
+    /// The time from which the watch hub needs a tick, or [`EVERY_TICK`].
+    next_tick: AtomicU64,
 }
+
+const EVERY_TICK: Instant = Instant(0);
 
 fn memory_of(events: &[Event]) -> usize {
     events.iter().map(|event| size_of::<Event>() + event.kv.0.len()).sum()
@@ -108,6 +112,10 @@ impl WatchActivity {
     pub fn has_watchers(&self) -> bool {
         fence(SeqCst);
         self.has_watchers.load(SeqCst)
+    }
+
+    pub fn is_tick_due(&self, now: Instant) -> bool {
+        self.next_tick.load(SeqCst) <= now.0
     }
 
     /// Returns the watch worker's job for newly published `events`. If more than `bytes_max` bytes of events are
@@ -202,7 +210,6 @@ pub(crate) struct HubWorker<R: Runtime> {
     pub current: Arc<Current<R::Backend>>,
     pub streams: BTreeMap<StreamId, StreamSender>,
     pub clock: R::Clock,
-    pub now: Instant,
     /// The time at which the watcher count metrics were last updated.
     pub counted: Instant,
     pub stalls_checked: Instant,
@@ -223,6 +230,12 @@ impl<R: Runtime> HubWorker<R> {
             }
             job => matches!(job, HubJob::Tick(_) | HubJob::Restored(_) | HubJob::Skipped(_)),
         });
+        let now = self.clock.now();
+        self.hub.set_time(now);
+        if !self.watch_activity.is_tick_due(EVERY_TICK) {
+            // No stream has held memory since the last check, so none has stalled others.
+            self.stalls_checked = now;
+        }
         let mut jobs = jobs.into_iter().peekable();
         while let Some(job) = jobs.next() {
             // Handling `Skipped` visits every watch, so only the last of consecutive ones is handled.
@@ -236,6 +249,17 @@ impl<R: Runtime> HubWorker<R> {
         if let Err(fault) = self.send_frames() {
             self.exits.report(StopReason::of_backend(fault));
         }
+        self.watch_activity.next_tick.store(self.next_tick().0, SeqCst);
+    }
+
+    /// Returns the time from which this worker needs a tick.
+    fn next_tick(&self) -> Instant {
+        // Each tick divides the memory anew. Once it is released, one more tick raises the streams' limits again.
+        if self.hub.holds_memory() || self.stats.watch_bytes.get() > 0 {
+            return EVERY_TICK;
+        }
+        let count_due = self.counted.after(COUNT_MS);
+        self.hub.earliest_tick().map_or(count_due, |progress_due| progress_due.min(count_due))
     }
 
     fn job(&mut self, job: HubJob) {
@@ -282,7 +306,6 @@ impl<R: Runtime> HubWorker<R> {
             }
             HubJob::Tick(now) => {
                 self.evict_stalled();
-                self.now = now;
                 let progress = self.hub.next_tick().is_some_and(|due| due <= now);
                 let start = self.clock.micros();
                 self.hub.tick(now);
@@ -308,7 +331,7 @@ impl<R: Runtime> HubWorker<R> {
     fn request(&mut self, stream: StreamId, request: WatchRequest) {
         let range =
             if let WatchRequest::Create(create) = &request { Some(create.range.clone()) } else { None };
-        self.hub.request(stream, request, self.store.revision(), self.now);
+        self.hub.request(stream, request, self.store.revision(), self.clock.now());
         let (Some(range), Some(sender)) = (range, self.streams.get(&stream)) else { return };
         if sender.client.pace.is_some() {
             self.hub.allow_placeholders(stream);

@@ -6,6 +6,9 @@
 //! is overdue while the peer's checks stay fast. If all members are slow, as during an election or under load, nothing
 //! changes.
 //!
+//! A healthy member sends its checks along with heartbeats, because they are most of what an idle cluster does. A
+//! heartbeat alone would not do: a follower whose responses are lost sees nothing wrong in it.
+//!
 //! A member that hears from the leader and is only waiting for entries does not relay. Its link is then too slow even
 //! for Raft alone, and relayed responses would keep it behind for as long as its clients send requests.
 
@@ -41,8 +44,7 @@ use crate::{
     types::{Instant, NodeId},
 };
 
-/// The number of monitor periods in one election timeout. The relay's monitor sleeps for one period between health
-/// checks.
+/// The number of monitor periods in one election timeout. At most one period passes between two health checks.
 const PERIODS: u32 = 4;
 
 /// After this many monitor periods, a pending health check is overdue, and new calls go to a relay target.
@@ -100,16 +102,46 @@ impl<R: Runtime> Relay<R> {
 
     async fn monitor(&self) -> Infallible {
         let mut quick = QUICK_CHECKS;
+        let mut has_passed_early = false;
         loop {
             let is_alone = self.candidates().is_empty();
-            quick = if is_alone || self.check().await { quick.saturating_add(1) } else { 0 };
+            let has_passed = is_alone || has_passed_early || self.check().await;
+            quick = if has_passed { quick.saturating_add(1) } else { 0 };
             self.set_delay(Delay::Tolerable);
             self.order.relayed.expire(self.now());
-            if quick >= QUICK_CHECKS {
+
+            let is_healthy = quick >= QUICK_CHECKS;
+            if is_healthy {
                 self.is_steady.store(true, Relaxed);
                 self.relay_to(None);
             }
-            self.wait(1).await;
+
+            has_passed_early = false;
+            if is_healthy && !is_alone {
+                has_passed_early = self.check_early().await;
+            } else if is_healthy && self.member.view().roster.members().count() == 1 {
+                // The only member of a cluster has nothing to check.
+                self.wait(PERIODS).await;
+            } else {
+                self.wait(1).await;
+            }
+        }
+    }
+
+    /// Waits for the next health check, and tries to do its work with the last heartbeat before it. Returns `true` as
+    /// soon as that read barrier has completed. Otherwise it returns `false` after one period, so that a failure is
+    /// found no later than without this attempt.
+    async fn check_early(&self) -> bool {
+        let period_ms = self.period().as_millis() as u64;
+        let not_before = self.now().after(period_ms.saturating_sub(self.member.settings().tick_ms));
+        let earlier = lock(&self.order.proposed).mark();
+        tokio::select! {
+            biased;
+            Ok(()) = self.member.catch_up_with_heartbeat(not_before) => {
+                lock(&self.order.proposed).settle(earlier);
+                true
+            }
+            () = self.wait(1) => false,
         }
     }
 

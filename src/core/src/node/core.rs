@@ -166,12 +166,7 @@ impl<W> Node<W> {
             self.input(Input::Campaign);
         }
         self.propose_queued();
-        if let Some(id) = self.reads.next_request(self.now, self.options.read_retry_ms)
-            && self.raft.step(Input::Read(id)).is_err()
-        {
-            // The read index is requested again when there is a leader, or after the retry interval.
-            self.reads.refused(id);
-        }
+        self.request_read_index();
         while let Some(ready) = self.raft.poll_ready() {
             self.ready(ready);
         }
@@ -186,6 +181,16 @@ impl<W> Node<W> {
             self.leave_raft();
         }
         std::mem::take(&mut self.effects)
+    }
+
+    /// Asks Raft for a read index, if reads are waiting and no request is in flight, or the last one is overdue.
+    fn request_read_index(&mut self) {
+        if let Some(id) = self.reads.next_request(self.now, self.options.read_retry_ms)
+            && self.raft.step(Input::Read(id)).is_err()
+        {
+            // The read index is requested again when there is a leader, or after the retry interval.
+            self.reads.refused(id);
+        }
     }
 
     /// Tells the node that the current leader's process has exited, so that it need not wait for the election timeout.
@@ -253,6 +258,10 @@ impl<W> Node<W> {
             self.effects.push(Effect::Persist(Persist { hard: Some(hard), ..Persist::default() }));
         }
         self.raft.set_etcd_peers(self.has_etcd_members());
+        if self.leads() {
+            // The tick's heartbeats then confirm the waiting reads, which need no round of their own.
+            self.request_read_index();
+        }
         self.input(Input::Tick);
         self.compare_state_hashes();
         self.time_out(now);

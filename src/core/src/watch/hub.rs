@@ -458,7 +458,7 @@ impl Hub {
 
     /// Advances the time to `now`, and queues the periodic progress notifications that are due.
     pub fn tick(&mut self, now: Instant) {
-        self.now = self.now.max(now);
+        self.set_time(now);
         let soon = self.now.after(self.options.tick_ms / 2);
         while let Some((due, key)) = self.idle_due.first().copied() {
             if due > soon {
@@ -489,6 +489,21 @@ impl Hub {
     /// Returns when [`Hub::tick`] must be called next, or `None` if no watch has requested progress notifications.
     pub fn next_tick(&self) -> Option<Instant> {
         self.idle_due.first().map(|(due, _)| *due)
+    }
+
+    /// Returns the earliest time at which [`Hub::tick`] has work. That is half a tick before [`Hub::next_tick`], so that
+    /// a progress notification goes out with the nearest tick.
+    #[doc(hidden)]
+    pub fn earliest_tick(&self) -> Option<Instant> {
+        let due = self.next_tick()?;
+        Some(Instant(due.0.saturating_sub(self.options.tick_ms / 2)))
+    }
+
+    /// Advances the time to `now`, without the work of a tick. A caller that leaves out ticks calls this before it
+    /// passes on events.
+    #[doc(hidden)]
+    pub fn set_time(&mut self, now: Instant) {
+        self.now = self.now.max(now);
     }
 
     /// Queues a periodic progress notification for a watch, if it is synced, has reached its start revision, and its

@@ -76,6 +76,12 @@ impl Hub {
         Lane::ALL.into_iter().map(|lane| self.ledger.bytes(lane)).sum()
     }
 
+    /// Returns whether any stream has reserved memory from the budget. Small responses need no reservation.
+    #[doc(hidden)]
+    pub fn holds_memory(&self) -> bool {
+        Lane::ALL.into_iter().any(|lane| self.ledger.bytes(lane) > 0)
+    }
+
     /// Returns the streams, with the bytes that each holds, whose memory blocks a waiting stream that holds none. The
     /// caller evicts those that have stalled.
     #[doc(hidden)]

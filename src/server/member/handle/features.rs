@@ -28,7 +28,7 @@ use crate::{
         wal::{WalChunk, WalPosition},
     },
     sync::lock,
-    types::{ClusterId, Index, NodeId, Revision, Term},
+    types::{ClusterId, Index, Instant, NodeId, Revision, Term},
     watch::Hub,
 };
 
@@ -183,6 +183,13 @@ impl<R: Runtime> Handle<R> {
     /// counted in the metrics of client reads.
     pub(crate) async fn catch_up(&self) -> Result<(), Refusal> {
         self.ask(|waiter| Request::Read { waiter }).await.map(drop)
+    }
+
+    /// Like [`Self::catch_up`], but begins with the first heartbeat at or after `not_before`, which costs fewer messages
+    /// and wake-ups. It waits for as long as no heartbeat comes, and serves one caller at a time.
+    pub(crate) async fn catch_up_with_heartbeat(&self, not_before: Instant) -> Result<(), Refusal> {
+        let answer = self.shared.heartbeat_read.hold(not_before);
+        answer.await.map_err(|_| Refusal::Stopped)?.map(drop)
     }
 
     /// Runs `look` with the watch hub on the watch worker, and returns its result.

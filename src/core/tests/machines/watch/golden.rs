@@ -319,6 +319,28 @@ fn progress_notification_is_due_after_its_interval_plus_jitter() {
     assert!(waits.len() > 5, "{waits:?}");
 }
 
+/// A caller may leave out the ticks before `earliest_tick`, if it sets the time before it passes on events.
+#[test]
+fn earliest_tick_is_the_first_that_sends_a_progress_notification() {
+    let config = HubOptions { progress_interval_ms: 1000, tick_ms: 100, ..HubOptions::default() };
+    let mut hub = Hub::new(config, Revision(1));
+    let stream = hub.open_stream();
+    assert_eq!(hub.earliest_tick(), None);
+
+    hub.set_time(Instant(5000));
+    let create = Create { progress_notify: true, ..Create::of(range("a"), Revision(0)) };
+    hub.request(stream, WatchRequest::Create(create), Revision(1), Instant(0));
+    hub.poll(&Model::new()).unwrap();
+    let earliest = hub.earliest_tick().unwrap();
+    assert!((5950..=6050).contains(&earliest.0), "{earliest:?}");
+
+    hub.tick(Instant(earliest.0 - 1));
+    assert!(!hub.has_work());
+    hub.tick(earliest);
+    assert!(hub.has_work());
+    assert!(!hub.holds_memory());
+}
+
 /// If the progress interval is one tick or less, a watch gets one notification per tick, even if ticks come slightly
 /// early or late.
 #[test]
