@@ -133,13 +133,9 @@ pub(crate) fn start<R: Runtime>(
     let (backups_tx, backups_rx) = mpsc::unbounded_channel();
     let (hub_tx, hub_rx) = mpsc::unbounded_channel();
 
+    let peers = open_peers(&runtime, &settings, &paths, &booted, peer_tx)?;
     let Booted { me, cluster, history, machine, restored, start, initial_member, .. } = booted;
-    let (peer_urls, snap_dir) = (settings.peer_urls.clone(), paths.snap.clone());
-    let peers = runtime.open_peers(&Local { id: me, cluster, peer_urls, snap_dir }, peer_tx)?;
-    history.id().inspect(|id| peers.set_origin(id.origin.0));
-    peers.set_leader_priority(settings.leader_priority);
     let view = View { roster: machine.roster().clone(), alarms: machine.alarms().get(AlarmKind::None) };
-    update_peer_links(&peers, me, &view.roster, &booted.remotes, &booted.log_membership.removed);
     let shared = Arc::new(Shared {
         me,
         cluster,
@@ -190,6 +186,30 @@ pub(crate) fn start<R: Runtime>(
     let driven = drive(driver, shared.clone(), initial_member, has_log, (driver_rx, peer_rx), stopped);
     let (driver, handle) = (Task::start(&runtime, driven), Handle { shared });
     Ok(Workers { tasks: start_background_tasks(&handle), handle, exits, leaving: false, stop, driver })
+}
+
+/// Opens the links to the member's peers, whose messages then go to `events`.
+fn open_peers<R: Runtime>(
+    runtime: &R,
+    settings: &Settings,
+    paths: &Paths,
+    booted: &Booted<R>,
+    events: mpsc::Sender<PeerEvent>,
+) -> Result<R::PeerNet, Fault> {
+    let local = Local {
+        id: booted.me,
+        cluster: booted.cluster,
+        peer_urls: settings.peer_urls.clone(),
+        snap_dir: paths.snap.clone(),
+    };
+    let peers = runtime.open_peers(&local, events)?;
+    if let Some(history) = booted.history.id() {
+        peers.set_origin(history.origin.0);
+    }
+    peers.set_leader_priority(settings.leader_priority);
+    let roster = booted.machine.roster();
+    update_peer_links(&peers, booted.me, roster, &booted.remotes, &booted.log_membership.removed);
+    Ok(peers)
 }
 
 fn start_backups<R: Runtime>(shared: &Arc<Shared<R>>, inbox: mpsc::UnboundedReceiver<BackupJob<R>>) {
