@@ -213,6 +213,19 @@ impl<E: Environment> Peer<E> {
         }
     }
 
+    /// Switches to the URL after `refused_url`, if the peer's process may just have exited. Only a refusal of each URL
+    /// proves that, and the failed requests of other tasks could make the streams skip one URL again and again.
+    pub(super) fn continue_after_refusal(&self, refused_url: &str) {
+        let state = &mut *self.lock();
+        if !matches!(state.presence, Presence::Reached(_)) || state.incoming.contains(&true) {
+            return;
+        }
+        let urls = &mut state.urls;
+        if let Some(position) = urls.list.iter().position(|url| url == refused_url) {
+            urls.picked = (position + 1) % urls.list.len();
+        }
+    }
+
     /// Returns all of the peer's URLs, starting with the one currently in use.
     pub(crate) fn urls(&self) -> Vec<String> {
         let urls = &self.lock().urls;
