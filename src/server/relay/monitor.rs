@@ -102,10 +102,8 @@ impl<R: Runtime> Relay<R> {
 
     async fn monitor(&self) -> Infallible {
         let mut quick = QUICK_CHECKS;
-        let mut has_passed_early = false;
+        let mut has_passed = self.check().await;
         loop {
-            let is_alone = self.candidates().is_empty();
-            let has_passed = is_alone || has_passed_early || self.check().await;
             quick = if has_passed { quick.saturating_add(1) } else { 0 };
             self.set_delay(Delay::Tolerable);
             self.order.relayed.expire(self.now());
@@ -115,17 +113,22 @@ impl<R: Runtime> Relay<R> {
                 self.is_steady.store(true, Relaxed);
                 self.relay_to(None);
             }
-
-            has_passed_early = false;
-            if is_healthy && !is_alone {
-                has_passed_early = self.check_early().await;
-            } else if is_healthy && self.member.view().roster.members().count() == 1 {
-                // The only member of a cluster has nothing to check.
-                self.wait(PERIODS).await;
-            } else {
-                self.wait(1).await;
-            }
+            has_passed = self.next_check(is_healthy).await;
         }
+    }
+
+    /// Waits until the next health check is due, runs it, and returns whether it has passed.
+    async fn next_check(&self, is_healthy: bool) -> bool {
+        if !is_healthy {
+            self.wait(1).await;
+        } else if self.candidates().is_empty() {
+            // The only member of a cluster won't get a relay target soon.
+            let is_only_member = self.member.view().roster.members().count() == 1;
+            self.wait(if is_only_member { PERIODS } else { 1 }).await;
+        } else if self.check_early().await {
+            return true;
+        }
+        self.check().await
     }
 
     /// Waits for the next health check, and tries to do its work with the last heartbeat before it. Returns `true` as
@@ -146,8 +149,11 @@ impl<R: Runtime> Relay<R> {
     }
 
     /// Runs one health check, a read barrier, and returns whether it completed before becoming overdue. While it is
-    /// overdue, this looks for a relay target.
+    /// overdue, this looks for a relay target. A member that could not relay passes without a check.
     async fn check(&self) -> bool {
+        if self.candidates().is_empty() {
+            return true;
+        }
         let began = self.now();
         let mut barrier = pin!(async {
             let earlier = lock(&self.order.proposed).mark();
