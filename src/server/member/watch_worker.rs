@@ -118,6 +118,11 @@ impl WatchActivity {
         self.next_tick.load(SeqCst) <= now.0
     }
 
+    /// Returns whether the watch hub has asked for every tick, as it does while its streams hold memory.
+    fn needs_every_tick(&self) -> bool {
+        self.next_tick.load(SeqCst) == EVERY_TICK.0
+    }
+
     /// Returns the watch worker's job for newly published `events`. If more than `bytes_max` bytes of events are
     /// already queued, it returns `Skipped` without the events.
     pub fn job(&self, events: Vec<Event>, revision: Revision, bytes_max: usize) -> HubJob {
@@ -232,7 +237,7 @@ impl<R: Runtime> HubWorker<R> {
         });
         let now = self.clock.now();
         self.hub.set_time(now);
-        if !self.watch_activity.is_tick_due(EVERY_TICK) {
+        if !self.watch_activity.needs_every_tick() {
             // No stream has held memory since the last check, so none has stalled others.
             self.stalls_checked = now;
         }
@@ -240,7 +245,7 @@ impl<R: Runtime> HubWorker<R> {
         while let Some(job) = jobs.next() {
             // Handling `Skipped` visits every watch, so only the last of consecutive ones is handled.
             if !matches!((&job, jobs.peek()), (HubJob::Skipped(_), Some(HubJob::Skipped(_)))) {
-                self.job(job);
+                self.job(job, now);
             }
         }
         if may_need_memory {
@@ -262,7 +267,7 @@ impl<R: Runtime> HubWorker<R> {
         self.hub.earliest_tick().map_or(count_due, |progress_due| progress_due.min(count_due))
     }
 
-    fn job(&mut self, job: HubJob) {
+    fn job(&mut self, job: HubJob, now: Instant) {
         match job {
             HubJob::Open(..) if self.is_stopping => {}
             HubJob::Open(client, reply) => {
@@ -283,7 +288,9 @@ impl<R: Runtime> HubWorker<R> {
                 // If the client has left meanwhile, the stream is dropped, which notifies the hub.
                 drop(reply.send(opened));
             }
-            HubJob::Input(WatchInput::Asked { stream, request, taken: _ }) => self.request(stream, request),
+            HubJob::Input(WatchInput::Asked { stream, request, taken: _ }) => {
+                self.request(stream, request, now)
+            }
             HubJob::Input(WatchInput::Drained(stream, frames)) => {
                 self.count_received(stream, frames);
                 self.hub.drained(stream, frames);
@@ -304,16 +311,16 @@ impl<R: Runtime> HubWorker<R> {
                 self.close_replaced(&before, state.users());
                 self.revoke(state.users());
             }
-            HubJob::Tick(now) => {
+            HubJob::Tick(tick_time) => {
                 self.evict_stalled();
-                let progress = self.hub.next_tick().is_some_and(|due| due <= now);
+                let progress = self.hub.next_tick().is_some_and(|due| due <= tick_time);
                 let start = self.clock.micros();
-                self.hub.tick(now);
+                self.hub.tick(tick_time);
                 if progress {
                     self.stats.watch_progress_time.observe((self.clock.micros() - start) as f64);
                 }
-                if now.since(self.counted) >= COUNT_MS {
-                    self.counted = now;
+                if tick_time.since(self.counted) >= COUNT_MS {
+                    self.counted = tick_time;
                     self.count();
                 }
             }
@@ -328,10 +335,10 @@ impl<R: Runtime> HubWorker<R> {
         }
     }
 
-    fn request(&mut self, stream: StreamId, request: WatchRequest) {
+    fn request(&mut self, stream: StreamId, request: WatchRequest, now: Instant) {
         let range =
             if let WatchRequest::Create(create) = &request { Some(create.range.clone()) } else { None };
-        self.hub.request(stream, request, self.store.revision(), self.clock.now());
+        self.hub.request(stream, request, self.store.revision(), now);
         let (Some(range), Some(sender)) = (range, self.streams.get(&stream)) else { return };
         if sender.client.pace.is_some() {
             self.hub.allow_placeholders(stream);
