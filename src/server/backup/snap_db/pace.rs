@@ -9,6 +9,7 @@ use std::time::Duration;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
+const GIB: u64 = 1 << 30;
 
 /// The budget of a member that has just started, and the most that a rewrite can leave of it. It pays for the rewrites
 /// of a small store whose operator tries this way of backup by hand.
@@ -36,9 +37,12 @@ const OVERDRAWN_REWRITES_MAX: i64 = 3;
 const BUSY_BYTES: u64 = 64 * KIB;
 const BUSY_FOR: Duration = Duration::from_millis(1500);
 
-/// The delay before the backup of a large or busy store is rewritten, for each MiB of data, and its maximum.
+/// The delay before the backup of a large or busy store is rewritten, for each MiB of data.
 const DELAY_PER_MIB: Duration = Duration::from_secs(4);
-const DELAY_MAX: Duration = Duration::from_secs(600);
+
+/// The maximum of that delay for each GiB of data, rounded up. It grows with the store, so that the rewrite of a very
+/// large one takes only a small part of the time, and does not fall into the import that fills it.
+const DELAY_MAX_PER_GIB: Duration = Duration::from_secs(600);
 
 /// The state of the file `member/snap/db`, relative to the member's data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -151,7 +155,9 @@ impl Pace {
         if poll.data_bytes <= SMALL_BYTES && !is_busy && !self.has_failed {
             return Duration::ZERO;
         }
-        DELAY_PER_MIB.mul_f64(poll.data_bytes as f64 / MIB as f64).min(DELAY_MAX)
+        let delay = DELAY_PER_MIB.mul_f64(poll.data_bytes as f64 / MIB as f64);
+        let delay_max = DELAY_MAX_PER_GIB.mul_f64(poll.data_bytes.div_ceil(GIB) as f64);
+        delay.min(delay_max)
     }
 }
 
@@ -263,7 +269,7 @@ mod tests {
 
     #[test]
     fn large_store_without_a_backup_gets_one_after_its_delay() {
-        for (data_bytes, delay_seconds) in [(100 * MIB, 400), (8192 * MIB, 600)] {
+        for (data_bytes, delay_seconds) in [(100 * MIB, 400), (GIB, 600), (GIB + 1, 1200), (8 * GIB, 4800)] {
             let mut member = Member::with_data(data_bytes);
             member.poll.backup = Backup::None;
             assert_eq!(member.idle(delay_seconds), 0);
