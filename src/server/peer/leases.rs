@@ -147,8 +147,8 @@ impl Connections {
         let _turn = self.turns.acquire().await;
         let client = lock(&self.idle).pop().unwrap_or_else(|| Renewer::new(self.tls.clone()));
         let (result, client) = Box::pin(send(client)).await;
-        if let Err(ClientError::Unreachable { url, error }) = &result {
-            peer.url_failed(url, error.kind());
+        if let Err(ClientError::Unreachable { url, .. }) = &result {
+            peer.url_failed(url);
             // The idle connections may be dead too, and each would cost a timeout.
             lock(&self.idle).clear();
         } else {

@@ -205,20 +205,24 @@ impl<E: Environment> Peer<E> {
         state.urls.list.get(state.urls.picked).cloned().unwrap_or_default()
     }
 
-    /// Records that a request to `url` has failed with an error of `kind`, and switches to the peer's next URL, unless
-    /// another task has already switched.
-    pub(crate) fn url_failed(&self, url: &str, kind: io::ErrorKind) {
-        let state = &mut *self.lock();
-        // Each task's refusals count, because the streams don't dial a URL that another task has switched past.
-        if kind == io::ErrorKind::ConnectionRefused
-            && state.incoming == [false; 2]
-            && let Presence::Reached(refused) = &mut state.presence
-        {
-            refused.insert(url.to_owned());
-        }
-        let urls = &mut state.urls;
+    /// Switches to the peer's next URL after a failure on `url`, unless another task has already switched.
+    pub(crate) fn url_failed(&self, url: &str) {
+        let urls = &mut self.lock().urls;
         if urls.list.get(urls.picked).is_some_and(|picked| picked == url) {
             urls.picked = (urls.picked + 1) % urls.list.len();
+        }
+    }
+
+    /// Switches to the URL after `refused_url`, if the peer's process may just have exited. Only a refusal of each URL
+    /// proves that, and the failed requests of other tasks could make the streams skip one URL again and again.
+    pub(super) fn continue_after_refusal(&self, refused_url: &str) {
+        let state = &mut *self.lock();
+        if !matches!(state.presence, Presence::Reached(_)) || state.incoming.contains(&true) {
+            return;
+        }
+        let urls = &mut state.urls;
+        if let Some(position) = urls.list.iter().position(|url| url == refused_url) {
+            urls.picked = (position + 1) % urls.list.len();
         }
     }
 
@@ -264,20 +268,23 @@ impl<E: Environment> Peer<E> {
         self.lock().greeting.relay_key.clone()
     }
 
-    /// Marks the peer as gone if it was reached before, and all its URLs have refused since both streams went down.
-    /// Returns whether it did.
-    pub(super) fn detect_exit(&self, now: Duration) -> bool {
+    /// Records that the peer's `url` has refused a TCP connection. Returns `true` if the peer now counts as gone: it
+    /// was reached before, both streams are down, and all its URLs have refused.
+    pub(super) fn note_refusal(&self, url: &str, now: Duration) -> bool {
         let state = &mut *self.lock();
-        let Presence::Reached(refused) = &state.presence else { return false };
-        if !state.urls.list.iter().all(|url| refused.contains(url)) {
+        let (Presence::Reached(refused), [false, false]) = (&mut state.presence, state.incoming) else {
             return false;
+        };
+        refused.insert(url.to_owned());
+        let has_ended = state.urls.list.iter().all(|url| refused.contains(url));
+        if has_ended {
+            state.presence = Presence::Gone;
         }
-        state.presence = Presence::Gone;
-        if !state.is_leaving {
+        if has_ended && !state.is_leaving {
             state.crashes.truncate(CRASHES_MAX - 1);
             state.crashes.push_front(now);
         }
-        true
+        has_ended
     }
 
     /// Returns how often the peer has exited without announcing it since `since`, on the environment's clock.

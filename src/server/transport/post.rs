@@ -48,7 +48,7 @@ async fn work<E: Environment>(
             Err(error) => {
                 tracing::debug!(peer = %peer.id, url, %error, "failed to send raft message over the pipeline");
                 kept = None;
-                peer.url_failed(&url, error.kind());
+                peer.url_failed(&url);
                 env.count(&peer.outer, Count::SendFailed);
                 transport.report(PeerEvent::Unreachable(peer.id));
             }

@@ -65,16 +65,14 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
         } else {
             (2 * pause).min(RECONNECT_PAUSE)
         };
-        match &end {
-            End::Broken(error) => peer.url_failed(&url, error.kind()),
-            End::OtherCluster(_) | End::Incompatible | End::Removed => {
-                peer.url_failed(&url, io::ErrorKind::Other)
-            }
-            // Snapshots and POSTs use the same URL, so keep one that is known to reach the peer.
-            End::Unknown(_) => {}
-        }
-        if peer.detect_exit(env.elapsed()) {
+        let is_refused =
+            matches!(&end, End::Broken(error) if error.kind() == io::ErrorKind::ConnectionRefused);
+        if is_refused && peer.note_refusal(&url, env.elapsed()) {
             transport.report(PeerEvent::Unreachable(peer.id));
+        }
+        // Snapshots and POSTs use the same URL, so keep one that is known to reach the peer.
+        if !matches!(end, End::Unknown(_)) {
+            peer.url_failed(&url);
         }
         match end {
             End::Removed => {
@@ -101,6 +99,9 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
         }
         env.count(&peer.outer, Count::ReceiveFailed);
         env.sleep(next.saturating_sub(env.elapsed())).await;
+        if is_refused {
+            peer.continue_after_refusal(&url);
+        }
     }
 }
 

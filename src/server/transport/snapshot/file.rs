@@ -92,9 +92,10 @@ impl<E: Environment> Transport<E> {
             Err(io::Error::other(format!("{status}: {}", text.trim_end())))
         };
         let result = sending.await;
-        match &result {
-            Ok(()) => self.env.count(&peer.outer, Count::Sent(size)),
-            Err(error) => peer.url_failed(&url, error.kind()),
+        if result.is_err() {
+            peer.url_failed(&url);
+        } else {
+            self.env.count(&peer.outer, Count::Sent(size));
         }
         result
     }

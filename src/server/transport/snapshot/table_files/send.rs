@@ -51,8 +51,8 @@ pub(super) async fn send<E: Environment>(
     let mut sender =
         Sender { transport, files, peer: &peer, url, connection: None, pace, spare: Bytes::new() };
     let sent = sender.send(message, &dir).await;
-    if let Err(error) = &sent {
-        peer.url_failed(&sender.url, error.kind());
+    if sent.is_err() {
+        peer.url_failed(&sender.url);
     }
     sent
 }
