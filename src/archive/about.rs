@@ -81,7 +81,8 @@ impl Fact {
     /// other name.
     pub fn of_name(name: &str) -> Option<(TimelineId, Self)> {
         let (timeline, file) = name.split_once("/about/")?;
-        let (timeline, fact) = (timeline.parse().ok()?, Self::parse(file)?);
+        let timeline = timeline.parse().ok()?;
+        let fact = Self::parse(file)?;
         (fact.name_in(timeline) == name).then_some((timeline, fact))
     }
 

@@ -87,7 +87,8 @@ impl Catalog {
 
     /// Builds the catalog from a listing of an archive's objects, which may be in any order.
     pub fn of(listing: &[Listed]) -> Self {
-        let (mut timelines, mut unknown) = (BTreeMap::new(), 0);
+        let mut timelines = BTreeMap::new();
+        let mut unknown = 0;
         let new = |id: &TimelineId| Timeline::new(*id);
         for listed in listing {
             match Object::parse(&listed.name, listed.bytes) {
@@ -224,7 +225,8 @@ impl Timeline {
     /// Returns, for each restorable range (chain) of the timeline, its oldest snapshot and the deltas that follow that
     /// snapshot.
     pub(super) fn paths(&self) -> Vec<(SnapshotName, Vec<DeltaName>)> {
-        let (mut paths, mut reached) = (Vec::new(), None);
+        let mut paths = Vec::new();
+        let mut reached = None;
         for snapshot in &self.snapshots {
             if reached < Some(snapshot.at.index) {
                 let path = self.path(snapshot.link());

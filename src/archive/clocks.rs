@@ -56,7 +56,8 @@ pub(crate) struct Clocks {
 /// Returns the cumulative offsets of a clock after each of `steps`, in milliseconds and starting with 0. If the clock
 /// returns to an earlier offset, the offsets in between are dropped.
 fn settings(steps: impl Iterator<Item = i64>) -> Vec<i64> {
-    let (mut settings, mut sum) = (vec![0_i64], 0_i64);
+    let mut settings = vec![0_i64];
+    let mut sum = 0_i64;
     for step in steps {
         sum = sum.saturating_add(step);
         match settings.iter().position(|earlier| earlier.abs_diff(sum) <= RETURN_MS) {
@@ -109,8 +110,8 @@ impl Clocks {
     /// Returns the least and the most milliseconds that may have to be added to the timestamp of a snapshot. Unlike an
     /// entry, a snapshot may have been timestamped at any time until the next entry was applied.
     pub(super) fn errors_of_snapshot(&self, writer: NodeId, at: Point) -> (i64, i64) {
-        let ((steps, least), (_, most)) =
-            (self.steps_of(writer, at.index), self.steps_of(writer, at.index.next()));
+        let (steps, least) = self.steps_of(writer, at.index);
+        let (_, most) = self.steps_of(writer, at.index.next());
         bounds((least..=most).flat_map(|passed| self.readings(writer, at, steps.split_at(passed))))
     }
 
@@ -167,7 +168,8 @@ mod tests {
     /// Returns records in which member 1 has set its clock. Each step is the index of the preceding entry and a size in
     /// milliseconds.
     fn stepped(steps: &[(u64, i64)]) -> Clocks {
-        let (mut clocks, mut ahead) = (Clocks::default(), 0);
+        let mut clocks = Clocks::default();
+        let mut ahead = 0;
         for (number, &(after, millis)) in (0..).zip(steps) {
             ahead += millis;
             let Point { index: after, time, .. } = at(after, ahead);

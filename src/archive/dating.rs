@@ -70,7 +70,8 @@ pub(super) struct Dates<'a> {
 
 impl<'a> Dates<'a> {
     pub fn of(timeline: &'a Timeline) -> Self {
-        let (mut runs, clocks) = (Vec::new(), &timeline.about.clocks);
+        let mut runs = Vec::new();
+        let clocks = &timeline.about.clocks;
         let unread = |name @ DeltaName { writer, end, .. }| Run {
             unread: Some(name),
             ..Run::new(clocks.errors(writer, end), writer, end.time, end)
@@ -87,7 +88,8 @@ impl<'a> Dates<'a> {
     /// `delta`.
     pub fn refine(&mut self, name: DeltaName, delta: &Delta) {
         let Some(at) = self.runs.iter().position(|run| run.unread == Some(name)) else { return };
-        let (after, ends_chain) = (self.runs[at - 1].end.index, self.runs[at].ends_chain);
+        let after = self.runs[at - 1].end.index;
+        let ends_chain = self.runs[at].ends_chain;
         let runs = delta.runs_after(after).map(|(end, run)| Run {
             changes: run.changes(),
             ends_chain: ends_chain && end == name.end,
@@ -131,10 +133,12 @@ impl<'a> Dates<'a> {
         let now = now.map(|now| now.0 + SKEW_MS);
         let known: Vec<_> = self.runs.iter().map(|run| run.interval).chain(now.zip(now)).collect();
         let times: Vec<u64> = self.runs.iter().map(|run| run.end.time.0).chain(now).collect();
-        let (mut intervals, mut set_back) = (known.clone(), Vec::new());
+        let mut intervals = known.clone();
+        let mut set_back = Vec::new();
         for at in (1..known.len()).filter(|at| known[at - 1].0 > known[*at].1) {
             // Either the runs `first..at` are dated too late, or the runs `at..end` too early.
-            let (high, low) = (times[at - 1], times[at]);
+            let high = times[at - 1];
+            let low = times[at];
             let first = times[..at].iter().rposition(|time| *time <= low).map_or(0, |sound| sound + 1);
             let end = at + times[at..].iter().take_while(|time| **time < high).count();
             let floor = first.checked_sub(1).map_or(0, |sound| times[sound]);
@@ -142,7 +146,8 @@ impl<'a> Dates<'a> {
             let step = known[at - 1].0 - known[at].1;
             let is_leap = |lasted: u64| lasted.saturating_mul(LEAP_FACTOR) < step;
             if step <= SKEW_MS {
-                let (floor, ceiling) = (floor.max(low.saturating_sub(step)), ceiling.min(high + step));
+                let floor = floor.max(low.saturating_sub(step));
+                let ceiling = ceiling.min(high + step);
                 intervals[first..at].iter_mut().for_each(|interval| widen(interval, floor));
                 intervals[at..end].iter_mut().for_each(|interval| widen(interval, ceiling));
             } else if self.is_late_snapshot(at - 1)

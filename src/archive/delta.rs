@@ -131,8 +131,8 @@ fn put_run(run: &Run<'_>, is_last: bool, out: &mut BytesMut) {
             encode_varint(0, out);
             continue;
         };
-        let (field, placeholder) =
-            (earliest.take().unwrap_or_default(), id_if_unneeded(request).map(placeholder));
+        let field = earliest.take().unwrap_or_default();
+        let placeholder = id_if_unneeded(request).map(placeholder);
         let request = placeholder.as_ref().unwrap_or(request);
         encode_varint((field.len() + request.len()) as u64, out);
         out.put_slice(&field);

@@ -242,7 +242,8 @@ fn delta(timeline: TimelineId, file: &str, bytes: u64) -> Option<DeltaName> {
     let (stem, key) = strip_extension(file, "delta")?;
     let parts: Vec<&str> = stem.split('_').collect();
     let (end, digest, writer) = end(parts.get(2..)?)?;
-    let (number, after) = (number(parts[0])?, link(parts[1])?);
+    let number = number(parts[0])?;
+    let after = link(parts[1])?;
     (after.index <= end.index).then_some(DeltaName {
         timeline,
         number,

@@ -119,7 +119,8 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
     /// Checks that the replay has reached the index and revision `expected`, which the archive's `object` records. A
     /// mismatch is reported as corruption.
     fn check(&self, expected: Point, object: &impl fmt::Display) -> Result<(), Fault> {
-        let (applied, revision) = (self.machine.applied(), self.machine.store().revision());
+        let applied = self.machine.applied();
+        let revision = self.machine.store().revision();
         if applied >= expected.index && revision == expected.revision {
             return Ok(());
         }

@@ -43,7 +43,8 @@ impl Cluster {
 
     fn put_until(&mut self, last: u64) {
         for n in self.log.len() as u64 + 1..=last {
-            let (key, value) = (Bytes::from(format!("k{}", n % 3)), Bytes::from(n.to_string()));
+            let key = Bytes::from(format!("k{}", n % 3));
+            let value = Bytes::from(n.to_string());
             self.apply(Command::Put(PutRequest { key, value, ..PutRequest::default() }));
         }
     }
@@ -64,7 +65,8 @@ impl Cluster {
     }
 
     fn snapshot(&self) -> String {
-        let (disk, path) = (MemDisk::new(), Path::new("/db"));
+        let disk = MemDisk::new();
+        let path = Path::new("/db");
         interchange::write_database(disk.open(path, OpenMode::Truncate).unwrap(), self.machine.tables())
             .unwrap();
         interchange::append_checksum(disk.open(path, OpenMode::Write).unwrap(), "db").unwrap();
@@ -83,7 +85,8 @@ impl Cluster {
     }
 
     fn delta_name(&self, after: usize, last: usize) -> DeltaName {
-        let ((Link { digest, .. }, end), (after, _)) = (self.place(last), self.place(after));
+        let (Link { digest, .. }, end) = self.place(last);
+        let (after, _) = self.place(after);
         DeltaName {
             timeline: TIMELINE,
             number: last as u64,
@@ -121,7 +124,8 @@ impl Cluster {
     }
 
     fn restore(&self, target: Target) -> Result<(Restored, MemBackend), Fault> {
-        let (disk, backend) = (MemDisk::new(), MemBackend::new());
+        let disk = MemDisk::new();
+        let backend = MemBackend::new();
         let restore = Restore::new(&self.store, &self.timeline(), target, &|_| {})?;
         let restored = restore.into_backend(&disk, Path::new("/db"), &backend).now_or_never().unwrap()?;
         assert!(!disk.exists(Path::new("/db")).unwrap());
@@ -178,7 +182,8 @@ fn restore_to_a_revision_includes_entries_up_to_the_next_revision() {
     cluster.apply(Command::Auth(Action::RoleAdd { role: "reader".into() }));
     cluster.put_until(4);
     // One run, as after a restart.
-    let (name, entries) = (cluster.delta_name(2, 4), [cluster.log[2].0.clone(), cluster.log[3].0.clone()]);
+    let name = cluster.delta_name(2, 4);
+    let entries = [cluster.log[2].0.clone(), cluster.log[3].0.clone()];
     let run =
         Run { entries: &entries, revision: name.end.revision, earliest: UnixMillis(0), time: name.end.time };
     cluster.store.objects().insert(name.to_string(), encode(&name, &[run]));
@@ -261,7 +266,8 @@ fn a_snapshot_of_another_history_or_moment_is_not_used() {
         (restored.snapshot.to_string(), &restored.damaged[0].object),
         (snapshots[0].clone(), &foreign)
     );
-    let (timeline, disk) = (cluster.timeline(), MemDisk::new());
+    let timeline = cluster.timeline();
+    let disk = MemDisk::new();
     let keys = BackupKeys::default();
     let verified = verify_with(&cluster.store, &keys, &timeline, Some((&disk, Path::new("/db"))), &|_| {});
     restored.damaged.reverse();
@@ -271,7 +277,8 @@ fn a_snapshot_of_another_history_or_moment_is_not_used() {
 #[test]
 fn a_heartbeat_shows_that_the_newest_deltas_are_gone() {
     let (cluster, _, deltas) = two_snapshots();
-    let (end, seen) = (cluster.place(14).1, UnixMillis(60_000));
+    let end = cluster.place(14).1;
+    let seen = UnixMillis(60_000);
     cluster
         .store
         .objects()
@@ -340,8 +347,10 @@ fn restore_by_time_fails_once_the_clock_records_are_full() {
 #[test]
 fn child_timeline_with_a_fast_clock_is_a_candidate_from_its_branch() {
     let (cluster, ..) = two_snapshots();
-    let (parent, child) = (cluster.timeline(), TimelineId { number: 2, ..TIMELINE });
-    let (at, time) = (cluster.place(5).1, UnixMillis(60_000));
+    let parent = cluster.timeline();
+    let child = TimelineId { number: 2, ..TIMELINE };
+    let at = cluster.place(5).1;
+    let time = UnixMillis(60_000);
     let add = |name: String| {
         cluster.store.objects().insert(name, Bytes::new());
         Catalog::read(&cluster.store).now_or_never().unwrap().unwrap()

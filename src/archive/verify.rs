@@ -154,7 +154,8 @@ impl<'a> SnapshotReader<'a> {
         count: &mut (dyn FnMut(u64) + Send),
     ) -> Checked<Database<D::File>> {
         let cannot_write = |error| Fault::io(format!("write {}", path.display()), error);
-        let (mut file, mut offset) = (disk.open(path, OpenMode::Truncate).map_err(cannot_write)?, 0);
+        let mut file = disk.open(path, OpenMode::Truncate).map_err(cannot_write)?;
+        let mut offset = 0;
         let mut take = |chunk: &[u8]| {
             file.write_at(offset, chunk).map_err(cannot_write)?;
             offset += chunk.len() as u64;
@@ -177,7 +178,9 @@ impl<'a> SnapshotReader<'a> {
         count: &mut (dyn FnMut(u64) + Send),
     ) -> Checked<()> {
         let mut check = SnapshotCheck::new(self.keys.decryptor(snapshot, snapshot.key)?);
-        let (store, text, bytes) = (self.store, snapshot.to_string(), snapshot.bytes);
+        let store = self.store;
+        let text = snapshot.to_string();
+        let bytes = snapshot.bytes;
         let name = text.as_str();
         let read = move |chunk: u64| {
             let start = chunk * CHUNK_BYTES;
@@ -260,7 +263,8 @@ pub(crate) async fn verify_with(
     scratch: Option<(&impl Disk, &Path)>,
     progress: &(dyn Fn(u64) + Sync),
 ) -> Result<Vec<Damage>, Fault> {
-    let (mut damaged, mut done) = (Vec::new(), 0);
+    let mut damaged = Vec::new();
+    let mut done = 0;
     let mut count = |bytes: u64| {
         done += bytes;
         progress(done);

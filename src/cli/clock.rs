@@ -28,7 +28,9 @@ pub fn local(since: Duration) -> Duration {
 /// Formats a Unix time as in etcd's log: RFC 3339 in UTC, with milliseconds.
 pub fn rfc3339(since: Duration) -> String {
     let at = OffsetDateTime::UNIX_EPOCH + since;
-    let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
+    let year = at.year();
+    let month = u8::from(at.month());
+    let day = at.day();
     let (hour, minute, second, millis) = at.to_hms_milli();
     format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{millis:03}Z")
 }

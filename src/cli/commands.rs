@@ -76,7 +76,8 @@ fn tool_command(line: &[String]) -> Option<(&'static str, String)> {
 }
 
 fn command_name<A>(program: &Program<A>, line: &[String]) -> Option<String> {
-    let (first, found) = (line.first()?.split('=').next()?, program.find(line).ok()?);
+    let first = line.first()?.split('=').next()?;
+    let found = program.find(line).ok()?;
     // A later word may be the value of a server's flag, as in `-data-dir backup`.
     let is_meant = found.path.get(1)?.name.starts_with(first) || CLIENT_FLAGS.contains(&first);
     is_meant.then(|| found.name())

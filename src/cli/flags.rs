@@ -220,7 +220,8 @@ pub fn split<'a, T>(
 
 /// Builds the error for a malformed `value` of `flag`. Go words it differently for boolean flags.
 pub fn wrong_value<T>(flag: &Flag<T>, value: &str, why: String) -> FlagError {
-    let (name, value) = (flag.name.into(), value.into());
+    let name = flag.name.into();
+    let value = value.into();
     if flag.value.is_bool() {
         FlagError::Bool { flag: name, value, why }
     } else {

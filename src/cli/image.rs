@@ -13,7 +13,8 @@ const WORKDIR: &str = "/var/lib/etcd";
 /// directory has the member's data, or only that directory is on a volume.
 pub(super) fn choose_working_directory(data_dir: &Path) -> io::Result<()> {
     let Some(old) = env::var_os(OLD_WORKDIR) else { return Ok(()) };
-    let (old, new) = (Path::new(&old), Path::new(WORKDIR));
+    let old = Path::new(&old);
+    let new = Path::new(WORKDIR);
     let has_member = |directory: &Path| directory.join(data_dir).join("member").try_exists();
     if !old.is_dir() || data_dir.is_absolute() || env::current_dir()? != new || has_member(new)? {
         return Ok(());

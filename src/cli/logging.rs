@@ -173,7 +173,8 @@ where
             Level::INFO => "info",
             Level::DEBUG | Level::TRACE => "debug",
         };
-        let (time, caller) = (rfc3339(now()), event.metadata().target());
+        let time = rfc3339(now());
+        let caller = event.metadata().target();
         let Fields { message, mut others, .. } = fields;
         if let Some(file) = self.config_file.as_ref().filter(|_| *event.metadata().level() <= Level::WARN) {
             let hint = overridden::hint(file, &format!("{message} {}", object(&others)));

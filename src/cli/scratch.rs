@@ -161,7 +161,8 @@ mod tests {
     fn the_next_run_removes_only_abandoned_scratch_directories() {
         let dir = tempfile::tempdir().unwrap();
         let at = |name| dir.path().join(name);
-        let (within, beside) = (|| Scratch::within(dir.path()).unwrap(), |name| Scratch::beside(&at(name)));
+        let within = || Scratch::within(dir.path()).unwrap();
+        let beside = |name| Scratch::beside(&at(name));
         fs::rename(abandon(within()), at("saved")).unwrap();
         std::os::unix::fs::symlink("saved", at("kontiki-archive-1")).unwrap();
         let foreign = ["saved/tables", "kontiki-archive-2/notes", "foreign.archive.part/notes"].map(at);

@@ -59,10 +59,11 @@ fn duration(text: &str) -> Option<Duration> {
 fn split_zone(text: &str) -> Option<(PrimitiveDateTime, Vec<&str>)> {
     let letter = text.as_bytes().windows(2).position(|pair| matches!(pair, [b'0'..=b'9', b'T']));
     let separator = letter.map(|at| at + 1).or_else(|| text[..text.find(':')?].rfind(' '))?;
-    let (mut day, rest): (Vec<_>, _) =
-        (text[..separator].split_whitespace().collect(), &text[separator + 1..]);
+    let mut day: Vec<_> = text[..separator].split_whitespace().collect();
+    let rest = &text[separator + 1..];
     let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || ":.,".contains(c));
-    let (mut time, mut zone) = (rest.strip_suffix(after)?.replace(',', "."), Vec::new());
+    let mut time = rest.strip_suffix(after)?.replace(',', ".");
+    let mut zone = Vec::new();
     for word in after.split_whitespace() {
         match word {
             "AM" | "PM" => time.push_str(word),
@@ -135,7 +136,8 @@ mod tests {
             assert_eq!(parse("time", text), Ok(UnixMillis(1_772_375_400_000 + millis)), "{text}");
         }
         for (text, seconds) in [("15m ago", 900), ("1h30m ago", 5400), ("2 days ago", 172_800)] {
-            let (before, time) = (clock::now(), parse("time", text).unwrap());
+            let before = clock::now();
+            let time = parse("time", text).unwrap();
             assert!(
                 (before.as_secs()..=clock::now().as_secs()).contains(&(time.0 / 1000 + seconds)),
                 "{text}"

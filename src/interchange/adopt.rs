@@ -29,7 +29,8 @@ pub fn adopt<D: Disk>(disk: &D, database: &Path, snapshot: &Snapshot, body: &Pat
     let file = disk.open(database, OpenMode::Read).map_err(|e| Fault::io(format!("open {name}"), e))?;
     let database = Database::open(file, &name)?;
     check_version(&database, &name)?;
-    let (at, of) = (state::position(&database)?.last.index, snapshot.meta.last.index);
+    let at = state::position(&database)?.last.index;
+    let of = snapshot.meta.last.index;
     // etcd does not store the index of an entry that changes nothing. So the database may name an earlier one.
     if at > of {
         return Err(Fault::corrupt(format!("{name} is at index {at}, but its snapshot is at {of}")));

@@ -60,7 +60,8 @@ impl<V: OneMoment> Plan<V> {
 /// Returns the first three pages and the length in bytes of the bbolt file that would hold the rows of `tables`,
 /// without writing the file.
 fn measure(tables: &impl Tables) -> Result<(Bytes, u64), Fault> {
-    let (out, fault) = (PageSink::default(), |error| Fault::io("create a backup", error));
+    let out = PageSink::default();
+    let fault = |error| Fault::io("create a backup", error);
     let mut writer = Writer::new(out.clone()).map_err(fault)?.dry();
     RowCursor::default().put(tables, &mut writer, &mut || false)?;
     let bytes = writer.finish().map_err(fault)?;
@@ -271,7 +272,8 @@ mod tests {
         batch.put(Table::Meta, "kontiki_own", "stays");
         batch.put(Table::Meta, "term", "1");
         backend.write(batch).expect("memory has no faults");
-        let (disk, path) = (MemDisk::new(), Path::new("/file"));
+        let disk = MemDisk::new();
+        let path = Path::new("/file");
         let file = disk.open(path, OpenMode::Truncate).expect("no fault");
         let bytes = write_database(file, &backend).expect("no fault");
         let whole = disk.contents(path).expect("no fault");

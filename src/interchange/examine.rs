@@ -73,7 +73,9 @@ pub fn examine<T: Tables>(tables: &Arc<T>) -> Vec<Finding> {
 /// Validates every revision row in `tables`. Returns findings for the invalid rows, followed by a summary.
 fn revisions(tables: &impl Tables) -> Vec<Finding> {
     const PART: &str = "keys";
-    let (mut count, mut newest, mut broken) = (0_u64, Revision(0), 0_usize);
+    let mut count = 0_u64;
+    let mut newest = Revision(0);
+    let mut broken = 0_usize;
     let mut findings = Vec::new();
     let compacted = mvcc::compaction_revision(tables, SCHEDULED).unwrap_or_else(|fault| {
         findings.push(Finding::of("compaction", Err(fault)));
@@ -133,7 +135,8 @@ fn leased<T: Tables>(tables: &Arc<T>, leases: &Book) -> Vec<Finding> {
         Ok(store) => store,
         Err(fault) => return vec![Finding::of(PART, Err(fault))],
     };
-    let (mut count, mut findings) = (0_u64, Vec::new());
+    let mut count = 0_u64;
+    let mut findings = Vec::new();
     store.leased(&mut |lease, key| {
         count += 1;
         if leases.get(lease).is_none() && findings.len() < REPORTED_MAX {

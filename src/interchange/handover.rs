@@ -75,7 +75,8 @@ pub(super) fn read_etcd_member<D: Disk>(disk: &D, from: &Paths) -> Result<EtcdMe
     let snapshot = newest_snapshot(disk, from, &snapshot_records, applied.last.index)?;
     let start = snapshot.as_ref().map(|snapshot| snapshot.meta.last).unwrap_or_default();
     let log = wal::locate(disk, &from.wal, Some(start))?;
-    let (last, wal::Identity { node, cluster }) = (log.last(), log.summary.identity);
+    let last = log.last();
+    let wal::Identity { node, cluster } = log.summary.identity;
     if last < applied.last.index {
         return Err(Fault::corrupt(format!(
             "the WAL in {} ends at index {last}, before the database's applied index {}: entries are missing",
@@ -247,7 +248,8 @@ fn replay_until(
     // An etcd flag limits the number of learners, and its value is not stored. If the limit changes the result, the
     // database's configuration shows which result is right. Otherwise ignore that configuration: after a restore it is
     // the old cluster's.
-    let (usual, unlimited) = (with(MachineOptions::default().learners_max)?, with(usize::MAX)?);
+    let usual = with(MachineOptions::default().learners_max)?;
+    let unlimited = with(usize::MAX)?;
     let known = !database.config.incoming().is_empty();
     if usual.1 == unlimited.1 || !known || usual.1.config == database.config {
         Ok(usual)

@@ -138,7 +138,8 @@ fn in_one_transaction<F: DiskFile, T>(
 /// Reads each row of `table` in etcd's database, and checks that revisions and leases decode. Returns the table's size
 /// in bytes, as the backend quota counts it.
 fn check_rows<F: DiskFile>(database: &mut Database<F>, table: Table) -> Result<u64, Fault> {
-    let (mut next, mut total) = (Some(Vec::new()), 0);
+    let mut next = Some(Vec::new());
+    let mut total = 0;
     while let Some(start) = next {
         let (bytes, rest) = in_one_transaction(database, |database| check_chunk(database, table, &start))?;
         total += bytes;
@@ -151,7 +152,8 @@ fn check_rows<F: DiskFile>(database: &mut Database<F>, table: Table) -> Result<u
 /// to resume at (`None` at the end of the table).
 fn check_chunk(tables: &impl Tables, table: Table, start: &[u8]) -> Result<(u64, Option<Vec<u8>>), Fault> {
     let compacted = mvcc::compaction_revision(tables, SCHEDULED)?;
-    let (mut bytes, mut rest) = (0, None);
+    let mut bytes = 0;
+    let mut rest = None;
     tables.scan(table, start, None, &mut |key, value| {
         if bytes >= CHUNK_BYTES {
             rest = Some(key.to_vec());

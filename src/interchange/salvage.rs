@@ -106,7 +106,8 @@ impl<T: Tables> Readable<T> {
     fn next_readable(&self, damaged: Revision) -> Option<Revision> {
         let reads =
             |main| self.tables.scan(Table::Rev, &key_of(main), None, &mut |_, _| Ok(Scan::Stop)).is_ok();
-        let (mut bad, mut step) = (damaged.0, 1_i64);
+        let mut bad = damaged.0;
+        let mut step = 1_i64;
         let mut good = loop {
             match bad.checked_add(step)? {
                 main if reads(main) => break main,
@@ -134,7 +135,8 @@ impl<T: Tables> Tables for Readable<T> {
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
         let mut from = start.to_vec();
         loop {
-            let (mut last, mut taken) = (from.clone(), Ok(()));
+            let mut last = from.clone();
+            let mut taken = Ok(());
             let read = self.tables.scan(table, &from, end, &mut |key, value| {
                 key.clone_into(&mut last);
                 row(key, value).or_else(|fault| {

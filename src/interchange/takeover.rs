@@ -164,7 +164,8 @@ impl<D: Disk> Takeover<D> {
     /// Moves a Kontiki backend left from an earlier takeover, if there is one, from the `member` directory to
     /// `kontiki.old`.
     fn move_outdated_backend(&self) -> Result<(), Fault> {
-        let (disk, member) = (&self.disk, &self.from.member);
+        let disk = &self.disk;
+        let member = &self.from.member;
         if !disk.exists(&member.join(END_MARK)).unwrap_or(false) {
             return Ok(());
         }
@@ -181,7 +182,8 @@ impl<D: Disk> Takeover<D> {
     /// between them, the copy stays, and the next takeover makes another.
     fn switch(&self) -> Result<PathBuf, Fault> {
         self.move_outdated_backend()?;
-        let (Self { disk, from, staged }, old) = (self, self.next_name(OLD)?);
+        let Self { disk, from, staged } = self;
+        let old = self.next_name(OLD)?;
         disk.rename(&staged.data, &old).map_err(|e| Fault::io(format!("make {}", old.display()), e))?;
         disk.sync_dir(&from.data).and_then(|()| disk.rename(&staged.backend, &from.backend)).map_err(
             |error| {
@@ -195,7 +197,8 @@ impl<D: Disk> Takeover<D> {
     /// Removes etcd's database files from `member/snap`, after making the backend that replaces them durable. Kontiki's
     /// placeholder file is renamed over `db`, so that `db` exists at all times.
     fn remove_databases(&self) -> Result<(), Fault> {
-        let (disk, Paths { member, snap, .. }) = (&self.disk, &self.from);
+        let disk = &self.disk;
+        let Paths { member, snap, .. } = &self.from;
         let remove = || {
             disk.sync_dir(member)?;
             let mut received =

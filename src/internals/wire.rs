@@ -85,7 +85,8 @@ impl Networking {
     }
 
     pub fn relay_links<R: Runtime>(&self, member: &Handle<R>) -> Box<dyn RelayLinks> {
-        let (peers, dialer) = (self.peers.clone(), self.dialer.clone());
+        let peers = self.peers.clone();
+        let dialer = self.dialer.clone();
         connections::links(member.settings(), peers, &self.metrics, dialer, CONNECTIONS.peers_max)
     }
 
@@ -98,8 +99,8 @@ impl Networking {
         relays: bool,
         [clients, peers]: [Listener; 2],
     ) -> Ports {
-        let (config, extensions) =
-            (Config::default(), Extensions { disable_relay: !relays, ..Extensions::default() });
+        let config = Config::default();
+        let extensions = Extensions { disable_relay: !relays, ..Extensions::default() };
         let mut listeners = Listeners::new(router.clone(), watch::Sender::new(false));
         let endpoints = Endpoints {
             service: Arc::new(member.clone()),

@@ -67,7 +67,8 @@ static NEXT_LOG: [AtomicU64; LIMITS.len()] = [const { AtomicU64::new(0) }; LIMIT
 
 impl Limit {
     pub fn reached(self) {
-        let ((limit, message), now) = (LIMITS[self as usize], START.elapsed().as_secs());
+        let (limit, message) = LIMITS[self as usize];
+        let now = START.elapsed().as_secs();
         REACHED.with_label_values(&[limit]).inc();
         let if_due = |due| (now >= due).then_some(now + LOG_EVERY_SECONDS);
         if NEXT_LOG[self as usize].fetch_update(Relaxed, Relaxed, if_due).is_ok() {

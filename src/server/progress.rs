@@ -88,7 +88,8 @@ impl Meter {
     /// dropped.
     pub fn step(&self, step: &'static str, total: u64) -> Step {
         self.set(0, total);
-        let ((end, ended), meter) = (mpsc::channel(), self.clone());
+        let (end, ended) = mpsc::channel();
+        let meter = self.clone();
         let report = move || {
             (meter.show)(&mut iter::from_fn(|| {
                 (ended.recv_timeout(meter.pause()) == Err(RecvTimeoutError::Timeout)).then(|| Sample {

@@ -41,7 +41,8 @@ impl<R: Runtime> Running<R> {
         startup.enter(Phase::Waiting);
         let backup = Feed::open(&runtime, &settings, &paths, booted.me, &booted.machine);
         let integrity = Integrity::new(&runtime, settings.integrity, &paths, &booted.machine);
-        let (is_new, backup_hooks) = (booted.is_new(), backup.clone().map(|feed| feed as _));
+        let is_new = booted.is_new();
+        let backup_hooks = backup.clone().map(|feed| feed as _);
         let mut workers =
             member::start_workers(runtime, settings, paths, booted, integrity.clone(), backup_hooks)?;
         let handle = workers.handle.clone();
@@ -54,7 +55,8 @@ impl<R: Runtime> Running<R> {
     /// Waits until the member may serve clients: it is [ready](Handle::ready), has caught up with the cluster, and has
     /// passed the initial corruption check if that is enabled. A member with a full disk serves earlier, through the relay.
     pub fn may_serve(&self) -> impl Future<Output = ()> + Send + use<R> {
-        let (checked, startup) = (self.checked.clone(), self.startup.clone());
+        let checked = self.checked.clone();
+        let startup = self.startup.clone();
         async move {
             checked.ready().await;
             tokio::select! {

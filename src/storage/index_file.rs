@@ -180,7 +180,8 @@ mod tests {
 
     #[test]
     fn index_file_is_used_only_if_intact_and_recorded_in_the_backend() {
-        let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        let disk = MemDisk::new();
+        let paths = Paths::new(Path::new("/data"), None);
         disk.create_dir_all(&paths.member).expect("no fault");
         let (backend, store) = filled();
         let mut cut = store.cut().expect("no fault").expect("no compaction is under way");
@@ -214,7 +215,8 @@ mod tests {
 
     #[test]
     fn failed_write_removes_the_partial_index_file() {
-        let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        let disk = MemDisk::new();
+        let paths = Paths::new(Path::new("/data"), None);
         let (_, store) = filled();
         disk.create_dir_all(&paths.index).expect("no fault");
         for step in 0.. {

@@ -60,7 +60,8 @@ mod tests {
 
     #[test]
     fn the_lock_has_one_holder_and_leaves_no_file() -> io::Result<()> {
-        let (disk, path) = (MemDisk::new(), Path::new("lock"));
+        let disk = MemDisk::new();
+        let path = Path::new("lock");
         let held = LockFile::try_acquire(&disk, path)?;
         assert!(held.is_some() && LockFile::try_acquire(&disk, path)?.is_none());
         assert!(disk.exists(path)?, "a refused process leaves the holder's file alone");

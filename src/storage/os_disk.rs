@@ -74,7 +74,8 @@ impl OsDisk {
     /// Recursively changes the owner of `new` to the owner of `old`, so that the server can open files that root has
     /// written for it.
     pub(crate) fn give_to_owner_of(self, old: &Path, new: &Path) -> io::Result<()> {
-        let (owner, made) = (old.metadata()?, new.symlink_metadata()?);
+        let owner = old.metadata()?;
+        let made = new.symlink_metadata()?;
         if made.is_dir() {
             fs::read_dir(new)?.try_for_each(|entry| self.give_to_owner_of(old, &entry?.path()))?;
         }

@@ -118,7 +118,8 @@ mod tests {
         fn overlay_reads_like_a_backend_that_applied_the_batch(
             first in any_batch(), second in any_batch(), start in any_key(), end in prop::option::of(any_key()), most in 1..9usize
         ) {
-            let (base, model) = (MemBackend::new(), MemBackend::new());
+            let base = MemBackend::new();
+            let model = MemBackend::new();
             base.write(first.clone())?;
             let overlay = Overlay::new(base);
             overlay.write(second.clone())?;

@@ -264,7 +264,8 @@ impl Part {
     }
 
     fn move_files(self, disk: &impl Disk, from: &Paths, to: &Paths) -> io::Result<()> {
-        let (from, to) = (self.dir(from), self.dir(to));
+        let from = self.dir(from);
+        let to = self.dir(to);
         let mut names = names(disk, from)?;
         names.retain(|name| self.owns(name));
         // Move the newest segment first, so that a partly moved WAL is not mistaken for a complete, shorter one.
@@ -277,7 +278,8 @@ impl Part {
 pub(crate) fn move_entries(disk: &impl Disk, from: &Path, to: &Path, names: &[String]) -> io::Result<()> {
     disk.create_dir_all(to)?;
     for name in names {
-        let (source, target) = (from.join(name), to.join(name));
+        let source = from.join(name);
+        let target = to.join(name);
         match disk.rename(&source, &target) {
             // A non-empty target directory holds part of `source`, from an interrupted move.
             Err(e)
@@ -313,7 +315,8 @@ pub(crate) fn copy_file(disk: &impl Disk, from: &Path, to: &Path) -> io::Result<
     const CHUNK_BYTES: usize = 1 << 20;
     let source = disk.open(from, OpenMode::Read)?;
     let mut target = disk.open(to, OpenMode::Truncate)?;
-    let (mut bytes, mut offset) = (vec![0; CHUNK_BYTES], 0);
+    let mut bytes = vec![0; CHUNK_BYTES];
+    let mut offset = 0;
     loop {
         let read = source.read_at(offset, &mut bytes)?;
         if read == 0 {

@@ -171,7 +171,8 @@ mod tests {
 
     #[test]
     fn backup_counts_as_etcd_database_once_a_meta_page_is_rewritten() {
-        let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        let disk = MemDisk::new();
+        let paths = Paths::new(Path::new("/data"), None);
         disk.create_dir_all(&paths.snap).expect("no fault");
         let of = |bytes: &[u8]| {
             let mut file = disk.open(&paths.snap.join("db"), OpenMode::Truncate).expect("no fault");

@@ -206,7 +206,8 @@ mod tests {
 
     #[test]
     fn verify_rejects_a_damaged_body_or_one_for_another_index() {
-        let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        let disk = MemDisk::new();
+        let paths = Paths::new(Path::new("/data"), None);
         disk.create_dir_all(&paths.snap).expect("a directory");
         let of_seven = || Batch {
             writes: vec![Write::Put(

@@ -107,7 +107,8 @@ pub(super) fn install<B: Backend>(
 fn move_key_index(disk: &impl Disk, dir: &Path, to: &Path) -> io::Result<()> {
     for name in disk.list(dir)? {
         let Some(revision) = name.strip_prefix(KEY_INDEX) else { continue };
-        let (from, target) = (dir.join(&name), to.join(revision));
+        let from = dir.join(&name);
+        let target = to.join(revision);
         disk.create_dir_all(to)?;
         // The backend may be on another file system.
         if disk.rename(&from, &target).is_err() {

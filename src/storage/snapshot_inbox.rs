@@ -103,7 +103,8 @@ struct Partial<F> {
 impl<D: Disk> Inbox<D> {
     /// Creates the inbox for snapshots inside the backend directory `home`, without accessing the disk.
     pub fn new(disk: D, link: Link<D>, home: &Path) -> Self {
-        let (home, dir) = (home.to_owned(), inbox_dir(home));
+        let dir = inbox_dir(home);
+        let home = home.to_owned();
         Self { disk, link, home, dir, offered: Sizes::new(), complete: Checksums::new(), partial: None }
     }
 
@@ -184,7 +185,8 @@ impl<D: Disk> Inbox<D> {
         if file.len()? != size {
             return Ok(None);
         }
-        let (mut hasher, mut bytes) = (Xxh3::new(), vec![0; READ_BYTES]);
+        let mut hasher = Xxh3::new();
+        let mut bytes = vec![0; READ_BYTES];
         for offset in (0..size).step_by(READ_BYTES) {
             let read = file.read_at(offset, &mut bytes)?;
             hasher.update(&bytes[..read]);
@@ -206,7 +208,8 @@ impl<D: Disk> Inbox<D> {
         let unfit = |why| invalid(format!("{length} bytes at offset {offset} of {name:.64?} {why}"));
         let size = size.ok_or_else(|| unfit("were not offered"))?;
         snapshot_space::require(&self.disk, &self.home, length)?;
-        let (path, staged) = (self.dir.join(name), self.dir.join(PARTIAL));
+        let path = self.dir.join(name);
+        let staged = self.dir.join(PARTIAL);
         let mut partial = if offset == 0 {
             self.complete.remove(name);
             self.partial = None;
@@ -258,7 +261,9 @@ impl<D: Disk> Inbox<D> {
 
     /// Aborts any snapshot transfer in progress, and removes the files received so far.
     pub fn clear(&mut self) -> io::Result<()> {
-        (self.offered, self.complete, self.partial) = (Sizes::new(), Checksums::new(), None);
+        self.offered = Sizes::new();
+        self.complete = Checksums::new();
+        self.partial = None;
         ignore_not_found(self.disk.remove_dir_all(&self.dir))
     }
 }

@@ -89,7 +89,8 @@ fn crashes(disk: &MemDisk) -> impl Iterator<Item = MemDisk> {
 
 #[test]
 fn crash_leaves_the_body_complete_or_missing_and_a_retry_resumes() {
-    let (files, body) = (files(1), snapshot_dir::received(home(), AT));
+    let files = files(1);
+    let body = snapshot_dir::received(home(), AT);
     let mut fewest = files.len();
     for step in 0.. {
         let disk = disk();
@@ -117,15 +118,18 @@ fn crash_leaves_the_body_complete_or_missing_and_a_retry_resumes() {
 
 #[test]
 fn retry_after_disk_errors_reuses_only_correct_durable_files() {
-    let (files, earlier) = (files(1), files(11));
-    let (first, second) = (AT.next(), AT.next().next());
+    let earlier = files(11);
+    let files = files(1);
+    let first = AT.next();
+    let second = AT.next().next();
     let received = disk();
     transfer(&mut inbox(&received), &earlier, AT).expect("no fault");
     // With two errors, the second one hits the cleanup that follows the first.
     for errors in [1, 2] {
         for step in 0.. {
             let disk = received.fork();
-            let (mut inbox, failing) = (inbox(&disk), disk.operations() + step);
+            let mut inbox = inbox(&disk);
+            let failing = disk.operations() + step;
             (failing..failing + errors).for_each(|operation| disk.fail_at(operation, EIO));
             if transfer(&mut inbox, &files, first).is_ok() && disk.operations() <= failing {
                 assert!(step > 20, "it writes and syncs four files");
@@ -143,7 +147,8 @@ fn retry_after_disk_errors_reuses_only_correct_durable_files() {
 
 #[test]
 fn crash_during_install_leaves_the_snapshot_installed_or_installable() {
-    let (files, received) = (files(1), disk());
+    let files = files(1);
+    let received = disk();
     transfer(&mut inbox(&received), &files, AT).expect("no fault");
     for step in 0.. {
         let disk = received.fork();
@@ -172,7 +177,9 @@ fn crash_during_install_leaves_the_snapshot_installed_or_installable() {
 #[test]
 fn files_of_another_sender_with_the_same_names_and_sizes_are_replaced() {
     let disk = disk();
-    let (mut inbox, mut first, second) = (inbox(&disk), files(1), files(11));
+    let mut inbox = inbox(&disk);
+    let mut first = files(1);
+    let second = files(11);
     first.insert("000010.sst".into(), vec![1]);
     send(&mut inbox, &first).expect("no fault");
     inbox.offer(sizes(&second)).expect("no fault");
@@ -184,7 +191,8 @@ fn files_of_another_sender_with_the_same_names_and_sizes_are_replaced() {
 #[test]
 fn a_later_snapshot_needs_only_the_table_files_that_are_not_installed() {
     let disk = disk();
-    let (mut inbox, mut files) = (inbox(&disk), files(1));
+    let mut inbox = inbox(&disk);
+    let mut files = files(1);
     transfer(&mut inbox, &files, AT).expect("no fault");
     install(&disk).expect("no fault");
     files.insert("000010.sst".into(), vec![1]);
@@ -195,7 +203,8 @@ fn a_later_snapshot_needs_only_the_table_files_that_are_not_installed() {
 #[test]
 fn damaged_file_is_rejected_and_is_the_only_one_resent() {
     let disk = disk();
-    let (mut inbox, files) = (inbox(&disk), files(1));
+    let mut inbox = inbox(&disk);
+    let files = files(1);
     let mut damaged = files.clone();
     damaged.get_mut("000009.sst").expect("a file")[1200] ^= 1;
     send(&mut inbox, &damaged).expect("no fault");

@@ -28,7 +28,8 @@ impl<D: Disk> StagedFile<D> {
     pub fn create(disk: D, dir: &Path, name: &str, by: u64) -> io::Result<Self> {
         let staging = dir.join(format!("tmp{by}.{name}"));
         let file = disk.open(&staging, OpenMode::Truncate)?;
-        let (dir, name) = (dir.to_owned(), name.to_owned());
+        let dir = dir.to_owned();
+        let name = name.to_owned();
         Ok(Self { disk, dir, name, staging, file, offset: 0, synced: true, kept: false })
     }
 
@@ -89,7 +90,8 @@ mod tests {
 
     #[test]
     fn staged_file_appears_complete_or_not_at_all() {
-        let (dir, path) = (Path::new("/snap"), Path::new("/snap/name"));
+        let dir = Path::new("/snap");
+        let path = Path::new("/snap/name");
         let write = |disk: &MemDisk| {
             let mut file = StagedFile::create(disk.clone(), dir, "name", 1)?;
             file.write(b"wh")?;

@@ -253,7 +253,8 @@ struct AttributesJson {
 /// Converts a v2 request from the log. etcd 3.5 uses such requests to set the cluster version and members' attributes,
 /// which become v3 commands. Other valid v2 requests become `Command::Nothing`.
 fn legacy_request(legacy: internalpb::LegacyRequest) -> Result<Request, Fault> {
-    let (method, path) = (legacy.method.as_str(), legacy.path.as_str());
+    let method = legacy.method.as_str();
+    let path = legacy.path.as_str();
     let command = match method {
         "SYNC" | "QGET" | "GET" => Command::Nothing,
         "PUT" if path == VERSION_PATH => Command::SetClusterVersion(legacy.val),

@@ -36,7 +36,8 @@ pub(crate) fn framed(message: &[u8]) -> Bytes {
 /// Strips the gRPC prefix from a body that contains exactly one uncompressed message of at most `bytes_max` bytes.
 /// Returns `None` for any other body.
 pub(crate) fn unframed(mut body: Bytes, bytes_max: usize) -> Option<Bytes> {
-    let (compressed, length) = (body.try_get_u8().ok()?, body.try_get_u32().ok()? as usize);
+    let compressed = body.try_get_u8().ok()?;
+    let length = body.try_get_u32().ok()? as usize;
     (compressed == 0 && length == body.len() && length <= bytes_max).then_some(body)
 }
 
@@ -78,7 +79,8 @@ impl Framing {
             if was_in_prefix {
                 let (now, rest) = chunk.split_at(chunk.len().min(PREFIX_BYTES - self.seen));
                 self.prefix[self.seen..self.seen + now.len()].copy_from_slice(now);
-                (self.seen, chunk) = (self.seen + now.len(), rest);
+                self.seen += now.len();
+                chunk = rest;
                 if self.seen < PREFIX_BYTES {
                     break;
                 }
@@ -89,7 +91,8 @@ impl Framing {
                 passed.last_prefix = Some((flag != 0, length));
             }
             let (now, rest) = chunk.split_at(chunk.len().min(PREFIX_BYTES + length - self.seen));
-            (self.seen, chunk) = ((self.seen + now.len()) % (PREFIX_BYTES + length), rest);
+            self.seen = (self.seen + now.len()) % (PREFIX_BYTES + length);
+            chunk = rest;
             on_part(now, self.seen == 0);
             passed.messages += u64::from(self.seen == 0);
         }

@@ -240,10 +240,8 @@ pub fn watch_request(request: pb::WatchRequest) -> Option<WatchRequest> {
 
 fn watch_create(request: pb::WatchCreateRequest) -> Create {
     let filtered = |kind| request.filters().any(|filter| filter == kind);
-    let (no_put, no_delete) = (
-        filtered(watch_create_request::FilterType::Noput),
-        filtered(watch_create_request::FilterType::Nodelete),
-    );
+    let no_put = filtered(watch_create_request::FilterType::Noput);
+    let no_delete = filtered(watch_create_request::FilterType::Nodelete);
     // An empty key means the smallest key, also when the range's end is compared with it.
     let key = if request.key.is_empty() { bytes::Bytes::from_static(&[0]) } else { request.key };
     Create {

@@ -245,8 +245,10 @@ impl TryFrom<raftpb::ConfState> for Configuration {
 
     fn try_from(wire: raftpb::ConfState) -> Result<Self, WireError> {
         let ids = |members: Vec<u64>| members.into_iter().map(NodeId).collect();
-        let (voters, outgoing) = (ids(wire.voters), ids(wire.voters_outgoing));
-        let (learners, learners_next) = (ids(wire.learners), ids(wire.learners_next));
+        let voters = ids(wire.voters);
+        let outgoing = ids(wire.voters_outgoing);
+        let learners = ids(wire.learners);
+        let learners_next = ids(wire.learners_next);
         Ok(Self::new(voters, outgoing, learners, learners_next, wire.auto_leave)?)
     }
 }

@@ -394,6 +394,54 @@ fn every_select_macro_is_biased() {
     assert_no_violations("a select! without `biased;` draws lots that no seed knows", broken);
 }
 
+/// Returns whether `statement`, which begins with `let`, binds the parts of a tuple that it builds itself. Several
+/// refutable patterns may share one `else`.
+fn binds_a_tuple_literal(statement: &str) -> bool {
+    let Some((pattern, value)) = statement.split_once(" = ") else { return false };
+    if !pattern.starts_with("let (") || !value.starts_with('(') {
+        return false;
+    }
+    let mut depth = 0;
+    for (position, character) in value.char_indices() {
+        match character {
+            '(' => depth += 1,
+            ')' if depth == 1 => return value[position + 1..].starts_with(';'),
+            ')' => depth -= 1,
+            _ => {}
+        }
+    }
+    false
+}
+
+#[test]
+fn tuple_literals_are_told_from_other_tuples() {
+    assert!(binds_a_tuple_literal("let (a, b) = (f(x), y);"));
+    assert!(binds_a_tuple_literal("let (a, b): (u8, _) = (1, 2);"));
+    assert!(!binds_a_tuple_literal("let (a, b) = channel();"));
+    assert!(!binds_a_tuple_literal("let (a, b) = (0..9).partition(is_even);"));
+    assert!(!binds_a_tuple_literal("let (Some(a), Some(b)) = (x, y) else { return };"));
+}
+
+#[test]
+fn each_statement_binds_one_value() {
+    let mut broken = Vec::new();
+    for source in sources(&["src", "sim"]) {
+        let lines: Vec<_> = source.code().collect();
+        for (position, (number, code)) in lines.iter().enumerate() {
+            if !code.trim_start().starts_with("let (") {
+                continue;
+            }
+            // rustfmt may have spread the statement over several lines.
+            let statement: Vec<&str> =
+                lines[position..].iter().take(20).map(|(_, code)| code.trim()).collect();
+            if binds_a_tuple_literal(&statement.join(" ")) {
+                broken.push(format!("{}:{number}", source.path));
+            }
+        }
+    }
+    assert_no_violations("`let (a, b) = (x, y)` hides two steps: write two statements", broken);
+}
+
 /// Checks the imports among `sources`, the files of the crate whose root is in `folder`.
 fn check_imports(folder: &str, mut sources: Vec<Source>, layers: &[&str]) {
     // Unit tests may import from higher layers.

@@ -100,7 +100,8 @@ impl Fiber {
         let _outer = Restore(CONTEXT.replace(self.context));
         self.panicked = true;
         let turn = self.code.as_mut().and_then(Code::resume);
-        (self.panicked, self.context) = (false, CONTEXT.get());
+        self.panicked = false;
+        self.context = CONTEXT.get();
         turn.unwrap_or(Turn::Done)
     }
 }

@@ -43,7 +43,8 @@ impl Rng {
 
     /// Returns a random number in `low..=high`, distributed log-uniformly: each order of magnitude is equally likely.
     pub fn log_between(&self, low: u64, high: u64) -> u64 {
-        let (low, high) = (low.max(1), high.max(1));
+        let low = low.max(1);
+        let high = high.max(1);
         let bits = self.between(u64::from(low.ilog2()), u64::from(high.ilog2()));
         self.between(1 << bits, (2 << bits) - 1).clamp(low, high)
     }

@@ -28,7 +28,8 @@ impl<H: Host> Workload<H> for Bank<H> {
     fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
         world.has(Extra::Bank).then_some(())?;
         for number in CLIENTS {
-            let (world, until) = (world.clone(), plan.calm_from);
+            let world = world.clone();
+            let until = plan.calm_from;
             let rng = Rng::of(plan.seed, &format!("bank client {number}"));
             let client = Client::new(world.clone(), number, plan.knobs.patience).as_root();
             let host = world.host.clone();
@@ -56,10 +57,13 @@ impl<H: Host> Workload<H> for Bank<H> {
 async fn transfer<H: Host>(client: &Client<H>, member: u32, rng: &Rng) -> Option<()> {
     let read = client.call(member, bank::read_all(rng.chance(500_000))).await;
     let Reply::Range(found) = read.reply()? else { return None };
-    let (accounts, from) = (bank::accounts(found)?, rng.below(bank::KEYS.len() as u64) as usize);
-    let (amount, mut txn) = (1 + rng.below(100) as i64, pb::TxnRequest::default());
+    let accounts = bank::accounts(found)?;
+    let from = rng.below(bank::KEYS.len() as u64) as usize;
+    let amount = 1 + rng.below(100) as i64;
+    let mut txn = pb::TxnRequest::default();
     for (number, change) in [(from, -amount), ((from + 1) % bank::KEYS.len(), amount)] {
-        let (key, (revision, balance)) = (bank::KEYS[number], accounts[number]);
+        let key = bank::KEYS[number];
+        let (revision, balance) = accounts[number];
         txn.compare.push(pb::Compare {
             key: key.into(),
             target: pb::compare::CompareTarget::Mod.into(),

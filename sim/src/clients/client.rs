@@ -142,7 +142,8 @@ pub struct Client<H: Host> {
 impl<H: Host> Client<H> {
     /// Creates an anonymous client. `number` identifies it in the history, and `patience` is its request timeout.
     pub fn new(world: World<H>, number: u32, patience: Micros) -> Self {
-        let (passwords, session) = (Passwords::default(), Arc::default());
+        let passwords = Passwords::default();
+        let session = Arc::default();
         Self {
             world,
             number,
@@ -304,7 +305,8 @@ impl<H: Host> Client<H> {
     /// Records an internal request that `member` may make on this client's behalf at any later time, such as the put
     /// behind a `Lock` call. Returns the id of the operation in the history, whose outcome stays unknown.
     pub fn note_done_for(&self, member: Address, call: Call) -> u64 {
-        let (start, user) = (self.world.time(), self.shown().1);
+        let start = self.world.time();
+        let user = self.shown().1;
         self.world.record(|history| {
             let id = history.ops.len() as u64;
             let outcome = Outcome::Unknown(Outcome::NOTE.into());
@@ -342,7 +344,9 @@ impl<H: Host> Client<H> {
     /// Sends a request that must be rejected, without recording it in the history. Most oracles would treat it as a
     /// change that may have taken effect.
     pub(super) async fn call_unrecorded(&self, member: Address, call: Call) {
-        let (probe, client, name) = (&self.world.probe, self.number, call.name());
+        let probe = &self.world.probe;
+        let client = self.number;
+        let name = call.name();
         let answer = self.within(self.exchange(member, call, self.shown().0)).await;
         let error =
             answer.and_then(Result::err).map(|status| status.message().to_owned()).unwrap_or_default();
@@ -382,7 +386,8 @@ impl<H: Host> Client<H> {
     /// name.
     pub(super) fn record_call(&self, member: Address, call: &Call) -> (u64, &'static str) {
         let world = &self.world;
-        let (start, user) = (world.time(), self.shown().1);
+        let start = world.time();
+        let user = self.shown().1;
         let place = world.record(|history| {
             let id = history.ops.len() as u64;
             history.ops.push(Op {
@@ -462,7 +467,8 @@ impl<H: Host> Client<H> {
         proof: Option<Proof>,
     ) -> Result<Reply, Status> {
         let (process, api) = self.reach(member).await?;
-        let (request, arrived) = (self.world.note_request(member, &call), self.world.host.now());
+        let request = self.world.note_request(member, &call);
+        let arrived = self.world.host.now();
         let visit = Visit::begin(&self.world, member, Some(&call), self.wants_leader());
         let api = slow_readers::maybe_slowed(self, api, &call);
         let special = self.special_envelope(proof.as_ref());
@@ -504,7 +510,9 @@ impl<H: Host> Client<H> {
         if let Some((rule, wrong)) =
             refusal.map(|wrong| ("api/refusal", wrong)).or_else(|| served.call(call, answer))
         {
-            let (at, number, name) = (world.time(), self.number, call.name());
+            let at = world.time();
+            let number = self.number;
+            let name = call.name();
             world.fail(format!("{rule} at {at}: client {number}'s {name} at member {member}: {wrong}"));
         }
     }

@@ -36,7 +36,8 @@ pub fn bounds(span: Span) -> (Bytes, Bytes) {
     match span {
         Span::Key(number) => (key(number), Bytes::new()),
         Span::Between(from, to) => {
-            let (one, other) = (key(from), key(to));
+            let one = key(from);
+            let other = key(to);
             (one.clone().min(other.clone()), one.max(other))
         }
         Span::From(from) => (key(from), Bytes::from_static(b"\0")),

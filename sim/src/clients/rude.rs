@@ -50,7 +50,8 @@ impl<H: Host> Worker<H> {
     /// Spawns `work` to run after the delay `wait`, concurrently with the worker's steps. It is skipped if the fault
     /// phase has ended by then.
     pub(super) fn spawn_after(&self, wait: Micros, work: impl Future<Output: Send> + Send + 'static) {
-        let (host, until) = (self.world.host.clone(), self.until);
+        let host = self.world.host.clone();
+        let until = self.until;
         let later = async move {
             host.sleep(wait).await;
             if host.now() < until {
@@ -62,7 +63,8 @@ impl<H: Host> Worker<H> {
 
     /// Sends `call` to a random member in the background, after the delay `wait`.
     pub(super) fn send(&self, wait: Micros, call: impl Into<Call>) {
-        let (client, call) = (self.maybe_impatient(self.client.patience), call.into());
+        let client = self.maybe_impatient(self.client.patience);
+        let call = call.into();
         let member = self.world.anywhere(&self.rng).unwrap_or(self.member);
         self.spawn_after(wait, async move { client.call(member, call).await });
     }
@@ -109,8 +111,9 @@ impl<H: Host> Worker<H> {
     /// by then: proclaim, resign, delete, put, or join the queue again.
     fn meddle(&self, wait: Micros, place: LeaderKey) {
         self.world.probe.count("use of an old place in a queue");
-        let (client, member, key) =
-            (self.maybe_impatient(self.client.patience), self.member, place.key.clone());
+        let client = self.maybe_impatient(self.client.patience);
+        let member = self.member;
+        let key = place.key.clone();
         let value = Bytes::from(format!("{} meddles", client.number));
         match self.rng.below(10) {
             0 | 1 => self.spawn_after(wait, async move { proclaim(&client, member, place, value).await }),
@@ -164,7 +167,8 @@ impl<H: Host> Worker<H> {
             AuthStep::Forbid { .. } => (other, Vec::new()),
             AuthStep::Disable => (other, vec![pb::AuthEnableRequest {}.into()]),
             AuthStep::UserDelete { user } if user_name(user) != ROOT => {
-                let (name, same) = (user_name(user), self.rng.chance(500_000));
+                let name = user_name(user);
+                let same = self.rng.chance(500_000);
                 let password = if same { Passwords::first(&name) } else { self.client.new_password(&name) };
                 let add = pb::AuthUserAddRequest { name, password, ..Default::default() };
                 (user, vec![add.into(), grant(user, self.rng.below(4) as u8).into()])
@@ -198,8 +202,10 @@ impl<H: Host> Worker<H> {
             };
             (self.rng.log_between(1_000, self.until / 8), anywhere(), call)
         };
-        let (uses, member): (Vec<_>, _) = ((0..TOKEN_USES).map(draw).collect(), anywhere());
-        let (host, until) = (self.world.host.clone(), self.until);
+        let uses: Vec<_> = (0..TOKEN_USES).map(draw).collect();
+        let member = anywhere();
+        let host = self.world.host.clone();
+        let until = self.until;
         self.spawn_after(0, async move {
             if !client.log_in(member).await {
                 return;

@@ -116,7 +116,8 @@ pub(crate) async fn queue_for<H: Host>(
     lease: i64,
     again: bool,
 ) -> Outcome {
-    let (key, election) = (key_of(&name, lease), is_election(&name));
+    let key = key_of(&name, lease);
+    let election = is_election(&name);
     let value: Bytes = if election { format!("{lease}").into() } else { Bytes::new() };
     let is_noted = |call: &Call| client.world.record(|history| history.ops.iter().any(|op| op.call == *call));
     let create = put_once(&key, value.clone(), lease);
@@ -213,7 +214,8 @@ impl<H: Host> Worker<H> {
     pub(crate) async fn take_turn(&mut self, step: &TurnStep) {
         let asked = self.world.time();
         let Some(granted) = self.open_session(step.ttl).await else { return };
-        let (lease, ttl) = (granted.id, granted.ttl as u64 * SECOND);
+        let lease = granted.id;
+        let ttl = granted.ttl as u64 * SECOND;
         let renewing = step.renew.then(|| self.renew(vec![lease], ttl / 3, usize::MAX));
         let place = self.wait_for_turn(step, lease).await;
         // Without renewals, the client treats its session as over from the earliest time at which the lease may expire.
@@ -303,8 +305,11 @@ impl<H: Host> Worker<H> {
     /// outcome is unknown. Setting the returned flag stops the task.
     fn renew(&self, leases: Vec<i64>, pause: Micros, times: usize) -> Arc<AtomicBool> {
         let stop: Arc<AtomicBool> = Arc::default();
-        let (world, client, rng) = (self.world.clone(), self.client.clone(), self.rng.clone());
-        let (stopped, until) = (stop.clone(), self.until);
+        let world = self.world.clone();
+        let client = self.client.clone();
+        let rng = self.rng.clone();
+        let stopped = stop.clone();
+        let until = self.until;
         let member = self.member;
         let work = async move {
             let client = client.patient(pause.max(SECOND));
@@ -513,7 +518,8 @@ impl<H: Host> LeaseHolder<H> {
                 self.world.host.spawn(Process::WORLD, Box::pin(renew));
                 self.call(pb::LeaseRevokeRequest { id }).await;
                 // After the revocation, every member must report that the lease is gone.
-                let (client, member) = (self.client.clone(), *self.rng.pick(&self.world.addresses()));
+                let client = self.client.clone();
+                let member = *self.rng.pick(&self.world.addresses());
                 let elsewhere = async move {
                     client.call(member, pb::LeaseKeepAliveRequest { id }).await;
                 };

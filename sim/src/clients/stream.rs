@@ -187,7 +187,10 @@ impl<'a, H: Host> Stream<'a, H> {
     fn new(world: &'a World<H>, client: &'a Client<H>, member: Address, wanted: &'a mut Vec<Wanted>) -> Self {
         let (proof, user) = client.shown();
         let opened = world.time();
-        let (number, logs, ids, asks_who) = (None, Vec::new(), BTreeMap::new(), false);
+        let number = None;
+        let logs = Vec::new();
+        let ids = BTreeMap::new();
+        let asks_who = false;
         Self {
             world,
             client,
@@ -291,7 +294,8 @@ impl<'a, H: Host> Stream<'a, H> {
             one.phase = Phase::Canceling(log, watch_id);
             let mut successors = std::mem::take(&mut one.successors);
             if let Some(mut next) = successors.pop() {
-                (next.create.watch_id, next.phase) = (watch_id, Phase::Due(now + next.wait));
+                next.create.watch_id = watch_id;
+                next.phase = Phase::Due(now + next.wait);
                 self.stray = successors.is_empty().then_some(watch_id);
                 self.wanted.push(Wanted { successors, ..next });
             }
@@ -325,9 +329,11 @@ impl<'a, H: Host> Stream<'a, H> {
 
     /// Adds the watch at position `place` of `self.wanted` to the history, and returns its index there.
     fn note(&mut self, place: usize) -> u64 {
-        let (world, one) = (self.world, &self.wanted[place]);
+        let world = self.world;
+        let one = &self.wanted[place];
         let start = if self.number.is_none() { self.opened } else { world.time() };
-        let (client, member) = (self.client.number, self.member);
+        let client = self.client.number;
+        let member = self.member;
         // A watch without a start revision that has received no response can't be resumed, so it counts as a separate
         // watch.
         let resumes = one.before.filter(|_| one.create.start_revision > 0);
@@ -459,7 +465,8 @@ impl<'a, H: Host> Stream<'a, H> {
     /// Records the end of the stream in the history, and schedules its unfinished watches to be resumed on the next
     /// stream.
     fn end(self) {
-        let (world, ended) = (self.world, self.world.time());
+        let world = self.world;
+        let ended = self.world.time();
         let now = world.host.now();
         world.record(|history| {
             for log in &self.logs {

@@ -147,15 +147,18 @@ impl<H: Host> Clients<'_, H> {
             (3, _) => request.method = Method::Post,
             (4 | 5, _) => {
                 request.method = Method::Delete;
-                (request.dir, request.recursive) = (rng.chance(500_000), rng.chance(300_000));
+                request.dir = rng.chance(500_000);
+                request.recursive = rng.chance(300_000);
             }
             (6..=8, _) => {
                 request.method = Method::Get;
-                (request.quorum, request.recursive) = (rng.chance(500_000), rng.chance(500_000));
+                request.quorum = rng.chance(500_000);
+                request.recursive = rng.chance(500_000);
             }
             (9, Some(node)) => {
                 request = Request::new(Method::Get, *rng.pick(&[TOP, PATHS[0], PATHS[2]]));
-                (request.wait, request.since) = (true, rng.between(1, node.modified_index + 1));
+                request.wait = true;
+                request.since = rng.between(1, node.modified_index + 1);
                 request.recursive = request.path == TOP || rng.chance(500_000);
             }
             (10 | 11, Some(node)) => {
@@ -178,7 +181,9 @@ impl<H: Host> Clients<'_, H> {
     fn vary(&self, rng: &Rng, request: &mut Request, value: String) {
         if rng.chance(200_000) {
             *request = Request::new(Method::Get, TOP);
-            (request.wait, request.recursive, request.since) = (true, true, rng.below(2));
+            request.wait = true;
+            request.recursive = true;
+            request.since = rng.below(2);
         }
         let Request { dir, recursive, sorted, hidden, quorum, stream, refresh, .. } = request;
         for flag in [dir, recursive, sorted, hidden, quorum, stream, refresh] {
@@ -214,8 +219,9 @@ impl<H: Host> Clients<'_, H> {
         let gone: Vec<_> = lock(&self.ops).iter().filter_map(previous).collect();
         let Some(node) = gone.get(rng.below(gone.len() as u64) as usize) else { return };
         let mut request = Request::new(*rng.pick(&[Method::Get, Method::Put, Method::Delete]), &node.key);
-        (request.prev_index, request.refresh, request.quorum) =
-            (node.modified_index, true, rng.chance(500_000));
+        request.prev_index = node.modified_index;
+        request.refresh = true;
+        request.quorum = rng.chance(500_000);
         join_all(
             self.world.addresses().into_iter().map(|member| self.call_at(number, member, request.clone())),
         )
@@ -252,7 +258,9 @@ impl<H: Host> Clients<'_, H> {
     async fn witness(&self) {
         let rng = Rng::of(self.plan.seed, "v2 witness");
         let mut request = Request::new(Method::Get, KEYS);
-        (request.wait, request.recursive, request.since) = (true, true, 1);
+        request.wait = true;
+        request.recursive = true;
+        request.since = 1;
         loop {
             match self.call(CLIENTS, &rng, request.clone()).await.and_then(|result| result.ok()?.node) {
                 Some(node) => request.since = node.modified_index + 1,
@@ -264,12 +272,15 @@ impl<H: Host> Clients<'_, H> {
     /// Checks that a write wakes all watchers of its key. The `witness` watch can't detect a lost wake-up, because
     /// after its timeout it finds the event in the store's event history.
     async fn wake_watchers(&self) {
-        let (world, path) = (&self.world, format!("{TOP}/woken"));
+        let world = &self.world;
+        let path = format!("{TOP}/woken");
         // Use the leader, because installing a snapshot ends a follower's watches.
         let Some(leader) = world.leader() else { return };
         let term = world.term(leader);
-        let (mut watch, mut put) = (Request::new(Method::Get, &path), Request::new(Method::Put, &path));
-        (watch.wait, put.value) = (true, "woken".into());
+        let mut watch = Request::new(Method::Get, &path);
+        let mut put = Request::new(Method::Put, &path);
+        watch.wait = true;
+        put.value = "woken".into();
         let write = async {
             world.host.sleep(READ_EVERY).await;
             let written = self.call_at(CLIENTS, leader, put).await;
@@ -293,7 +304,8 @@ impl<H: Host> Clients<'_, H> {
     async fn read_and_empty(&self) {
         let rng = Rng::of(self.plan.seed, "v2 reader");
         let mut read = Request::new(Method::Get, TOP);
-        (read.recursive, read.hidden) = (true, self.world.has(Extra::EveryOption));
+        read.recursive = true;
+        read.hidden = self.world.has(Extra::EveryOption);
         while self.world.host.now() < self.plan.calm_from + READ_FOR / self.speedup {
             for quorum in [true, false] {
                 read.quorum = quorum;
@@ -315,7 +327,8 @@ impl<H: Host> Clients<'_, H> {
     }
 
     async fn call_at(&self, number: u32, member: Address, request: Request) -> Option<Result<Event, Error>> {
-        let (world, client) = (&self.world, FIRST_CLIENT + number);
+        let world = &self.world;
+        let client = FIRST_CLIENT + number;
         let place = {
             let mut ops = lock(&self.ops);
             ops.push(V2Op::new(request.clone(), world.time()));
@@ -332,7 +345,9 @@ impl<H: Host> Clients<'_, H> {
         world.probe.fold(format!("{result:?}").as_bytes());
         world.probe.event(|| trace(format!("{result:?}")));
         let mut response = V2Response::new(world.time(), self.wall(self.ahead_ms), result.clone());
-        (response.wall_min, response.start_index, response.further) = (wall_min, start_index, further);
+        response.wall_min = wall_min;
+        response.start_index = start_index;
+        response.further = further;
         lock(&self.ops)[place].response = Some(response);
         Some(result)
     }
@@ -358,7 +373,9 @@ struct Served {
 /// Executes a v2 request or watch inside the member's process. Returns `None` for an error that does not depend on the
 /// store's contents, such as a Raft failure.
 async fn serve<H: Host>(host: H, handle: SimHandle<H>, request: Request) -> Option<Served> {
-    let (mut start_index, mut further, is_stream) = (None, Vec::new(), request.stream);
+    let mut start_index = None;
+    let mut further = Vec::new();
+    let is_stream = request.stream;
     let result = match request.wait {
         true => match handle.watch(request).await {
             Ok(mut watch) => {

@@ -61,7 +61,8 @@ impl<H: Host> Visit<H> {
     /// Captures the state of `member` as a request arrives. `call` is the equivalent unary call, if there is one.
     /// Returns `None` if the member is not running.
     pub fn begin(world: &World<H>, member: Address, call: Option<&Call>, wants_leader: bool) -> Option<Self> {
-        let (process, handle) = (world.process(member)?, world.handle(member)?);
+        let process = world.process(member)?;
+        let handle = world.handle(member)?;
         let mut leader = handle.leader().clone();
         leader.mark_unchanged();
         let mut served = Served::default();

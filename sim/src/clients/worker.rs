@@ -217,7 +217,8 @@ impl<H: Host> Worker<H> {
             }
             self.world.probe.count("call abandoned and repeated");
             let delay = if self.rng.chance(300_000) { self.random_delay() } else { 0 };
-            let (abandoned, noticed) = (self.random_delay(), 4 * self.random_delay());
+            let abandoned = self.random_delay();
+            let noticed = 4 * self.random_delay();
             self.spawn_after(delay, call(self.client.patient(abandoned + noticed), self.member));
             self.world.host.sleep(abandoned).await;
             let mut others = self.world.addresses();
@@ -316,7 +317,8 @@ impl<H: Host> Worker<H> {
             slow_until: self.until,
             ask_progress: step.ask_progress,
         };
-        let (world, client) = (self.world.clone(), self.client.clone());
+        let world = self.world.clone();
+        let client = self.client.clone();
         let watching = keep_watching(world, client, self.rng.clone(), self.member, wanted, reading);
         self.world.host.spawn(Process::WORLD, Box::pin(watching));
     }

@@ -156,7 +156,8 @@ mod tests {
         let frame = Frame { kind, crc: crc32c::crc32c(&data), data: data.into() }.encode_to_vec();
         let mut bytes = [&(frame.len() as u64).to_le_bytes()[..], &frame].concat();
         bytes.resize(bytes.len().next_multiple_of(8), 0);
-        let (disk, dir) = (MemDisk::new(), PathBuf::from("/"));
+        let disk = MemDisk::new();
+        let dir = PathBuf::from("/");
         let mut file = disk.open(&dir.join("0-0.wal"), OpenMode::Create).unwrap();
         file.write_at(0, &bytes).and_then(|()| file.sync()).and_then(|()| disk.sync_dir(&dir)).unwrap();
         DurableWal::new(dir).dir_synced(&disk).len()

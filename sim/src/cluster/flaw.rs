@@ -75,7 +75,8 @@ impl Flawed {
 
 /// Builds a batch that adds, changes or deletes one row of `tables`. `number` seeds the choice.
 fn falsify(tables: &MemBackend, number: u64) -> Result<Batch, Fault> {
-    let (rng, mut batch) = (Rng::of(number, "wrong row"), Batch::default());
+    let rng = Rng::of(number, "wrong row");
+    let mut batch = Batch::default();
     // Half of all numbers select the revision table.
     let (table, extra_key, extra_value) = EXTRA_ROWS[(number % 8).min(4) as usize];
     let rows = if number == 0 { Vec::new() } else { compared_rows(tables, table)? };
@@ -101,7 +102,8 @@ fn falsify(tables: &MemBackend, number: u64) -> Result<Batch, Fault> {
 /// to remove.
 fn compared_rows(tables: &MemBackend, table: Table) -> Result<Vec<(Bytes, Bytes)>, Fault> {
     let compacted = tables.get(Table::Meta, b"scheduledCompactRev")?.unwrap_or_default();
-    let (mut rows, mut kept) = (Vec::new(), BTreeMap::new());
+    let mut rows = Vec::new();
+    let mut kept = BTreeMap::new();
     tables.scan(table, &[], None, &mut |key, value| {
         let row = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         if table == Table::Rev && value.is_empty() {
@@ -109,8 +111,8 @@ fn compared_rows(tables: &MemBackend, table: Table) -> Result<Vec<(Bytes, Bytes)
             return Ok(Scan::Continue);
         }
         if table == Table::Rev && key.get(..8) <= compacted.get(..8) {
-            let (name, is_tombstone) =
-                (RawKeyValue(row.1.clone()).decode_kv().ok().map(|kv| kv.key), key.len() > 17);
+            let name = RawKeyValue(row.1.clone()).decode_kv().ok().map(|kv| kv.key);
+            let is_tombstone = key.len() > 17;
             kept.insert(name, (!is_tombstone).then_some(row));
         } else if table != Table::Auth || value == [1] {
             rows.push(row);

@@ -94,7 +94,8 @@ mod tests {
     #[test]
     fn waiter_is_notified_after_skipping_the_given_occurrences() {
         let moments = Moments::default();
-        let (mut first, mut third) = (moments.next(Moment::Leads, 0), moments.next(Moment::Leads, 2));
+        let mut first = moments.next(Moment::Leads, 0);
+        let mut third = moments.next(Moment::Leads, 2);
         moments.come(Moment::Votes, 9);
         assert!(first.try_recv().is_err());
         for member in 1..=3 {

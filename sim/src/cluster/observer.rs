@@ -74,10 +74,8 @@ pub(crate) fn finished_compaction(tables: &impl Tables) -> Option<Bytes> {
 
 impl Machine {
     fn has_durable_table_files(&self, snapshot: u64) -> bool {
-        let (dir, durable) = (
-            kontiki::internals::received_snapshot(&self.paths.backend, kontiki::types::Index(snapshot)),
-            self.disk.fork(),
-        );
+        let dir = kontiki::internals::received_snapshot(&self.paths.backend, kontiki::types::Index(snapshot));
+        let durable = self.disk.fork();
         durable.crash(|_| 0);
         super::table_files::load(&durable, &dir).is_ok_and(|tables| applied_index(&tables) == snapshot)
     }
@@ -87,7 +85,8 @@ impl Machine {
     fn can_restart(&self, node: u64, log: &DurableLog) -> Kept {
         judge::judged!("disk/restart");
         let broken = |text| Err(Broken { rule: "disk/restart", text });
-        let (snapshot, flushed) = (log.snapshot().last.index, applied_index(&self.tables.crash(0)));
+        let snapshot = log.snapshot().last.index;
+        let flushed = applied_index(&self.tables.crash(0));
         let needed = match self.rebuilds {
             _ if flushed >= snapshot.0 => snapshot.0,
             Some(index) if index == snapshot.0 => flushed,
@@ -166,7 +165,8 @@ impl State {
 impl Observer {
     /// Creates an observer for a cluster whose clock rates differ by at most `drift_ppm` parts per million.
     pub fn new(now: impl Fn() -> Micros + Send + 'static, probe: Probe, drift_ppm: u64) -> Self {
-        let (promises, machines) = (Promises::new(drift_ppm), BTreeMap::new());
+        let promises = Promises::new(drift_ppm);
+        let machines = BTreeMap::new();
         Self(Arc::new(Mutex::new(State { promises, machines, now: Box::new(now), probe, broken: None })))
     }
 

@@ -78,8 +78,10 @@ impl<H: Host> SimRuntime<H> {
     /// Builds the server settings for this process from `options`, adding the run's archive, integrity options and
     /// randomized limits.
     pub(crate) fn settings(&self, options: MemberOptions) -> Settings {
-        let (mut settings, limits) = (Settings::from(options), self.backend.limits);
-        (settings.archive, settings.integrity) = (self.backend.archive(), self.backend.integrity);
+        let mut settings = Settings::from(options);
+        let limits = self.backend.limits;
+        settings.archive = self.backend.archive();
+        settings.integrity = self.backend.integrity;
         settings.lower_limits = Arc::new(move |mut node| {
             limits.into_iter().for_each(|seed| limits::lower(&mut node, seed));
             node
@@ -119,7 +121,8 @@ impl<H: Host> Runtime for SimRuntime<H> {
     }
 
     fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<SimPeers<H>, Fault> {
-        let (disk, clock) = (self.disk.clone(), self.clock.clone());
+        let disk = self.disk.clone();
+        let clock = self.clock.clone();
         let place = Place { address: self.address, ports: self.ports.clone(), process: self.process };
         let peers = self.net.open(place, local, inbox, disk, clock);
         if self.backend.has_files() {
@@ -176,10 +179,13 @@ impl<H: Host> Runtime for SimRuntime<H> {
             "watch" => Work::Watch,
             _ => Work::Other,
         };
-        let (host, pace, rng) = (self.host.clone(), self.pace.clone(), self.rng.clone());
+        let host = self.host.clone();
+        let pace = self.pace.clone();
+        let rng = self.rng.clone();
         let work = async move {
             let mut thread = Thread::new(work, act);
-            let (mut batch, mut spared_until) = (Vec::new(), 0);
+            let mut batch = Vec::new();
+            let mut spared_until = 0;
             while inbox.recv_many(&mut batch, batch_max).await > 0 {
                 // Let the job's drawn duration pass before it runs: its effects would not be visible any earlier
                 // anyway.

@@ -172,7 +172,8 @@ mod tests {
     fn preempted_job_resumes_where_it_stopped() {
         let stops = Stops::new(Rng::of(1, "stops"), 1_000_000, 9);
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let (note, own) = (seen.clone(), stops.clone());
+        let note = seen.clone();
+        let own = stops.clone();
         let mut thread = Thread::new(Work::Apply, move |jobs: Vec<u32>| {
             for job in jobs {
                 lock(&note).push(job);

@@ -169,7 +169,8 @@ impl Truth {
 
     /// Computes the `HashKV` checksum that a store should have at `revision`, given the compact revision in `rest`.
     pub fn hash_kv(&self, revision: Revision, rest: &MetaState) -> Result<u32, String> {
-        let (tables, mut batch) = (MemBackend::new(), Batch::default());
+        let tables = MemBackend::new();
+        let mut batch = Batch::default();
         let end = key_after(revision);
         self.rows.range(..end).for_each(|(key, value)| batch.put(Table::Rev, key.clone(), value.clone()));
         rest.compacted.iter().for_each(|row| batch.put(Table::Meta, COMPACTED, row.clone()));

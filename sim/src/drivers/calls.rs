@@ -96,7 +96,8 @@ pub(super) async fn open<M: MemberApi>(api: Api<M>, opening: Opening, envelope: 
                 pump(rpc, api.observe(envelope.map(|()| request)).await, Part::reply, &parts).await;
             }
             Opening::Snapshot => {
-                let (rpc, request) = (Rpc::with(method, &()), envelope.map(|()| pb::SnapshotRequest {}));
+                let rpc = Rpc::with(method, &());
+                let request = envelope.map(|()| pb::SnapshotRequest {});
                 pump(rpc, api.snapshot(request).await, Part::Snapshot, &parts).await;
             }
             Opening::IdleWatch => {
@@ -197,7 +198,8 @@ pub(super) async fn renew<M: MemberApi>(
     leases: Vec<i64>,
     envelope: Request<()>,
 ) -> Result<Renewed, Status> {
-    let (count, rpc) = (leases.len(), Rpc::of("LeaseKeepAlive"));
+    let count = leases.len();
+    let rpc = Rpc::of("LeaseKeepAlive");
     let renewed =
         api.keep_alive_over(envelope.map(|()| rpc.sending(renewals(leases)).map(Ok).boxed())).await?;
     Ok(renewed.into_inner().take(count).inspect(|answer| rpc.answered(answer)).collect().await)

@@ -221,7 +221,8 @@ pub(crate) fn task<H: Host>(
     }
     let host = host.clone();
     Box::pin(async move {
-        let (mut known, mut spared_until) = (context(name), 0);
+        let mut known = context(name);
+        let mut spared_until = 0;
         while are_on() {
             let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
             let mut fiber = Fiber::new(known, move || {
@@ -238,7 +239,8 @@ pub(crate) fn task<H: Host>(
                 fiber.spare(spared).resume()
             });
             let Turn::Pending(rest) = turn.await else { return };
-            (work, known) = (rest, fiber.context.unwrap_or(known));
+            work = rest;
+            known = fiber.context.unwrap_or(known);
             drop(fiber);
             // If the task was paused, it may have missed a wake-up meanwhile, so poll it again without waiting.
             if turns == 1 {
@@ -270,12 +272,16 @@ mod tests {
     /// Runs two tasks that each increment one backend row 100 times, by a read and a write with no await between them.
     /// Returns the row's final value. With a `seed`, pauses are injected.
     fn count(seed: Option<u64>) -> u8 {
-        let (executor, tables, done) = (Executor::new(), MemBackend::new(), Arc::new(Mutex::new(0)));
+        let executor = Executor::new();
+        let tables = MemBackend::new();
+        let done = Arc::new(Mutex::new(0));
         seed.inspect(|seed| begin(executor.clone(), *seed, 1_000_000, drop));
         let read =
             |tables: &MemBackend| tables.get(Table::Meta, b"n").expect("a read").map_or(0, |row| row[0]);
         for _ in 0..2 {
-            let (host, tables, done) = (executor.clone(), tables.clone(), done.clone());
+            let host = executor.clone();
+            let tables = tables.clone();
+            let done = done.clone();
             let counting = async move {
                 for _ in 0..100 {
                     let write = Write::Put(Table::Meta, "n".into(), vec![read(&tables) + 1].into());

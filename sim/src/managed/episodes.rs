@@ -43,7 +43,8 @@ pub(super) async fn run(pods: Pods, plan: Plan) {
     let client = Client::new(pods.clone());
     pods.host.spawn(Process::WORLD, Box::pin(pods.clone().kubelet()));
     pods.host.spawn(Process::WORLD, Box::pin(client.clone().write(Rng::of(plan.seed, "managed writes"))));
-    let (mut replicas, mut ids) = (0, Vec::new());
+    let mut replicas = 0;
+    let mut ids = Vec::new();
     for (number, episode) in plan.episodes().iter().enumerate() {
         if pods.has_failed() {
             return;
@@ -109,11 +110,13 @@ impl Operator {
 
     /// If the episode has faults, kills pods and cuts links for `FAULTS_FOR`. Then heals the network and all disks.
     async fn faults(&self, replicas: u32) {
-        let (pods, rng) = (&self.pods, &self.rng);
+        let pods = &self.pods;
+        let rng = &self.rng;
         let until = pods.host.now() + if self.faulty { FAULTS_FOR } else { 0 };
         let pause_max = rng.between(SECOND / 2, 4 * SECOND);
         while pods.host.now() < until {
-            let (pod, left) = (self.any(replicas), until - pods.host.now());
+            let pod = self.any(replicas);
+            let left = until - pods.host.now();
             match rng.below(7) {
                 0..=2 => {
                     let end = *rng.pick(&[End::Kill, End::Power]);
@@ -233,7 +236,8 @@ impl Operator {
 
     /// Isolates the next learner as soon as it is added, for long enough that the other members remove it.
     async fn isolate_a_learner(&self, replicas: u32) {
-        let (pods, until) = (&self.pods, self.pods.host.now() + 6 * SECOND);
+        let pods = &self.pods;
+        let until = self.pods.host.now() + 6 * SECOND;
         while pods.host.now() < until {
             let serving: Vec<_> = (1..=replicas).filter_map(|pod| pods.serving(pod)).collect();
             let learner = serving.iter().flat_map(|pod| pod.members()).find(|member| member.learner);

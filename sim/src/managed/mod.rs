@@ -54,7 +54,8 @@ pub fn run(seed: u64) -> Outcome {
 
 /// Runs a managed-membership plan on the event loop. A panic or a deadlock counts as a violation.
 pub fn run_plan(plan: &Plan) -> Outcome {
-    let (seed, executor) = (plan.seed, Executor::new());
+    let seed = plan.seed;
+    let executor = Executor::new();
     let pods = Pods::new(AnyHost::EventLoop(executor.clone()), seed);
     knobs::begin(seed, pods.probe.clone());
     let panicked = panics::caught(|| {

@@ -52,7 +52,8 @@ impl Client {
     }
 
     async fn call(&self, address: Address, call: Call) -> Option<Reply> {
-        let (process, api) = (self.pods.process(address)?, Api::new(self.pods.serving(address)?));
+        let process = self.pods.process(address)?;
+        let api = Api::new(self.pods.serving(address)?);
         tokio::select! {
             biased;
             reply = self.pods.host.call(process, address, api, call, None) => reply.ok(),
@@ -70,10 +71,12 @@ impl Client {
             if serving.is_empty() || lock(&self.seen).paused {
                 continue;
             }
-            let (address, key) = (*rng.pick(&serving), format!("k{number}"));
+            let address = *rng.pick(&serving);
+            let key = format!("k{number}");
             let put = pb::PutRequest { key: key.clone().into(), ..Default::default() };
             let Some(Reply::Put(reply)) = self.call(address, put.into()).await else { continue };
-            let (revision, now) = (reply.header.map_or(0, |header| header.revision), self.pods.host.now());
+            let revision = reply.header.map_or(0, |header| header.revision);
+            let now = self.pods.host.now();
             let mut seen = lock(&self.seen);
             judge::judged!("not-empty");
             if revision <= seen.revision {
@@ -84,7 +87,8 @@ impl Client {
             }
             seen.acknowledged.insert(key);
             seen.longest_gap = seen.longest_gap.max(now - seen.last_write);
-            (seen.revision, seen.last_write) = (revision, now);
+            seen.revision = revision;
+            seen.last_write = now;
             self.pods.probe.count("writes acknowledged");
         }
     }
@@ -96,7 +100,8 @@ impl Client {
     /// Returns the longest time without an acknowledged write since the previous call of this method, and resets the
     /// measurement.
     pub fn take_longest_gap(&self) -> Micros {
-        let (mut seen, now) = (lock(&self.seen), self.pods.host.now());
+        let mut seen = lock(&self.seen);
+        let now = self.pods.host.now();
         let open = now - std::mem::replace(&mut seen.last_write, now);
         std::mem::take(&mut seen.longest_gap).max(open)
     }

@@ -65,7 +65,8 @@ pub(super) enum Action {
 impl Plan {
     /// Draws the plan for `seed`: an installation, followed by random episodes.
     pub fn drawn(seed: u64) -> Self {
-        let (rng, force_rng) = (Rng::of(seed, "managed plan"), Rng::of(seed, "managed plan: force"));
+        let rng = Rng::of(seed, "managed plan");
+        let force_rng = Rng::of(seed, "managed plan: force");
         let any = |replicas: u32| rng.between(1, replicas.into()) as Address;
         let mut replicas = *rng.pick(&[1, 1, 2, 3, 3, 3, 5]);
         let early = if rng.chance(250_000) { any(replicas) } else { replicas };

@@ -116,7 +116,8 @@ struct Probes {
 
 impl Transport for Probes {
     async fn probe(&self, urls: Urls, probe: Request) -> Option<Report> {
-        let (net, to) = (&self.pods.net, address_of(urls.first()?)?);
+        let net = &self.pods.net;
+        let to = address_of(urls.first()?)?;
         self.pods.host.sleep(self.pods.rng.below(self.connect_max)).await;
         let Some(there) = net.passage(self.from, to) else { return std::future::pending().await };
         net.travel(there).await;
@@ -128,7 +129,8 @@ impl Transport for Probes {
     }
 
     async fn last_entry(&self, urls: Urls) -> Option<kontiki::membership::managed::LogReport> {
-        let (net, to) = (&self.pods.net, address_of(urls.first()?)?);
+        let net = &self.pods.net;
+        let to = address_of(urls.first()?)?;
         net.travel(net.passage(self.from, to)?).await;
         self.pods.with(to, |pod| pod.manager.clone())?.last_entry()
     }
@@ -155,7 +157,8 @@ impl Served for PeerPort {
 
 impl Pods {
     pub fn new(host: AnyHost, seed: u64) -> Self {
-        let (rng, clock) = (Rng::of(seed, "managed pods"), host.clone());
+        let rng = Rng::of(seed, "managed pods");
+        let clock = host.clone();
         let probe = Probe::new(move || clock.now(), false);
         let knobs = Swarm { fair_weather: true, ..Swarm::default() }.plan(seed).knobs;
         let link = Link { delay: (100, rng.log_between(500, 40_000)), ..Link::default() };
@@ -262,7 +265,8 @@ impl Pods {
     /// Creates the file `force-new-cluster` in a pod's data directory, as an operator does to force a new cluster.
     pub fn force_new_cluster(&self, address: Address) -> io::Result<()> {
         self.log(format!("the operator forces a new cluster at m{address}"));
-        let (disk, data) = (self.disk(address), Path::new(DATA));
+        let disk = self.disk(address);
+        let data = Path::new(DATA);
         disk.open(&data.join(FORCE), OpenMode::Create).and_then(|_| disk.sync_dir(data))
     }
 
@@ -337,7 +341,8 @@ impl Pods {
 
     fn runtime(&self, address: Address, process: Process) -> SimRuntime<AnyHost> {
         let bits = self.rng.bits();
-        let (stops, pace) = (Stops::new(Rng::of(bits, "stops"), 0, 0), Pace::new(&self.knobs));
+        let stops = Stops::new(Rng::of(bits, "stops"), 0, 0);
+        let pace = Pace::new(&self.knobs);
         let tables = self.with(address, |pod| pod.tables.clone());
         SimRuntime {
             host: self.host.clone(),

@@ -21,7 +21,8 @@ impl<H: Host> Nemesis<H> {
     /// logs. All of them matter, because a member that has not learned of a removal still asks the removed member for
     /// its vote.
     fn views_without(&self, member: Address) -> Vec<Vec<Address>> {
-        let (world, mut views) = (&self.world, vec![self.world.voters()]);
+        let world = &self.world;
+        let mut views = vec![self.world.voters()];
         for other in world.living().into_iter().filter(|other| *other != member && self.is_sound(*other)) {
             let own = [world.voters_known_to(other), world.voters_after_replay(other)];
             views.extend(own.into_iter().filter(|voters| voters.contains(&other)));

@@ -37,6 +37,24 @@ fn everything() -> pb::RangeRequest {
     pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() }
 }
 
+/// Adds a read to the history of `world` that began at `start`, and has returned the `state` of a backup just now.
+fn record_backup_read<H: Host>(
+    world: &World<H>,
+    start: Time,
+    range: pb::RangeRequest,
+    state: pb::RangeResponse,
+) {
+    // The backup was read from the member's handle: with root's rights, and without any client's token.
+    let user = Some(ROOT.to_owned());
+    let end = Some(world.time());
+    world.record(|history| {
+        let id = history.ops.len() as u64;
+        let call = range.into();
+        let outcome = Outcome::Ok(state.into());
+        history.ops.push(Op { id, client: Op::NOBODY, member: 0, user, start, end, call, outcome });
+    });
+}
+
 impl<H: Host> Nemesis<H> {
     /// Takes a backup from `member`, sleeping `pause` after each chunk, restores it into a separate cluster, and checks
     /// the result. The backup must contain everything that the member had shown to clients before.
@@ -101,13 +119,7 @@ impl<H: Host> Nemesis<H> {
                     member_id: Op::NOBODY.into(),
                     ..seen
                 });
-                // The backup was read from the member's handle: with root's rights, and without any client's token.
-                let (user, end) = (Some(ROOT.to_owned()), Some(world.time()));
-                world.record(|history| {
-                    let (id, client) = (history.ops.len() as u64, Op::NOBODY);
-                    let (call, outcome) = (range.into(), Outcome::Ok(state.into()));
-                    history.ops.push(Op { id, client, member: 0, user, start, end, call, outcome });
-                });
+                record_backup_read(world, start, range, state);
             }
             _ => world
                 .fail(format!("backup/serves: the cluster restored at {address} does not serve requests")),
@@ -172,7 +184,8 @@ async fn call_until_ok<H: Host>(
 /// Restores the backup `file` at `address`, as the only member of the cluster `new`.
 fn restore<H: Host>(new: &World<H>, address: Address, file: &[u8]) -> Result<(), Fault> {
     judge::judged!("backup/whole");
-    let (disk, path) = (MemDisk::new(), "/backup");
+    let disk = MemDisk::new();
+    let path = "/backup";
     let write = || -> std::io::Result<_> {
         let mut copy = disk.open(Path::new(path), OpenMode::Truncate)?;
         copy.write_at(0, file)?;

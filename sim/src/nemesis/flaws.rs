@@ -16,7 +16,8 @@ impl<H: Host> Nemesis<H> {
     /// Injects `Fault::Rot` into `member`. The upper bits of `offset` choose between bit rot while the member is down,
     /// corruption while it runs, and the loss of its state hash.
     pub(super) async fn rot(&self, member: Address, (file, offset, mask): (u64, u64, u8), down: Micros) {
-        let (world, options) = (&self.world, self.world.integrity());
+        let world = &self.world;
+        let options = self.world.integrity();
         // With the default interval between consistency checks, the repair would fall into the liveness phase.
         let is_checked = options.repair && options.check_interval != Duration::ZERO;
         let damage = rot::rot(file, offset, mask);

@@ -11,7 +11,8 @@ use crate::{
 impl<H: Host> Nemesis<H> {
     /// Schedules a cut of the link from a random member to the clients, at a random time and for up to two seconds.
     pub(super) fn plan_lost_responses(&self, plan: &Plan) {
-        let (nemesis, rng) = (self.clone(), Rng::of(plan.seed, "lost responses"));
+        let nemesis = self.clone();
+        let rng = Rng::of(plan.seed, "lost responses");
         self.spawn(async move {
             let world = &nemesis.world;
             world.until(rng.below(nemesis.calm_from)).await;

@@ -123,7 +123,8 @@ impl<H: Host> Nemesis<H> {
             self.world.net.send_etcd_snapshots(true);
         }
         for fault in &plan.faults {
-            let (nemesis, fault) = (self.clone(), fault.clone());
+            let nemesis = self.clone();
+            let fault = fault.clone();
             let host = self.world.host.clone();
             let work = async move {
                 host.sleep_until(fault.at).await;

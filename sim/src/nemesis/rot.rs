@@ -195,7 +195,8 @@ pub(super) fn misdirect(from: u64, to: u64) -> Damage {
             .flat_map(|place| place.sectors().map(|sector| (place.path.as_path(), sector)))
             .collect();
         let one = |number: u64| sectors.get(number.checked_rem(sectors.len() as u64)? as usize).copied();
-        let (from, to) = (one(from)?, one(to)?);
+        let from = one(from)?;
+        let to = one(to)?;
         if from == to {
             return None;
         }
@@ -249,7 +250,8 @@ impl<H: Host> Nemesis<H> {
     /// which it is expected to serve.
     pub(super) async fn supervise(&self, member: Address) {
         let world = &self.world;
-        let (repairs, until) = (world.integrity().repair, self.calm_from + OPERATOR_MAX);
+        let repairs = world.integrity().repair;
+        let until = self.calm_from + OPERATOR_MAX;
         let has_given_up = |words: &String| !repairs || BEYOND_REPAIR.iter().any(|part| words.contains(part));
         if repairs {
             judge::judged!("repair/stopped");

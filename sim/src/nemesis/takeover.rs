@@ -51,8 +51,8 @@ impl<H: Host> Nemesis<H> {
     pub(super) fn plan_takeovers(&self, plan: &Plan) {
         let rng = Rng::of(plan.seed, "takeovers");
         for _ in 0..rng.between(1, 3) {
-            let (at, down) =
-                (rng.between(plan.calm_from / 4, plan.calm_from), rng.log_between(1_000, 500_000));
+            let at = rng.between(plan.calm_from / 4, plan.calm_from);
+            let down = rng.log_between(1_000, 500_000);
             let nemesis = Self { rng: Rng::of(rng.bits(), "takeover"), ..self.clone() };
             // etcd keeps the v2 keys only in its snapshot files, so a run with v2 clients takes over only an export.
             let in_place = !v2::are_in(&self.world, plan.seed);
@@ -173,8 +173,10 @@ impl Stopped {
     /// last snapshot or has applied nothing, that snapshot's file is damaged, or the member was removed.
     fn read(disk: MemDisk, tables: MemBackend) -> Result<Option<Self>, Fault> {
         let paths = Paths::new(DATA.as_ref(), None);
-        let (log, contents) = (wal::read(&disk, &paths.wal, None)?, Contents::of(&tables)?);
-        let (start, applied) = (log.start.last, contents.position.last.index);
+        let log = wal::read(&disk, &paths.wal, None)?;
+        let contents = Contents::of(&tables)?;
+        let start = log.start.last;
+        let applied = contents.position.last.index;
         let file = paths.snap.join(snapshot_file::snapshot_name(start));
         let has_file = start.index == Index(0) || snapshot_file::read_snapshot(&disk, &file).is_ok();
         let fits = has_file
@@ -186,7 +188,9 @@ impl Stopped {
     /// Exports a copy of the member to etcd's format, takes the export over, and checks that the state, the vote and
     /// the unapplied entries are preserved. The export may start a fresh log, and change lease checkpoints.
     fn export_and_take_back(&self) -> Result<(), Fault> {
-        let (disk, to, tables) = (self.disk.fork(), Paths::new("/export".as_ref(), None), MemBackend::new());
+        let disk = self.disk.fork();
+        let to = Paths::new("/export".as_ref(), None);
+        let tables = MemBackend::new();
         interchange::hand_over(&disk, &self.paths, &to, &self.tables)?;
         let disk = durable(&disk);
         attempt(&disk, &to, &tables)?;
@@ -238,7 +242,8 @@ impl Stopped {
                     demand(databases_in(disk, paths)? == databases, || "etcd's database has changed".into())?;
                     continue;
                 }
-                let (disk, old) = (durable(disk), Paths::new(&paths.data.join(OLD), None));
+                let disk = durable(disk);
+                let old = Paths::new(&paths.data.join(OLD), None);
                 self.has_the_log(&disk, &old)?;
                 demand(databases_in(&disk, &old)? == databases, || format!("{OLD} lacks etcd's database"))?;
                 same(OLD, &interchange::inspect(&disk, &old)?.handed, &found.handed)?;
@@ -315,7 +320,8 @@ impl Stopped {
         let at = contents.position.last.index;
         if at == log.start.last.index && rng.chance(500_000) {
             count("takeover of a database that etcd had just received");
-            let (older, mut batch) = (MemBackend::new(), Batch::default());
+            let older = MemBackend::new();
+            let mut batch = Batch::default();
             state::put_position(&Default::default(), None, &mut batch);
             older.write(batch)?;
             write("db", &older)?;

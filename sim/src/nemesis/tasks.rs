@@ -93,7 +93,8 @@ impl<H: Host> Nemesis<H> {
         let world = &self.world;
         let leader = world.leader()?;
         let follower = world.voters().into_iter().find(|voter| *voter != leader)?;
-        let (from, to) = (world.id(follower)?, world.id(leader)?);
+        let from = world.id(follower)?;
+        let to = world.id(leader)?;
         let payloads = vec![Payload::Command(Bytes::from_static(OPERATION))];
         world.probe.count("entry of a newer version");
         world.net.bring(leader, Message { from, to, term: Term(0), body: Body::Propose { payloads } });

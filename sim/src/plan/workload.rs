@@ -120,7 +120,8 @@ pub(crate) fn contending_clients(
         leased: if feature.kinds().contains(&8) { leased } else { 0 },
         speedup: *rng.pick(&[8, 24]),
     };
-    let (keys, modest) = (rng.between(2, CROWDED_KEYS_MAX.into()) as u8, knobs.auth && rng.chance(600_000));
+    let keys = rng.between(2, CROWDED_KEYS_MAX.into()) as u8;
+    let modest = knobs.auth && rng.chance(600_000);
     // Users with fixed permissions need three roles: read, write, and both.
     let scale = Scale { users: if modest { 3 } else { scale.users }, ..scale };
     let profile = Profile {
@@ -138,7 +139,8 @@ pub(crate) fn contending_clients(
     let each = rng.log_between(steps_max / 6, steps_max) / count;
     // Clients begin when a leader is likely to exist, and work in bursts: a pause, then several steps in quick
     // succession.
-    let (begin, burst) = (knobs.first_leader_by(), rng.between(1, 8));
+    let begin = knobs.first_leader_by();
+    let burst = rng.between(1, 8);
     let pause = calm_from.saturating_sub(begin) / each.max(1);
     let client = |_| {
         let user = draw_user(rng, scale).filter(|_| knobs.auth);
@@ -357,7 +359,8 @@ fn span(rng: &Rng, profile: &Profile) -> Span {
     match rng.below(10) {
         0..6 => Span::Key(any()),
         6 | 7 => {
-            let (a, b) = (any(), any());
+            let a = any();
+            let b = any();
             Span::Between(a.min(b), a.max(b).saturating_add(1))
         }
         8 => Span::From(any()),

@@ -42,7 +42,8 @@ struct Caller<'a, H: Host> {
 
 impl<H: Host> Caller<'_, H> {
     async fn step(&self, proxies: &Proxies<H>) {
-        let (rng, requests) = (&self.site.rng, &self.site.requests);
+        let rng = &self.site.rng;
+        let requests = &self.site.requests;
         match (rng.below(24), requests.call()) {
             (0, _) => self.use_a_lease().await,
             (1 | 2, _) => self.bypass(requests.put(requests.key()).lease).await,
@@ -64,7 +65,8 @@ impl<H: Host> Caller<'_, H> {
     /// Sends `call` through the proxy, and returns whether its outcome is known.
     async fn call(&self, call: impl Into<Call>) -> bool {
         let Site { world, logins, rng, requests, .. } = self.site;
-        let (mut call, mut metadata) = (call.into(), logins.metadata(self.identity));
+        let mut call = call.into();
+        let mut metadata = logins.metadata(self.identity);
         // Most reads stay as they are, so that they hit the cache.
         let rate = if matches!(call, Call::Range(_)) { 150_000 } else { 500_000 };
         if world.has(Extra::EveryOption) && rng.chance(rate) {
@@ -85,7 +87,8 @@ impl<H: Host> Caller<'_, H> {
     /// Sends `call` through a random proxy, and reads the keys that it changes before, during and after it. The reads
     /// must be this close, because a stale cache entry is visible only until the next write.
     async fn read_around(&self, proxies: &Proxies<H>, call: Call) {
-        let (site, read) = (self.site, self.site.requests.read_of(&call));
+        let site = self.site;
+        let read = self.site.requests.read_of(&call);
         let instance = site.rng.pick(&[proxies.ready(), vec![self.instance.clone()]].concat()).clone();
         let writer = Caller { instance, ..*self };
         if site.rng.chance(500_000) {
@@ -118,8 +121,10 @@ impl<H: Host> Caller<'_, H> {
 
     /// Grants a lease, attaches keys to it, and reads one of these keys before and after revoking the lease.
     async fn use_a_lease(&self) {
-        let (requests, key) = (&self.site.requests, self.site.requests.key());
-        let (grant, read) = (requests.grant(), pb::RangeRequest { key: key.clone(), ..Default::default() });
+        let requests = &self.site.requests;
+        let key = self.site.requests.key();
+        let grant = requests.grant();
+        let read = pb::RangeRequest { key: key.clone(), ..Default::default() };
         self.call(grant).await;
         join(self.call(pb::PutRequest { lease: grant.id, ..requests.put(key) }), self.bypass(grant.id)).await;
         join(self.call(read.clone()), self.call(pb::LeaseTimeToLiveRequest { id: grant.id, keys: true }))
@@ -132,7 +137,8 @@ impl<H: Host> Caller<'_, H> {
     /// namespace, or one that they serve; the latter only if they don't cache keys by leasing.
     async fn bypass(&self, lease: i64) {
         let site = self.site;
-        let (rng, namespace) = (&site.rng, site.setup.namespace.as_bytes());
+        let rng = &site.rng;
+        let namespace = site.setup.namespace.as_bytes();
         let key = match namespace {
             [head @ .., last] if rng.chance(500_000) => [head, &[*rng.pick(&[last - 1, last + 1])]].concat(),
             _ if site.has_leasing() => return,

@@ -125,11 +125,13 @@ async fn write_all<H: Host>(site: &Site<H>, member: Address, op: fn(Bytes) -> Re
 /// Puts and then deletes all keys, so that every watch has an event. Then checks that the proxies deliver the events,
 /// and merge client watches into shared upstream watches. Returns `None` if the cluster fails a request.
 async fn watches<H: Host>(proxies: &Proxies<H>, leader: Address) -> Option<()> {
-    let (site, instances) = (&proxies.site, proxies.ready());
+    let site = &proxies.site;
+    let instances = proxies.ready();
     let before: Vec<u64> = instances.iter().map(|instance| instance.upstream.observer().tick()).collect();
     let put = |key| Request::RequestPut(pb::PutRequest { key, ..Default::default() });
     let delete = |key| Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() });
-    let (put, deleted) = (write_all(site, leader, put).await?, write_all(site, leader, delete).await?);
+    let put = write_all(site, leader, put).await?;
+    let deleted = write_all(site, leader, delete).await?;
     let progress = !Excuse::ProxyRareProgress.applies(site.world.knobs.watch_progress_ms > PROGRESS_MS_MAX);
     for (Instance { upstream, .. }, before) in instances.iter().zip(before) {
         let wrong = || {
@@ -186,8 +188,8 @@ async fn read<H: Host>(
     key: &Bytes,
     serializable: bool,
 ) -> Option<(pb::RangeResponse, Served)> {
-    let (site, range) =
-        (&instance.upstream.site, pb::RangeRequest { key: key.clone(), serializable, ..Default::default() });
+    let site = &instance.upstream.site;
+    let range = pb::RangeRequest { key: key.clone(), serializable, ..Default::default() };
     match in_time(site, "a range", instance.call(site.logins.metadata(0), range.into())).await?? {
         (Outcome::Ok(Reply::Range(reply)), served) => Some((reply, served)),
         _ => None,
@@ -195,7 +197,8 @@ async fn read<H: Host>(
 }
 
 async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
-    let (world, keys) = (&site.world, &site.requests.keys);
+    let world = &site.world;
+    let keys = &site.requests.keys;
     for key in keys {
         // A user may not be permitted to read.
         let Some((first, _)) = read(instance, key, false).await else {
@@ -210,7 +213,9 @@ async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
         }
     }
     // A linearizable read that takes no virtual time was served from a key that the proxy holds by leasing.
-    let (now, mut count, mut bytes) = (world.host.now(), 0, 0);
+    let now = world.host.now();
+    let mut count = 0;
+    let mut bytes = 0;
     for key in keys.iter().rev() {
         let (reply, _) = read(instance, key, false).await?;
         if world.host.now() > now {

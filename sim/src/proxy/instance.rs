@@ -49,15 +49,18 @@ impl<H: Host> Instance<H> {
     /// Starts a process for the proxy with the index `place`. `floor` is the newest revision in any response of that
     /// proxy's previous process; with ordering, the new one must not respond with an older revision.
     fn start(site: &Arc<Site<H>>, place: usize, floor: i64) -> Self {
-        let (host, setup) = (&site.world.host, &site.setup);
+        let host = &site.world.host;
+        let setup = &site.setup;
         let observer = Observer::new(setup.clone(), floor);
         let upstream = Upstream::new(site.clone(), host.start(ADDRESS + place as Address), observer);
         upstream.trace(|| format!("starts with {setup:?} and {:?}", site.limits));
-        let (cluster, process) = (Arc::new(upstream.clone()), Arc::new(upstream.clone()));
+        let cluster = Arc::new(upstream.clone());
+        let process = Arc::new(upstream.clone());
         let runtime = Runtime { cluster, process, limits: site.limits };
         let services = Services::new(runtime, setup.namespace, setup.ordering, setup.leasing_prefix);
         let instance = Self { upstream, services, ready: Arc::default() };
-        let (services, ready) = (instance.services.clone(), instance.ready.clone());
+        let services = instance.services.clone();
+        let ready = instance.ready.clone();
         let start = async move {
             services.start().await;
             *lock(&ready) = true;
@@ -106,7 +109,8 @@ impl<H: Host> Instance<H> {
                     renewed.next().await.unwrap_or_else(|| Err(Status::internal("the stream has ended")));
                 let place =
                     waiting.iter().position(|(id, _)| answer.as_ref().is_ok_and(|answer| answer.id == *id));
-                let (is_last, (_, number)) = (answer.is_err(), waiting.remove(place.unwrap_or(0)));
+                let is_last = answer.is_err();
+                let (_, number) = waiting.remove(place.unwrap_or(0));
                 this.end(number, answer.map(Reply::from));
                 if is_last {
                     break;
@@ -136,7 +140,8 @@ impl<H: Host> Instance<H> {
     }
 
     fn begin(&self, metadata: &MetadataMap, call: &Call) -> u64 {
-        let (who, start) = (Who::of(metadata), self.upstream.site.world.time());
+        let who = Who::of(metadata);
+        let start = self.upstream.site.world.time();
         let number = self.upstream.observer().begin(who, call, start);
         self.upstream.trace(|| format!("call {number} of {:?} is {call:?}", Who::of(metadata)));
         number
@@ -193,7 +198,9 @@ impl<H: Host> Proxies<H> {
 
     /// Injects up to three faults at random times. Each restarts a proxy, pauses it, or cuts it off from the cluster.
     pub async fn inject_faults(&self) {
-        let (site, host, rng) = (&self.site, &self.site.world.host, &self.site.rng);
+        let site = &self.site;
+        let host = &self.site.world.host;
+        let rng = &self.site.rng;
         for _ in 0..rng.below(4) {
             host.sleep(rng.log_between(site.calm_from / 16, site.calm_from / 2)).await;
             let place = rng.below(lock(&self.instances).len() as u64) as usize;

@@ -86,7 +86,8 @@ impl<H: Host> Logins<H> {
     /// Returns the gRPC metadata for requests of the identity with this index: its token if it has one, and possibly
     /// `hasleader`.
     pub fn metadata(&self, identity: usize) -> MetadataMap {
-        let (identity, mut metadata) = (&lock(&self.state).identities[identity], MetadataMap::new());
+        let identity = &lock(&self.state).identities[identity];
+        let mut metadata = MetadataMap::new();
         let token = identity.token.as_deref().map(|token| (identity.header, token));
         for (name, value) in token.into_iter().chain(identity.wants_leader.then_some(("hasleader", "true"))) {
             metadata.insert(name, value.parse().expect("a token is a header's value"));
@@ -97,7 +98,8 @@ impl<H: Host> Logins<H> {
     /// Returns gRPC metadata with a random token from any earlier login, which may no longer be valid. Returns `None`
     /// if no login has succeeded yet.
     pub fn old_metadata(&self, rng: &Rng) -> Option<MetadataMap> {
-        let (clients, mut metadata) = (&lock(&self.state).clients, MetadataMap::new());
+        let clients = &lock(&self.state).clients;
+        let mut metadata = MetadataMap::new();
         metadata.insert("token", clients.keys().nth(rng.below(clients.len() as u64) as usize)?.parse().ok()?);
         Some(metadata)
     }
@@ -128,7 +130,8 @@ impl<H: Host> Logins<H> {
             identity.next_login = now + LOG_IN_PAUSE;
             identity.user.clone()
         };
-        let (client, Some(member)) = (self.new_client(), self.world.anywhere(rng)) else { return };
+        let client = self.new_client();
+        let Some(member) = self.world.anywhere(rng) else { return };
         client.become_user(user);
         client.log_in(member).await;
         if let (Some(Proof::Token(token)), _) = client.shown() {

@@ -54,7 +54,8 @@ impl<H: Host> Workload<H> for ProxyClients {
 }
 
 async fn run<H: Host>(site: Arc<Site<H>>, running: oneshot::Sender<()>) {
-    let (world, rng) = (&site.world, &site.rng);
+    let world = &site.world;
+    let rng = &site.rng;
     let proxies = Proxies::start(&site);
     let watchers = join_all((0..rng.between(1, 4)).map(|_| watchers::work(&proxies)));
     let work = async {

@@ -80,7 +80,9 @@ impl Requests {
 
     /// Draws a `(key, range_end)` pair that covers at least one of the workload's keys.
     fn span(&self) -> (Bytes, Bytes) {
-        let (one, other, all) = (self.key(), self.key(), Bytes::from_static(&[0]));
+        let one = self.key();
+        let other = self.key();
+        let all = Bytes::from_static(&[0]);
         match (self.rng.chance(self.single), self.rng.below(4)) {
             (true, _) => (one, Bytes::new()),
             (false, 0) => (all.clone(), all),
@@ -132,7 +134,8 @@ impl Requests {
     }
 
     fn vary_range(&self, range: &mut pb::RangeRequest) {
-        (range.sort_order, range.sort_target) = (self.rng.below(3) as i32, self.rng.below(5) as i32);
+        range.sort_order = self.rng.below(3) as i32;
+        range.sort_target = self.rng.below(5) as i32;
         for option in (0..9).filter(|_| self.rng.chance(200_000)) {
             match option {
                 0 => range.revision = self.recent(),
@@ -150,10 +153,12 @@ impl Requests {
 
     fn vary_put(&self, put: &mut pb::PutRequest) {
         if self.rng.chance(400_000) {
-            (put.ignore_value, put.value) = (true, Bytes::new());
+            put.ignore_value = true;
+            put.value = Bytes::new();
         }
         if self.rng.chance(400_000) {
-            (put.ignore_lease, put.lease) = (true, 0);
+            put.ignore_lease = true;
+            put.lease = 0;
         }
     }
 
@@ -220,7 +225,8 @@ impl Requests {
     }
 
     pub fn put(&self, key: Bytes) -> pb::PutRequest {
-        let (rng, number) = (&self.rng, self.written.fetch_add(1, Relaxed));
+        let rng = &self.rng;
+        let number = self.written.fetch_add(1, Relaxed);
         let value = format!("proxied {number}{}", ".".repeat(rng.log_between(1, 40) as usize)).into();
         let lease = if rng.chance(200_000) && self.lease() > LEASES { self.lease() } else { 0 };
         pb::PutRequest { key, value, lease, prev_kv: rng.chance(300_000), ..Default::default() }
@@ -232,7 +238,8 @@ impl Requests {
     }
 
     fn compare(&self) -> pb::Compare {
-        let ((key, range_end), target) = (self.span(), self.rng.below(5) as i32);
+        let (key, range_end) = self.span();
+        let target = self.rng.below(5) as i32;
         let union = match target {
             0 => TargetUnion::Version(self.rng.below(3) as i64),
             1 => TargetUnion::CreateRevision(self.recent()),
@@ -244,8 +251,10 @@ impl Requests {
     }
 
     fn txn(&self, may_nest: bool) -> pb::TxnRequest {
-        let (rng, op) = (&self.rng, |request| pb::RequestOp { request: Some(request) });
-        let (only_reads, writes_all) = (rng.chance(400_000), rng.chance(150_000));
+        let rng = &self.rng;
+        let op = |request| pb::RequestOp { request: Some(request) };
+        let only_reads = rng.chance(400_000);
+        let writes_all = rng.chance(150_000);
         let any = |_| match rng.below(if may_nest { 7 } else { 6 }) {
             kind if only_reads || kind < 2 => Request::RequestRange(self.plain_read()),
             2..5 => Request::RequestPut(self.put(self.key())),

@@ -76,7 +76,8 @@ fn limits(rng: &Rng) -> Limits {
 
 impl<H: Host> Site<H> {
     pub fn draw(world: World<H>, plan: &Plan, passwords: Passwords, rng: Rng) -> Self {
-        let (limits, leasing) = (limits(&rng), rng.chance(if plan.knobs.auth { 200_000 } else { 500_000 }));
+        let limits = limits(&rng);
+        let leasing = rng.chance(if plan.knobs.auth { 200_000 } else { 500_000 });
         // With leasing, the keys must differ from those of the plan's clients, which bypass the proxies. Otherwise they
         // are the same.
         let (namespace, stem) = match (leasing, rng.chance(500_000)) {

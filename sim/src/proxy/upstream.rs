@@ -76,7 +76,8 @@ impl<H: Host> Upstream<H> {
         // Leasing relies on the proxy's clock being hardly slower than the leader's.
         let rate = TRUE_RATE + site.world.knobs.drift_ppm / 2;
         let clock = SimClock::new(site.world.host.clone(), site.rng.below(1_000 * SECOND), rate);
-        let (observer, client) = (Arc::new(Mutex::new(observer)), site.logins.new_client());
+        let observer = Arc::new(Mutex::new(observer));
+        let client = site.logins.new_client();
         lock(&site.world.proxies).push(observer.clone());
         let (current_call, cut_until, turn) = Default::default();
         Self { site, process, observer, client, current_call, cut_until, turn, clock }
@@ -118,9 +119,12 @@ impl<H: Host> Upstream<H> {
     /// Sends `call` to `member` in a separate task, which continues even if the proxy dies. The receiver yields the
     /// outcome, or closes if the simulated connection breaks.
     fn send(&self, who: &Who, member: Address, call: Call) -> oneshot::Receiver<Outcome> {
-        let (site, client, (reply, outcome)) = (self.site.clone(), self.client_of(who), oneshot::channel());
+        let site = self.site.clone();
+        let client = self.client_of(who);
+        let (reply, outcome) = oneshot::channel();
         // The connection may break before the request arrives, or before the response does.
-        let (early, late) = (site.draws_fault(site.breaks / 2), site.draws_fault(site.breaks / 2));
+        let early = site.draws_fault(site.breaks / 2);
+        let late = site.draws_fault(site.breaks / 2);
         let reply = (!early).then_some(reply);
         site.traffic().calls += 1;
         site.traffic().in_flight += 1;
@@ -143,7 +147,8 @@ impl<H: Host> Upstream<H> {
     }
 
     async fn call(&self, who: Who, member: Option<Address>, call: Call) -> Result<Reply, Status> {
-        let (current_call, outside) = (*lock(&self.current_call), self.observer().sends(&call));
+        let current_call = *lock(&self.current_call);
+        let outside = self.observer().sends(&call);
         self.site.world.fail_if(outside);
         let outcome = async {
             let member = if let Some(member) = member { member } else { self.pick().await? };
@@ -168,7 +173,8 @@ impl<H: Host> Upstream<H> {
         caller: &Caller,
         requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
     ) -> Result<Watch<H>, Status> {
-        let (site, who) = (&self.site, who(caller));
+        let site = &self.site;
+        let who = who(caller);
         if site.draws_fault(site.holds) {
             site.hold(HOLD_MAX).await;
         }
@@ -277,7 +283,8 @@ impl<H: Host> Watch<H> {
     }
 
     async fn receive(&mut self) -> Result<pb::WatchResponse, Status> {
-        let (site, member) = (self.upstream.site.clone(), self.member);
+        let site = self.upstream.site.clone();
+        let member = self.member;
         loop {
             let is_left = site.traffic().pinned.is_some_and(|pinned| pinned != member);
             if is_left || !self.upstream.reaches(member) || site.draws_fault(site.breaks) {
@@ -394,7 +401,8 @@ impl<H: Host> Upstream<H> {
         let requests =
             stream::unfold(requests, |mut requests| async { Some((requests.recv().await?, requests)) });
         let renew = move |request: pb::LeaseKeepAliveRequest| {
-            let (upstream, who) = (upstream.clone(), who.clone());
+            let upstream = upstream.clone();
+            let who = who.clone();
             async move {
                 match upstream
                     .call(who, Some(member).filter(|at| upstream.reaches(*at)), request.into())
@@ -425,7 +433,8 @@ impl<H: Host> runtime::Process for Upstream<H> {
     }
 
     fn measure(&self, metric: Metric) {
-        let (world, max) = (&self.site.world, self.site.limits.cached_max);
+        let world = &self.site.world;
+        let max = self.site.limits.cached_max;
         match metric {
             Metric::CacheKeys(count) if count > max => {
                 world.fail(format!("proxy/limit: the cache has {count} responses, and may have {max}"));

@@ -25,8 +25,10 @@ const WATCHES_MAX: usize = 5;
 pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
     let site = &proxies.site;
     while !site.is_calm() {
-        let (instance, identity) = (proxies.next().await, site.logins.any(&site.rng));
-        let (process, metadata) = (instance.upstream.process, site.logins.metadata(identity));
+        let instance = proxies.next().await;
+        let identity = site.logins.any(&site.rng);
+        let process = instance.upstream.process;
+        let metadata = site.logins.metadata(identity);
         // The client runs in the proxy's process, so that it can read all queued responses at one instant.
         drop(run_in(&site.world.host, process, watch(instance, metadata).map(Ok)).await);
     }
@@ -43,7 +45,8 @@ async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
     let mut responses = instance.services.watch.watch_over(request(&metadata, sent));
     let number = instance.upstream.observer().open(Who::of(&metadata));
     let stream = Stream { upstream: instance.upstream, number, requests };
-    let (slow, mut next_step) = (*site.rng.pick(&[0, 0, 50_000, 500_000]), site.world.host.now());
+    let slow = *site.rng.pick(&[0, 0, 50_000, 500_000]);
+    let mut next_step = site.world.host.now();
     loop {
         let first = tokio::select! {
             biased;
@@ -57,7 +60,8 @@ async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
             }
             first = responses.next() => first,
         };
-        let (mut next, mut waited) = (Some(first), Vec::new());
+        let mut next = Some(first);
+        let mut waited = Vec::new();
         while let Some(Some(Ok(response))) = next {
             waited.push(response);
             next = responses.next().now_or_never();
@@ -83,8 +87,10 @@ struct Stream<H: Host> {
 
 impl<H: Host> Stream<H> {
     fn step(&self) {
-        let (site, mut observer) = (&self.upstream.site, self.upstream.observer());
-        let (ids, now) = (observer.ids(self.number), site.world.time());
+        let site = &self.upstream.site;
+        let mut observer = self.upstream.observer();
+        let ids = observer.ids(self.number);
+        let now = site.world.time();
         let request = if site.rng.chance(150_000) {
             observer.request_progress(self.number);
             RequestUnion::ProgressRequest(pb::WatchProgressRequest {})

@@ -93,7 +93,8 @@ pub(super) async fn leader_without_relays<H: Host>(world: &World<H>) -> Option<(
 /// Stops the leader of a healthy cluster gracefully, and checks that it transfers leadership, so that no election
 /// timeout has to pass. This must be the run's last step.
 pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
-    let (voters, serve) = (world.voters(), live_voters(world));
+    let voters = world.voters();
+    let serve = live_voters(world);
     let whole = voters.len() >= 3 && voters.iter().all(|voter| serve.contains(voter));
     let Some((leader, term)) = leads(world).filter(|_| whole && is_steady(&plan.knobs)) else { return };
     judge::judged!("liveness/hand-over");

@@ -71,7 +71,8 @@ fn pending_work<H: Host>(world: &World<H>, member: Address, written: Revision) -
 
 fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option<String> {
     let listed = handle.members().into_iter().find(|listed| listed.id == handle.header().member)?;
-    let (listed, flags) = ((listed.name, listed.client_urls), (options.name, options.client_urls));
+    let listed = (listed.name, listed.client_urls);
+    let flags = (options.name, options.client_urls);
     if listed != flags {
         return Some(format!("is listed as {listed:?}, and its flags say {flags:?}"));
     }
@@ -117,7 +118,8 @@ fn has_unfinished_compaction<H: Host>(world: &World<H>, member: Address) -> bool
 /// Describes what would eventually fill the disk of `member`: an overdue checkpoint, or a file of a snapshot that its
 /// peer no longer needs. Returns `None` if there is neither.
 fn unpurged<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
-    let (disk, Paths { snap: dir, backend, .. }) = (world.disk(member)?, Paths::new(DATA.as_ref(), None));
+    let disk = world.disk(member)?;
+    let Paths { snap: dir, backend, .. } = Paths::new(DATA.as_ref(), None);
     let (Ok(snapshots), Ok(files)) = (list_snapshots(&disk, &dir), disk.list(&dir)) else {
         return Some(format!("has no readable {}", dir.display()));
     };

@@ -45,7 +45,8 @@ const STABLE_FOR: Micros = 16;
 
 /// Whether there are at least three voters, all healthy.
 fn is_possible<H: Host>(world: &World<H>) -> bool {
-    let (voters, serving) = (world.voters(), live_voters(world));
+    let voters = world.voters();
+    let serving = live_voters(world);
     voters.len() >= 3
         && voters.iter().all(|voter| serving.contains(voter) && !world.is_damaged(*voter))
         && is_steady(&world.knobs)
@@ -57,7 +58,8 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     if !is_possible(world) {
         return;
     }
-    let (Some(leader), mut lagging) = (world.leader(), world.voters()) else { return };
+    let Some(leader) = world.leader() else { return };
+    let mut lagging = world.voters();
     lagging.retain(|voter| *voter != leader);
     lagging.truncate(lagging.len() / 2);
     lagging.iter().for_each(|member| world.crash(*member, End::Kill));

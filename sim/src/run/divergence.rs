@@ -67,7 +67,8 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     if !may_split(world) {
         return;
     }
-    let (rng, mut serve) = (Rng::of(plan.seed, "split"), serving(world));
+    let rng = Rng::of(plan.seed, "split");
+    let mut serve = serving(world);
     world.probe.count("members without a majority for their data");
     let first = rng.below(serve.len() as u64) as usize;
     serve.rotate_left(first);

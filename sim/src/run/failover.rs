@@ -40,7 +40,8 @@ pub(super) enum Cause {
 /// Kills the leader or raises a follower's leader priority, while clients write and read at all followers. Fails the
 /// run if a request fails or the leader changes too slowly. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, cause: Cause) {
-    let (knobs, rng) = (&plan.knobs, Rng::of(plan.seed, "failover"));
+    let knobs = &plan.knobs;
+    let rng = Rng::of(plan.seed, "failover");
     let mut followers = world.voters();
     if followers.len() < 3 || !knobs.pre_vote {
         return;
@@ -50,9 +51,10 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, cause: Cause
         return Excuse::StreamsDown.count();
     }
     followers.retain(|voter| *voter != leader);
-    let (client, is_over) =
-        (Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root(), AtomicBool::new(false));
-    let (moves, preferred) = (cause == Cause::Priority, *rng.pick(&followers));
+    let client = Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root();
+    let is_over = AtomicBool::new(false);
+    let moves = cause == Cause::Priority;
+    let preferred = *rng.pick(&followers);
     join_all(followers.iter().map(|member| write_and_read(world, &client, *member))).await;
     let work = async |member: &Address| {
         while !is_over.load(Relaxed) {
@@ -83,8 +85,10 @@ async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: A
     let put = pb::PutRequest { key: "failover".into(), value: value.clone().into(), ..Default::default() };
     let get = pb::RangeRequest { key: "failover".into(), ..Default::default() };
     for call in [Call::from(put), get.into()] {
-        let (began, is_put) = (world.time(), matches!(call, Call::Put(_)));
-        let (outcome, ended) = (client.call(member, call).await, world.time());
+        let began = world.time();
+        let is_put = matches!(call, Call::Put(_));
+        let outcome = client.call(member, call).await;
+        let ended = world.time();
         if outcome.is_unknown()
             && !world.record(|history| gets_snapshot(history, member, began, ended))
             && !Excuse::FullQueue.applies(is_put && world.net.has_dropped(member, value.as_bytes()))
@@ -98,7 +102,8 @@ async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: A
 }
 
 async fn kill<H: Host>(world: &World<H>, leader: Address, followers: usize) {
-    let (knobs, before) = (&world.knobs, world.term(leader));
+    let knobs = &world.knobs;
+    let before = world.term(leader);
     judge::judged!("liveness/failover");
     world.crash(leader, End::Kill);
     if !world.net.refuses(leader) {

@@ -171,13 +171,16 @@ impl<H: Host> Forced<'_, H> {
     /// Starts the copy with `--force-new-cluster`, and returns the first violation as the error. `applied` is the
     /// original member's backend with all entries that it had applied, whether flushed or not.
     async fn judge(&self, applied: MemBackend) -> Result<(), Fault> {
-        let (new, paths) = (&self.new, Paths::new(DATA.as_ref(), None));
+        let new = &self.new;
+        let paths = Paths::new(DATA.as_ref(), None);
         // A power loss may bring back the marker of an unfinished bootstrap.
         if Excuse::NoForcedCopy.applies(new.is_unadmitted(COPY)) {
             return Ok(());
         }
         let log = self.log(None)?;
-        let (me, start, index) = (log.identity.node, log.start.last, state::position(&applied)?.last.index);
+        let me = log.identity.node;
+        let start = log.start.last;
+        let index = state::position(&applied)?.last.index;
         let roster = if index >= start.index {
             Roster::load(&applied)?
         } else {
@@ -282,7 +285,8 @@ impl<H: Host> Forced<'_, H> {
         let lost = kept.iter().zip(0..).find(|(entry, at)| entries.get(*at) != Some(entry));
         demand(lost.is_none(), || format!("its log has lost {lost:?}"))?;
         let (Some(tables), Some(found)) = (applied, self.new.copy_of_tables(COPY)) else { return Ok(()) };
-        let (had, has) = (state::position(&tables)?.last.index, state::position(&found)?.last.index);
+        let had = state::position(&tables)?.last.index;
+        let has = state::position(&found)?.last.index;
         let end = kept.last().map_or(had, |last| last.index);
         demand(had <= end, || format!("it had applied entry {had}, and its log ended at {end}"))?;
         entries.retain(|entry| entry.index <= has);
@@ -294,7 +298,8 @@ impl<H: Host> Forced<'_, H> {
     /// Writes to the forced member, and checks that the write survives a second forced start, growing into a cluster of
     /// two, or both.
     async fn keeps_a_write(&self, me: NodeId, before: &Roster) -> Result<(), Fault> {
-        let (new, rng) = (&self.new, &self.rng);
+        let new = &self.new;
+        let rng = &self.rng;
         let put = pb::PutRequest { key: "forced".into(), ..Default::default() };
         self.call_until_ok(put).await?;
         let grows = rng.chance(400_000);

@@ -58,7 +58,8 @@ pub(super) async fn cut_off<H: Host>(
     rng: &Rng,
     member: Address,
 ) -> Option<()> {
-    let (handle, voters) = (world.handle(member)?, world.voters());
+    let handle = world.handle(member)?;
+    let voters = world.voters();
     let began = world.host.now();
     let range = pb::RangeRequest { key: "alone".into(), ..Default::default() };
     // This also gets a token, if one is needed.
@@ -106,7 +107,8 @@ pub(super) async fn cut_off<H: Host>(
             Some(_) => continue,
             None => None,
         };
-        let (max, slack) = (Time(leaderless_max), Time(slack));
+        let max = Time(leaderless_max);
+        let slack = Time(slack);
         // A stream may stay open longer while its member has a relay target. But relaying never justifies ending it
         // early.
         let may_be_late =
@@ -132,7 +134,8 @@ impl<H: Host> Cut<'_, H> {
     async fn note_outages(&self) {
         let mut leader = self.handle.leader().clone();
         loop {
-            let (lost, now) = (leader.borrow_and_update().is_none(), Time(self.handle.micros()));
+            let lost = leader.borrow_and_update().is_none();
+            let now = Time(self.handle.micros());
             {
                 let mut outages = lock(&self.outages);
                 match outages.last_mut().filter(|(_, to)| to.is_none()) {
@@ -156,7 +159,8 @@ impl<H: Host> Cut<'_, H> {
     /// Waits until the member knows a leader (if `has_leader`) or knows none (if not). Returns `false` if that takes
     /// longer than `elections` election timeouts plus a second.
     async fn await_leader_state(&self, has_leader: bool, elections: Micros) -> bool {
-        let (knobs, mut leader) = (&self.world.knobs, self.handle.leader().clone());
+        let knobs = &self.world.knobs;
+        let mut leader = self.handle.leader().clone();
         let timeout = self.world.host.sleep(elections * knobs.election() + 1_000_000);
         tokio::select! {
             biased;

@@ -62,10 +62,14 @@ pub(super) fn grant_expiring_leases<H: Host>(world: &World<H>, plan: &Plan) {
         return;
     }
     let member = *rng.pick(&serve);
-    let (client, host) = (Client::new(world.clone(), 906, CHECK_TIMEOUT).as_root(), world.host.clone());
-    let (count, ttl) = (rng.between(2, 8), rng.between(1, 2) as i64);
+    let client = Client::new(world.clone(), 906, CHECK_TIMEOUT).as_root();
+    let host = world.host.clone();
+    let count = rng.between(2, 8);
+    let ttl = rng.between(1, 2) as i64;
     for _ in 0..count {
-        let (world, client, wait) = (world.clone(), client.clone(), rng.below(50_000));
+        let world = world.clone();
+        let client = client.clone();
+        let wait = rng.below(50_000);
         let work = async move {
             world.host.sleep(wait).await;
             client.call(member, pb::LeaseGrantRequest { ttl, id: 0 }).await;
@@ -89,7 +93,8 @@ pub(super) async fn transfer_to_lost_member<H: Host>(world: &World<H>, plan: &Pl
     let asking = client.patient(1_000_000);
     let ask = async move { drop(asking.call(leader, pb::MoveLeaderRequest { target_id: id.0 }).await) };
     world.host.spawn(Process::WORLD, Box::pin(ask));
-    let (began, election) = (world.host.now(), plan.knobs.election());
+    let began = world.host.now();
+    let election = plan.knobs.election();
     world.until(began + 2 * election).await;
     write_and_read(world, plan, &client, leader).await;
 }

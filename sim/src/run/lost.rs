@@ -24,7 +24,8 @@ pub(super) struct Lost {
 impl Lost {
     pub fn draw(plan: &Plan, may_be: bool) -> Self {
         let rng = Rng::of(plan.seed, "lost");
-        let (any, how) = (rng.chance(400_000) && may_be, *rng.pick(&Loss::ALL));
+        let any = rng.chance(400_000) && may_be;
+        let how = *rng.pick(&Loss::ALL);
         let early = !plan.changes_members() && rng.chance(500_000);
         let from = if early { rng.between(plan.calm_from / 3, plan.calm_from) } else { plan.calm_from };
         Self { rng, any, how, from }

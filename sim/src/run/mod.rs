@@ -216,7 +216,8 @@ fn once_on_event_loop(
 
 fn of_managed(seed: u64) -> Verdict {
     judged::begin();
-    let (began, managed::Outcome { violations, counts, hash, .. }) = (cpu_time(), managed::run(seed));
+    let began = cpu_time();
+    let managed::Outcome { violations, counts, hash, .. } = managed::run(seed);
     Verdict {
         violations: violations
             .iter()
@@ -482,14 +483,16 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
     let simulated = Duration::from_micros(world.host.now());
     let history = world.take_history();
     let mut violations = world.failures();
-    let (mut undecided, mut judged) = (Vec::new(), (0, 0));
+    let mut undecided = Vec::new();
+    let mut judged = (0, 0);
     // After an aborted run, the incomplete history would cause spurious violations.
     let died = |violation: &String| ["panic", "liveness/rest"].iter().any(|rule| violation.starts_with(rule));
     if !violations.iter().any(died) {
         let report = check::with_ledger(&history, &world.ledger());
         violations.extend(report.violations.iter().map(ToString::to_string));
         violations.extend(proxy::check(world, &history));
-        (undecided, judged) = (report.undecided, report.judged);
+        undecided = report.undecided;
+        judged = report.judged;
     }
     Verdict {
         violations,

@@ -19,7 +19,8 @@ pub(super) fn enumerate(
     scenario: &Scenario,
     run: impl Fn(&Scenario, Option<Arc<PlannedLoss>>) -> Verdict,
 ) -> Verdict {
-    let (mut last, mut loss) = (run(scenario, None), PlannedLoss::new(0, 0));
+    let mut last = run(scenario, None);
+    let mut loss = PlannedLoss::new(0, 0);
     let kept = scenario
         .extras
         .iter()

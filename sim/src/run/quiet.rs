@@ -117,9 +117,11 @@ impl<H: Host> Quiet<'_, H> {
     /// Checks that two members at the same applied index have the same `Hash`, that a put changes both `Hash` and
     /// `HashKV`, and sometimes that a backup can be downloaded. Returns `None` if a call fails.
     async fn compare_members(&self) -> Option<()> {
-        let (one, other) = (self.member(), self.member());
-        let (before, beside, keys_before) =
-            (self.hash(one).await, self.hash(other).await, self.hash_kv(one).await?);
+        let one = self.member();
+        let other = self.member();
+        let before = self.hash(one).await;
+        let beside = self.hash(other).await;
+        let keys_before = self.hash_kv(one).await?;
         if let Some((before, beside)) = before.zip(beside).filter(|(before, beside)| before.0 == beside.0) {
             judge::judged!("api/hash");
             self.world.probe.count("hashes of backends compared");
@@ -129,7 +131,8 @@ impl<H: Host> Quiet<'_, H> {
             self.world.fail_if((before != beside).then_some(wrong));
         }
         self.client.call(one, self.put("hashed")).await.reply()?;
-        let (after, keys_after) = (self.hash(one).await, self.hash_kv(one).await?);
+        let after = self.hash(one).await;
+        let keys_after = self.hash_kv(one).await?;
         judge::judged!("api/hash");
         if keys_before.hash == keys_after.hash
             || before.zip(after).is_some_and(|(before, after)| before.1 == after.1)
@@ -152,7 +155,9 @@ impl<H: Host> Quiet<'_, H> {
     async fn observe(&self) -> Option<()> {
         let opening = Opening::Observe(electionpb::LeaderRequest { name: "quiet".into() });
         let mut stream = Incoming::open(&self.client, self.member(), opening).await?;
-        let (first, again, second) = (self.put("quiet/b"), self.put("quiet/b"), self.put("quiet/a"));
+        let first = self.put("quiet/b");
+        let again = self.put("quiet/b");
+        let second = self.put("quiet/a");
         let resign = pb::DeleteRangeRequest { key: first.key.clone(), ..Default::default() };
         let steps: [(Call, _); 4] = [
             (first.clone().into(), Some(first.value)),
@@ -190,7 +195,8 @@ impl<H: Host> Quiet<'_, H> {
         };
         found.alarms.is_empty().then_some(())?;
         self.world.probe.count("alarms raised by an operator");
-        let (mut alarms, restart_at) = (Alarms::default(), self.rng.below(3 * ALARM_STEPS));
+        let mut alarms = Alarms::default();
+        let restart_at = self.rng.below(3 * ALARM_STEPS);
         for step in 0..ALARM_STEPS {
             let member = self.member();
             if step == restart_at {
@@ -219,7 +225,8 @@ impl<H: Host> Quiet<'_, H> {
     fn alarm_step(&self) -> Call {
         let rng = &self.rng;
         // Use ids of no real member, because a member would act on an alarm that names it.
-        let (member_id, alarm) = (*rng.pick(&[0, STRANGER, u64::MAX]), *rng.pick(&[0, 1, 1, 1, 2, 2]));
+        let member_id = *rng.pick(&[0, STRANGER, u64::MAX]);
+        let alarm = *rng.pick(&[0, 1, 1, 1, 2, 2]);
         let alarm = |action: AlarmAction| pb::AlarmRequest { action: action.into(), member_id, alarm }.into();
         let delete = pb::DeleteRangeRequest { key: "alarmed".into(), ..Default::default() };
         let around = |request| {

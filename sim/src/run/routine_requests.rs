@@ -92,8 +92,10 @@ impl<H: Host> Operator<'_, H> {
     /// Sends `call` to `member`. Returns `Some(true)` on success, and `Some(false)` for the error response `allowed`.
     /// Any other outcome returns `None` and fails the run, unless a snapshot explains a missing response.
     async fn attempt(&self, member: Address, call: Call, allowed: Option<Refusal>) -> Option<bool> {
-        let (world, began) = (self.world, self.world.time());
-        let (outcome, ended) = (self.client.call(member, call.clone()).await, world.time());
+        let world = self.world;
+        let began = self.world.time();
+        let outcome = self.client.call(member, call.clone()).await;
+        let ended = world.time();
         judge::judged!("liveness/routine");
         match &outcome {
             Outcome::Ok(_) => return Some(true),
@@ -124,7 +126,8 @@ impl<H: Host> Operator<'_, H> {
 
     /// Adds a learner at an unused address, starts it, and returns that address. Returns `None` if a request fails.
     async fn add_learner(&self) -> Option<Address> {
-        let (world, address) = (self.world, self.world.free_address());
+        let world = self.world;
+        let address = self.world.free_address();
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(address)], is_learner: true };
         self.demand(self.voter(), add).await?;
         self.settle().await?;
@@ -143,7 +146,8 @@ impl<H: Host> Operator<'_, H> {
     /// Promotes `learner` through random voters, and waits until it has applied its promotion. The request is repeated
     /// while it is rejected because the learner has not caught up.
     async fn promote(&self, learner: Address) -> Option<()> {
-        let (world, until) = (self.world, self.world.host.now() + CATCHES_UP_WITHIN);
+        let world = self.world;
+        let until = self.world.host.now() + CATCHES_UP_WITHIN;
         let mut is_promoted = false;
         // A member that still awaits its first snapshot does not know yet that it is a learner.
         while !is_promoted || !world.voters_known_to(learner).contains(&learner) {

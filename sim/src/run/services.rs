@@ -27,7 +27,8 @@ const ATTEMPTS: usize = 3;
 /// If the cluster is healthy, sends requests of the KV, Lease, Maintenance, Cluster and Auth
 /// services to random voters, and checks that each gets a response. The other oracles check the contents.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
-    let (rng, voters) = (Rng::of(plan.seed, "services"), world.voters());
+    let rng = Rng::of(plan.seed, "services");
+    let voters = world.voters();
     if leader_of_healthy(world).is_none() {
         return;
     }

@@ -44,7 +44,8 @@ const ROUND_BYTES: usize = 512;
 /// Slows down the disks of some or all members. Checks that the cluster keeps its leader and serves, and that it serves
 /// again after the leader is killed. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
-    let (rng, election) = (Rng::of(plan.seed, "slow disks"), plan.knobs.election());
+    let rng = Rng::of(plan.seed, "slow disks");
+    let election = plan.knobs.election();
     // Without pre-vote, a member that times out aborts the election whose votes are still being synced.
     let slowest = if plan.knobs.pre_vote { 4 * election } else { election };
     let sync = rng.between(election / 4, slowest.min(SYNC_MAX));
@@ -56,7 +57,8 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let client = Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root();
     let cluster = SlowCluster { world, client, rng, slow, sync, round: election + sync };
     if let Err((rule, what)) = cluster.examine().await {
-        let (ms, slow) = (sync / 1_000, &cluster.slow);
+        let ms = sync / 1_000;
+        let slow = &cluster.slow;
         world.fail(format!("{rule}: an fsync takes up to {ms} ms on the members {slow:?}, and {what}"));
     }
 }
@@ -124,7 +126,8 @@ impl<H: Host> SlowCluster<'_, H> {
     /// `RECOVERY_ROUNDS` rounds plus the call timeout.
     async fn serves(&self) -> Checked {
         judge::judged!("liveness/slow-disks");
-        let (began, mut limit) = (self.world.host.now(), RECOVERY_ROUNDS * self.round + CALL_TIMEOUT);
+        let began = self.world.host.now();
+        let mut limit = RECOVERY_ROUNDS * self.round + CALL_TIMEOUT;
         while self.world.host.now() < began + limit {
             let calls = live_voters(self.world).into_iter().map(|member| self.write_and_read(member));
             let served = join_all(calls).await;

@@ -43,7 +43,8 @@ pub(crate) fn seed_in(said: &str) -> Option<u64> {
 /// Polls the virtual clock `now` until the channel `over` closes, and then returns `None`. If the clock stays the same
 /// for `POLLS_MAX` polls before that, returns the time at which it stopped.
 fn stands_still(over: &Receiver<()>, interval: Duration, now: impl Fn() -> Micros) -> Option<Micros> {
-    let (mut last, mut looks) = (now(), 0);
+    let mut last = now();
+    let mut looks = 0;
     while over.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
         let at = now();
         looks = if at == last { looks + 1 } else { 0 };
@@ -66,7 +67,8 @@ mod tests {
         let (running, over) = mpsc::channel();
         let look = Duration::from_millis(1);
         assert_eq!(stands_still(&over, look, || 7), Some(7));
-        let (looks, running) = (Cell::new(0), Cell::new(Some(running)));
+        let looks = Cell::new(0);
+        let running = Cell::new(Some(running));
         let slow = || {
             looks.set(looks.get() + 1);
             if looks.get() > 100 {

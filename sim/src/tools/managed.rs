@@ -44,7 +44,8 @@ impl Managed {
         let given = self.plan.as_ref().map(read_plan).transpose()?;
         let again = self.plan.as_ref().map_or(String::new(), |path| format!(" --plan {}", path.display()));
         let first = self.seed.or(given.as_ref().map(|plan| plan.seed)).unwrap_or(0);
-        let (mut counts, mut failed) = (BTreeMap::new(), 0);
+        let mut counts = BTreeMap::new();
+        let mut failed = 0;
         for seed in first..first.saturating_add(self.count) {
             let mut plan = given.clone().unwrap_or_else(|| Plan::drawn(seed));
             plan.seed = seed;

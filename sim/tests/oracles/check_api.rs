@@ -24,10 +24,12 @@ fn served() -> Served {
     let mut served = Served::default();
     let header =
         api::Header { cluster: ClusterId(9), member: NodeId(1), revision: Revision(5), term: Term(2) };
-    (served.before.header, served.before.leader) = (header, Some(NodeId(2)));
+    served.before.header = header;
+    served.before.leader = Some(NodeId(2));
     served.after = served.before.clone();
     served.after.header.revision = Revision(7);
-    (served.compacted, served.quota_bytes) = (3, 100);
+    served.compacted = 3;
+    served.quota_bytes = 100;
     served
 }
 
@@ -48,7 +50,8 @@ fn header_must_name_its_member_and_a_revision_it_had() {
     assert_eq!(rule(&served, pb::MemberListRequest { linearizable: true }, list()), None);
     served.committed = 8;
     assert_eq!(rule(&served, pb::MemberListRequest { linearizable: true }, list()), Some("api/header"));
-    (served.committed, served.before.header.member) = (0, NodeId(3));
+    served.committed = 0;
+    served.before.header.member = NodeId(3);
     assert_eq!(rule(&served, get("a"), at(5)), Some("api/header"));
 }
 
@@ -64,8 +67,9 @@ fn no_leader_error_requires_hasleader_and_no_leader() {
         (false, false, false, false, true),
     ] {
         let mut served = served();
-        (served.wants_leader, served.before.leader, served.leader_changed) =
-            (wants, has.then_some(NodeId(2)), changed);
+        served.wants_leader = wants;
+        served.before.leader = has.then_some(NodeId(2));
+        served.leader_changed = changed;
         let found = rule(&served, get("a"), if refused { Err(Refusal::NoLeader) } else { at(5) });
         assert_eq!(found, (!right).then_some("api/has-leader"), "{served:?} {refused}");
     }
@@ -86,7 +90,8 @@ fn maintenance_responses_must_match_request_and_state() {
     let mut served = served();
     let status =
         api::Status { committed: Index(9), applied: Index(8), leader: Some(NodeId(2)), ..Default::default() };
-    (served.before.status, served.after.status) = (Some(status.clone()), Some(status));
+    served.before.status = Some(status.clone());
+    served.after.status = Some(status);
     let right = pb::StatusResponse {
         header: header(5),
         version: ReportedVersion::default().as_str().into(),
@@ -123,7 +128,8 @@ fn invalid_request_must_get_its_specific_error() {
     let wrong = |call: &Call, refusal: Option<Refusal>| {
         refusals::wrong(call, 1_000, refusal.map(Status::from).as_ref()).is_some()
     };
-    let (large, small) = (put("a", &"v".repeat(1_000)).into(), put("a", "v").into());
+    let large = put("a", &"v".repeat(1_000)).into();
+    let small = put("a", "v").into();
     assert!(
         wrong(&large, None)
             && wrong(&large, Some(Refusal::EmptyKey))
@@ -185,8 +191,10 @@ fn observe_stream_may_skip_only_compacted_leaders() {
     builder.ok((14, 15), put("e/b", "3"), done_put(4)).ok((16, 17), delete("e/b"), done_delete(5, 1));
     let timeline = linear::timeline(&builder.history);
     let told = |revision, kv| LeaderResponse { header: header(revision), kv: Some(kv) };
-    let (first, again) = (told(2, kv("e/b", "1", (2, 2, 1))), told(4, kv("e/b", "3", (2, 4, 2))));
-    let (next, early) = (told(5, kv("e/a", "2", (3, 3, 1))), told(3, kv("e/a", "2", (3, 3, 1))));
+    let first = told(2, kv("e/b", "1", (2, 2, 1)));
+    let again = told(4, kv("e/b", "3", (2, 4, 2)));
+    let next = told(5, kv("e/a", "2", (3, 3, 1)));
+    let early = told(3, kv("e/a", "2", (3, 3, 1)));
     let right = |start, responses: &[&LeaderResponse], compacted| {
         let responses: Vec<_> = responses.iter().copied().cloned().collect();
         observe::wrong(&timeline, b"e", Micros(start), &responses, compacted).is_none()
@@ -203,8 +211,10 @@ fn an_alarm_blocks_writes_until_it_is_disarmed() {
         let alarms = vec![pb::AlarmMember { member_id: 7, alarm: 1 }; count];
         Outcome::Ok(pb::AlarmResponse { header: header(1), alarms }.into())
     };
-    let (write, done) = (Call::from(put("a", "1")), Outcome::Ok(done_put(2).into()));
-    let (mut alarms, full) = (Alarms::default(), Outcome::from_refusal(Refusal::NoSpace));
+    let write = Call::from(put("a", "1"));
+    let done = Outcome::Ok(done_put(2).into());
+    let mut alarms = Alarms::default();
+    let full = Outcome::from_refusal(Refusal::NoSpace);
     for (call, outcome, right) in [
         (&write, &full, false),
         (&alarm(1), &listing(1), true),

@@ -58,7 +58,8 @@ impl SequenceBuilder {
 }
 
 fn add_user(name: &str, password: &str) -> pb::AuthUserAddRequest {
-    let (name, password) = (name.to_owned(), password.to_owned());
+    let name = name.to_owned();
+    let password = password.to_owned();
     pb::AuthUserAddRequest { name, password, ..Default::default() }
 }
 
@@ -214,7 +215,9 @@ fn lease_requests_need_permission_for_the_attached_keys() {
 
 /// Returns the record that member 1 has applied its log up to `index` at the time `at`.
 fn applied(at: u64, index: u64) -> Applied {
-    let (node, incarnation, term) = (1, 0, 1);
+    let node = 1;
+    let incarnation = 0;
+    let term = 1;
     Applied { at: Micros(at), node, incarnation, index, term, hash: None, revision: None, snapshot: false }
 }
 

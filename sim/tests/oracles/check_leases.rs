@@ -118,7 +118,9 @@ fn unanswered_deletion_explains_only_one_missing_key() {
     builder.open(0, delete("a"));
     // Three 10 s leases own the key in turn, and each time the key disappears at once.
     for turn in 0..3 {
-        let (at, lease, revision) = (100 * turn as u64, 7 + turn, 1 + 2 * turn);
+        let at = 100 * turn as u64;
+        let lease = 7 + turn;
+        let revision = 1 + 2 * turn;
         let answer = pb::LeaseGrantResponse { header: header(revision), ..granted(lease, 10) };
         builder
             .ok((at + 10, at + 20), grant(lease, 10), answer)
@@ -214,7 +216,8 @@ fn an_id_that_is_granted_again_is_another_lease() {
 fn lease_that_outlives_its_ttl_is_a_violation() {
     let mut builder = builder();
     let settings = &mut builder.history.settings;
-    (settings.calm_from, settings.settle_max) = (Some(Micros(0)), Micros(0));
+    settings.calm_from = Some(Micros(0));
+    settings.settle_max = Micros(0);
     settings.lease_late_max = Micros::from_secs(5);
     let left =
         pb::LeaseTimeToLiveResponse { header: header(2), id: 7, ttl: 1, granted_ttl: 10, keys: vec![] };
@@ -383,7 +386,8 @@ fn lock_and_leadership_must_go_to_the_oldest_key() {
 fn checkpointed_ttl_must_not_restart_at_a_leader_change() {
     let mut builder = HistoryBuilder::new();
     let settings = &mut builder.history.settings;
-    (settings.calm_from, settings.settle_max) = (Some(Micros(0)), Micros(0));
+    settings.calm_from = Some(Micros(0));
+    settings.settle_max = Micros(0);
     settings.lease_checkpoint = Some(Micros::from_secs(1));
     builder.ok((0, 10), grant(7, 300), granted(7, 300));
     let led = |at, term| MessageFact {

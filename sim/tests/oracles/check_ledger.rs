@@ -161,7 +161,8 @@ fn regranted_lease_id_is_checked_with_its_own_ttl() {
     run.breaks(&["lease/revoked"], |run| run.wrote(3 * SECOND, &[row("b", 4, Some(7)), ended(7)]));
     run.breaks(&["lease/immortal"], |run| {
         let settings = &mut run.builder.history.settings;
-        (settings.calm_from, settings.ended) = (Some(Micros(0)), Micros::from_secs(60));
+        settings.calm_from = Some(Micros(0));
+        settings.ended = Micros::from_secs(60);
         run
     });
 }
@@ -216,7 +217,8 @@ fn lock_key_may_change_only_by_a_call_that_names_it() {
     let leader = |rev| Some(electionpb::LeaderKey { name: bytes("l"), key: bytes("l/7"), rev, lease: 7 });
     let mut run = granted_again();
     run.grant(3 * SECOND, (8, 9), 3).ok(4 * SECOND, lock(7), locked("l/7", 4), &[row("l/7", 4, Some(7))]);
-    let (at, gone) = (4 * SECOND + 20, [row("l/7", 5, None)]);
+    let at = 4 * SECOND + 20;
+    let gone = [row("l/7", 5, None)];
     let resigned = |revision| electionpb::ResignResponse { header: header(revision) };
     run.breaks(&[], |run| run.ok(at, electionpb::ResignRequest { leader: leader(4) }, resigned(5), &gone));
     run.breaks(&["locks/taken"], |run| {
@@ -244,7 +246,8 @@ fn lock_key_may_change_only_by_a_call_that_names_it() {
 #[test]
 fn an_abandoned_call_leaves_its_key_to_a_later_call() {
     let lock = || lockpb::LockRequest { name: bytes("l"), lease: 7 };
-    let (at, gone) = (3 * SECOND, [row("l/7", 5, None)]);
+    let at = 3 * SECOND;
+    let gone = [row("l/7", 5, None)];
     let mut run = granted_again();
     run.builder.open(at, lock());
     run.wrote(at + 5, &[row("l/7", 4, Some(7))]);

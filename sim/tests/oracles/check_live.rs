@@ -50,8 +50,8 @@ fn member_must_serve_after_the_faults() {
 #[test]
 fn exit_as_removed_requires_a_removal_request() {
     let asked = |id| {
-        let (call, outcome) =
-            (Call::MemberRemove(pb::MemberRemoveRequest { id }), Outcome::Unknown(String::new()));
+        let call = Call::MemberRemove(pb::MemberRemoveRequest { id });
+        let outcome = Outcome::Unknown(String::new());
         let op = Op { id: 1, client: 0, member: 0, user: None, start: Micros(1), end: None, call, outcome };
         History { ops: vec![op], ..History::default() }
     };

@@ -27,7 +27,10 @@ fn add_messages(builder: &mut HistoryBuilder, messages: Vec<(u64, u64, u64, u64,
 
 fn applied(builder: &mut HistoryBuilder, at: u64, node: u64, index: u64, term: u64) -> &mut Applied {
     let at = Micros(at);
-    let (hash, revision, incarnation, snapshot) = (None, None, 0, false);
+    let hash = None;
+    let revision = None;
+    let incarnation = 0;
+    let snapshot = false;
     builder.history.applied.push(Applied { at, node, incarnation, index, term, hash, revision, snapshot });
     builder.history.applied.last_mut().expect("it was just pushed")
 }
@@ -212,7 +215,8 @@ fn a_repair_covers_what_a_leader_may_rely_on() {
 fn members_must_have_equal_state_at_equal_indices() {
     let mut builder = elected();
     for applied in &mut builder.history.applied {
-        (applied.hash, applied.revision) = (Some(5), Some(2));
+        applied.hash = Some(5);
+        applied.revision = Some(2);
     }
     right(&builder);
     let mut hash = builder.clone();
@@ -272,9 +276,12 @@ fn response_headers_must_be_monotonic_and_consistent() {
 fn liveness_phase_requires_responses_and_convergence() {
     let mut builder = elected();
     let settings = &mut builder.history.settings;
-    (settings.calm_from, settings.settle_max) = (Some(Micros::from_secs(1)), Micros::from_secs(1));
-    (settings.calm_op_max, settings.ended) = (Micros::from_secs(1), Micros::from_secs(9));
-    (settings.calm_nodes, settings.calm_members) = (vec![1, 2], vec![0]);
+    settings.calm_from = Some(Micros::from_secs(1));
+    settings.settle_max = Micros::from_secs(1);
+    settings.calm_op_max = Micros::from_secs(1);
+    settings.ended = Micros::from_secs(9);
+    settings.calm_nodes = vec![1, 2];
+    settings.calm_members = vec![0];
     right(&builder);
     let mut slow = builder.clone();
     slow.ok((3_000_000, 5_000_000), get("a"), found(1, vec![]));
@@ -289,7 +296,8 @@ fn liveness_phase_requires_responses_and_convergence() {
     let mut cut = builder.clone();
     cut.open(3_000_000, get("a"));
     let op = cut.history.ops.last_mut().expect("it was just pushed");
-    (op.end, op.outcome) = (Some(Micros(3_500_000)), Outcome::Unknown("connection reset".into()));
+    op.end = Some(Micros(3_500_000));
+    op.outcome = Outcome::Unknown("connection reset".into());
     wrong(&cut, "liveness/calls", "failed after");
     cut.history.ups.push(Up { at: Micros(0), member: 0, node: 1 });
     cut.history.crashes.push(Crash { at: Micros(3_200_000), node: 2, incarnation: 0 });

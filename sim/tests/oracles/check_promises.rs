@@ -68,7 +68,9 @@ impl Cluster {
             [Record::Entry(entry(1, 1)), state(1, None)].into_iter().for_each(|record| log.take(record));
             let config =
                 Some(Configuration { voters: vec![1, 2, 3], outgoing: vec![], learners: vec![LEARNER] });
-            let (founds, forgets, options) = (true, false, &options);
+            let founds = true;
+            let forgets = false;
+            let options = &options;
             let started =
                 Started { log, applied: 1, config, revision: 1, founds, forgets, options, clock: 0 };
             cluster.promises.started(Micros(0), node, started).expect("a start");
@@ -100,7 +102,8 @@ impl Cluster {
     /// Makes the follower `node`, whose log ends at `last`, win the next term with the other follower's vote and send a
     /// heartbeat. Returns the first violation, if any.
     fn succeed(&mut self, node: u64, last: LogId) -> Kept {
-        let (voter, term) = (if node == 2 { 3 } else { 2 }, TERM + 1);
+        let voter = if node == 2 { 3 } else { 2 };
+        let term = TERM + 1;
         self.clock += 1_000;
         self.sync(node, state(term, Some(node)))?;
         self.send(node, voter, term, asks(false, last))?;
@@ -258,7 +261,8 @@ fn leader_obeys_flow_control_check_quorum_and_transfer_rules() {
 #[test]
 fn a_read_index_is_current_and_confirmed_by_later_heartbeats() {
     let reads = |reader, confirmer, context, index| {
-        let (mut cluster, question) = (Cluster::serving(), Bytes::from("question"));
+        let mut cluster = Cluster::serving();
+        let question = Bytes::from("question");
         cluster.confirm(reader, "old")?;
         cluster.send(reader, LEADER, 0, Body::ReadIndex { context: question.clone() })?;
         cluster.confirm(confirmer, context)?;
@@ -276,7 +280,8 @@ fn a_read_index_is_current_and_confirmed_by_later_heartbeats() {
 #[test]
 fn a_follower_does_not_use_a_read_index_of_a_term_that_it_has_left() {
     let reads = |is_deposed| {
-        let (mut cluster, question) = (Cluster::serving(), Bytes::from("question"));
+        let mut cluster = Cluster::serving();
+        let question = Bytes::from("question");
         cluster.send(LEADER, 2, TERM, heartbeat(2, ""))?;
         cluster.promises.applied(cluster.now(), 2, LogFact { term: TERM, index: 2 }, None, None)?;
         if is_deposed {
@@ -313,8 +318,8 @@ fn lease_renewal_needs_a_quorum_and_delays_the_expiry() {
         cluster.clock += after;
         cluster.commit_command(3, auth_revision, command)
     };
-    let (checkpoint, revoke) =
-        (|| Command::LeaseCheckpoint(vec![(LeaseId(7), 5)]), || Command::LeaseRevoke { id: LeaseId(7) });
+    let checkpoint = || Command::LeaseCheckpoint(vec![(LeaseId(7), 5)]);
+    let revoke = || Command::LeaseRevoke { id: LeaseId(7) };
     assert_eq!(then(5_000, u64::MAX, checkpoint()), Ok(()));
     breaks(then(1_000, u64::MAX, checkpoint()), "lease/checkpoint");
     assert_eq!(then(10_000, u64::MAX, revoke()), Ok(()));
@@ -327,7 +332,8 @@ fn lease_renewal_needs_a_quorum_and_delays_the_expiry() {
 
 #[test]
 fn reused_lease_id_is_checked_again_after_its_revocation() {
-    let (mut cluster, revoke) = (Cluster::serving(), || Command::LeaseRevoke { id: LeaseId(7) });
+    let mut cluster = Cluster::serving();
+    let revoke = || Command::LeaseRevoke { id: LeaseId(7) };
     assert_eq!(cluster.commit_command(3, 0, revoke()), Ok(()));
     cluster.clock += 1;
     assert_eq!(cluster.renew("again"), Ok(()));

@@ -42,7 +42,8 @@ fn alone(
 /// Shows the oracle a call that the proxy forwards to the cluster, with request and response unchanged. Returns the
 /// response's source, or the name of the violated rule.
 fn relay(proxy: &mut Observer, call: impl Into<Call>, reply: impl Into<Reply>) -> Result<Served, String> {
-    let (call, outcome) = (call.into(), Outcome::Ok(reply.into()));
+    let call = call.into();
+    let outcome = Outcome::Ok(reply.into());
     let number = proxy.begin(Who::default(), &call, Micros(0));
     proxy.exchanged(Some(number), Who::default(), call, outcome.clone());
     proxy.end(number, outcome).map_err(|wrong| rules::of(&wrong))
@@ -54,7 +55,9 @@ fn serializable(key: &str) -> pb::RangeRequest {
 
 #[test]
 fn cache_serves_serializable_reads_per_token_until_a_write() {
-    let (proxy, me, old) = (&mut observer(|_| {}), Who::default, || found(1, vec![]));
+    let proxy = &mut observer(|_| {});
+    let me = Who::default;
+    let old = || found(1, vec![]);
     assert_eq!(relay(proxy, get("a"), old()), Ok(Served::Relayed));
     assert_eq!(alone(proxy, me(), serializable("a"), old()), Ok(Served::Cached));
     assert_eq!(alone(proxy, with_token(), serializable("a"), old()), Err("proxy/cache".into()));
@@ -67,7 +70,8 @@ fn cache_serves_serializable_reads_per_token_until_a_write() {
 
 #[test]
 fn a_linearizable_read_outdates_only_what_was_cached_for_the_same_metadata() {
-    let (proxy, mut metadata) = (&mut observer(|_| {}), MetadataMap::new());
+    let proxy = &mut observer(|_| {});
+    let mut metadata = MetadataMap::new();
     metadata.insert("authorization", "secret".parse().expect("a header"));
     let outdated = Err("proxy/cache".into());
     for (who, revision, due) in [
@@ -75,7 +79,8 @@ fn a_linearizable_read_outdates_only_what_was_cached_for_the_same_metadata() {
         (Who::of(&metadata), 2, Ok(Served::Cached)),
         (with_token(), 3, outdated),
     ] {
-        let (call, outcome) = (Call::from(get("a")), Outcome::Ok(found(revision, vec![]).into()));
+        let call = Call::from(get("a"));
+        let outcome = Outcome::Ok(found(revision, vec![]).into());
         let number = proxy.begin(who.clone(), &call, Micros(0));
         proxy.exchanged(Some(number), who, call, outcome.clone());
         assert_eq!(proxy.end(number, outcome), Ok(Served::Relayed));

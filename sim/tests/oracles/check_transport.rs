@@ -95,7 +95,8 @@ fn only_an_older_acknowledgement_may_be_left_out() {
 
 #[test]
 fn snapshot_transfer_result_must_be_reported_once_and_correctly() {
-    let (to, message) = (NodeId(2), accepted(4));
+    let to = NodeId(2);
+    let message = accepted(4);
     let mut snapshots = Snapshots::default();
     snapshots.begin(1, 30, 9, message.clone(), Some(77));
     assert_eq!(rule(snapshots.confirmed(1, to)), "transport/snapshot");

@@ -35,7 +35,8 @@ fn request(method: Method, change: impl FnOnce(&mut Request)) -> Request {
 /// Returns a correct v2 history of one key: set it to `x`, swap that for `y` with a TTL, fail to create it, and read
 /// it. Three watch calls then report the set, the swap and the key's expiry.
 fn history() -> Vec<V2Op> {
-    let (x, y) = (node(Some("x"), 4, 4), node(Some("y"), 4, 5));
+    let x = node(Some("x"), 4, 4);
+    let y = node(Some("y"), 4, 5);
     let set = event(Action::Set, x.clone(), None);
     let swap = event(Action::CompareAndSwap, y.clone(), Some(x));
     let expire = event(Action::Expire, node(None, 4, 6), Some(y.clone()));
@@ -93,7 +94,8 @@ fn wrong_histories_are_rejected() {
     assert_eq!(first_rule(skip), Some("v2/previous"));
     let miss = |ops: &mut Vec<V2Op>| {
         let mut watch = ops[5].clone();
-        (watch.request.path, watch.request.since) = ("/1/a".into(), 4);
+        watch.request.path = "/1/a".into();
+        watch.request.since = 4;
         ops.push(watch);
     };
     assert_eq!(first_rule(miss), Some("v2/watch"));

@@ -287,7 +287,8 @@ fn put_and_deleted() -> HistoryBuilder {
         let txn = pb::TxnRequest { success: vec![op(request)], ..Default::default() };
         op(Request::RequestTxn(txn))
     };
-    let (put, delete) = (Request::RequestPut(put("x", "1")), Request::RequestDeleteRange(delete("x")));
+    let put = Request::RequestPut(put("x", "1"));
+    let delete = Request::RequestDeleteRange(delete("x"));
     let txn = pb::TxnRequest { success: vec![nested(put), nested(delete)], ..Default::default() };
     builder.open(91, txn);
     builder.ok((96, 97), compact(7), compacted(7));

@@ -91,7 +91,8 @@ impl HistoryBuilder {
 
     fn op(&mut self, span: (u64, Option<u64>), call: Call, outcome: Outcome) -> u64 {
         let id = self.history.ops.len() as u64 + 1;
-        let (start, end) = (Micros(span.0), span.1.map(Micros));
+        let start = Micros(span.0);
+        let end = span.1.map(Micros);
         let ended = &mut self.history.settings.ended;
         *ended = (*ended).max(end.unwrap_or(start));
         self.history.ops.push(Op { id, client: 0, member: 0, user: None, start, end, call, outcome });

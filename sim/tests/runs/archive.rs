@@ -15,7 +15,8 @@ fn total(members: u32, seeds: &[u64], fault: &Fault) -> BTreeMap<String, u64> {
     run_all(seeds.iter().map(|&seed| {
         let mut plan = Swarm { members, fair_weather: true, steps_max: 150, ..Swarm::default() }.plan(seed);
         plan.calm_from = 20_000_000;
-        (plan.knobs.snapshot_entries, plan.knobs.wals_max) = (10, 0);
+        plan.knobs.snapshot_entries = 10;
+        plan.knobs.wals_max = 0;
         plan.faults = (1..6).map(|n| Timed { at: n * 3_000_000, what: fault.clone() }).collect();
         Scenario::drawn(plan)
     }))
@@ -29,7 +30,8 @@ fn backup_scenarios(seeds: impl IntoIterator<Item = u64>) -> BTreeMap<String, u6
 fn run_all(scenarios: impl IntoIterator<Item = Scenario>) -> BTreeMap<String, u64> {
     let mut all: BTreeMap<String, u64> = BTreeMap::new();
     for scenario in scenarios {
-        let (seed, verdict) = (scenario.plan.seed, run::storm_scenario(&scenario, false));
+        let seed = scenario.plan.seed;
+        let verdict = run::storm_scenario(&scenario, false);
         // Print the details here, because the simulator's panic hook captures the message of a failed assertion.
         println!("seed {seed}: {:?} {:?}", verdict.violations, verdict.counts);
         assert!(verdict.is_clean(), "seed {seed}");

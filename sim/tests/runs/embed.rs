@@ -48,7 +48,8 @@ async fn get(client: &Client, key: &str) -> Option<bytes::Bytes> {
 
 async fn partition(cluster: Arc<Cluster>) {
     let old = cluster.leader().await;
-    let (cut_off, other) = (cluster.client(old), cluster.client((old + 1) % 3));
+    let cut_off = cluster.client(old);
+    let other = cluster.client((old + 1) % 3);
     put(&cut_off, "a", "old").await;
     cluster.partition(&[old]);
     for n in 0..50 {

@@ -62,7 +62,8 @@ fn stay_clean(folder: &str, run: fn(&Scenario, bool) -> Verdict) {
     let plans: Vec<PathBuf> = files.filter(|path| path.extension() == Some(OsStr::new("json"))).collect();
     assert!(!plans.is_empty(), "there are no plans in {folder}");
     let judge = |path: &PathBuf| {
-        let (Pinned { reaches, scenario }, name) = (read(path), path.display());
+        let Pinned { reaches, scenario } = read(path);
+        let name = path.display();
         let verdict = run(&scenario, false);
         if !verdict.is_clean() {
             return Some(format!("{name}: {:?}", verdict.violations));

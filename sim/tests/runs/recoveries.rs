@@ -75,7 +75,8 @@ fn new_leader_waits_for_a_learner_before_deciding_its_promotion() {
     play(3, |world| async move {
         world.addresses().into_iter().for_each(|member| world.start(member));
         world.until(3 * SECOND).await;
-        let (leader, client) = (world.leader().expect("a leader"), Client::new(world.clone(), 1, 5 * SECOND));
+        let leader = world.leader().expect("a leader");
+        let client = Client::new(world.clone(), 1, 5 * SECOND);
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(4)], is_learner: true };
         assert!(client.call(leader, add).await.reply().is_some());
         for _ in 0..30 {
@@ -148,8 +149,11 @@ fn counts_with(extras: &[Extra], seeds: u64) -> BTreeMap<String, u64> {
     for seed in 0..seeds {
         let swarm = Swarm { members: 3, fair_weather: true, steps_max: 60, stormy: 6 * SECOND };
         let mut plan = swarm.plan(seed);
-        (plan.knobs.tick_ms, plan.knobs.election_ticks) = (100, 5);
-        (plan.knobs.snapshot_entries, plan.knobs.catchup_entries, plan.calm_from) = (5, 1, 6 * SECOND);
+        plan.knobs.tick_ms = 100;
+        plan.knobs.election_ticks = 5;
+        plan.knobs.snapshot_entries = 5;
+        plan.knobs.catchup_entries = 1;
+        plan.calm_from = 6 * SECOND;
         let crash = |who, down| Fault::Crash { who, power: seed % 2 == 0, down };
         let rush = Fault::Rush { who: Who::Leader, pause: 30_000, span: SECOND, looks: false, leases: false };
         plan.faults = vec![

@@ -165,7 +165,8 @@ pub async fn fill(keys: Arc<Keys>, value: Bytes, channels: &[Channel]) -> Result
     const WRITERS: u64 = 64;
     let mut writers = tokio::task::JoinSet::new();
     for writer in 0..WRITERS {
-        let (keys, value) = (keys.clone(), value.clone());
+        let keys = keys.clone();
+        let value = value.clone();
         let mut client = KvClient::new(channels[writer as usize % channels.len()].clone());
         writers.spawn(async move {
             for at in (writer..keys.count()).step_by(WRITERS as usize) {

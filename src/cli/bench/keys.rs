@@ -21,7 +21,8 @@ pub struct Keys {
 impl Keys {
     /// Generates `--key-space-size` keys. Each key is its index in decimal, zero-padded to `--key-size` bytes.
     pub fn new(common: &Common) -> Self {
-        let (size, count) = (common.key_size, common.key_space_size);
+        let size = common.key_size;
+        let count = common.key_space_size;
         let mut buffer = Vec::with_capacity(size * count as usize);
         for number in 0..count {
             buffer.extend(format!("{number:0size$}").into_bytes());

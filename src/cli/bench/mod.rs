@@ -223,7 +223,8 @@ fn progress(shared: Arc<Shared>) -> Option<JoinHandle<()>> {
     Some(tokio::spawn(async move {
         loop {
             tokio::time::sleep(EVERY).await;
-            let (ended, elapsed) = (shared.ended.load(Ordering::Relaxed), shared.start.elapsed());
+            let ended = shared.ended.load(Ordering::Relaxed);
+            let elapsed = shared.start.elapsed();
             bar.set_position(if timed { elapsed.as_millis() as u64 } else { ended });
             bar.set_message(format!("{:.0} ops/s", ended as f64 / elapsed.as_secs_f64()));
         }

@@ -132,8 +132,10 @@ impl Check {
             "xl" | "xLarge" => &loads[3],
             other => return Err(Failure::new(Exit::BadFeature, format!("unknown load option {other}"))),
         };
-        let (prefix, is_default) = (words::bytes(flags.text("prefix")), !flags.given("prefix"));
-        let (compact, defrag) = (flags.on("auto-compact"), flags.on("auto-defrag"));
+        let prefix = words::bytes(flags.text("prefix"));
+        let is_default = !flags.given("prefix");
+        let compact = flags.on("auto-compact");
+        let defrag = flags.on("auto-defrag");
         let session = context.connect().await?;
         let (key, range_end) = range(&prefix);
         let request = pb::RangeRequest { key, range_end, limit: 1, ..Default::default() };
@@ -161,8 +163,11 @@ impl Check {
         due: impl Fn(u64) -> Option<Instant>,
         watch: impl Future<Output = Outcome>,
     ) -> Result<bool, Failure> {
-        let (next, value) = (Cell::new(0), Bytes::from(vec![0; sizes.1]));
-        let (next, value, due) = (&next, &value, &due);
+        let next = Cell::new(0);
+        let value = Bytes::from(vec![0; sizes.1]);
+        let next = &next;
+        let value = &value;
+        let due = &due;
         let writers = self.clients.iter().map(|client| async move {
             while let Some(due) = due(next.get()) {
                 let key = self.key(next.replace(next.get() + 1), sizes.0);
@@ -283,7 +288,9 @@ pub async fn datascale(context: Context) -> Outcome {
     let check = Check::begin(context, &DATASCALE, "").await?;
     let sizes = Sizes(512, 512);
     let before = check.memory("before").await?;
-    let (keys, clients, bytes) = (check.amount, check.clients.len(), sizes.0 + sizes.1);
+    let keys = check.amount;
+    let clients = check.clients.len();
+    let bytes = sizes.0 + sizes.1;
     let load = format!("{keys} key-value pairs, {bytes} bytes per key-value, {clients} concurrent clients");
     emit(format!("Start data scale check for work load [{load}].\n").into())?;
     let tally = RefCell::<Tally>::default();

@@ -311,7 +311,9 @@ impl Client {
             }
             result => result,
         };
-        let (mut attempts, mut busy, mut due) = (FuturesUnordered::new(), Vec::new(), None);
+        let mut attempts = FuturesUnordered::new();
+        let mut busy = Vec::new();
+        let mut due = None;
         loop {
             let next = async {
                 if let Some(due) = due {
@@ -377,7 +379,8 @@ impl Client {
         };
         within("trying to send", &message, request_max)?;
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
-        let (mut attempt, mut issuer) = (0, None);
+        let mut attempt = 0;
+        let mut issuer = None;
         loop {
             let answer = self.tries(deadline, retry, path, &message, &mut attempt, issuer.take()).await;
             match answer {

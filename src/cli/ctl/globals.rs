@@ -121,7 +121,8 @@ pub async fn resolve(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Bo
     let format = Format::parse(flags.text("write-out"))
         .ok_or_else(|| Failure::new(Exit::BadFeature, "unsupported output format"))?;
     let security = security(flags)?;
-    let (domain, suffix) = (flags.text("discovery-srv"), flags.text("discovery-srv-name"));
+    let domain = flags.text("discovery-srv");
+    let suffix = flags.text("discovery-srv-name");
     let discovered = endpoints::discover(domain, suffix, flags.on("insecure-discovery")).await;
     let mut endpoints = discovered.map_err(|error| Failure::new(Exit::Error, error))?;
     if endpoints.is_empty() {

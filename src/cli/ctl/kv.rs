@@ -32,7 +32,8 @@ const PUT_ARGS: &str = "put command needs 1 argument and input from stdin or 2 a
 
 /// Returns the key and the range end, from the arguments, `--prefix` and `--from-key`.
 fn range_of(flags: &Flags) -> Result<(Bytes, Bytes), Failure> {
-    let (prefix, from_key) = (flags.on("prefix"), flags.on("from-key"));
+    let prefix = flags.on("prefix");
+    let from_key = flags.on("from-key");
     let key = words::bytes(&flags.args[0]);
     if let Some(end) = flags.args.get(1) {
         if prefix || from_key {
@@ -117,7 +118,8 @@ pub fn range_request(flags: &Flags) -> Result<pb::RangeRequest, Failure> {
 /// Builds the Put request from the flags and arguments of a `put` command. Reads the value from `stdin` if it is not an
 /// argument.
 pub fn put_request(flags: &Flags, stdin: Stdin<'_>) -> Result<pb::PutRequest, Failure> {
-    let (ignore_value, ignore_lease) = (flags.on("ignore-value"), flags.on("ignore-lease"));
+    let ignore_value = flags.on("ignore-value");
+    let ignore_lease = flags.on("ignore-lease");
     let Some(key) = flags.args.first() else { return Err(Failure::args(PUT_ARGS)) };
     if ignore_value && flags.args.len() > 1 {
         return Err(Failure::args("put command needs only 1 argument when 'ignore-value' is set"));
@@ -169,7 +171,8 @@ pub fn changed_range(flags: &Flags, command: &str) -> Result<(Bytes, Bytes), Fai
 
 pub async fn get(context: Context) -> Outcome {
     let request = range_request(&context.flags)?;
-    let (count_only, value_only) = (request.count_only, context.flags.on("print-value-only"));
+    let count_only = request.count_only;
+    let value_only = context.flags.on("print-value-only");
     let stream = context.flags.on("stream");
     let session = context.connect().await?;
     let response = if stream {

@@ -80,13 +80,15 @@ pub async fn make_mirror(context: Context) -> Outcome {
     let ask = || prompt::password("Destination Password: ");
     let user = globals::user(flags.text("dest-user"), flags.text("dest-password"), ask)?;
     let endpoints = vec![destination.clone()];
-    let (ops_max, revision) = (flags.int("max-txn-ops").max(1), flags.int("rev"));
+    let ops_max = flags.int("max-txn-ops").max(1);
+    let revision = flags.int("rev");
     let source = context.connect().await?;
     // `--auth-jwt-token` is a credential for the source, which the destination must not see.
     let settings = super::Settings { endpoints, security, user, token: None, ..source.settings.clone() };
     let destination = Client::connect(&settings, Logger::Command).await?;
     let ops_max = usize::try_from(ops_max).unwrap_or(usize::MAX);
-    let (revision, mirrored) = ((revision - 1).max(0), Arc::<AtomicU64>::default());
+    let revision = (revision - 1).max(0);
+    let mirrored = Arc::<AtomicU64>::default();
     let count = Arc::clone(&mirrored);
     let mirror = Mirror { source, destination, prefix, destination_prefix, ops_max, revision, mirrored };
     tokio::select! {

@@ -84,7 +84,8 @@ pub async fn set(context: Context) -> Outcome {
     let timeout = Some(session.settings.command_timeout);
     let listed = session.client.call(timeout, Retry::Once, QuotaListRequest {}).await.map_err(failure)?;
     let before = listed.quotas.into_iter().find(|quota| quota.prefix == prefix).unwrap_or_default();
-    let (max_bytes, max_keys) = (bytes.unwrap_or(before.max_bytes), keys.unwrap_or(before.max_keys));
+    let max_bytes = bytes.unwrap_or(before.max_bytes);
+    let max_keys = keys.unwrap_or(before.max_keys);
     if max_bytes.or(max_keys).is_none() {
         return Err(Failure::args("this would leave the quota without a limit: use quota remove"));
     }
@@ -108,7 +109,8 @@ pub async fn list(context: Context) -> Outcome {
 
 pub async fn remove(context: Context) -> Outcome {
     let prefix = prefix(&context, "remove")?;
-    let (session, request) = (context.connect().await?, QuotaRemoveRequest { prefix: prefix.clone() });
+    let session = context.connect().await?;
+    let request = QuotaRemoveRequest { prefix: prefix.clone() };
     session
         .client
         .call(Some(session.settings.command_timeout), Retry::Once, request)

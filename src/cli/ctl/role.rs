@@ -70,7 +70,8 @@ pub async fn list(context: Context) -> Outcome {
 
 /// Returns the key and the range end of a permission. Arguments after an empty key are ignored.
 fn range_of(flags: &Flags, words: &[String]) -> Result<(Bytes, Bytes), Failure> {
-    let (prefix, from_key) = (flags.on("prefix"), flags.on("from-key"));
+    let prefix = flags.on("prefix");
+    let from_key = flags.on("from-key");
     let both = || Err(Failure::args("--from-key and --prefix flags are mutually exclusive"));
     let key = words::bytes(&words[0]);
     let end = match (words.get(1), prefix, from_key) {

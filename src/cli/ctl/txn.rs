@@ -86,7 +86,8 @@ fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
     };
     let (key, op, value) = scan(rest);
     let Some((value, rest)) = value else {
-        let (key, op) = (go::quote(&key.unwrap_or_default()), op.unwrap_or_default());
+        let key = go::quote(&key.unwrap_or_default());
+        let op = op.unwrap_or_default();
         return Err(bad(format!("malformed comparison: {line}; got {target}({key}) {op} \"\"")));
     };
     if rest.starts_with(char::is_alphanumeric) || rest.contains('"') {
@@ -171,7 +172,8 @@ fn parse_op(line: &str) -> Result<pb::RequestOp, Failure> {
 pub fn split_words(line: &str) -> Result<Vec<String>, Failure> {
     let bad = |why: &str| Failure::new(Exit::BadInput, format!("invalid syntax: {line} ({why})"));
     let is_space = |letter: char| letter.is_ascii_whitespace();
-    let (mut words, mut rest) = (Vec::new(), line.trim_ascii_start());
+    let mut words = Vec::new();
+    let mut rest = line.trim_ascii_start();
     while let Some(first) = rest.chars().next() {
         let owned = |(word, after)| (String::from(word), after);
         let split = match first {

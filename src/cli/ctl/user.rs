@@ -99,7 +99,8 @@ pub async fn passwd(context: Context) -> Outcome {
 /// with the message `missing` unless there are exactly two arguments.
 async fn user_and_role(context: Context, missing: &str) -> Result<(Session, String, String), Failure> {
     let [user, role] = context.flags.args.as_slice() else { return Err(Failure::args(missing)) };
-    let (user, role) = (user.clone(), role.clone());
+    let user = user.clone();
+    let role = role.clone();
     Ok((context.connect().await?, user, role))
 }
 

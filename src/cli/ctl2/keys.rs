@@ -136,7 +136,8 @@ fn put_request(key: &str, exists: Option<bool>, mut query: Vec<(&'static str, St
 /// Returns the query fields `prevValue` and `prevIndex` of a compare-and-swap or compare-and-delete, taken from the two
 /// named flags. Flags that are not set are left out.
 fn conditions(call: &Call, value_flag: &str, index_flag: &str) -> Vec<(&'static str, String)> {
-    let (value, index) = (call.flags.text(value_flag), call.flags.int(index_flag).cast_unsigned());
+    let value = call.flags.text(value_flag);
+    let index = call.flags.int(index_flag).cast_unsigned();
     let value = (!value.is_empty()).then(|| ("prevValue", value.to_owned()));
     value.into_iter().chain((index != 0).then(|| ("prevIndex", index.to_string()))).collect()
 }

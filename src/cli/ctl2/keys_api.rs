@@ -82,7 +82,8 @@ mod tests {
     #[test]
     fn the_deepest_directory_can_be_listed() {
         let listing = |depth: usize| {
-            let (open, close) = (r#"{"dir":true,"nodes":["#.repeat(depth), "]}".repeat(depth));
+            let open = r#"{"dir":true,"nodes":["#.repeat(depth);
+            let close = "]}".repeat(depth);
             let json = format!(r#"{{"action":"get","node":{open}{{"key":"/k","ttl":5}}{close}}}"#);
             Reply::of(&Response::new(json.into()))
         };

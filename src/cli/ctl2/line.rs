@@ -31,8 +31,10 @@ pub enum Parsed {
 }
 
 pub fn parse(line: &[String]) -> Parsed {
-    let (mut path, mut command): (Path, _) = (Vec::new(), &ROOT);
-    let (mut words, mut global) = (line.to_vec(), None);
+    let mut path: Path = Vec::new();
+    let mut command = &ROOT;
+    let mut words = line.to_vec();
+    let mut global = None;
     loop {
         path.push(command);
         let flags = match read_flags(command, &words) {

@@ -29,7 +29,8 @@ pub async fn list(call: &Call) -> Outcome {
         .and_then(|response| decode(&response))
         .map_err(|error| bare(format_args!("Failed to get leader:  {error}")))?;
     let line = |Member { id, name, peer_urls, client_urls }: &Member| {
-        let (peer_urls, client_urls) = (peer_urls.join(","), client_urls.join(","));
+        let peer_urls = peer_urls.join(",");
+        let client_urls = client_urls.join(",");
         match name.as_str() {
             "" => format!("{id}[unstarted]: peerURLs={peer_urls}\n"),
             _ => format!(
@@ -56,7 +57,8 @@ pub async fn add(call: &Call) -> Outcome {
         let name = if member.id == added.id { name } else { &member.name };
         cluster.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
     }
-    let (name, cluster) = (go::quote(name.as_bytes()), go::quote(cluster.join(",").as_bytes()));
+    let name = go::quote(name.as_bytes());
+    let cluster = go::quote(cluster.join(",").as_bytes());
     emit(
         format!(
             "\nETCD_NAME={name}\nETCD_INITIAL_CLUSTER={cluster}\nETCD_INITIAL_CLUSTER_STATE=\"existing\"\n"

@@ -152,7 +152,8 @@ fn role(name: &str, response: &pb::AuthRoleGetResponse) -> Vec<u8> {
             if has != Ok(access) && has != Ok(Type::Readwrite) {
                 continue;
             }
-            let (key, end) = (permission.key.as_ref(), permission.range_end.as_ref());
+            let key = permission.key.as_ref();
+            let end = permission.range_end.as_ref();
             out.push(b'\t');
             match end {
                 b"" => out.extend_from_slice(key),

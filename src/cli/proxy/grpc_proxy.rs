@@ -29,7 +29,8 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Checks that the flags of `grpc-proxy` are consistent. The checks run in etcd's order, so that the same error comes
 /// first.
 fn check(flags: &Flags) -> Result<(), Failure> {
-    let (prefix, ttl) = (flags.text("resolver-prefix"), flags.int("resolver-ttl"));
+    let prefix = flags.text("resolver-prefix");
+    let ttl = flags.int("resolver-ttl");
     if !prefix.is_empty() && ttl < 1 {
         return Err(refused(format!("invalid resolver-ttl {ttl}")));
     }

@@ -39,7 +39,8 @@ pub fn main(args: &[String]) -> i32 {
     let args: Vec<String> = args.iter().filter(|arg| !is_the_flag(arg)).cloned().collect();
     let env = std::env::vars_os().map(|(name, value)| (words::text(name), words::text(value))).collect();
     let mut report = Report::default();
-    let (mut flags, mut file) = (Settings::default(), String::new());
+    let mut flags = Settings::default();
+    let mut file = String::new();
     read_flags(&args, &mut flags, &mut file, &mut report.problems);
     let file = config_path(&file, &env);
     let settings = read_settings(flags, file, &env, &mut report);

@@ -12,7 +12,8 @@ use crate::{
 /// Prints a warning for each alarm stored in the backend `tables`, with the command that clears the alarm.
 pub fn warn_of_alarms(tables: &impl Tables) -> Result<(), Fault> {
     for alarm in Alarms::load(tables)?.get(AlarmKind::None) {
-        let (name, advice) = (alarm.kind.name(), alarm.kind.advice());
+        let name = alarm.kind.name();
+        let advice = alarm.kind.advice();
         diag!("Warning: the data has the alarm {name} of member {}. {advice}.", alarm.member);
     }
     Ok(())

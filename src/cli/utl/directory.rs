@@ -63,7 +63,8 @@ pub fn import(flags: &Flags) -> Outcome {
 
 /// Runs `utl export`: writes a new data directory for etcd from a stopped Kontiki member's data directory.
 pub fn export(flags: &Flags) -> Outcome {
-    let (data, output) = (Path::new(flags.text("data-dir")), Path::new(flags.text("output-dir")));
+    let data = Path::new(flags.text("data-dir"));
+    let output = Path::new(flags.text("output-dir"));
     let from = member_paths(flags, data)?;
     if !from.backend.is_dir() {
         return Err(failed(format!("{} is not a Kontiki data directory", data.display())));

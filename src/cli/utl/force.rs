@@ -24,7 +24,9 @@ use crate::{
 const POLL: Duration = Duration::from_millis(100);
 
 pub fn force_new_cluster(flags: &Flags) -> Outcome {
-    let (name, cancels, timeout) = (flags.text("data-dir"), flags.on("cancel"), flags.duration("timeout"));
+    let name = flags.text("data-dir");
+    let cancels = flags.on("cancel");
+    let timeout = flags.duration("timeout");
     let data = Path::new(name);
     let fault = |error| Fault::io(format!("sending a request through {name}"), error);
     let fail = |text: String| Failure::new(Exit::Error, text);
@@ -52,7 +54,8 @@ pub fn force_new_cluster(flags: &Flags) -> Outcome {
 /// file to the member's user, so that the member can respond. Returns `None` if the caller should retry, as when
 /// another such command holds the file.
 fn send(data: &Path, cancels: bool) -> io::Result<Option<ForceCommand<OsDisk>>> {
-    let (path, directory) = (ForceCommand::<OsDisk>::path(data), fs::metadata(data)?);
+    let path = ForceCommand::<OsDisk>::path(data);
+    let directory = fs::metadata(data)?;
     if path.is_symlink() {
         fs::remove_file(&path)?;
     }

@@ -78,7 +78,8 @@ pub fn log(flags: &Flags) -> Outcome {
         Vec::new()
     });
     for (at, entry) in log.entries.iter().enumerate() {
-        let (described, revision) = (describe(entry), revisions.get(at).copied().flatten());
+        let described = describe(entry);
+        let revision = revisions.get(at).copied().flatten();
         if filter.selects(entry, &described) {
             let known = Outcomes { committed: entry.index <= log.hard_state.commit, revision, times: None };
             emit(line(format, entry, &described, known).into())?;

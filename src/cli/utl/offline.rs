@@ -141,7 +141,8 @@ pub fn defrag(flags: &Flags) -> Outcome {
     }
     old.pass_on_compressed_size(&new)?;
     new.flush()?;
-    let (size, used) = (new.size()?, new.size_in_use()?);
+    let size = new.size()?;
+    let used = new.size_in_use()?;
     drop(new);
     OsDisk
         .give_to_owner_of(&backend, &staging.path)

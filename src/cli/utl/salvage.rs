@@ -27,7 +27,8 @@ const LISTED_MAX: usize = 100;
 
 /// Runs `utl salvage`. It succeeds if a backup was written, no matter how much data is lost.
 pub fn salvage(flags: &Flags) -> Outcome {
-    let (data, output) = (Path::new(flags.text("data-dir")), Path::new(flags.text("output")));
+    let data = Path::new(flags.text("data-dir"));
+    let output = Path::new(flags.text("output"));
     let paths = member_paths(flags, data)?;
     if !paths.backend.exists() && (SnapDb::is_etcds(&OsDisk, &paths) || !paths.member.exists()) {
         return Err(failed(format!("{} is not a Kontiki data directory", data.display())));

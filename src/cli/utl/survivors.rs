@@ -68,7 +68,8 @@ const COLUMNS: [Column; 7] = [
 ];
 
 pub fn survivors(flags: &Flags) -> Outcome {
-    let (format, mut all) = (format(flags)?, Vec::new());
+    let format = format(flags)?;
+    let mut all = Vec::new();
     if flags.given("wal-dir") && flags.args.iter().filter(|path| Path::new(path).is_dir()).count() > 1 {
         return Err(Failure::args(
             "--wal-dir belongs to one directory: save each one's report with -w json, and compare the files",

@@ -89,7 +89,8 @@ impl Frames {
             };
         }
         let Some(mut head) = self.buffer.get(..HEAD_BYTES) else { return Ok(None) };
-        let (length, expected) = (head.get_u32_le() as usize, head.get_u32_le());
+        let length = head.get_u32_le() as usize;
+        let expected = head.get_u32_le();
         if length > FRAME_BYTES_MAX {
             return Err(Broken("frame is too large"));
         }

@@ -160,7 +160,8 @@ pub fn format_duration(duration: Duration) -> String {
 
 /// Formats `value / unit` as a decimal number without trailing zeros. `unit` must be a power of ten.
 fn decimal(value: u128, unit: u128) -> String {
-    let (whole, part) = (value / unit, value % unit);
+    let whole = value / unit;
+    let part = value % unit;
     if part == 0 {
         return whole.to_string();
     }

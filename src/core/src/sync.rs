@@ -227,7 +227,8 @@ mod tests {
             let line = if let LockEvent::Locking(at) = event { Some(at.line()) } else { None };
             EVENTS.with_borrow_mut(|told| told.push((line, LOCK.0.try_lock().is_ok())));
         }));
-        let (line, ()) = (line!(), drop(lock(&LOCK)));
+        let line = line!();
+        let () = drop(lock(&LOCK));
         observe_locks(None);
         assert_eq!(EVENTS.take(), [(Some(line), true), (None, true)]);
     }

@@ -107,7 +107,8 @@ impl<M: MemberApi> Api<M> {
         let (metadata, extensions, body) = request.into_parts();
         let mut request = http::Request::new(body);
         *request.uri_mut() = http::Uri::from_static(path);
-        (*request.headers_mut(), *request.extensions_mut()) = (metadata.into_headers(), extensions);
+        *request.headers_mut() = metadata.into_headers();
+        *request.extensions_mut() = extensions;
         // The metadata may come from a compressed request, but the body built here is not compressed.
         request.headers_mut().remove(&COMPRESSION);
         let response = self.exchange(request).await?;

@@ -150,7 +150,8 @@ adapt! {
             command: Command,
             charge: &mut Charge,
         ) -> Result<(Reply, Header), WriteError> {
-            let (trace, write) = (request.usage().trace.clone(), self.0.charged_propose(who, command, charge));
+            let trace = request.usage().trace.clone();
+            let write = self.0.charged_propose(who, command, charge);
             match trace {
                 Some(trace) => traced(trace, write).await,
                 None => write.await,

@@ -165,7 +165,8 @@ impl Cluster {
     /// Restarts `member` from the data on its disk. If the member is still running, it is crashed first.
     pub fn restart(&self, member: usize) {
         self.crash(member);
-        let (slot, simulation) = (&self.members[member], Simulation::current());
+        let slot = &self.members[member];
+        let simulation = Simulation::current();
         simulation.restart(slot.node);
         slot.boot(&simulation.get_node(slot.node).expect("madsim has lost a node"));
     }
@@ -173,8 +174,11 @@ impl Cluster {
 
 impl Slot {
     fn boot(&self, node: &NodeHandle) {
-        let (ip, options, serving) = (self.ip, self.options.clone(), Arc::clone(&self.serving));
-        let (disk, backend) = (self.disk.clone(), lock(&self.backend).clone());
+        let ip = self.ip;
+        let options = self.options.clone();
+        let serving = Arc::clone(&self.serving);
+        let disk = self.disk.clone();
+        let backend = lock(&self.backend).clone();
         let member = move |order: WakeOrder| async move {
             let name = options.name.clone();
             let port = PeerPort::bind(SocketAddr::new(ip, PEER_PORT)).await;

@@ -52,7 +52,8 @@ impl WakeOrder {
 
     /// Runs `future`, and routes its wake-ups through this queue so that they are delivered in a deterministic order.
     pub async fn run<F: Future>(self, future: F) -> F::Output {
-        let (relay, mut future) = (self.relay(), pin!(future));
+        let relay = self.relay();
+        let mut future = pin!(future);
         poll_fn(|context| future.as_mut().poll(&mut Context::from_waker(&relay.waker(context)))).await
     }
 
@@ -114,7 +115,8 @@ where
     }
 
     fn call(&mut self, request: R) -> S::Future {
-        let (response, relay) = (self.order.clone().run(self.service.call(request)), self.order.relay());
+        let response = self.order.clone().run(self.service.call(request));
+        let relay = self.order.relay();
         let order = move |mut messages: BoxMessageStream| -> BoxMessageStream {
             Box::pin(stream::poll_fn(move |context| {
                 messages.poll_next_unpin(&mut Context::from_waker(&relay.waker(context)))

@@ -114,7 +114,8 @@ impl Page {
     /// Returns the position of the first element whose key is at least `key`, or the page's element count if there is
     /// none.
     pub fn lower_bound(&self, key: &[u8]) -> usize {
-        let (mut low, mut high) = (0, self.count);
+        let mut low = 0;
+        let mut high = self.count;
         while low < high {
             let middle = low + (high - low) / 2;
             if self.key(middle) < key { low = middle + 1 } else { high = middle }

@@ -105,7 +105,8 @@ impl<F: DiskFile> Database<F> {
                 return Err(Fault::corrupt(format!("{intro}{broken}")));
             }
         };
-        let (length, due) = (file.len().map_err(cannot_read)?, meta.pages.saturating_mul(meta.page_bytes));
+        let length = file.len().map_err(cannot_read)?;
+        let due = meta.pages.saturating_mul(meta.page_bytes);
         if length < due {
             return Err(Fault::corrupt(format!(
                 "{name} is truncated: it has {length} bytes, expected {due}"
@@ -139,7 +140,8 @@ impl<F: DiskFile> Database<F> {
     /// `None` otherwise. Reads the whole file.
     pub fn warning_for_etcd(&self) -> Result<Option<String>, Fault> {
         for (name, tree) in &self.buckets {
-            let (file, bucket) = (&self.name, bucket_text(name));
+            let file = &self.name;
+            let bucket = bucket_text(name);
             let mut leaves = Leaves { database: self, path: Vec::new(), pages_left: self.meta.pages };
             let mut next = Some(leaves.first(tree, b"")?);
             while let Some(leaf) = next {

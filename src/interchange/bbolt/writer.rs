@@ -144,7 +144,8 @@ impl<F: DiskFile> Pages<F> {
     /// Appends `page`, which is at tree `level` (0 for leaves), to the file and adds it to its parent branch in
     /// `levels`. Also writes the parent if that overflows.
     fn append_child(&mut self, page: &Page, level: usize, levels: &mut Vec<Page>) -> io::Result<()> {
-        let (child, key) = (self.append(page, if level == 0 { LEAF } else { BRANCH })?, page.first_key());
+        let child = self.append(page, if level == 0 { LEAF } else { BRANCH })?;
+        let key = page.first_key();
         levels.resize_with(levels.len().max(level + 1), Page::default);
         let parent = &mut levels[level];
         parent.push(Element { key: key.len(), child, ..Element::default() }, key, &[]);
@@ -206,7 +207,8 @@ impl<F: DiskFile> Writer<F> {
     pub fn end_bucket(&mut self) -> io::Result<()> {
         let name = self.bucket.take().expect("no bucket is open");
         self.flush_leaf()?;
-        let (mut levels, mut level) = (std::mem::take(&mut self.levels), 0);
+        let mut levels = std::mem::take(&mut self.levels);
+        let mut level = 0;
         // A split leaves two children, so only the highest level can have one.
         while levels[level].elements.len() > 1 {
             let branch = std::mem::take(&mut levels[level]);

@@ -131,7 +131,8 @@ where
 {
     let (body, encoder) = call.open();
     responding(async move {
-        let (client, mut charge) = (&encoder.client, encoder.client.charge());
+        let client = &encoder.client;
+        let mut charge = encoder.client.charge();
         let (request, _permit) = body.message::<Q>(client).await?;
         let mut response = handler(client.clone(), request.clone()).await?;
         let bytes = response.encoded_len();
@@ -155,7 +156,8 @@ where
 {
     let (body, encoder) = call.open();
     responding(async move {
-        let (client, is_compressed) = (encoder.client.clone(), body.is_compressed);
+        let client = encoder.client.clone();
+        let is_compressed = body.is_compressed;
         let request = body.message::<Q>(&client).await?.0;
         let borrow = || client.services().budget.borrow(client.connection(), request.encoded_len());
         let _permit = is_compressed.then(borrow).transpose()?;
@@ -211,7 +213,9 @@ where
 
 /// Passes a call to one of Kontiki's own `kontikipb` services, or responds that the service is unknown.
 pub(super) fn own(mut call: Call) -> Responding {
-    let (uri, own, client) = (call.head.uri.clone(), call.own.take(), call.client.clone());
+    let uri = call.head.uri.clone();
+    let own = call.own.take();
+    let client = call.client.clone();
     let (service, _) = split_path(uri.path());
     own.and_then(|own| own.serve(service, client, call.into_request()))
         .unwrap_or_else(|| refuse(error::unknown_service(service)))

@@ -163,7 +163,8 @@ impl Client {
     pub fn admit(&self, learner: OnLearner) -> Result<(), Refusal> {
         // Validating a token may have to wait until this member has applied the login.
         self.passed(Stage::Receive, self.token().map(|_| Stage::Authorize));
-        let (member, context) = (self.member(), self.context());
+        let member = self.member();
+        let context = self.context();
         if learner == OnLearner::Refuse && member.is_learner() {
             return Err(Refusal::NotSupportedForLearner);
         }

@@ -157,7 +157,8 @@ impl RequestContext {
 
     /// Creates the context for an incoming request, reading the credentials and metadata from its HTTP `head`.
     pub fn of(head: &Parts, connection: Connection, mut usage: RequestUsage) -> Self {
-        let (headers, relayed) = (&head.headers, head.extensions.get::<Relayed>().cloned());
+        let headers = &head.headers;
+        let relayed = head.extensions.get::<Relayed>().cloned();
         let token = token(headers).map(Arc::<str>::from);
         // A JSON gateway in front of this member presents its own certificate, which does not identify its client.
         let name = head.extensions.get::<CommonName>().filter(|_| header(headers, GATEWAY_KEY).is_none());

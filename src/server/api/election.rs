@@ -142,7 +142,8 @@ fn leaders(
         }
     };
     async_stream::stream! {
-        let (mut leaders, mut closing) = (pin!(leaders), pin!(closing));
+        let mut leaders = pin!(leaders);
+        let mut closing = pin!(closing);
         loop {
             let next = tokio::select! {
                 biased;

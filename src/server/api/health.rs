@@ -29,7 +29,8 @@ pub(super) async fn watch(
     client: Client,
     request: HealthCheckRequest,
 ) -> Result<Messages<Charged<HealthCheckResponse>>, Status> {
-    let (stopped, is_known) = (until_stopped(&client), request.service.is_empty());
+    let stopped = until_stopped(&client);
+    let is_known = request.service.is_empty();
     let statuses = async_stream::stream! {
         loop {
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown as i32 };

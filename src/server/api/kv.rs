@@ -57,7 +57,8 @@ pub(super) async fn range(
     client: Client,
     request: pb::RangeRequest,
 ) -> Result<Charged<pb::RangeResponse>, Status> {
-    let (member, serializable) = (client.member(), request.serializable);
+    let member = client.member();
+    let serializable = request.serializable;
     let request = admit_range(&client, request, mvcc::check_range)?;
     let timer = RequestTimer::request(member, "Range");
     confirm(&client, serializable).await?;
@@ -90,7 +91,8 @@ pub(super) async fn put(client: Client, request: pb::PutRequest) -> Result<Charg
     client.admit(OnLearner::Refuse)?;
     client.usage().put(&request.key);
     quota::check(client.member(), quota::put(&request.key, &request.value)).await?;
-    let (request, mut charge) = (requests::put(request), client.charge());
+    let request = requests::put(request);
+    let mut charge = client.charge();
     mvcc::check_put(&request)?;
     let (reply, header) = client.write(Command::Put(request), &mut charge).await?;
     let Reply::Put(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
@@ -102,7 +104,8 @@ pub(super) async fn delete_range(
     request: pb::DeleteRangeRequest,
 ) -> Result<Charged<pb::DeleteRangeResponse>, Status> {
     client.admit(OnLearner::Refuse)?;
-    let (request, mut charge) = (requests::delete(request), client.charge());
+    let request = requests::delete(request);
+    let mut charge = client.charge();
     client.usage().keys(&request.range, true);
     mvcc::check_delete(&request)?;
     let (reply, header) = client.write(Command::Delete(request), &mut charge).await?;
@@ -115,7 +118,9 @@ pub(super) async fn txn(
     Transaction(request): Transaction,
 ) -> Result<Charged<pb::TxnResponse>, Status> {
     client.admit(OnLearner::Refuse)?;
-    let (member, kind, mut charge) = (client.member(), kind(&request), client.charge());
+    let member = client.member();
+    let kind = kind(&request);
+    let mut charge = client.charge();
     client.usage().keys(&first_keys(&request).unwrap_or(KeyRange::single(Bytes::new())), kind == Kind::Write);
     // The quota does not apply to a transaction that puts nothing, as in etcd since 3.5.7.
     if let Some(cost) = quota::txn(&request) {

@@ -135,9 +135,11 @@ fn keep_alives(
 ) -> impl Stream<Item = Result<pb::LeaseKeepAliveResponse, Status>> + Send {
     stream! {
         let closing = pin!(closing.into_stream());
-        let (mut closing, mut requests) = (WhenWoken::new(closing), WhenWoken::new(requests));
+        let mut closing = WhenWoken::new(closing);
+        let mut requests = WhenWoken::new(requests);
         let mut ids = Vec::new();
-        let (member, budget) = (client.member(), &client.services().budget);
+        let member = client.member();
+        let budget = &client.services().budget;
         loop {
             let first = tokio::select! {
                 biased;

@@ -36,7 +36,8 @@ impl LogLimit {
         let is_first = window.suppressed == 1;
         drop(window);
         if is_first {
-            let (this, window_over) = (Arc::clone(self), member.sleep(WINDOW));
+            let this = Arc::clone(self);
+            let window_over = member.sleep(WINDOW);
             member.spawn(Box::pin(async move {
                 window_over.await;
                 let suppressed = std::mem::take(&mut this.window().suppressed);

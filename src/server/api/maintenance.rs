@@ -65,7 +65,8 @@ pub(super) async fn alarm(client: Client, request: pb::AlarmRequest) -> Result<p
 pub(super) async fn status(client: Client, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
     client.admit(OnLearner::Serve)?;
     client.need(&[Need::User]).await?;
-    let (status, downgrade) = (client.member().status(), client.member().downgrade_target());
+    let status = client.member().status();
+    let downgrade = client.member().downgrade_target();
     Ok(pb::StatusResponse {
         header: convert::now(client.header()),
         version: client.member().reported_version().as_str().to_owned(),
@@ -237,7 +238,8 @@ fn blobs(body: SnapshotBody) -> impl Stream<Item = Result<pb::SnapshotResponse, 
     stream! {
         let mut hash = Sha256::new();
         // A blob is copied only if it spans two chunks.
-        let (mut begun, mut piece) = (BytesMut::new(), Bytes::new());
+        let mut begun = BytesMut::new();
+        let mut piece = Bytes::new();
         while remaining_bytes > 0 {
             let blob_bytes = BLOB_BYTES.min(usize::try_from(remaining_bytes).unwrap_or(BLOB_BYTES));
             if begun.len() + piece.len() < blob_bytes {

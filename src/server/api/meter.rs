@@ -160,7 +160,9 @@ impl Metered {
         {
             return Ok(Some(whole));
         }
-        let (mut bytes, mut length, mut is_valid) = (Vec::new(), None, true);
+        let mut bytes = Vec::new();
+        let mut length = None;
+        let mut is_valid = true;
         while is_valid && let Some(frame) = self.frame().await {
             bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
             length =

@@ -67,10 +67,14 @@ impl RequestMessage for Transaction {
         const OPERATION_BYTES: usize = 400;
         const SMALL_OPERATIONS_MAX: usize = 1_024;
         const REQUEST_TXN: u64 = 4;
-        let (mut operations, mut next, mut nested) = (0, Some((bytes, limits.txn_ops_max)), Vec::new());
-        let (mut has_too_many, mut is_nested) = (false, false);
+        let mut operations = 0;
+        let mut next = Some((bytes, limits.txn_ops_max));
+        let mut nested = Vec::new();
+        let mut has_too_many = false;
+        let mut is_nested = false;
         while let Some((mut txn, ops_max)) = next {
-            let (mut lengths, first_nested) = ([0; 3], nested.len());
+            let mut lengths = [0; 3];
+            let first_nested = nested.len();
             while let Some(field) = take_field(&mut txn) {
                 let (list @ 1..=3, Field::Bytes(mut operation)) = field else { continue };
                 lengths[list as usize - 1] += 1;
@@ -194,7 +198,8 @@ async fn decompressed(
     mut body: Metered,
     expansion: Expansion,
 ) -> Result<(Bytes, Permit), Status> {
-    let (bytes_max, mut framed) = (client.member().limits().message_bytes_max(), Vec::new());
+    let bytes_max = client.member().limits().message_bytes_max();
+    let mut framed = Vec::new();
     while let Some(frame) = body.frame().await {
         framed.extend_from_slice(&frame?.into_data().unwrap_or_default());
         let length = framed.get(1..PREFIX_BYTES).map_or(0, |mut length| length.get_u32() as usize);
@@ -203,7 +208,8 @@ async fn decompressed(
         }
     }
     drop(body);
-    let (framed, pool) = (Bytes::from(framed), &client.services().budget.operations);
+    let framed = Bytes::from(framed);
+    let pool = &client.services().budget.operations;
     let decompress =
         || only_message(Body::new(Full::new(framed.clone())), Some(CompressionEncoding::Gzip), bytes_max);
     let first = decompress().await?;

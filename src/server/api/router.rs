@@ -113,8 +113,10 @@ impl GrpcRouter {
         memory: BodyMemory,
         trace: Option<Arc<super::Trace>>,
     ) -> Answer {
-        let ((head, body), micros) = (request.into_parts(), self.services.member.micros());
-        let (uri, method) = (head.uri.clone(), Method::find(head.uri.path()));
+        let (head, body) = request.into_parts();
+        let micros = self.services.member.micros();
+        let uri = head.uri.clone();
+        let method = Method::find(head.uri.path());
         let traced = self.spans.as_ref().and_then(|spans| spans.begin(&uri, &head.headers)).map(Box::new);
         let usage = RequestUsage::new(micros, traced.as_ref().map(|traced| traced.trace()).or(trace));
         let mut context = RequestContext::of(&head, self.connection.clone(), usage);
@@ -265,7 +267,8 @@ impl Answer {
     /// Finishes the request: stops its timer, releases its memory and slot, and adds it to the usage statistics.
     /// Returns the accounting handle if the response's bytes still have to be counted.
     fn settle(&mut self, code: Code, response: Option<&mut Body>) -> Option<UsageRecorder> {
-        let (recorder, ended) = (self.recorder.take()?, self.client.services().now());
+        let recorder = self.recorder.take()?;
+        let ended = self.client.services().now();
         self.stopwatch.responded(&recorder, ended, code, response);
         self.client.context().release();
         recorder.answered(ended, code)

@@ -15,7 +15,9 @@ const IDLE_MS: u64 = 600_000;
 /// watchdog exits when `pace` is dropped. `shared` is the number of bytes that the transfer pins but another connection
 /// may have reserved.
 pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool>, shared: usize) {
-    let (pace, pool, scheduler) = (Arc::downgrade(pace), pool.clone(), budget.scheduler.clone());
+    let pace = Arc::downgrade(pace);
+    let pool = pool.clone();
+    let scheduler = budget.scheduler.clone();
     let buffers = budget.buffers.clone();
     budget.scheduler.spawn(Box::pin(async move {
         let mut stalled = StallTimer::default();

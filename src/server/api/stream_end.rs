@@ -16,7 +16,8 @@ pub(super) fn closing(
     client: &Client,
     covered: Option<IsRelayed>,
 ) -> impl Future<Output = Refusal> + Send + use<> {
-    let (member, wants_leader) = (Arc::clone(&client.services().member), client.context().wants_leader);
+    let member = Arc::clone(&client.services().member);
+    let wants_leader = client.context().wants_leader;
     async move {
         let mut leader = member.leader().clone();
         loop {
@@ -26,7 +27,8 @@ pub(super) fn closing(
             }
             let lost = async {
                 // Tolerate a brief loss of the relay target, like a brief loss of the leader.
-                let (samples, mut uncovered) = (if covered.is_some() { 6 } else { 1 }, 0);
+                let samples = if covered.is_some() { 6 } else { 1 };
+                let mut uncovered = 0;
                 while uncovered < samples {
                     member.sleep(member.limits().leaderless_max / samples).await;
                     uncovered =

@@ -55,7 +55,8 @@ impl Upload {
     /// flow-control window. Fails if the connection has so many waiting streams that the budget can't cover their
     /// windows.
     pub fn wait(&self, bytes: usize) -> impl Future<Output = Result<Permit, Refusal>> + Send + use<> {
-        let (budget, connection) = (self.budget.clone(), self.connection.clone());
+        let budget = self.budget.clone();
+        let connection = self.connection.clone();
         async move {
             let window = connection.stream_window().unwrap_or(STREAM_WINDOW_BYTES) as usize;
             let (unread, _parked) = connection.park(bytes.min(window));

@@ -18,7 +18,8 @@ impl Version {
     pub(crate) fn of_target(text: &str) -> Option<Self> {
         let numbers = text.split(['-', '+']).next()?;
         let mut parts = numbers.split('.').map(number);
-        let (major, minor) = (parts.next()??, parts.next()??);
+        let major = parts.next()??;
+        let minor = parts.next()??;
         match (parts.next(), parts.next()) {
             (None | Some(Some(_)), None) => Some(Self { major, minor }),
             (None | Some(_), _) => None,

@@ -248,7 +248,8 @@ pub(super) struct Claim {
 /// Joins the queue for a lock or an election, and waits until the caller is first. Dropping the future gives up the
 /// queue position.
 pub(super) async fn acquire(client: &Client, claim: Claim) -> Result<Acquired, Status> {
-    let ((answer, acquired), waiting) = (oneshot::channel(), Arc::new(()));
+    let (answer, acquired) = oneshot::channel();
+    let waiting = Arc::new(());
     client.context().work_for(Some(Arc::downgrade(&waiting)));
     // A separate task does the work, so that it can clean up whenever the client cancels.
     client.member().spawn(Box::pin(run_call(client.clone(), claim, answer)));
@@ -265,7 +266,8 @@ async fn run_call(client: Client, claim: Claim, mut answer: ResultSender) {
         Ok(waiter) => waiter,
         Err(refusal) => return drop(answer.send(Err(client.explain(without_code(refusal))))),
     };
-    let (own_lease, lease) = (claim.lease == LeaseId(0), waiter.position.lease);
+    let own_lease = claim.lease == LeaseId(0);
+    let lease = waiter.position.lease;
     if !own_lease {
         client.context().note_queued(waiter.position.created);
     }
@@ -395,8 +397,8 @@ async fn join<'a>(
         let existing = found(mine)?;
         let created = existing.as_ref().map_or(done.revision, |kv| kv.created);
         let first = found(head)?.is_some_and(|kv| kv.created == created).then_some(taken);
-        let (position, own) =
-            (Position { key: key.clone(), created, lease }, Write { revision: created, version: 1 });
+        let position = Position { key: key.clone(), created, lease };
+        let own = Write { revision: created, version: 1 };
         let mut waiter = Waiter { client, claim, position, taken, own, first };
         let Some(existing) = existing else { return Ok(waiter) };
         let overwrite = claim.overwrite && existing.value != claim.value;

@@ -73,7 +73,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_pending_stream_is_polled_again_only_after_a_wake() {
-        let ((sender, mut receiver), polls) = (tokio::sync::mpsc::unbounded_channel(), Cell::new(0));
+        let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
+        let polls = Cell::new(0);
         let mut numbers = WhenWoken::new(stream::poll_fn(|context| {
             polls.set(polls.get() + 1);
             receiver.poll_recv(context)

@@ -11,7 +11,8 @@ use crate::{
 
 impl Feed {
     pub fn show_in(self: &Arc<Self>, metrics: &Metrics, clock: impl Clock) {
-        let (feed, shown) = (Arc::downgrade(self), metrics.add_backup());
+        let feed = Arc::downgrade(self);
+        let shown = metrics.add_backup();
         metrics.on_scrape(move || {
             let Some(feed) = feed.upgrade() else { return };
             let summary = *feed.summary();

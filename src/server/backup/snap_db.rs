@@ -97,7 +97,8 @@ impl<R: Runtime> Refresher<R> {
             Duration::ZERO => Mode::Paced,
             interval => Mode::Every(interval),
         };
-        let (paths, clock) = (handle.paths().clone(), handle.runtime().clock());
+        let paths = handle.paths().clone();
+        let clock = handle.runtime().clock();
         let path = paths.snap.join(SnapDb::NAME);
         let file = DbFile {
             member: handle.downgrade(),
@@ -232,8 +233,8 @@ impl<R: Runtime> DbFile<R> {
     /// Writes a final backup at shutdown, or the placeholder if that would take too long. Scripts rely on the file of a
     /// stopped etcd having all writes, so an older backup must not remain.
     fn refresh_at_stop(&mut self) -> Result<Refresh, Fault> {
-        let (clock, deadline) =
-            (self.clock.clone(), self.clock.micros() + LAST_BACKUP_MAX.as_micros() as u64);
+        let clock = self.clock.clone();
+        let deadline = self.clock.micros() + LAST_BACKUP_MAX.as_micros() as u64;
         match self.refresh(true, &mut |_| clock.micros() < deadline)? {
             Refresh::Stopped if clock.micros() >= deadline => {
                 self.discard("a last backup would have delayed the stop")
@@ -437,14 +438,17 @@ impl<R: Runtime> DbFile<R> {
     /// Writes a backup and renames it to `member/snap/db`. Fails as soon as completing it would leave less than
     /// `reserve` bytes free on the disk.
     fn write(&mut self, plan: Plan<impl OneMoment>, reserve: u64, sleep: Sleep) -> Result<Refresh, Fault> {
-        let (dir, fault) = (&self.paths.snap, |error| self.fault(error));
+        let dir = &self.paths.snap;
+        let fault = |error| self.fault(error);
         let mut sweep = Sweep::new(Arc::new(plan));
-        let (bytes, writer) = (sweep.bytes(), rand::random::<u32>().into());
+        let bytes = sweep.bytes();
+        let writer = rand::random::<u32>().into();
         let mut file = StagedFile::create(self.disk.clone(), dir, SnapDb::NAME, writer).map_err(fault)?;
         let mut hash = Sha256::new();
         let mut opening = Vec::from(sweep.next_piece(CHUNK_BYTES)?.unwrap_or_default());
         SnapDb::mark(&mut opening, self.clock.unix_millis() / 1000);
-        let (mut next, mut left) = (Some(Bytes::from(opening)), bytes);
+        let mut next = Some(Bytes::from(opening));
+        let mut left = bytes;
         while let Some(chunk) = next {
             if !sleep(Duration::ZERO) || self.member.upgrade().is_none() {
                 return Ok(Refresh::Stopped);
@@ -532,7 +536,8 @@ impl<R: Runtime> DbFile<R> {
         if SnapDb::of_file(&self.disk.open(&self.path, OpenMode::Read)?) != SnapDb::Etcd {
             return Ok(());
         }
-        let (mut aside, mut number) = (self.paths.snap.join(SnapDb::ASIDE), 1);
+        let mut aside = self.paths.snap.join(SnapDb::ASIDE);
+        let mut number = 1;
         while self.disk.exists(&aside)? {
             number += 1;
             aside.set_file_name(format!("{}.{number}", SnapDb::ASIDE));

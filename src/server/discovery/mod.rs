@@ -194,7 +194,8 @@ async fn discover_by_srv(config: &mut Config) -> Result<(), String> {
     for url in &config.advertise_peer {
         own.push(OwnUrl { url: url.clone(), addresses: addresses(url.host_port()).await? });
     }
-    let (mut found, mut refused) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut refused = Vec::new();
     for scheme in [Scheme::Https, Scheme::Http] {
         let service = srv::service("etcd-server", scheme.is_tls(), &config.discovery.srv_name);
         let members = match peers(&service, &config.discovery.srv).await {
@@ -227,7 +228,8 @@ async fn discover_by_srv(config: &mut Config) -> Result<(), String> {
 /// Looks up the SRV records of `service` in `domain` and resolves their targets. Skips targets that don't resolve, and
 /// fails if none is left.
 async fn peers(service: &str, domain: &str) -> Result<Vec<Peer>, String> {
-    let (mut peers, mut unknown) = (Vec::new(), String::new());
+    let mut peers = Vec::new();
+    let mut unknown = String::new();
     for target in srv::lookup(service, domain).await? {
         // The trailing dot stops the resolver from applying its search list to the name.
         match host_addresses(&format!("{}.", target.host), target.port).await {

@@ -35,7 +35,9 @@ pub(super) fn members(
     own: &[OwnUrl],
 ) -> Result<Vec<String>, String> {
     let protocol = if scheme.is_tls() { "https" } else { "http" };
-    let (mut found, mut others, mut refused) = (Vec::new(), 0, String::new());
+    let mut found = Vec::new();
+    let mut others = 0;
+    let mut refused = String::new();
     for peer in peers {
         let url = format!("{protocol}://{}", peer.host);
         let is_peer = |own: &&OwnUrl| own.addresses.iter().any(|address| peer.addresses.contains(address));

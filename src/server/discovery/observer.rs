@@ -41,7 +41,8 @@ async fn discover(config: &Config) -> Result<Option<String>, JoinError> {
 }
 
 async fn look_up(domain: &str, suffix: &str) -> Result<String, String> {
-    let (mut found, mut errors) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut errors = Vec::new();
     for (scheme, tls) in [("https", true), ("http", false)] {
         let service = srv::service("etcd-server", tls, suffix);
         match srv::lookup(&service, domain).await {

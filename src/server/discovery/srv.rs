@@ -73,7 +73,8 @@ impl Endpoint {
 /// Returns the client endpoints in the SRV records `_etcd-client-ssl._tcp` and `_etcd-client._tcp` of `domain`. A
 /// non-empty `suffix` is appended to both service names. Fails only if both lookups fail.
 pub async fn endpoints(domain: &str, suffix: &str) -> Result<Vec<Endpoint>, String> {
-    let (mut found, mut refused) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut refused = Vec::new();
     let ask = async |tls| (tls, lookup(&service("etcd-client", tls, suffix), domain).await);
     let (secure, plain) = tokio::join!(ask(true), ask(false));
     for (tls, answer) in [secure, plain] {

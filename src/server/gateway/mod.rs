@@ -149,8 +149,8 @@ impl Gateway {
         };
         match answers {
             Ok(answers) if rpc.server_streams => {
-                let (budget, connection) =
-                    (self.grpc.services().budget.clone(), head.extensions.get().cloned().unwrap_or_default());
+                let budget = self.grpc.services().budget.clone();
+                let connection = head.extensions.get().cloned().unwrap_or_default();
                 lines(answers, move |bytes| budget.spare_of_pool(&connection, bytes)).await
             }
             Ok(answers) => one(answers).await,
@@ -272,7 +272,8 @@ fn lines_from(
                 Ok(Some(Text::Chunked)) => {
                     // Some clients, such as etcd3gw, treat each HTTP chunk as a message. So join the chunks if there is
                     // spare memory.
-                    let (mut line, mut permits) = (Vec::from("{\"result\":"), Vec::new());
+                    let mut line = Vec::from("{\"result\":");
+                    let mut permits = Vec::new();
                     while let Some(chunk) = answers.chunk().await? {
                         if (1..LINE_BYTES_MAX).contains(&line.len()) && let Some(permit) = spare(chunk.len()) {
                             permits.push(permit);
@@ -313,7 +314,8 @@ fn success(body: Body) -> Response<Body> {
 }
 
 fn refusal(status: &Status) -> Response<Body> {
-    let (text, code) = (json::text(status.message()), i32::from(status.code()));
+    let text = json::text(status.message());
+    let code = i32::from(status.code());
     let body = format!("{{\"error\":{text},\"code\":{code},\"message\":{text}}}");
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = http_status(status.code());

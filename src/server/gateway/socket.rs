@@ -179,7 +179,8 @@ async fn lines<S: Sink<Message> + Unpin>(mut answer: Body, to_client: &mut S) ->
         };
         let parts: Vec<_> = data.split_inclusive(|byte| *byte == b'\n').flat_map(fragments).collect();
         for (number, part) in (1..).zip(&parts) {
-            let (part, is_last) = (*part, is_last && number == parts.len());
+            let part = *part;
+            let is_last = is_last && number == parts.len();
             let (text, ends) = part.strip_suffix(b"\n").map_or((part, is_last), |text| (text, true));
             to_client
                 .send(Message::Frame(Frame::message(data.slice_ref(text), OpCode::Data(kind), ends)))

@@ -56,7 +56,8 @@ impl Transcoder {
         self.out.reserve(input.len() * 3 / 2);
         let mut rest = &input[..];
         while let Some(used) = self.token(rest) {
-            (rest, self.position) = (&rest[used..], self.position + used);
+            rest = &rest[used..];
+            self.position += used;
         }
         self.pending = rest.to_vec();
         std::mem::take(&mut self.out)
@@ -72,9 +73,13 @@ impl Transcoder {
             self.out.extend_from_slice(if matches!(ended.last, Some((_, true))) { b"]}" } else { b"}" });
             return Some(0);
         }
-        let (open, mut rest, out) = (self.open.last_mut()?, input, &mut self.out);
-        let (number, value) = ((take_varint(&mut rest)? >> 3) as u32, take_varint(&mut rest)?);
-        let (field, head) = (open.message.get_field(number)?, input.len() - rest.len());
+        let open = self.open.last_mut()?;
+        let mut rest = input;
+        let out = &mut self.out;
+        let number = (take_varint(&mut rest)? >> 3) as u32;
+        let value = take_varint(&mut rest)?;
+        let field = open.message.get_field(number)?;
+        let head = input.len() - rest.len();
         let kind = field.kind();
         let text = if kind == Kind::String { rest.get(..value as usize)? } else { &[] };
         match open.last.replace((number, field.is_list())) {

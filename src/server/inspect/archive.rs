@@ -64,7 +64,8 @@ impl<R: Runtime> Archive for Inspection<R> {
                 "a full snapshot needs a quorum; `snapshot save` works without one",
             ));
         }
-        let (failures, index) = (feed.failures.get(), feed.request_snapshot());
+        let failures = feed.failures.get();
+        let index = feed.request_snapshot();
         loop {
             let summary = *feed.summary();
             let taken = summary.snapshot.filter(|snapshot| snapshot.at.index >= index);

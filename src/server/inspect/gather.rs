@@ -118,7 +118,8 @@ impl<R: Runtime> Inspector<R> {
         let answers =
             join_all(others.iter().map(|other| self.requester.call(other, question, body.encode_to_vec())))
                 .await;
-        let (mut parts, mut absent) = (Vec::new(), Vec::new());
+        let mut parts = Vec::new();
+        let mut absent = Vec::new();
         for (other, answer) in others.into_iter().zip(answers) {
             match answer {
                 Ok(part) => parts.push(part),

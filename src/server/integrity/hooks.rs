@@ -29,7 +29,9 @@ impl<R: Runtime> IntegrityHooks<R, Handle<R>> for Integrity<R> {
 
     fn installed(&self, index: Index, hash_known: bool) {
         let mut findings = self.findings();
-        (findings.opened_at, findings.agreed_by, findings.is_disputed) = (index, None, false);
+        findings.opened_at = index;
+        findings.agreed_by = None;
+        findings.is_disputed = false;
         self.hash_known.store(hash_known, Relaxed);
     }
 

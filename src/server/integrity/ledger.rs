@@ -60,7 +60,8 @@ impl Ledger {
 
     /// Counts and logs a WAL repair that needed only a backend checkpoint. `now` is in Unix seconds.
     pub(super) fn note_checkpoint(&mut self, now: u64) {
-        (self.checkpoints, self.checkpoint_time) = (self.checkpoints.saturating_add(1), now);
+        self.checkpoints = self.checkpoints.saturating_add(1);
+        self.checkpoint_time = now;
         tracing::warn!(
             "repaired the WAL with a checkpoint; the old segments are kept as *.wal.broken, and can be deleted"
         );

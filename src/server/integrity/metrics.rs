@@ -17,8 +17,9 @@ impl<R: Runtime> CheckedMember<R> {
     /// Registers the metrics for this member's integrity checks and repairs in `metrics`. They are refreshed on each
     /// scrape.
     pub fn show_in(&self, metrics: &Metrics) {
-        let (shown, member, integrity) =
-            (metrics.add_integrity(), self.downgrade(), Arc::downgrade(&self.integrity));
+        let shown = metrics.add_integrity();
+        let member = self.downgrade();
+        let integrity = Arc::downgrade(&self.integrity);
         metrics.on_scrape(move || {
             let (Some(handle), Some(integrity)) = (member.upgrade(), integrity.upgrade()) else { return };
             let Checked { tables, log, contents, state_hash, hash_kv, compaction } = &handle.stats().checked;

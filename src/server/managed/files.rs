@@ -147,7 +147,8 @@ impl<D: Disk> Files<D> {
     /// a crash interrupts the move, the next start completes it.
     pub fn move_removed_aside(&self) -> Result<Option<PathBuf>, Fault> {
         let Paths { data, member, wal, .. } = &self.paths;
-        let (mark, moving) = (member.join(REMOVED), data.join(MOVING));
+        let mark = member.join(REMOVED);
+        let moving = data.join(MOVING);
         if !self.exists(&mark)? && !self.exists(&moving)? {
             return Ok(None);
         }

@@ -323,7 +323,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         }
         self.state().handle = Some(handle.clone());
         self.state().is_forcing = false;
-        let (manager, handle) = (Arc::clone(self), handle.clone());
+        let manager = Arc::clone(self);
+        let handle = handle.clone();
         self.runtime.spawn(async move {
             match manager.reconcile(&handle).await {
                 Ok(None) => {}
@@ -338,7 +339,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let members = handle.members();
         let connected =
             members.iter().map(|member| member.id).filter(|id| handle.links().active_since(*id).is_some());
-        let (connected, learners_max) = (connected.collect(), handle.settings().learners_max);
+        let connected = connected.collect();
+        let learners_max = handle.settings().learners_max;
         Local { id: handle.id(), cluster: handle.cluster(), members, confirmed, connected, learners_max }
     }
 
@@ -430,7 +432,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     }
 
     fn decide(&self, handle: &Handle<R>, local: &Local, reports: &Reports) -> Verdict {
-        let (view, serves) = (handle.view(), *self.settled.borrow());
+        let view = handle.view();
+        let serves = *self.settled.borrow();
         self.state().reconciler.decide(self.now(), local, reports, serves, |id| view.roster.is_removed(id))
     }
 

@@ -127,7 +127,8 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
     // The ports come first: if another process has them, it may be using the data directory, too.
     let sockets = Sockets::bind(&config).await?;
     let tls = open::Transport::prepare(&config)?;
-    let (election, disk) = (Duration::from_millis(config.election_ms), SyncOption::new(OsDisk, true));
+    let election = Duration::from_millis(config.election_ms);
+    let disk = SyncOption::new(OsDisk, true);
     let runtime = Production::new(election, false, Arc::clone(&tls.peers), disk);
     let manager = Manager::new(
         runtime,
@@ -154,7 +155,8 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
         Start::Restart { force_new_cluster } => config.force_new_cluster = force_new_cluster,
         Start::Join(list) => (config.initial_cluster, config.force_new_cluster) = (flag_of(&list), false),
         Start::Bootstrap(list) => {
-            (config.initial_cluster, config.force_new_cluster) = (flag_of(&list), false);
+            config.initial_cluster = flag_of(&list);
+            config.force_new_cluster = false;
             config.initial_state = InitialState::New;
         }
     }
@@ -176,7 +178,8 @@ async fn answering_probes<T>(
     wait: impl Future<Output = T>,
 ) -> T {
     manager.startup.enter(Phase::Waiting);
-    let (_status, connections) = (report_status(&manager.startup), Connections::prepare());
+    let _status = report_status(&manager.startup);
+    let connections = Connections::prepare();
     // Clients are refused at once, and try another member.
     sockets.clients.clear();
     sockets.clients_http.clear();
@@ -207,7 +210,8 @@ async fn answering_probes<T>(
 }
 
 fn routes(manager: &Managed) -> Router {
-    let (manager, for_log) = (Arc::clone(manager), Arc::clone(manager));
+    let for_log = Arc::clone(manager);
+    let manager = Arc::clone(manager);
     let last_entry = post(async move || {
         answer(StatusCode::OK, "application/json", wire::encode_last_entry(for_log.last_entry()))
     });

@@ -123,7 +123,8 @@ impl<D: Disk> Requests<D> {
     }
 
     fn open_command(&self) -> Option<(Request, D::File)> {
-        let (disk, path) = (&self.files.disk, self.files.paths.data.join(COMMAND));
+        let disk = &self.files.disk;
+        let path = self.files.paths.data.join(COMMAND);
         let mut file = disk.exists(&path).ok()?.then(|| disk.open(&path, OpenMode::Write))?.ok()?;
         let request = match &read_all(&file).ok()?[..] {
             FORCE => Request::Force,
@@ -246,8 +247,8 @@ mod tests {
     #[test]
     fn force_request_is_valid_once_and_only_while_its_command_runs() {
         let disk = disk_with(&[]);
-        let (member, send) =
-            (start(&disk), || ForceCommand::send(disk.clone(), Path::new(DATA), false).unwrap());
+        let member = start(&disk);
+        let send = || ForceCommand::send(disk.clone(), Path::new(DATA), false).unwrap();
         disk.put(&Path::new(DATA).join(COMMAND), FORCE).unwrap();
         assert!(member.next().is_none(), "its command was killed");
         let command = send().or_else(send).unwrap();

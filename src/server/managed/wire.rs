@@ -74,7 +74,8 @@ pub(super) fn encode_report(report: Report) -> Vec<u8> {
 pub(super) fn decode_report(bytes: &[u8]) -> Option<Report> {
     Some(match serde_json::from_slice(bytes).ok()? {
         ReportJson::Empty { name, list, id, joins, listened, keeps_removed_data } => {
-            let (id, joins) = ((id != 0).then_some(NodeId(id))?, joins.map(ClusterId));
+            let id = (id != 0).then_some(NodeId(id))?;
+            let joins = joins.map(ClusterId);
             Report::Empty(Empty { name, list, id, joins, listened, keeps_removed_data })
         }
         ReportJson::Running { cluster, members, established, managed } => Report::Running(Running {

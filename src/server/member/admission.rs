@@ -184,7 +184,8 @@ pub(super) fn join(
     heard: &PeerResponses,
     lagging: &Lagging,
 ) -> Result<Joined, String> {
-    let (mut has_run, mut refused) = (None, None);
+    let mut has_run = None;
+    let mut refused = None;
     let listed = || heard.values().flat_map(|(_, members)| members);
     for (id, members) in heard.values() {
         let me = match own_id(name, cluster, members) {
@@ -333,7 +334,9 @@ mod tests {
             let [me, list, answers @ ..] = command.args.as_slice() else {
                 return Err("who, among whom?".into());
             };
-            let (id, list, heard) = (NodeId(me.value.parse()?), members(&list.value)?, heard(answers)?);
+            let id = NodeId(me.value.parse()?);
+            let list = members(&list.value)?;
+            let heard = heard(answers)?;
             if command.name.starts_with("join") {
                 let has_client_urls = command.name == "join";
                 let cluster = list.iter().map(|m| (format!("m{}", m.id), m.peer_urls.clone())).collect();

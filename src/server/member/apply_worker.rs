@@ -125,7 +125,8 @@ impl<R: Runtime> ApplyWorker<R> {
         self.shared.note_first_command(entries)?;
         let clock = self.shared.runtime.clock();
         while self.machine.applied() < last.index {
-            let (start, before) = (clock.micros(), self.machine.applied());
+            let start = clock.micros();
+            let before = self.machine.applied();
             let begun = self.shared.stats.logged.now();
             let (batch, mut applied) = self.run(entries)?;
             let Shared { stats, runtime, .. } = &*self.shared;
@@ -151,7 +152,8 @@ impl<R: Runtime> ApplyWorker<R> {
             let entries = (applied.index.0 - before.0) as usize;
             if slow::is_slow(took, entries, self.slow) {
                 stats.slow_applies.add(1);
-                let (expected, request) = (self.slow, slow::summary(&applied));
+                let expected = self.slow;
+                let request = slow::summary(&applied);
                 tracing::warn!(?took, "expected-duration" = ?expected, request, "apply request took too long");
             }
             self.report(applied);
@@ -181,7 +183,8 @@ impl<R: Runtime> ApplyWorker<R> {
             all.for_each(|state_hash| *state_hash = state_hash.marked_restarted());
         }
         let Some(check) = check else { return Ok(()) };
-        let (integrity, index) = (&self.shared.integrity, applied.index);
+        let integrity = &self.shared.integrity;
+        let index = applied.index;
         if check.restarts_hash {
             integrity.hash_restarted();
             tracing::info!(%index, "started the state hash anew; members compare it with every heartbeat");
@@ -265,7 +268,8 @@ impl<R: Runtime> ApplyWorker<R> {
 
     /// Updates the peer links to match the member list, and logs if this member was removed.
     fn members_changed(&self) {
-        let (me, roster) = (self.shared.me, self.machine.roster());
+        let me = self.shared.me;
+        let roster = self.machine.roster();
         update_peer_links(&self.shared.peers, me, roster, &[], &self.shared.log_membership.removed);
         if roster.is_removed(me) {
             tracing::warn!(
@@ -290,7 +294,8 @@ impl<R: Runtime> ApplyWorker<R> {
         let shared = self.shared.clone();
         let _under_way = GaugeGuard::of(&shared.stats.snapshot_applies);
         shared.note_skipped_entries();
-        let (disk, old) = (shared.runtime.disk(), self.machine.tables());
+        let disk = shared.runtime.disk();
+        let old = self.machine.tables();
         let backend = snapshot_body::install(&disk, &shared.paths, old, index)?;
         let users = shared.current.get().users().clone();
         self.machine = self.open_installed(backend)?;

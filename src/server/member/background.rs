@@ -34,7 +34,8 @@ pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 /// Proposes this member's name and client URLs whenever the member list shows different ones. One check at startup is
 /// not enough: the log may hold values that an earlier start published with other flags, and those are applied later.
 pub(crate) async fn publish<R: Runtime>(handle: Handle<R>) {
-    let (id, own) = (handle.shared.me, &handle.shared.settings);
+    let id = handle.shared.me;
+    let own = &handle.shared.settings;
     let mut views = handle.shared.facts.views();
     let is_stale = |roster: &Roster| match roster.member(id) {
         Some(listed) => listed.name != own.name || listed.client_urls != own.client_urls,
@@ -74,7 +75,8 @@ async fn monitor_downgrade<R: Runtime>(handle: &Handle<R>) {
     let is_due = |roster: &Roster| {
         roster.downgrade_target().is_some() || cluster_version(roster).is_some_and(|v| v < Version::OLDEST)
     };
-    let (mut views, mut warn_at) = (facts.views(), runtime.clock().now());
+    let mut views = facts.views();
+    let mut warn_at = runtime.clock().now();
     while views.wait_for(|view| is_due(&view.roster)).await.is_ok() {
         handle.sleep(RETRY).await;
         let others: Vec<NodeId> = facts.view().roster.members().map(|m| m.id).filter(|id| id != me).collect();
@@ -143,7 +145,8 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
         let start = clock.micros();
         let state = shared.state();
         let store = state.store();
-        let (member, stepped) = (shared.clone(), state.clone());
+        let member = shared.clone();
+        let stepped = state.clone();
         let step = move || Some(compact_step(&member, &stepped));
         let Ok(progress) = worker.run(Asker::default(), step).await else { return };
         match progress {

@@ -256,7 +256,10 @@ mod tests {
     #[test]
     fn jobs_run_round_robin_by_user_and_then_by_connection() {
         let of = |user: &str| Asker { user: user.into(), connection: Connection::default() };
-        let (greedy, again, same, other) = (of("a"), of("a"), of("a"), of("b"));
+        let greedy = of("a");
+        let again = of("a");
+        let same = of("a");
+        let other = of("b");
         let mut waiting = Waiting::new(100);
         for asker in [&greedy, &greedy, &greedy, &again, &same, &other] {
             assert!(waiting.add(job(asker)));
@@ -275,7 +278,8 @@ mod tests {
 
     #[test]
     fn full_queue_rejects_only_clients_with_many_queued_jobs() {
-        let (greedy, other) = (Asker::default(), Asker::default());
+        let greedy = Asker::default();
+        let other = Asker::default();
         let mut waiting = Waiting::new(64);
         let taken = (0..100).filter(|_| waiting.add(job(&greedy))).count();
         assert_eq!(taken, 64);

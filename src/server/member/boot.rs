@@ -239,7 +239,8 @@ async fn restart<R: Runtime>(
     let read =
         |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..wal_options(options) });
     let (locked, log) = stored::read_log(&disk, paths, &dir, read)?;
-    let (base, recovered) = (log.base(), &log.summary);
+    let base = log.base();
+    let recovered = &log.summary;
     let machine = if applied < base {
         check_received(runtime, paths, base).map_err(StopReason::unchanged)?;
         drop(read_only);
@@ -255,7 +256,8 @@ async fn restart<R: Runtime>(
     if recovered.snapshot_records.iter().any(|record| record.last.index > base) {
         tracing::warn!(%applied, "backend is older than the latest snapshot; rebuilding it from the WAL");
     }
-    let (wal::Identity { node: me, cluster }, hard) = (recovered.identity, recovered.hard_state);
+    let wal::Identity { node: me, cluster } = recovered.identity;
+    let hard = recovered.hard_state;
     tracing::info!(
         local_member_id = %me, cluster_id = %cluster, commit_index = %hard.commit, "restarting local member"
     );

@@ -54,7 +54,8 @@ pub(crate) async fn ask<R: Runtime>(
     response_max: Duration,
 ) -> PeerResponses {
     let requests = peers_to_query.into_iter().map(|urls| {
-        let (runtime, clock) = (runtime.clone(), runtime.clock());
+        let runtime = runtime.clone();
+        let clock = runtime.clock();
         async move {
             let said = tokio::select! {
                 biased;
@@ -77,7 +78,8 @@ pub(super) async fn admit<R: Runtime>(
 ) -> Result<(), StopReason> {
     let clock = runtime.clock();
     let began = clock.now();
-    let (mut pause, mut log_after) = (PAUSE_MS.0, LOG_AFTER_MS.0);
+    let mut pause = PAUSE_MS.0;
+    let mut log_after = LOG_AFTER_MS.0;
     let mut heard = PeerResponses::new();
     loop {
         heard.extend(ask(runtime, initial_member.peers_to_query(&heard), RESPONSE_TIMEOUT).await);

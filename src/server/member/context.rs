@@ -331,7 +331,8 @@ impl<R: Runtime> Shared<R> {
 
     /// The command that publishes this member's name and client URLs.
     pub fn own_attributes(&self) -> Command {
-        let (name, client_urls) = (self.settings.name.clone(), self.settings.client_urls.clone());
+        let name = self.settings.name.clone();
+        let client_urls = self.settings.client_urls.clone();
         Command::SetMemberAttributes { id: self.me, name, client_urls }
     }
 

@@ -148,7 +148,8 @@ impl<R: Runtime> Driver<R> {
     ) {
         let mut events = Vec::with_capacity(EVENTS_MAX.get());
         let mut heard = Vec::with_capacity(EVENTS_MAX.get());
-        let (mut next_tick, mut crowded) = (clock.now(), false);
+        let mut next_tick = clock.now();
+        let mut crowded = false;
         // One timer serves all rounds of a tick, because setting a timer takes a lock and may wake another thread.
         let mut timer = pin!(Fuse::terminated());
         loop {
@@ -347,7 +348,8 @@ impl<R: Runtime> Core<R> {
 
     /// Reports a new leader's capabilities to the node, before any proposal is forwarded to that leader.
     fn introduce_leader(&mut self) {
-        let (term, Some(leader)) = (self.node.raft().term(), self.node.raft().leader()) else { return };
+        let term = self.node.raft().term();
+        let Some(leader) = self.node.raft().leader() else { return };
         if std::mem::replace(&mut self.introduced, term) != term
             && self.shared.peers.capabilities(leader).takes_bound_proposals
         {

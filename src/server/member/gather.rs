@@ -174,8 +174,9 @@ impl<R: Runtime> Gathering<R> {
         self: Box<Self>,
         step: fn(&mut Self) -> Result<bool, mvcc::Error>,
     ) -> Result<Box<Self>, Refusal> {
-        let (handle, asker, mut job) =
-            (self.handle.clone(), self.charge.connection().clone().into(), Some(self));
+        let handle = self.handle.clone();
+        let asker = self.charge.connection().clone().into();
+        let mut job = Some(self);
         let next = move || step(job.as_mut()?).map(|is_done| job.take_if(|_| is_done)).transpose();
         handle.checked(handle.shared.readers.chunked.run(asker, next).await?)
     }
@@ -206,8 +207,8 @@ impl<R: Runtime> Gathering<R> {
         let Some((slot, cursor)) = self.reads.cursors.front_mut() else { return Ok(false) };
         cursor.read_values(self.source.is_none());
         let chunk = cursor.next_chunk()?.expect("range cursor is read past its end");
-        let (bytes, chunk_bytes) =
-            (memory_of(&chunk.kvs), self.handle.shared.settings.tuning.chunk_bytes_max);
+        let bytes = memory_of(&chunk.kvs);
+        let chunk_bytes = self.handle.shared.settings.tuning.chunk_bytes_max;
         self.loaded_bytes += cursor.take_loaded_bytes().min(bytes);
         let is_cheap =
             cursor.keys_only() || self.loaded_bytes <= chunk_bytes.saturating_mul(LOADED_CHUNKS_MAX);

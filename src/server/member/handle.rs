@@ -349,7 +349,8 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
     }
 
     fn took(&self, work: Work, micros: u64) {
-        let (stats, micros) = (&self.shared.stats, micros as f64);
+        let stats = &self.shared.stats;
+        let micros = micros as f64;
         match work {
             Work::Request(kind, success) => stats.request_time.observe((kind, success, micros)),
             Work::WatchCreated => stats.watch_created_time.observe(micros),
@@ -455,7 +456,8 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
             } else {
                 None
             };
-            let (who, needs) = (who.clone(), needs.to_vec());
+            let who = who.clone();
+            let needs = needs.to_vec();
             return self
                 .inspect_machine(move |machine| machine.auth().permits(&who, &needs, machine.leases()))
                 .await?;

@@ -28,12 +28,14 @@ pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Re
     // The join fails if no peer responds to the first request, so its timeout must not go to a slow name server.
     runtime.look_up_ahead(others.concat()).await;
     let ask = || bootstrap::ask(runtime, others.clone(), RESPONSE_TIMEOUT);
-    let (clock, mut answers) = (runtime.clock(), ask().await);
+    let clock = runtime.clock();
+    let mut answers = ask().await;
     let until = clock.now().after(LAG_MAX_MS);
     loop {
         let resolved = runtime.resolve_hosts(aliases::names_to_resolve(&options.cluster, &answers)).await;
         let (cluster, heard) = aliases::respell(&options.cluster, answers.clone(), &resolved);
-        let (is_last, mut lagging) = (clock.now() >= until, Lagging::new());
+        let is_last = clock.now() >= until;
+        let mut lagging = Lagging::new();
         if is_last {
             // Accept lagging peers now: without this member there may be no leader for them to catch up from.
             for ((urls, me), cluster) in admission::peers_missing_id(&options.name, &cluster, &heard) {

@@ -84,8 +84,11 @@ impl std::fmt::Debug for Jwt {
 
 impl Jwt {
     fn of_options(options: &str) -> Result<Self, String> {
-        let (mut public, mut private, mut method) = (Vec::new(), Vec::new(), None);
-        let (mut ttl, mut audience) = (TTL_DEFAULT, AUDIENCE_DEFAULT);
+        let mut public = Vec::new();
+        let mut private = Vec::new();
+        let mut method = None;
+        let mut ttl = TTL_DEFAULT;
+        let mut audience = AUDIENCE_DEFAULT;
         // An empty value means the default, as in etcd.
         for (name, value) in pairs(options)?.into_iter().filter(|(_, value)| !value.is_empty()) {
             match name {

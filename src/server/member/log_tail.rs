@@ -36,7 +36,8 @@ pub(super) fn load<B: Backend>(
     // command.
     if excess > machine.applied() && !matches!(history, Known::Pending) {
         tracing::info!(applied = %machine.applied(), until = %excess, "applying WAL entries that exceed the memory budget");
-        let (mut batch, mut bytes) = (Vec::new(), 0);
+        let mut batch = Vec::new();
+        let mut bytes = 0;
         for entry in
             log.entries_after(disk, machine.applied()).take((excess.0 - machine.applied().0) as usize)
         {
@@ -46,7 +47,8 @@ pub(super) fn load<B: Backend>(
             batch.push(entry);
             if is_full {
                 apply(machine, &batch).map_err(StopReason::of_backend)?;
-                (batch, bytes) = (Vec::new(), 0);
+                batch = Vec::new();
+                bytes = 0;
             }
         }
     }

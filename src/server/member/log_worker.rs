@@ -100,8 +100,10 @@ impl<R: Runtime> LogWorker<R> {
         if jobs.iter().all(|job| matches!(job, LogJob::CheckpointPostponed | LogJob::MeasureSpace)) {
             return Ok(());
         }
-        let (before, written) = (self.wal.extent(), self.wal.written());
-        let (mut checkpoint, mut rereads) = (None, Vec::new());
+        let before = self.wal.extent();
+        let written = self.wal.written();
+        let mut checkpoint = None;
+        let mut rereads = Vec::new();
         let mut done: Option<PersistId> = None;
         let mut entries = 0;
         for job in jobs {

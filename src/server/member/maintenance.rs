@@ -128,7 +128,8 @@ impl<R: Runtime> MaintenanceWorker<R> {
     /// member, and only makes its next start slower.
     fn save_index(&mut self, state: &State<R::Backend>, occasion: Occasion) -> Result<bool, Fault> {
         let Shared { runtime, paths, .. } = &*self.shared;
-        let (store, backend) = (state.store(), state.tables());
+        let store = state.store();
+        let backend = state.tables();
         if !store.is_due_for_saving(occasion)? {
             return Ok(false);
         }
@@ -194,7 +195,8 @@ impl<R: Runtime> MaintenanceWorker<R> {
 
     fn try_verify(&self, snapshot: &Snapshot, body: &Path) -> Result<(), Fault> {
         let Shared { runtime, paths, .. } = &*self.shared;
-        let (disk, index) = (runtime.disk(), snapshot.meta.last.index);
+        let disk = runtime.disk();
+        let index = snapshot.meta.last.index;
         let received = paths.received(index);
         if body == received {
             return snapshot_body::verify(&disk, paths, index);
@@ -262,7 +264,8 @@ impl<R: Runtime> MaintenanceWorker<R> {
     /// support that.
     fn link_files(&mut self, state: &State<R::Backend>, to: NodeId) -> Result<Option<Snapshot>, Fault> {
         let shared = self.shared.clone();
-        let (disk, paths) = (shared.runtime.disk(), &shared.paths);
+        let disk = shared.runtime.disk();
+        let paths = &shared.paths;
         if !self.can_flush()? {
             return Err(Fault::Refused("the disk is too full to flush the backend".into()));
         }

@@ -17,7 +17,8 @@ const LOG_INTERVAL_MAX: Duration = Duration::from_secs(60);
 pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
     let clock = shared.runtime.clock();
     let mut leader = shared.facts.leader.subscribe();
-    let (mut known, mut since) = (None, clock.now());
+    let mut known = None;
+    let mut since = clock.now();
     let mut pause = shared.settings.limits.leaderless_max;
     // Whether the missing leader has been logged.
     let mut warned = false;
@@ -36,7 +37,8 @@ pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
                 tracing::info!(seconds, "leader elected");
             }
             warned = false;
-            (since, pause) = (clock.now(), shared.settings.limits.leaderless_max);
+            since = clock.now();
+            pause = shared.settings.limits.leaderless_max;
         }
         known = now;
         has_had_leader |= now.is_some();

@@ -57,7 +57,8 @@ pub(super) fn check(
         return Err(Excess::Keys(limit));
     }
     let Some(limit) = quota.limits.bytes else { return Ok(None) };
-    let (needed, is_update) = (quota.used.bytes + adds.bytes, adds.keys == 0);
+    let needed = quota.used.bytes + adds.bytes;
+    let is_update = adds.keys == 0;
     let mut reserve = if is_update { limit / RESERVE_PART } else { 0 };
     if is_update && needed > limit + reserve && adds.bytes <= clean_up_bytes {
         // An encrypted object does not show that it is terminating. So the bytes of deleted keys also count as
@@ -117,7 +118,8 @@ mod tests {
 
     fn growth(used: u64, adds: Amount) -> Growth {
         let mut growth = Growth { adds, ..Growth::default() };
-        (growth.quota.limits.bytes, growth.quota.used.bytes) = (Some(1_000), used);
+        growth.quota.limits.bytes = Some(1_000);
+        growth.quota.used.bytes = used;
         growth
     }
 

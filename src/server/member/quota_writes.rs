@@ -132,7 +132,8 @@ impl QuotaWrites {
         for (prefix, mut growth) in growths() {
             growth.quota.limits.bytes = check(&prefix, &growth)
                 .map_err(|excess| Obstacle::Full(prefix.clone(), Box::new(growth), excess))?;
-            let (in_flight, size) = (by_prefix.entry(prefix.clone()).or_default(), growth.adds.bytes);
+            let in_flight = by_prefix.entry(prefix.clone()).or_default();
+            let size = growth.adds.bytes;
             let largest = in_flight.sizes.keys().next_back().copied().unwrap_or(0);
             growth.adds.bytes = size.max(growth.kept_values * largest);
             if !fits_share(&growth, in_flight.adds, voters, has_turn) {

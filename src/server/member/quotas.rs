@@ -58,7 +58,9 @@ impl<R: Runtime> Handle<R> {
             self.catch_up().await?;
             let _ = self.shared.quota_writes.caught_up.set(());
         }
-        let (mut has_caught_up, mut turn, mut compaction_checks) = (false, None, 0);
+        let mut has_caught_up = false;
+        let mut turn = None;
+        let mut compaction_checks = 0;
         loop {
             // The slot comes first, because a write may grow while it waits: an update may become a creation.
             let mut admitted = admit().await?;
@@ -92,7 +94,8 @@ impl<R: Runtime> Handle<R> {
                 Obstacle::Full(.., Excess::Bytes(_))
                     if is_compacting && compaction_checks < COMPACTION_CHECKS_MAX =>
                 {
-                    (turn, compaction_checks) = (None, compaction_checks + 1);
+                    turn = None;
+                    compaction_checks += 1;
                     self.sleep(COMPACTION_PAUSE).await;
                 }
                 Obstacle::Full(prefix, growth, excess) => {
@@ -103,7 +106,8 @@ impl<R: Runtime> Handle<R> {
     }
 
     fn reserve(&self, command: &Command, has_turn: bool) -> Result<Option<Reservation>, Obstacle> {
-        let (state, voters) = (self.shared.state(), self.view().roster.voters().count() as u64);
+        let state = self.shared.state();
+        let voters = self.view().roster.voters().count() as u64;
         let growths = || match command {
             Command::Put(put) => state.store().growth_by_put(put),
             Command::Txn(txn) => state.store().growth_by_txn(txn),

@@ -95,7 +95,8 @@ impl<R: Runtime> Handle<R> {
                     reading = reading.run_on_readers(step).await?;
                 }
                 let mut charge = reading.charge.take();
-                (charge.held_elsewhere, reading.source) = (plan.as_ref().map_or(0, Permit::pooled_bytes), None);
+                charge.held_elsewhere = plan.as_ref().map_or(0, Permit::pooled_bytes);
+                reading.source = None;
                 if let Some((_, RangeResponse { revision, kvs, more, count })) = reading.found.pop() {
                     yield (RangeChunk { kvs, tail: Some(RangeTail { revision, more, count }) }, charge);
                     return;
@@ -119,7 +120,8 @@ impl<R: Runtime> Handle<R> {
                 |state: Arc<State<R::Backend>>| ready(self.checked(state.store().txn_readonly(request)));
             return Box::pin(self.read_state(read)).await;
         }
-        let (taken, connection) = (charge.take(), charge.connection());
+        let taken = charge.take();
+        let connection = charge.connection();
         let open = || async {
             loop {
                 let opened = self.read_state(|state| self.open_ranges(state, request, connection)).await?;
@@ -156,7 +158,8 @@ impl<R: Runtime> Handle<R> {
         } else {
             store.txn_readonly(&decide)
         };
-        let (done, mut cursors) = (self.checked(decided)?, VecDeque::new());
+        let done = self.checked(decided)?;
+        let mut cursors = VecDeque::new();
         for op in if done.succeeded { &request.success } else { &request.failure } {
             let Op::Range(asked) = op else { return Err(Refusal::KeyNotFound) };
             let mut range = asked.clone();

@@ -92,8 +92,10 @@ impl UnappliedMembership {
         entries: &[Entry],
         learners_max: usize,
     ) -> Self {
-        let (mut roster, mut unused) = (roster.clone(), Batch::default());
-        let (mut undecided, mut until) = (Vec::new(), applied);
+        let mut roster = roster.clone();
+        let mut unused = Batch::default();
+        let mut undecided = Vec::new();
+        let mut until = applied;
         for entry in entries.iter().filter(|entry| entry.index > applied) {
             match &entry.payload {
                 Payload::Empty => {}
@@ -148,7 +150,8 @@ pub(super) fn force_alone(
     peer_urls: Option<&[String]>,
     learners_max: usize,
 ) -> Result<Vec<Entry>, Fault> {
-    let (mut roster, mut kept) = (roster.clone(), entries.len());
+    let mut roster = roster.clone();
+    let mut kept = entries.len();
     for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.index > applied) {
         let Payload::Change(change) = &entry.payload else { continue };
         let mut next = roster.clone();
@@ -233,7 +236,8 @@ mod tests {
             b'^' => Payload::Change(promotion(0, node()?)),
             b'-' => Payload::Change(removal(0, node()?)),
             b'*' => {
-                let (id, client_urls) = (node()?, vec!["http://client".into()]);
+                let id = node()?;
+                let client_urls = vec!["http://client".into()];
                 let command = state::Command::SetMemberAttributes { id, name: format!("m{id}"), client_urls };
                 Payload::Command(wire::command::encode(&Request {
                     id: 1,
@@ -276,14 +280,17 @@ mod tests {
             let mut number = |name: &str| -> Result<u64, Box<dyn Error>> {
                 Ok(args.lookup_parse(name)?.unwrap_or_default())
             };
-            let (applied, base, commit) =
-                (Index(number("applied")?), Index(number("base")?), Index(number("commit")?));
+            let applied = Index(number("applied")?);
+            let base = Index(number("base")?);
+            let commit = Index(number("commit")?);
             let mut list = |name: &str| -> Result<Vec<u64>, Box<dyn Error>> {
                 Ok(ids(args.lookup(name).map_or("", |arg| &arg.value))?)
             };
-            let (snapshots, snapshot_records) = (list("snapshots")?, list("records")?);
+            let snapshots = list("snapshots")?;
+            let snapshot_records = list("records")?;
             let restored = list("restored")?;
-            let (voters, learners) = (list("voters")?, list("learners")?);
+            let voters = list("voters")?;
+            let learners = list("learners")?;
             let peer_urls = args.lookup("url").map(|arg| vec![arg.value.clone()]);
             let rest: Vec<String> = args.rest_pos().iter().map(|arg| arg.value.clone()).collect();
             args.reject_rest()?;
@@ -351,7 +358,8 @@ mod tests {
 
     #[test]
     fn a_vote_a_later_term_or_a_snapshot_is_more_than_a_bootstrap() {
-        let (hard, start) = (HardState { term: Term(1), ..HardState::default() }, SnapshotMeta::default());
+        let hard = HardState { term: Term(1), ..HardState::default() };
+        let start = SnapshotMeta::default();
         assert!(is_only_bootstrapped(&hard, &start, &[]));
         assert!(!is_only_bootstrapped(&HardState { vote: Some(NodeId(1)), ..hard }, &start, &[]));
         assert!(!is_only_bootstrapped(&HardState { term: Term(2), ..hard }, &start, &[]));

@@ -96,7 +96,8 @@ impl Sessions {
         entropy: &impl Entropy,
         asker: Asker,
     ) -> Result<String, Refusal> {
-        let (one, two) = (entropy.next_u64(), entropy.next_u64());
+        let one = entropy.next_u64();
+        let two = entropy.next_u64();
         let mut salt = [0; 16];
         salt[..8].copy_from_slice(&one.to_le_bytes());
         salt[8..].copy_from_slice(&two.to_le_bytes());
@@ -153,7 +154,8 @@ mod tests {
     #[test]
     fn a_nonce_is_sixteen_letters() {
         let entropy = Counting(Arc::new(AtomicU64::new(u64::MAX)));
-        let (one, two) = (new_nonce(&entropy), new_nonce(&entropy));
+        let one = new_nonce(&entropy);
+        let two = new_nonce(&entropy);
         assert_eq!((one.len(), two.len()), (16, 16));
         assert!((one.clone() + &two).bytes().all(|byte| byte.is_ascii_alphabetic()));
         assert_ne!(one, two);

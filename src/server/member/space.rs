@@ -15,7 +15,8 @@ use crate::{
 /// any other failure stops the member.
 pub(super) async fn defragment<R: Runtime>(shared: &Shared<R>) -> Result<(), Refusal> {
     let _under_way = GaugeGuard::of(&shared.stats.defrags);
-    let (clock, state) = (shared.runtime.clock(), shared.state());
+    let clock = shared.runtime.clock();
+    let state = shared.state();
     let start = clock.micros();
     let (ended, end) = oneshot::channel();
     // Sending fails if the client has given up.

@@ -184,7 +184,8 @@ pub(crate) fn start<R: Runtime>(
 
     let (stop, stopped) = oneshot::channel();
     let driven = drive(driver, shared.clone(), initial_member, has_log, (driver_rx, peer_rx), stopped);
-    let (driver, handle) = (Task::start(&runtime, driven), Handle { shared });
+    let driver = Task::start(&runtime, driven);
+    let handle = Handle { shared };
     Ok(Workers { tasks: start_background_tasks(&handle), handle, exits, leaving: false, stop, driver })
 }
 
@@ -335,7 +336,8 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
 }
 
 fn start_background_tasks<R: Runtime>(handle: &Handle<R>) -> Vec<Task> {
-    let (runtime, options) = (&handle.shared.runtime, &handle.shared.settings);
+    let runtime = &handle.shared.runtime;
+    let options = &handle.shared.settings;
     let mut tasks = vec![
         Task::start(runtime, background::publish(handle.clone())),
         Task::start(runtime, background::decide_version(handle.clone())),
@@ -351,7 +353,8 @@ fn start_background_tasks<R: Runtime>(handle: &Handle<R>) -> Vec<Task> {
 }
 
 fn node_config(options: &MemberOptions, memory: MemoryBudget, me: NodeId, seed: u64) -> NodeOptions {
-    let (tuning, log_bytes) = (&options.tuning, memory.share(Part::Log));
+    let tuning = &options.tuning;
+    let log_bytes = memory.share(Part::Log);
     let raft = RaftOptions {
         election_ticks: options.election_ticks,
         persist_ticks_max: options.election_ticks,

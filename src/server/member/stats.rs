@@ -247,7 +247,8 @@ impl Stats {
     }
 
     fn note_ops(&self, done: &TxnResponse) -> (u64, u64) {
-        let (mut ops, mut deleted) = (0, 0);
+        let mut ops = 0;
+        let mut deleted = 0;
         for response in &done.responses {
             ops += 1;
             match response {
@@ -259,7 +260,8 @@ impl Stats {
                 }
                 OpResponse::Txn(nested) => {
                     let (inner, also_deleted) = self.note_ops(nested);
-                    (ops, deleted) = (ops - 1 + inner, deleted + also_deleted);
+                    ops = ops - 1 + inner;
+                    deleted += also_deleted;
                 }
             }
         }
@@ -345,7 +347,8 @@ mod tests {
             replied("LeaseRevoke", Ok(Reply::LeaseRevoke)),
             replied("Compaction", Err(Refusal::Compacted)),
         ];
-        let (times, heard) = (Observed::default(), Arc::new(Mutex::new(Vec::new())));
+        let times = Observed::default();
+        let heard = Arc::new(Mutex::new(Vec::new()));
         let sink = heard.clone();
         times.listen(move |run| sink.lock().expect("nobody panics").push(run));
         times.observe_batch(&run, Duration::from_micros(10));

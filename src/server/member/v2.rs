@@ -152,7 +152,8 @@ impl V2Member {
         }
         let state = current();
         let store = state.v2().read();
-        let (start_index, start) = (store.index(), store.watch(&request)?);
+        let start_index = store.index();
+        let start = store.watch(&request)?;
         let Request { path, recursive, stream, .. } = request;
         let (events, mut receiver) = mpsc::channel(WATCHER_EVENTS_MAX);
         let sink = Sink { events, bytes_max };

@@ -94,7 +94,8 @@ impl<R: Runtime> Handle<R> {
             self.read_barrier().await?;
             self.check_standing()?;
         }
-        let (store, now) = (self.shared.state().v2().clone(), self.now());
+        let store = self.shared.state().v2().clone();
+        let now = self.now();
         let long = store.read().may_list_more_than(&request.path, INLINE_NODES_MAX.get());
         let read = move || store.read().get(&request, now);
         let result = match long {
@@ -113,7 +114,8 @@ impl<R: Runtime> Handle<R> {
         // Read the applied index first, so that the store is at least that far.
         let applied = shared.facts.applied();
         let base = shared.state().v2().read().base(applied.0, self.is_beside_etcd());
-        let (id, cost) = (shared.facts.new_request_id(), self.result_bytes(&request));
+        let id = shared.facts.new_request_id();
+        let cost = self.result_bytes(&request);
         request.time = self.now();
         let payload = Entry { id, request, base }.encode();
         let (mut result, _waiting) = shared.v2.await_result(id);
@@ -158,7 +160,8 @@ impl<R: Runtime> Handle<R> {
 
     /// Returns an error if any member may ignore a v2 log entry or crash on it, so that no v2 write is proposed.
     fn check_members(&self) -> Result<(), V2Error> {
-        let (peers, view) = (&self.shared.peers, self.shared.facts.view());
+        let peers = &self.shared.peers;
+        let view = self.shared.facts.view();
         let cluster = view.roster.version().and_then(Version::of_target);
         let past_3_5 = cluster > Version::of_target("3.5.0");
         for id in view.roster.members().map(|member| member.id).filter(|id| *id != self.shared.me) {
@@ -193,7 +196,8 @@ impl<R: Runtime> V2Api for Handle<R> {
     }
 
     fn v2_header(&self) -> V2Header {
-        let (facts, etcd_index) = (&self.shared.facts, self.shared.state().v2().read().index());
+        let facts = &self.shared.facts;
+        let etcd_index = self.shared.state().v2().read().index();
         V2Header { etcd_index, raft_index: facts.committed().0, raft_term: facts.term().0 }
     }
 

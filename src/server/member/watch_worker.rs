@@ -361,7 +361,8 @@ impl<R: Runtime> HubWorker<R> {
     /// different users with the same names.
     fn close_replaced(&mut self, before: &AuthStore, users: &AuthStore) {
         let is_replaced = |name: &String| {
-            let (old, new) = (before.user(name), users.user(name));
+            let old = before.user(name);
+            let new = users.user(name);
             users.enabled() && old.zip(new).is_some_and(|(old, new)| old.password != new.password)
         };
         let streams =
@@ -380,7 +381,8 @@ impl<R: Runtime> HubWorker<R> {
             return;
         }
         let millis = now.since(std::mem::replace(&mut self.stalls_checked, now)).min(STALL_STEP_MS);
-        let (blocking_streams, mut evicted) = (self.hub.blocking_streams(), Vec::new());
+        let blocking_streams = self.hub.blocking_streams();
+        let mut evicted = Vec::new();
         for (stream, sender) in &mut self.streams {
             let Some(&held) = blocking_streams.get(stream) else {
                 sender.stalled.reset();

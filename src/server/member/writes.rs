@@ -142,7 +142,8 @@ impl<R: Runtime> Handle<R> {
         let payload = kept.unwrap_or_else(|| wire::command::encode(&entry));
         drop(entry);
         let expected = reader.map(|user| (user, self.shared.deferred.expect(id)));
-        let (logged, proposed) = (&self.shared.stats.logged, self.micros());
+        let logged = &self.shared.stats.logged;
+        let proposed = self.micros();
         let trace = {
             let mut usage = request.usage();
             usage.passed(Stage::Propose, proposed, Some(Stage::Commit));
@@ -292,10 +293,13 @@ impl<R: Runtime> Handle<R> {
         if in_flight.is_none() && quotas.is_none() && disks.is_none() {
             return self.submit_for(id, payload, client).await;
         }
-        let (member, (reply, replied), waiting) = (self.clone(), oneshot::channel(), Arc::new(()));
+        let member = self.clone();
+        let (reply, replied) = oneshot::channel();
+        let waiting = Arc::new(());
         let client = client.unwrap_or_else(|| Arc::downgrade(&waiting));
         // Tasks start in any order, so the task must not propose: a write's quotas were checked against earlier writes only.
-        let (proposed, pending) = (self.micros(), self.send_proposal(id, payload, Some(client)));
+        let proposed = self.micros();
+        let pending = self.send_proposal(id, payload, Some(client));
         self.shared.runtime.spawn(async move {
             let mut submitted = pin!(member.await_proposal(pending));
             let answer = tokio::select! {

@@ -87,7 +87,8 @@ impl Secure {
             error.kind(),
             io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe
         );
-        let (error, from) = (error.to_string(), self.from);
+        let error = error.to_string();
+        let from = self.from;
         // The client has only checked whether the port is open, or no longer needs the connection. A client that rejects
         // the server's certificate sends an alert instead.
         if is_abandoned {

@@ -160,7 +160,8 @@ pub(super) fn unix_seconds(time: UnixTime) -> i64 {
 
 /// Logs that `certificate` was loaded from `path`, or warns if it has expired or is not yet valid.
 pub(super) fn log_loaded(path: &str, certificate: &Certificate) {
-    let (subject, now) = (&certificate.subject_text, unix_seconds(UnixTime::now()));
+    let subject = &certificate.subject_text;
+    let now = unix_seconds(UnixTime::now());
     let until = rfc3339(certificate.not_after);
     let why = if now > certificate.not_after {
         format!("expired: it was valid until {until}")

@@ -145,11 +145,13 @@ impl Security {
         if let Ok(origin) = origin {
             target = target.origin(origin);
         }
-        let (security, endpoint) = (self.clone(), endpoint.to_owned());
+        let security = self.clone();
+        let endpoint = endpoint.to_owned();
         let (report, greeted) = oneshot::channel();
         let mut report = Some(report);
         let connector = tower::service_fn(move |_: Uri| {
-            let (dialling, report) = (security.clone().dial_grpc(endpoint.clone()), report.take());
+            let dialling = security.clone().dial_grpc(endpoint.clone());
+            let report = report.take();
             async move { Ok::<_, io::Error>(TokioIo::new(PrefaceChecked::new(dialling.await?, report))) }
         });
         Ok((configure(target).connect_with_connector(connector).await?, greeted))

@@ -42,7 +42,8 @@ impl LogWindow {
 
     fn should_log(&mut self, second: u64, source: Option<IpAddr>, error: &str) -> Option<u64> {
         if self.second != second {
-            (self.second, self.lines) = (second, BTreeSet::new());
+            self.second = second;
+            self.lines = BTreeSet::new();
         }
         if self.lines.len() >= Self::LINES_MAX || !self.lines.insert((source, error.to_owned())) {
             self.suppressed += 1;

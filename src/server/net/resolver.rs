@@ -343,7 +343,8 @@ mod tests {
             let mut dns = Dns::parse("search other local\noptions ndots:5").unwrap();
             dns.servers = [silent.local_addr().unwrap(), server.parse().unwrap()].into();
             // On a busy machine the other server may need several attempts.
-            (dns.options.timeout, dns.options.attempts) = (Duration::from_millis(200), 50);
+            dns.options.timeout = Duration::from_millis(200);
+            dns.options.attempts = 50;
             dns
         };
         assert_eq!(dns().lookup("_etcd._tcp.svc", RecordType::SRV).await.unwrap().len(), 100);

@@ -144,7 +144,8 @@ impl Write for TimedIo {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let (held, held_max) = (self.held.len(), self.held_max);
+        let held = self.held.len();
+        let held_max = self.held_max;
         if held + bytes.len() > held_max {
             return self.write_on(context, bytes);
         }

@@ -108,7 +108,8 @@ async fn send_batches<E: Environment>(
     let mut requests = JoinSet::new();
     while queue.recv_many(&mut batch, BATCH_MAX).await > 0 {
         let (ids, waiters): (Vec<_>, Vec<_>) = batch.drain(..).unzip();
-        let (peer, connections) = (peer.clone(), connections.clone());
+        let peer = peer.clone();
+        let connections = connections.clone();
         let request = requests.spawn(async move {
             let Some(renewed) = connections.renew(&peer, &ids).await else { return };
             for (at, waiter) in waiters.into_iter().enumerate() {

@@ -339,7 +339,8 @@ impl PeerNet for HttpPeers {
         question: Question,
         token: Option<&str>,
     ) -> Option<Result<PeerAnswer, Refusal>> {
-        let (peer, tls) = (self.shared.peer(id)?, &self.shared.env.tls);
+        let peer = self.shared.peer(id)?;
+        let tls = &self.shared.env.tls;
         Some(match question {
             Question::RenewLease(lease) => {
                 peer.outer.leases.renew(&peer, lease).await?.map(PeerAnswer::Renewed)

@@ -78,7 +78,8 @@ impl Sockets {
     }
 
     fn count_sending(&self, to: NodeId, progress: Progress) {
-        let (network, label) = (&self.metrics.network, [to.to_string()]);
+        let network = &self.metrics.network;
+        let label = [to.to_string()];
         network.snapshot_sends.with_label_values(&label).add(if progress == Progress::Began {
             1
         } else {
@@ -95,7 +96,8 @@ impl Sockets {
     }
 
     fn count_receiving(&self, from: Option<NodeId>, progress: Progress) {
-        let (network, label) = (&self.metrics.network, [from.map_or("unknown".into(), |id| id.to_string())]);
+        let network = &self.metrics.network;
+        let label = [from.map_or("unknown".into(), |id| id.to_string())];
         network.snapshot_receives.with_label_values(&label).add(if progress == Progress::Began {
             1
         } else {
@@ -147,7 +149,8 @@ impl Environment for Sockets {
     }
 
     fn peer_state(&self, id: NodeId) -> PeerState {
-        let (network, label) = (&self.metrics.network, [id.to_string()]);
+        let network = &self.metrics.network;
+        let label = [id.to_string()];
         PeerState {
             labels: [self.me.to_string(), id.to_string()],
             sent_bytes: network.peer_sent_bytes.with_label_values(&label),

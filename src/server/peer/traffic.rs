@@ -60,7 +60,8 @@ impl Flow {
     }
 
     fn rate(&self, now: Instant) -> Option<Rate> {
-        let ((first, _), (last, _)) = (self.samples.front()?, self.samples.back()?);
+        let (first, _) = self.samples.front()?;
+        let (last, _) = self.samples.back()?;
         let seconds = (*last - *first).as_secs_f64();
         // The first message only marks the beginning.
         let bytes: usize = self.samples.iter().skip(1).map(|(_, bytes)| bytes).sum();
@@ -131,7 +132,8 @@ impl Traffic {
 
     pub(super) fn sent(&self, message: &Message) {
         let Body::Append { entries, .. } = &message.body else { return };
-        let (mut state, now) = (self.state(), Instant::now());
+        let mut state = self.state();
+        let now = Instant::now();
         state.sent.add(now, weight(message));
         if let Some(last) = entries.last() {
             state.followers.entry(message.to).or_default().timed.get_or_insert((last.index, now));
@@ -188,7 +190,8 @@ mod tests {
 
     #[test]
     fn rate_is_computed_from_recent_messages() {
-        let (mut flow, start) = (Flow::default(), Instant::now());
+        let mut flow = Flow::default();
+        let start = Instant::now();
         let at = |quarters: u32| start + Duration::from_millis(250) * quarters;
         flow.add(at(0), 9_999);
         assert_eq!(flow.rate(at(0)), None);

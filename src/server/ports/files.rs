@@ -56,7 +56,8 @@ impl Connections {
     }
 
     fn of(files: usize) -> Self {
-        let (reserved, peers_max) = (reserved(files), files / 6);
+        let reserved = reserved(files);
+        let peers_max = files / 6;
         Self { clients_max: files - reserved - peers_max, peers_max: peers_max - spare(files) }
     }
 }

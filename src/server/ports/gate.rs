@@ -60,7 +60,9 @@ pub(crate) struct Gate {
 
 impl Gate {
     pub fn for_clients(startup: &Startup) -> Self {
-        let (startup, service, connection) = (startup.clone(), Arc::default(), Connection::default());
+        let startup = startup.clone();
+        let service = Arc::default();
+        let connection = Connection::default();
         Self { startup, is_for_metrics: false, service, connection, of_connection: None, is_open: false }
     }
 

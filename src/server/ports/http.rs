@@ -270,7 +270,9 @@ impl<G> PortService<G> {
                 std::future::ready(plain(go_error(StatusCode::UNSUPPORTED_MEDIA_TYPE, text))).boxed()
             }
             _ => {
-                let (endpoints, v2, origins) = (Arc::clone(&self.endpoints), self.v2.clone(), self.origins);
+                let endpoints = Arc::clone(&self.endpoints);
+                let v2 = self.v2.clone();
+                let origins = self.origins;
                 let is_console = request.uri().path().split('/').nth(1) == Some("console");
                 let console = self.console.clone().filter(|_| is_console);
                 // The JSON gateway and the v2 API read the connection from the request's extensions.

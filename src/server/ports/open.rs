@@ -192,7 +192,9 @@ impl Bound {
     /// Returns a closure that logs that this socket has begun to serve clients. `traffic` is `grpc`, `http` or
     /// `grpc+http`.
     pub(crate) fn serving_log(&self, traffic: &'static str) -> impl FnOnce() + use<> {
-        let (address, plain, secure) = (self.address.clone(), self.plain, self.secure);
+        let address = self.address.clone();
+        let plain = self.plain;
+        let secure = self.secure;
         move || {
             let address = address.as_str();
             if plain {

@@ -56,7 +56,8 @@ impl<C: Clone> PeerPort<C> {
 
 impl<C: PerConnection> PerConnection for PeerPort<C> {
     fn over(&self, connection: &Connection) -> Self {
-        let (members, admit) = (self.members.clone(), self.admit.clone());
+        let members = self.members.clone();
+        let admit = self.admit.clone();
         Self { members, admit, clients: self.clients.over(connection), serves_clients: self.serves_clients }
     }
 }

@@ -47,14 +47,18 @@ impl ClientPorts {
         connections: Connections,
         startup: &Startup,
     ) -> Self {
-        let (clients, clients_http) = (Gate::for_clients(startup), Gate::for_clients(startup));
-        let (metrics, stop) = (Gate::for_metrics(startup), watch::Sender::new(false));
-        let (mut tasks, mut serving_logs) = (JoinSet::new(), Vec::<Box<dyn FnOnce() + Send>>::new());
+        let clients = Gate::for_clients(startup);
+        let clients_http = Gate::for_clients(startup);
+        let metrics = Gate::for_metrics(startup);
+        let stop = watch::Sender::new(false);
+        let mut tasks = JoinSet::new();
+        let mut serving_logs = Vec::<Box<dyn FnOnce() + Send>>::new();
         let stopped = || {
             let mut stopped = stop.subscribe();
             async move { drop(stopped.wait_for(|stop| *stop).await) }.boxed()
         };
-        let (as_grpc, as_http) = (client_options(config, connections), http_options(config, connections));
+        let as_grpc = client_options(config, connections);
+        let as_http = http_options(config, connections);
         let ports = sockets.clients.len() + sockets.clients_http.len() + sockets.metrics.len();
         let slot_pool = Arc::new(SlotPool::new(connections.clients_max, ports));
         let secure = Arc::new(Secure::new(Arc::clone(tls), "client", true));

@@ -25,19 +25,22 @@ impl Handle<Production> {
         let quota = self.settings().limits.quota_bytes_max;
         metrics.server.quota_bytes.set(if quota == u64::MAX { 0 } else { gauge(quota) });
         // Both references are weak to avoid a cycle: the member owns its metrics, and the metrics own this callback.
-        let (member, shown) = (self.downgrade(), Arc::downgrade(&metrics));
+        let member = self.downgrade();
+        let shown = Arc::downgrade(&metrics);
         metrics.on_scrape(move || refresh(&member, &shown));
     }
 
     /// Registers the metrics that show the shares of the memory budget and their current use. `requests` is the share
     /// for API requests.
     pub(crate) fn feed_memory_metrics(&self, requests: &Arc<Budget>) {
-        let (budget, shown) = (self.settings().memory, self.metrics().add_memory());
+        let budget = self.settings().memory;
+        let shown = self.metrics().add_memory();
         shown.budget.set(gauge(budget.bytes()));
         for part in Part::ALL {
             shown.shares.with_label_values(&[part.name()]).set(gauge(budget.share(part) as u64));
         }
-        let (member, requests) = (self.downgrade(), Arc::clone(requests));
+        let member = self.downgrade();
+        let requests = Arc::clone(requests);
         self.metrics().on_scrape(move || {
             let Some(handle) = member.upgrade() else { return };
             let state = handle.state();
@@ -67,7 +70,8 @@ impl Handle<Production> {
         seconds(&stats.defrag_time, &metrics.disk.backend_defrag);
         seconds(&stats.snap_encode_time, &metrics.disk.snap_marshal);
         // The file is small, so nearly all of the time goes into its sync.
-        let (save, fsync) = (metrics.disk.snap_save.clone(), metrics.disk.snap_fsync.clone());
+        let save = metrics.disk.snap_save.clone();
+        let fsync = metrics.disk.snap_fsync.clone();
         stats.snap_save_time.listen(move |micros| {
             save.observe(micros / 1e6);
             fsync.observe(micros / 1e6);
@@ -122,7 +126,8 @@ fn refresh(member: &WeakHandle<Production>, metrics: &Weak<Metrics>) {
     raft(&handle, &metrics);
     server(&handle, &metrics);
     mvcc(&handle, &metrics);
-    let (stats, lease) = (handle.stats(), &metrics.lease);
+    let stats = handle.stats();
+    let lease = &metrics.lease;
     catch_up(&lease.granted, stats.leases_granted.get());
     catch_up(&lease.renewed, stats.leases_renewed.get());
     catch_up(&lease.revoked, stats.leases_revoked.get());
@@ -130,7 +135,8 @@ fn refresh(member: &WeakHandle<Production>, metrics: &Weak<Metrics>) {
 }
 
 fn raft(handle: &Handle<Production>, metrics: &Metrics) {
-    let (stats, raft) = (handle.stats(), &metrics.raft);
+    let stats = handle.stats();
+    let raft = &metrics.raft;
     let leader = handle.known_leader();
     raft.has_leader.set(leader.is_some().into());
     raft.is_leader.set((leader == Some(handle.id())).into());
@@ -147,7 +153,8 @@ fn raft(handle: &Handle<Production>, metrics: &Metrics) {
 }
 
 fn server(handle: &Handle<Production>, metrics: &Metrics) {
-    let (stats, server) = (handle.stats(), &metrics.server);
+    let stats = handle.stats();
+    let server = &metrics.server;
     let view = handle.view();
     if let Some(version) = view.roster.version() {
         metrics.set_cluster_version(version);
@@ -169,7 +176,8 @@ fn server(handle: &Handle<Production>, metrics: &Metrics) {
 }
 
 fn mvcc(handle: &Handle<Production>, metrics: &Metrics) {
-    let (stats, mvcc) = (handle.stats(), &metrics.mvcc);
+    let stats = handle.stats();
+    let mvcc = &metrics.mvcc;
     catch_up(&mvcc.range, stats.ranges.get());
     catch_up(&mvcc.range_debugging, stats.ranges.get());
     catch_up(&mvcc.put, stats.puts.get());

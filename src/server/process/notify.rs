@@ -22,7 +22,8 @@ const EXTEND_EVERY: Duration = Duration::from_secs(10);
 /// Spawns a task that reports each start-up phase to systemd in `STATUS=`. The task ends when the member serves
 /// clients, or when the returned set is dropped.
 pub(crate) fn report_status(startup: &Startup) -> JoinSet<()> {
-    let (mut changes, mut task) = (startup.subscribe(), JoinSet::new());
+    let mut changes = startup.subscribe();
+    let mut task = JoinSet::new();
     task.spawn(async move {
         loop {
             let status = changes.borrow_and_update().clone();

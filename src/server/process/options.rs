@@ -27,7 +27,8 @@ pub(super) fn memory_budget(extensions: &Extensions) -> MemoryBudget {
         0 => MemoryBudget::within(limit),
         bytes => MemoryBudget::of(bytes),
     };
-    let (budget_bytes, limit_bytes) = (budget.bytes(), limit);
+    let budget_bytes = budget.bytes();
+    let limit_bytes = limit;
     if limit.is_some_and(|limit| limit <= budget_bytes) {
         tracing::warn!(
             budget_bytes,
@@ -98,7 +99,8 @@ fn member_options(config: &Config, memory: MemoryBudget) -> Result<MemberOptions
         range_bytes_max: memory.share(Part::Requests),
         ..Limits::default()
     };
-    let (usual, values) = (Tuning::default(), memory.share(Part::Values));
+    let usual = Tuning::default();
+    let values = memory.share(Part::Values);
     let tuning = Tuning {
         values_bytes_max: values,
         unread_bytes_max: values / 4,

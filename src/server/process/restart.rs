@@ -22,7 +22,8 @@ const RESTARTED: &str = "KONTIKI_RESTARTED_PID";
 /// apply only to a directory without a member.
 pub(crate) fn skip_one_time_actions(config: &mut Config) {
     if env::var(RESTARTED).is_ok_and(|id| id == process::id().to_string()) {
-        (config.force_new_cluster, config.take_over_etcd) = (false, false);
+        config.force_new_cluster = false;
+        config.take_over_etcd = false;
     }
 }
 

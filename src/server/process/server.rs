@@ -110,7 +110,9 @@ impl Host {
         peer_secure: &Arc<Secure>,
         hooks: Option<&dyn Hooks>,
     ) -> Result<(Running<Production>, ClientPorts), StopReason> {
-        let (sockets, connections, startup) = (&mut self.sockets, self.connections, &self.startup);
+        let sockets = &mut self.sockets;
+        let connections = self.connections;
+        let startup = &self.startup;
         let has_console = extensions.enable_console;
         let mut ports = ClientPorts::listen(config, has_console, sockets, &tls.clients, connections, startup);
         let starting = async {
@@ -169,7 +171,8 @@ impl Server {
         let secure = Arc::new(Secure::new(tls.peers.clone(), "peer", !config.peer_tls.skip_client_san));
         let (running, ports) = host.start_member(&mut config, &extensions, &tls, &secure, hooks).await?;
         let Host { sockets, connections, set_level, startup, spans, .. } = host;
-        let (config, stopped) = (&config, ports.stop.subscribe());
+        let config = &config;
+        let stopped = ports.stop.subscribe();
         let handle = running.handle.clone();
         let grpc = GrpcRouter::new(Arc::new(handle.clone()), spans.clone());
         let mut listeners = Listeners::new(grpc.clone(), ports.stop);
@@ -213,7 +216,8 @@ impl Server {
             startup.enter(Phase::Serving);
             ports.serving_logs.into_iter().for_each(|log| log());
             if let Some(sockets) = sockets.in_process {
-                let (sockets, stopped) = (accept_in_process(sockets), server.listeners.stopped());
+                let sockets = accept_in_process(sockets);
+                let stopped = server.listeners.stopped();
                 server.listeners.tasks.spawn(listen::serve_in_process(sockets, all, options, stopped));
             }
         }));
@@ -330,7 +334,8 @@ async fn prepare(
     let opening = if has_member(config)? { Phase::Checking } else { Phase::Waiting };
     startup.enter(opening);
     let election = Duration::from_millis(config.election_ms);
-    let (disk, memory) = (SyncOption::new(OsDisk, !config.unsafe_no_fsync), memory_budget(extensions));
+    let disk = SyncOption::new(OsDisk, !config.unsafe_no_fsync);
+    let memory = memory_budget(extensions);
     let runtime = Production::new(election, config.extensive_metrics, Arc::clone(&tls.peers), disk)
         .with_threads(threads)
         .with_memory(memory)
@@ -347,7 +352,8 @@ async fn prepare(
 /// member knows as much as one that lost its quorum while running. Any other starting member may not know yet that
 /// authentication is enabled.
 fn is_stranded(handle: &Handle<Production>) -> bool {
-    let (status, view) = (handle.status(), handle.view());
+    let status = handle.status();
+    let view = handle.view();
     let has_served = view.roster.member(handle.id()).is_some_and(|me| !me.client_urls.is_empty());
     // The commit index is 0 until the node has run.
     has_served && status.leader.is_none() && (1..=status.applied.0).contains(&status.committed.0)
@@ -389,7 +395,8 @@ fn relay(
     config: &Config,
     connections: Connections,
 ) -> Arc<Relay<Production>> {
-    let (peers, metrics) = (handle.peers().clone(), handle.metrics());
+    let peers = handle.peers().clone();
+    let metrics = handle.metrics();
     let links = relay_links(handle.settings(), peers, &metrics, tls.peers.clone(), connections.peers_max);
     Relay::new(handle.clone(), links, config.client_tls.is_given())
 }
@@ -428,7 +435,8 @@ fn start_upkeep(
     config: &Config,
     extensions: &Extensions,
 ) -> Result<Arc<Refresher<Production>>, StopReason> {
-    let (handle, metrics) = (&running.handle, running.handle.metrics());
+    let handle = &running.handle;
+    let metrics = running.handle.metrics();
     handle.watch_storage()?;
     if let Err(error) = wal_location::store(handle.paths()) {
         tracing::warn!(%error, "failed to record the path of --wal-dir in the data directory");

@@ -85,7 +85,8 @@ impl Cache {
         response: &RangeResponse,
         since: u64,
     ) {
-        let (key, revision) = (key(caller, request), request.revision);
+        let key = key(caller, request);
+        let revision = request.revision;
         if let Some(before) = self.responses.remove(&key) {
             self.by_use.remove(&before.used);
         }
@@ -156,7 +157,9 @@ mod tests {
 
     #[test]
     fn write_evicts_overlapping_responses() {
-        let (mut cache, me, response) = (Cache::new(CAPACITY), Caller::default(), RangeResponse::default());
+        let mut cache = Cache::new(CAPACITY);
+        let me = Caller::default();
+        let response = RangeResponse::default();
         for request in [query("a", "c"), query("b", ""), query("d", "\0")] {
             cache.insert_fresh(&me, &request, &response, 0);
         }
@@ -172,7 +175,8 @@ mod tests {
 
     #[test]
     fn response_older_than_a_write_or_newer_read_is_not_served() {
-        let (mut cache, me) = (Cache::new(CAPACITY), Caller::default());
+        let mut cache = Cache::new(CAPACITY);
+        let me = Caller::default();
         let at = |revision| RangeResponse {
             header: Some(ResponseHeader { revision, ..Default::default() }),
             ..Default::default()
@@ -196,7 +200,9 @@ mod tests {
 
     #[test]
     fn compaction_evicts_responses_for_older_revisions() {
-        let (mut cache, me, response) = (Cache::new(CAPACITY), Caller::default(), RangeResponse::default());
+        let mut cache = Cache::new(CAPACITY);
+        let me = Caller::default();
+        let response = RangeResponse::default();
         let at = |revision| RangeRequest { revision, ..query("a", "") };
         cache.insert_fresh(&me, &at(5), &response, 0);
         cache.written(&[range("a")], 0);
@@ -207,7 +213,9 @@ mod tests {
 
     #[test]
     fn least_recently_used_response_is_evicted_first() {
-        let (mut cache, me, response) = (Cache::new(CAPACITY), Caller::default(), RangeResponse::default());
+        let mut cache = Cache::new(CAPACITY);
+        let me = Caller::default();
+        let response = RangeResponse::default();
         for number in 0..CAPACITY {
             cache.insert_fresh(&me, &query(&number.to_string(), ""), &response, 0);
         }

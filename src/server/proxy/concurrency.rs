@@ -42,7 +42,8 @@ impl Lock for ConcurrencyProxy {
         &self,
         request: Request<lock::LockRequest>,
     ) -> Result<Response<lock::LockResponse>, Status> {
-        let (caller, mut request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let mut request = request.into_inner();
         request.name = self.namespace.prefixed(&request.name);
         let lock = self.upstream.call(&caller, request, |channel, request| async move {
             LockClient::new(channel).lock(request).await
@@ -56,7 +57,8 @@ impl Lock for ConcurrencyProxy {
         &self,
         request: Request<lock::UnlockRequest>,
     ) -> Result<Response<lock::UnlockResponse>, Status> {
-        let (caller, mut request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let mut request = request.into_inner();
         self.enter_key(&mut request.key);
         let unlock = self.upstream.call(&caller, request, |channel, request| async move {
             LockClient::new(channel).unlock(request).await
@@ -71,7 +73,8 @@ impl Election for ConcurrencyProxy {
         &self,
         request: Request<election::CampaignRequest>,
     ) -> Result<Response<election::CampaignResponse>, Status> {
-        let (caller, mut request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let mut request = request.into_inner();
         request.name = self.namespace.prefixed(&request.name);
         let campaign = self.upstream.call(&caller, request, |channel, request| async move {
             ElectionClient::new(channel).campaign(request).await
@@ -88,7 +91,8 @@ impl Election for ConcurrencyProxy {
         &self,
         request: Request<election::ProclaimRequest>,
     ) -> Result<Response<election::ProclaimResponse>, Status> {
-        let (caller, mut request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let mut request = request.into_inner();
         self.enter_leader(request.leader.as_mut());
         let proclaim = self.upstream.call(&caller, request, |channel, request| async move {
             ElectionClient::new(channel).proclaim(request).await
@@ -100,7 +104,8 @@ impl Election for ConcurrencyProxy {
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<election::LeaderResponse>, Status> {
-        let (caller, mut request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let mut request = request.into_inner();
         request.name = self.namespace.prefixed(&request.name);
         let leader = self.upstream.call(&caller, request, |channel, request| async move {
             ElectionClient::new(channel).leader(request).await
@@ -114,12 +119,14 @@ impl Election for ConcurrencyProxy {
         &self,
         request: Request<election::LeaderRequest>,
     ) -> Result<Response<Self::ObserveStream>, Status> {
-        let (caller, mut request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let mut request = request.into_inner();
         request.name = self.namespace.prefixed(&request.name);
         let observe = self.upstream.call(&caller, request, |channel, request| async move {
             ElectionClient::new(channel).observe(request).await
         });
-        let (leaders, namespace) = (observe.await?.into_inner(), self.namespace.clone());
+        let leaders = observe.await?.into_inner();
+        let namespace = self.namespace.clone();
         Ok(Response::new(leaders.map_ok(move |response| leave_leader(&namespace, response)).boxed()))
     }
 
@@ -127,7 +134,8 @@ impl Election for ConcurrencyProxy {
         &self,
         request: Request<election::ResignRequest>,
     ) -> Result<Response<election::ResignResponse>, Status> {
-        let (caller, mut request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let mut request = request.into_inner();
         self.enter_leader(request.leader.as_mut());
         let resign = self.upstream.call(&caller, request, |channel, request| async move {
             ElectionClient::new(channel).resign(request).await

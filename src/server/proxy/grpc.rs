@@ -213,7 +213,8 @@ impl Service<Request<Incoming>> for MetricsPort {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        let (routes, (head, _)) = (Arc::clone(&self.0), request.into_parts());
+        let routes = Arc::clone(&self.0);
+        let (head, _) = request.into_parts();
         Box::pin(async move { Ok(routes.pages.monitoring(head.method, head.uri.path()).await) })
     }
 }
@@ -249,7 +250,8 @@ impl UnaryService<MemberListRequest> for MemberList {
 
 impl Routes {
     async fn call(&self, request: Request<Counted<Received>>) -> Response<GrpcBody> {
-        let (upstream, Remote { namespace, ordering, .. }) = (&self.upstream, &self.services.kv.remote);
+        let upstream = &self.upstream;
+        let Remote { namespace, ordering, .. } = &self.services.kv.remote;
         let path = request.uri().path();
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
         let answer = match (service, method) {
@@ -312,7 +314,8 @@ impl Respond for Proxy {
                 if routes.pages.protected && origin::is_foreign(&request) {
                     return origin::refusal();
                 }
-                let (method, uri) = (request.method().clone(), request.uri().clone());
+                let method = request.method().clone();
+                let uri = request.uri().clone();
                 return routes.pages.answer(method, &uri).await;
             }
             let Some(logged) = routes.logging.then(|| Logged::of(request.uri().path(), peer)).flatten()

@@ -54,7 +54,8 @@ impl KvProxy {
 #[tonic::async_trait]
 impl Kv for KvProxy {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
-        let (caller, request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let request = request.into_inner();
         let since = self.cache().write_count();
         if request.serializable {
             let cached = self.cache().get(&caller, &request);
@@ -75,7 +76,8 @@ impl Kv for KvProxy {
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
-        let (caller, request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let request = request.into_inner();
         let ranges = [KeyRange::single(request.key.clone())];
         let header = |response: &pb::PutResponse| response.header;
         match &self.leasing {
@@ -88,7 +90,8 @@ impl Kv for KvProxy {
         &self,
         request: Request<pb::DeleteRangeRequest>,
     ) -> Result<Response<pb::DeleteRangeResponse>, Status> {
-        let (caller, request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let request = request.into_inner();
         let ranges = [KeyRange::from_wire(request.key.clone(), request.range_end.clone())];
         let header = |response: &pb::DeleteRangeResponse| response.header;
         match &self.leasing {
@@ -98,7 +101,8 @@ impl Kv for KvProxy {
     }
 
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
-        let (caller, request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let request = request.into_inner();
         let ranges = written(request.success.iter().chain(&request.failure));
         let header = |response: &pb::TxnResponse| response.header;
         match &self.leasing {
@@ -111,7 +115,8 @@ impl Kv for KvProxy {
         &self,
         request: Request<pb::CompactionRequest>,
     ) -> Result<Response<pb::CompactionResponse>, Status> {
-        let (caller, request) = (Caller::of(request.metadata()), request.into_inner());
+        let caller = Caller::of(request.metadata());
+        let request = request.into_inner();
         let revision = request.revision;
         let answer = self.remote.compact(&caller, request).await?;
         self.cache().compacted(revision);

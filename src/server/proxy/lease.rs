@@ -43,9 +43,11 @@ impl LeaseProxy {
     where
         R: Stream<Item = Result<pb::LeaseKeepAliveRequest, Status>> + Send + 'static,
     {
-        let (this, caller) = (self.clone(), Arc::new(Caller::of(request.metadata())));
+        let this = self.clone();
+        let caller = Arc::new(Caller::of(request.metadata()));
         let renewed = request.into_inner().map_ok(move |request| {
-            let (this, caller) = (this.clone(), caller.clone());
+            let this = this.clone();
+            let caller = caller.clone();
             async move { this.renew(&caller, request.id).await }
         });
         renewed.try_buffer_unordered(self.runtime.limits.renewals_max).boxed()

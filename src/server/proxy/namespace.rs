@@ -124,7 +124,8 @@ mod tests {
     use super::*;
 
     fn entered(key: &str, end: &str) -> (Bytes, Bytes) {
-        let (mut key, mut end) = (Bytes::from(key.to_owned()), Bytes::from(end.to_owned()));
+        let mut key = Bytes::from(key.to_owned());
+        let mut end = Bytes::from(end.to_owned());
         Namespace::new("app/").enter(&mut key, &mut end).expect("there is a key");
         (key, end)
     }
@@ -134,7 +135,8 @@ mod tests {
         assert_eq!(entered("a", ""), ("app/a".into(), "".into()));
         assert_eq!(entered("a", "b"), ("app/a".into(), "app/b".into()));
         assert_eq!(entered("a", "\0"), ("app/a".into(), "app0".into()));
-        let (mut none, mut end) = (Bytes::new(), Bytes::new());
+        let mut none = Bytes::new();
+        let mut end = Bytes::new();
         assert_eq!(Namespace::new("app/").enter(&mut none, &mut end), Err(Refusal::EmptyKey));
     }
 

@@ -63,7 +63,8 @@ mod tests {
 
     #[tokio::test]
     async fn read_skips_members_that_lag() {
-        let (ordering, calls) = (Ordering::default(), Cell::new(0));
+        let ordering = Ordering::default();
+        let calls = Cell::new(0);
         let read = async |members: [i64; 2]| {
             let next = || ready(Ok(Response::new(members[calls.replace(calls.get() + 1) % 2])));
             let header = |revision: &i64| Some(ResponseHeader { revision: *revision, ..Default::default() });

@@ -27,7 +27,8 @@ pub(super) struct Remote {
 /// Returns all key ranges that the transaction operations `ops` may write to, including both branches of nested
 /// transactions.
 pub(super) fn written<'a>(ops: impl IntoIterator<Item = &'a RequestOp>) -> Vec<KeyRange> {
-    let (mut ops, mut ranges) = (Vec::from_iter(ops), Vec::new());
+    let mut ops = Vec::from_iter(ops);
+    let mut ranges = Vec::new();
     while let Some(RequestOp { request }) = ops.pop() {
         match request {
             Some(request_op::Request::RequestPut(put)) => ranges.push(KeyRange::single(put.key.clone())),

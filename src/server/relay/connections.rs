@@ -87,7 +87,8 @@ impl<R: Runtime> Relay<R> {
     /// Returns the peer-port routes through which other members probe this member's health, and ask it to cancel their
     /// pending proposals.
     pub fn peer_routes(self: &Arc<Self>) -> Router {
-        let (probed, relay) = (Arc::clone(self), Arc::clone(self));
+        let probed = Arc::clone(self);
+        let relay = Arc::clone(self);
         Router::new()
             .route(PROBE_PATH, get(async move |head: Parts| probed.answer_probe(&head).await))
             .route(WITHDRAW_PATH, get(async move |head: Parts| relay.answer_withdrawal(&head).await))

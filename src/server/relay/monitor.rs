@@ -74,8 +74,8 @@ impl<R: Runtime> Relay<R> {
     /// Creates the relay for `member`. Nothing is relayed from or to the member unless [`Self::monitor_until`] is
     /// running.
     pub fn new(member: Handle<R>, links: Box<dyn RelayLinks>, protects_passwords: bool) -> Arc<Self> {
-        let (floor, (condition, order, is_steady)) =
-            (Floor::new(Arc::new(member.clone())), Default::default());
+        let floor = Floor::new(Arc::new(member.clone()));
+        let (condition, order, is_steady) = Default::default();
         Arc::new(Self { member, links, protects_passwords, condition, floor, order, is_steady })
     }
 
@@ -235,7 +235,8 @@ impl<R: Runtime> Relay<R> {
     /// Probes all possible relay targets concurrently, and returns the first one that reports itself healthy.
     async fn find_target(&self) -> Option<Arc<Target>> {
         let probe = async |(id, link)| {
-            let (floor, member) = (self.floor.clone(), self.member.clone());
+            let floor = self.floor.clone();
+            let member = self.member.clone();
             let tokens = Box::new(move |token: &str| member.look_up_token(token));
             let target = Arc::new(Target { id, link, floor, tokens, probe_timeout: self.election_timeout() });
             target.clone().probe(None).await.map(|_| target)
@@ -246,12 +247,13 @@ impl<R: Runtime> Relay<R> {
 
     async fn release_waiters(&self) -> Infallible {
         // The periods since this check began, and since the member last applied a write.
-        let (mut waited, mut idle) = (OVERDUE, OVERDUE);
+        let mut waited = OVERDUE;
+        let mut idle = OVERDUE;
         loop {
             let revision = self.member.header().revision;
             self.wait(1).await;
-            (waited, idle) =
-                (waited + 1, if self.member.header().revision == revision { idle + 1 } else { 0 });
+            waited += 1;
+            idle = if self.member.header().revision == revision { idle + 1 } else { 0 };
             if waited >= BLOCKED && self.member.stand_in().is_some() {
                 // Don't mirror while the member is catching up: it needs its link, and mirrors fetch each event once
                 // per watch.

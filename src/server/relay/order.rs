@@ -126,7 +126,8 @@ mod tests {
 
     #[test]
     fn route_changes_only_after_writes_finish_and_doubts_are_settled() {
-        let (order, relayed) = (WriteOrder::default(), Some(NodeId(2)));
+        let order = WriteOrder::default();
+        let relayed = Some(NodeId(2));
         let in_flight = order.try_enter(None).expect("the first route is the member's own");
         assert!(order.enter(relayed, ready(())).now_or_never().is_none());
         drop(in_flight);

@@ -433,7 +433,8 @@ mod tests {
 
     #[test]
     fn lock_that_fails_locally_is_still_granted_by_the_relay_target() {
-        let ((grant, granted), mut local) = (oneshot::channel(), ready(timeout_response()).boxed());
+        let (grant, granted) = oneshot::channel();
+        let mut local = ready(timeout_response()).boxed();
         let mut waiting = pin!(wait_at_both(&mut local, granted.map(Result::unwrap).boxed(), pending()));
         assert!((&mut waiting).now_or_never().is_none());
         grant.send(Response::default()).expect("the repeated call still waits");

@@ -60,11 +60,14 @@ impl Target {
         lane: Lane,
         request: Request<Body>,
     ) -> BoxFuture<'static, io::Result<Response<Body>>> {
-        let ((mut head, body), floor) = (request.into_parts(), self.floor.clone());
+        let (mut head, body) = request.into_parts();
+        let floor = self.floor.clone();
         let user = token(&head.headers).and_then(&self.tokens);
         head.headers = headers::of_call(&head, user, floor.member.header(), floor.for_target());
-        (head.method, head.extensions) = (Method::POST, Default::default());
-        let (id, sent) = (self.id, self.link.clone().send(lane, Request::from_parts(head, body)));
+        head.method = Method::POST;
+        head.extensions = Default::default();
+        let id = self.id;
+        let sent = self.link.clone().send(lane, Request::from_parts(head, body));
         Box::pin(async move {
             let mut response = sent.await.inspect_err(|error| {
                 tracing::debug!(remote_peer_id = %id, %error, "failed to relay a request");
@@ -124,7 +127,8 @@ pub(super) fn ending_with_status(body: Body, cut: impl Future<Output = ()> + Sen
         return body;
     }
     let frames = stream! {
-        let (mut body, mut cut) = (body, pin!(cut));
+        let mut body = body;
+        let mut cut = pin!(cut);
         loop {
             match tokio::select! { biased; () = &mut cut => break, frame = body.frame() => frame } {
                 Some(Ok(frame)) => yield frame,

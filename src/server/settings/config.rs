@@ -211,7 +211,8 @@ pub struct Config {
 impl Default for Config {
     fn default() -> Self {
         let urls = |text: &str| Url::parse_list(text).expect("invalid default URL");
-        let (peer, client) = ("http://localhost:2380", "http://localhost:2379");
+        let peer = "http://localhost:2380";
+        let client = "http://localhost:2379";
         Self {
             name: NAME_DEFAULT.into(),
             data_dir: PathBuf::new(),
@@ -384,7 +385,8 @@ impl Config {
     }
 
     fn check_timing(&self) -> Result<(), ConfigError> {
-        let (heartbeat, election) = (self.heartbeat_ms, self.election_ms);
+        let heartbeat = self.heartbeat_ms;
+        let election = self.election_ms;
         if heartbeat == 0 {
             return Err(ConfigError::Heartbeat(heartbeat));
         }

@@ -170,8 +170,8 @@ impl TlsRules {
             "TLS1.3" => Ok(TlsVersion::V13),
             other => Err(TlsError::Version(other.into())),
         };
-        let (min, max) =
-            (read(&self.min_version, TlsVersion::V12)?, read(&self.max_version, TlsVersion::V13)?);
+        let min = read(&self.min_version, TlsVersion::V12)?;
+        let max = read(&self.max_version, TlsVersion::V13)?;
         if min > max {
             return Err(TlsError::VersionOrder(self.min_version.clone(), self.max_version.clone()));
         }

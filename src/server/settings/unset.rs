@@ -41,7 +41,8 @@ impl Config {
         // etcd's help says that zero disables the pings, but in fact it leaves gRPC's defaults in force, which equal
         // etcd's.
         if keepalive.interval.is_zero() || keepalive.timeout.is_zero() {
-            (keepalive.interval, keepalive.timeout) = (default.keepalive.interval, default.keepalive.timeout);
+            keepalive.interval = default.keepalive.interval;
+            keepalive.timeout = default.keepalive.timeout;
         }
         keepalive.interval = keepalive.interval.max(KEEPALIVE_INTERVAL_MIN);
         self.watch_progress_interval = self.watch_progress_interval.max(WATCH_PROGRESS_MIN);

@@ -63,7 +63,8 @@ pub(crate) async fn if_asked(
     backend: RocksOptions,
     startup: &Startup,
 ) -> Result<(), Fault> {
-    let (data, wal) = (config.data_dir.clone(), config.wal_dir.clone());
+    let data = config.data_dir.clone();
+    let wal = config.wal_dir.clone();
     let paths = Paths::new(&data, wal.as_deref());
     if !config.take_over_etcd || !Takeover::is_due(&OsDisk, &paths) {
         return Ok(());
@@ -154,7 +155,8 @@ impl Locked {
 /// Locks etcd's database file, so that etcd can't run on the data directory until the returned file is dropped. Fails
 /// if etcd is running, or if the directory is not etcd's.
 fn lock(paths: &Paths) -> Result<File, Fault> {
-    let (data, database) = (paths.data.display(), paths.snap.join("db"));
+    let data = paths.data.display();
+    let database = paths.snap.join("db");
     let is_kontikis = BackendState::of(&OsDisk, paths)? == BackendState::Current;
     if is_kontikis || matches!(SnapDb::of(&OsDisk, paths), Ok(SnapDb::Placeholder)) {
         return Err(Fault::Refused(format!("{data} is a data directory of Kontiki already")));
@@ -163,7 +165,8 @@ fn lock(paths: &Paths) -> Result<File, Fault> {
         return Err(Fault::Refused(SnapDb::advice(paths)));
     }
     let file = File::open(&database).map_err(|error| {
-        let (database, text) = (database.display(), go::io_text(&error));
+        let database = database.display();
+        let text = go::io_text(&error);
         Fault::Refused(format!("{data} is not a data directory of etcd (open {database}: {text})"))
     })?;
     // bbolt locks its database with `flock`. The WAL segments use `fcntl` locks instead.

@@ -79,7 +79,8 @@ pub(crate) async fn check(config: &Config, extensions: &Extensions, meter: &Mete
             report.problems.push(SnapDb::advice(&paths))
         }
         Ok(found) => {
-            let (owner, user) = (found.uid(), geteuid().as_raw());
+            let owner = found.uid();
+            let user = geteuid().as_raw();
             if owner != user {
                 report.warnings.push(format!(
                     "etcd's files belong to user {owner}, and permissions were checked for user {user}: run the \

@@ -397,7 +397,8 @@ mod tests {
 
     #[test]
     fn etcds_message_stream_is_read_and_written() {
-        let (beat, votes) = (Frame::Heartbeat, [Frame::Message(vote(true)), Frame::Message(vote(false))]);
+        let beat = Frame::Heartbeat;
+        let votes = [Frame::Message(vote(true)), Frame::Message(vote(false))];
         let expected = [vec![beat.clone(), beat], votes.to_vec()].concat();
         for chunk in [1, 5, 1000] {
             assert_eq!(read_all(StreamKind::Message, &bytes_of(ETCD_MESSAGES), chunk), expected);

@@ -248,7 +248,8 @@ impl<E: Environment> Peer<E> {
         if state.presence == Presence::Gone {
             state.presence = Presence::Unknown;
         }
-        let (said, known) = (headers::capabilities(headers), &mut state.capabilities);
+        let said = headers::capabilities(headers);
+        let known = &mut state.capabilities;
         // Not every response of etcd has its version.
         let etcd_version = said.etcd_version.or(known.etcd_version).filter(|_| !said.runs_kontiki);
         *known = PeerCapabilities { etcd_version, ..said };

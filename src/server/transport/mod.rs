@@ -168,7 +168,8 @@ impl<E: Environment> Transport<E> {
     pub fn new(env: E, local: Options, events: mpsc::Sender<PeerEvent>) -> Arc<Self> {
         let table =
             RwLock::new(Table { peers: BTreeMap::new(), remotes: BTreeMap::new(), removed: BTreeSet::new() });
-        let (receives, staged) = (Semaphore::new(SNAPSHOT_RECEIVES_MAX), AtomicU64::new(0));
+        let receives = Semaphore::new(SNAPSHOT_RECEIVES_MAX);
+        let staged = AtomicU64::new(0);
         Arc::new(Self {
             env,
             local,
@@ -318,8 +319,8 @@ impl<E: Environment> Transport<E> {
     /// Returns the keys that this member has issued to its current peers, with which they authenticate relayed client
     /// requests.
     pub(crate) fn relay_keys(&self) -> Vec<http::HeaderValue> {
-        let (peers, greeting) =
-            (self.read().peers.keys().copied().collect::<Vec<_>>(), self.greeting.read().clone());
+        let peers = self.read().peers.keys().copied().collect::<Vec<_>>();
+        let greeting = self.greeting.read().clone();
         peers.into_iter().filter_map(|peer| greeting.relay_key_for(peer)).collect()
     }
 

@@ -67,7 +67,8 @@ async fn post<E: Environment>(
         Some(connection) => connection,
         None => transport.connect(url).await?,
     };
-    let (headers, body) = (transport.own_headers(), Body::Whole(body.into()));
+    let headers = transport.own_headers();
+    let body = Body::Whole(body.into());
     let request = headers::request(Method::POST, "/raft", headers, Some("application/protobuf"), body);
     let response = transport.request(&mut connection, request).await?;
     let status = response.status();

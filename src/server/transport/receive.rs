@@ -180,7 +180,8 @@ async fn read<E: Environment>(
     kind: StreamKind,
     response: Response<Body>,
 ) -> io::Result<Never> {
-    let (origin, mut body) = (headers::origin(response.headers()), response.into_body());
+    let origin = headers::origin(response.headers());
+    let mut body = response.into_body();
     let Transport { env, local, .. } = transport;
     let mut reader = FrameReader::new(kind, peer.id, local.id);
     // Wait 7 s by default: after an outage of 3 to 6 s, TCP retransmits at 6.2 s, and the forwarded proposals that it

@@ -102,7 +102,8 @@ impl<E: Environment> Transport<E> {
         self.log().writing(from, kind);
         peer.note_greeting(headers);
         // This member may learn its own history id while the stream is open, so check each chunk.
-        let (transport, origin) = (Arc::clone(self), headers::origin(headers));
+        let transport = Arc::clone(self);
+        let origin = headers::origin(headers);
         let is_welcome = move |_: &_| std::future::ready(!transport.is_foreign(origin));
         Ok(Body::Chunks(peer.attach(self, kind).take_while(is_welcome).boxed()))
     }

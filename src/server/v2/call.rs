@@ -69,7 +69,8 @@ impl Call {
         bytes_max: usize,
         invalid: fn(String) -> Failure,
     ) -> Result<Vec<u8>, Failure> {
-        let (mut bytes, mut upload) = (Vec::new(), Upload::new(self.budget.clone(), self.connection.clone()));
+        let mut bytes = Vec::new();
+        let mut upload = Upload::new(self.budget.clone(), self.connection.clone());
         let length = body.size_hint().upper().map_or(bytes_max, |length| bytes_max.min(length as usize));
         while let Some(frame) = body.frame().await {
             let data = frame.map_err(|error| invalid(error.to_string()))?.into_data().unwrap_or_default();

@@ -29,7 +29,8 @@ impl Form {
         for field in fields {
             let mut parts = field.splitn(2, |byte| *byte == b'=').map(unescape_field);
             let mut next = || parts.next().transpose().map(Option::unwrap_or_default);
-            let (name, value) = (next()?, next()?);
+            let name = next()?;
+            let value = next()?;
             self.0.entry(name).or_insert(value);
         }
         Ok(())

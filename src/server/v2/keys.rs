@@ -70,7 +70,8 @@ impl<R: Runtime> Api<R> {
     async fn execute(&self, call: &Call, request: v2::Request, omits_nodes: bool) -> Outcome {
         // Nobody closes the semaphore.
         let _place = call.connection().places().acquire().await;
-        let (lists_hidden, connection) = (request.hidden, call.connection());
+        let lists_hidden = request.hidden;
+        let connection = call.connection();
         let (status, etcd_index, text) = if call.is_read() {
             self.read(request, connection).await?
         } else {
@@ -78,7 +79,8 @@ impl<R: Runtime> Api<R> {
             let status = if event.is_created() { StatusCode::CREATED } else { StatusCode::OK };
             let writes = [Action::Set, Action::CompareAndSwap, Action::Create, Action::Update];
             if omits_nodes && writes.contains(&event.action) {
-                (event.node, event.prev_node) = (None, None);
+                event.node = None;
+                event.prev_node = None;
             }
             (status, event.etcd_index, self.encode_metered(event, connection).await?)
         };
@@ -90,8 +92,9 @@ impl<R: Runtime> Api<R> {
     }
 
     async fn encode_metered(&self, event: Event, connection: &Connection) -> Result<Bytes, Refusal> {
-        let (budget, connection, is_long) =
-            (self.host.budget.clone(), connection.clone(), event.bytes() > INLINE_BYTES_MAX);
+        let budget = self.host.budget.clone();
+        let connection = connection.clone();
+        let is_long = event.bytes() > INLINE_BYTES_MAX;
         let encode = move || budget.hold(&connection, line(event));
         if is_long { spawn_blocking(encode).await.map_err(|_| Refusal::Stopped) } else { Ok(encode()) }
     }
@@ -103,21 +106,24 @@ impl<R: Runtime> Api<R> {
         request: v2::Request,
         connection: &Connection,
     ) -> Result<(StatusCode, u64, Bytes), Failure> {
-        let (mut permit, mut turn) = (None, None);
+        let mut permit = None;
+        let mut turn = None;
         loop {
             if turn.is_none() && self.host.store.result_bytes(&request) > INLINE_BYTES_MAX {
                 turn = Some(self.listing.lock().await);
             }
             let event = self.host.store.request(request.clone()).await.map_err(failure)?;
-            let (etcd_index, is_long) =
-                (event.etcd_index, event.node.as_ref().is_some_and(|node| size(node) > INLINE_BYTES_MAX));
+            let etcd_index = event.etcd_index;
+            let is_long = event.node.as_ref().is_some_and(|node| size(node) > INLINE_BYTES_MAX);
             turn = turn.or_else(|| is_long.then(|| self.listing.try_lock().ok())?);
             if is_long && turn.is_none() {
                 drop(event);
                 turn = Some(self.listing.lock().await);
                 continue;
             }
-            let (budget, client, reserved) = (self.host.budget.clone(), connection.clone(), permit.take());
+            let budget = self.host.budget.clone();
+            let client = connection.clone();
+            let reserved = permit.take();
             let encode = move || {
                 let text = line(for_client(event));
                 budget.interned.hold(text, |bytes| {
@@ -143,8 +149,9 @@ impl<R: Runtime> Api<R> {
         let watch = self.host.store.watch(request).await.map_err(failure)?;
         let mut stopping = self.host.stopping.clone();
         let stopped = async move { stopping.wait_for(|stopping| *stopping).await.is_ok() };
-        let (store, budget, mut events) =
-            (self.host.store.clone(), self.host.budget.clone(), watch.events.fuse());
+        let store = self.host.store.clone();
+        let budget = self.host.budget.clone();
+        let mut events = watch.events.fuse();
         // Encode an event from the store's history now, while the request still holds its memory reservation.
         let mut next = match events.next().now_or_never().flatten() {
             Some(event) => Some(self.encode_metered(for_client(event), &connection).await?),

@@ -91,7 +91,8 @@ impl<R: Runtime> Api<R> {
     /// Sets the peer URLs of the member `id`, or removes that member if `peer_urls` is `None`.
     async fn change_member(&self, id: NodeId, peer_urls: Option<Vec<String>>) -> Outcome {
         self.require_no_v3_auth()?;
-        let (member, removes) = (&self.host.member, peer_urls.is_none());
+        let member = &self.host.member;
+        let removes = peer_urls.is_none();
         let changed = match peer_urls {
             Some(peer_urls) => member.member_update(id, peer_urls).await,
             None => member.member_remove(id).await,

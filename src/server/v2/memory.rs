@@ -69,7 +69,8 @@ impl<R: Runtime> Api<R> {
     /// Counts an error response against the memory budget, and prepares it for sending. Such a response can be large,
     /// because a failed comparison includes the stored value.
     pub(super) async fn meter_failure(&self, call: &Call, response: Response<Body>) -> Response<Body> {
-        let ((head, body), budget) = (response.into_parts(), &self.host.budget);
+        let (head, body) = response.into_parts();
+        let budget = &self.host.budget;
         let text = budget.hold(call.connection(), to_bytes(body, usize::MAX).await.unwrap_or_default());
         paced(Response::from_parts(head, text), budget, call.connection())
     }

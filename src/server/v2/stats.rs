@@ -61,10 +61,12 @@ struct LeaderStats {
 impl<R: Runtime> Api<R> {
     pub(super) fn self_stats(&self) -> Response<Body> {
         let Host { member, store, traffic, name, .. } = &self.host;
-        let (id, leader) = (member.header().member, *member.leader().borrow());
+        let id = member.header().member;
+        let leader = *member.leader().borrow();
         let since = *self.leader_since.borrow();
         let uptime = Duration::from_nanos(u64::try_from(store.now().0 - since.0).unwrap_or(0));
-        let ((received, receiving), (sent, sending)) = (traffic.appends_received(), traffic.appends_sent());
+        let (received, receiving) = traffic.appends_received();
+        let (sent, sending) = traffic.appends_sent();
         let stats = SelfStats {
             name,
             id: id.to_string(),
@@ -105,7 +107,8 @@ impl<R: Runtime> Api<R> {
 /// task exits when the receiver is dropped.
 pub(super) fn follow_leader<R: Runtime>(host: &Host<R>) -> watch::Receiver<Timestamp> {
     let (sender, since) = watch::channel(host.store.now());
-    let (mut leader, store) = (host.member.leader().clone(), Arc::downgrade(&host.store));
+    let mut leader = host.member.leader().clone();
+    let store = Arc::downgrade(&host.store);
     host.member.runtime().spawn(async move {
         loop {
             let changed = tokio::select! {
@@ -125,7 +128,8 @@ pub(super) fn follow_leader<R: Runtime>(host: &Host<R>) -> watch::Receiver<Times
 pub(super) fn register(store: &Arc<dyn V2Api>, metrics: &Metrics) -> V2Metrics {
     let families = metrics.add_v2();
     // A weak reference avoids a cycle: the store refers to the member, which holds the metrics, which hold this hook.
-    let (store, shown) = (Arc::downgrade(store), families.clone());
+    let store = Arc::downgrade(store);
+    let shown = families.clone();
     metrics.on_scrape(move || {
         if let Some(store) = store.upgrade() {
             shown.show(&store.store_stats());

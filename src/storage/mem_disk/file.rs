@@ -112,7 +112,8 @@ impl DiskFile for MemFile {
 impl Drop for MemFile {
     fn drop(&mut self) {
         let mut inner = self.disk.inner();
-        let (handle, epoch) = (self.handle, self.epoch);
+        let handle = self.handle;
+        let epoch = self.epoch;
         if inner.epoch == epoch
             && let Ok(file) = inner.file(self.node)
             && file.lock == Some(handle)

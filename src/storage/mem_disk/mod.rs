@@ -212,7 +212,8 @@ impl MemDisk {
     /// zeros in `from`. Each sector is given as (file, sector number within the file).
     pub fn misdirect(&self, from: (&Path, u64), to: (&Path, u64)) -> io::Result<()> {
         let mut inner = self.inner();
-        let (source, victim) = (inner.find(from.0)?, inner.find(to.0)?);
+        let source = inner.find(from.0)?;
+        let victim = inner.find(to.0)?;
         let mut sector = [0; SECTOR as usize];
         let file = inner.file(source)?;
         file.read(from.1 * SECTOR, &mut sector);

@@ -51,7 +51,8 @@ impl FileNode {
         // Most sectors of a file may never have been written.
         for (sector, bytes) in self.sectors.range(offset / SECTOR..end.div_ceil(SECTOR)) {
             let start = sector * SECTOR;
-            let (from, to) = (start.max(offset), (start + SECTOR).min(end));
+            let from = start.max(offset);
+            let to = (start + SECTOR).min(end);
             out[(from - offset) as usize..(to - offset) as usize]
                 .copy_from_slice(&bytes[(from - start) as usize..(to - start) as usize]);
         }
@@ -97,7 +98,8 @@ impl FileNode {
             self.written = self.written.max(end);
         }
         while at < end {
-            let (sector, skip) = (at / SECTOR, (at % SECTOR) as usize);
+            let sector = at / SECTOR;
+            let skip = (at % SECTOR) as usize;
             let n = ((end - at) as usize).min(SECTOR as usize - skip);
             let mut new = self.sectors.get(&sector).map_or([0; SECTOR as usize], |old| **old);
             new[skip..skip + n].copy_from_slice(&bytes[(at - offset) as usize..][..n]);
@@ -156,16 +158,21 @@ impl FileNode {
         if let Some(len) = self.lens.drain(..).next_back() {
             self.durable_len = len;
         }
-        (self.synced, self.vouched_durable) = (self.written, self.vouched);
+        self.synced = self.written;
+        self.vouched_durable = self.vouched;
     }
 
     /// Durably overwrites the bytes at `offset` to simulate corruption. This is not a write by the process, so the
     /// `written`, `synced` and `vouched` offsets do not change.
     pub(super) fn damage(&mut self, offset: u64, bytes: &[u8]) {
-        let (written, synced, vouched) = (self.written, self.synced, (self.vouched, self.vouched_durable));
+        let written = self.written;
+        let synced = self.synced;
+        let vouched = (self.vouched, self.vouched_durable);
         self.write(offset, bytes);
         self.sync();
-        (self.written, self.synced, (self.vouched, self.vouched_durable)) = (written, synced, vouched);
+        self.written = written;
+        self.synced = synced;
+        (self.vouched, self.vouched_durable) = vouched;
     }
 
     /// Simulates a failed sync: forgets which changes are unsynced, so that no later sync makes them durable.

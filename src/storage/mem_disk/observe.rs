@@ -136,7 +136,9 @@ mod tests {
 
     #[test]
     fn file_is_durable_once_it_and_its_directory_are_synced() -> io::Result<()> {
-        let (disk, dir, path) = (MemDisk::new(), Path::new("/dir"), Path::new("/dir/file"));
+        let disk = MemDisk::new();
+        let dir = Path::new("/dir");
+        let path = Path::new("/dir/file");
         let events = Arc::new(Mutex::new(0));
         let counted = events.clone();
         disk.observe(move |_| *lock(&counted) += 1);

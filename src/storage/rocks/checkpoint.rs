@@ -20,7 +20,8 @@ impl RocksBackend {
     /// Flushes the database, hard-links its files into `dir`, and returns a read-only view of them. Returns `None` if
     /// the file system has no hard links, or if there are too many files for one snapshot.
     pub(super) fn checkpoint(&self, dir: &Path) -> Result<Option<RocksView>, Fault> {
-        let (database, shared) = (self.inner.database(), self.inner.shared.clone());
+        let database = self.inner.database();
+        let shared = self.inner.shared.clone();
         let fault = |error| Fault::io(format!("link the backend's files in {}", dir.display()), error);
         database.flush()?;
         OsDisk.create_dir_all(dir).map_err(fault)?;
@@ -62,7 +63,8 @@ impl RocksBackend {
     pub(super) fn adopt(&self, dir: &Path) -> Result<Self, Fault> {
         let Inner { location, replaced, .. } = &*self.inner;
         assert!(!replaced.load(Ordering::Acquire), "backend was already replaced through this handle");
-        let (next, upgraded) = (location.next(), usage::is_upgraded(self.inner.database())?);
+        let next = location.next();
+        let upgraded = usage::is_upgraded(self.inner.database())?;
         next.adopt(&OsDisk, dir)
             .map_err(|error| Fault::io(format!("replace the backend in {}", self.path().display()), error))?;
         replaced.store(true, Ordering::Release);
@@ -127,7 +129,8 @@ mod tests {
     #[test]
     fn linked_files_include_unflushed_rows_and_can_replace_a_backend() {
         let temp = tempfile::tempdir().expect("a directory");
-        let (sender, home) = (filled(&temp.path().join("a")), temp.path().join("b"));
+        let sender = filled(&temp.path().join("a"));
+        let home = temp.path().join("b");
         let old = RocksBackend::open(&home, &Default::default()).expect("a new database");
         let dir = home.join("transfer-7");
         let view = sender.link_files(&dir).expect("no fault").expect("links are supported");

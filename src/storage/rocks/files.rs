@@ -79,7 +79,8 @@ pub(super) fn ends_with_a_record(bytes: &[u8]) -> bool {
         let mut rest = block;
         while let Some((&[.., low, high, kind], data)) = rest.split_first_chunk::<HEADER>() {
             let Some(behind) = data.get(usize::from(u16::from_le_bytes([low, high]))..) else { return false };
-            (complete, rest) = (kind != FIRST && kind != MIDDLE, behind);
+            complete = kind != FIRST && kind != MIDDLE;
+            rest = behind;
         }
         // A full block ends with padding.
         complete &= rest.is_empty() || block.len() == BLOCK;

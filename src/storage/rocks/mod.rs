@@ -118,7 +118,8 @@ impl RocksBackend {
     /// Opens the backend in `path` without modifying any file, or returns `None` if it holds no data. Reads may fail if
     /// another process writes to the backend meanwhile; [`RocksBackend::lock_shared`] prevents that.
     pub(crate) fn open_read_only(path: &Path, options: &RocksOptions) -> Result<Option<Self>, Fault> {
-        let (location, shared) = (current(path)?, SharedOptions::new(options));
+        let location = current(path)?;
+        let shared = SharedOptions::new(options);
         let dir = location.path();
         match Database::open_read_only(&dir, &shared)? {
             Some(database) => Ok(Some(Self::read_only(database, location, shared))),
@@ -271,7 +272,8 @@ impl Drop for Inner {
         if !*self.replaced.get_mut() {
             return;
         }
-        let (db, location) = (self.database.take(), self.location.clone());
+        let db = self.database.take();
+        let location = self.location.clone();
         let writer = self.writer.take();
         let close = move || {
             drop(writer);
@@ -387,7 +389,8 @@ impl Backend for RocksBackend {
     }
 
     fn clear(&self) -> Result<(), Fault> {
-        let (inner, database) = (&*self.inner, self.inner.database());
+        let inner = &*self.inner;
+        let database = self.inner.database();
         assert!(!inner.replaced.load(Ordering::Acquire), "write to a replaced backend");
         let mut batch = WriteBatch::default();
         for table in Table::ALL {

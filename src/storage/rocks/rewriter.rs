@@ -295,7 +295,8 @@ impl Worker {
         };
         // RocksDB first flushes the deletions in the span. Views that open from now on don't keep their rows.
         let sequence = self.database.db.latest_sequence_number().min(self.database.oldest_view());
-        let (version, dead_bytes) = (self.version, self.usage.dead_bytes_in(&span, sequence));
+        let version = self.version;
+        let dead_bytes = self.usage.dead_bytes_in(&span, sequence);
         self.database.compact(Table::Rev, Some(span.start()), Some(span.end()), settled);
         self.database.check()?;
         // A file that was only moved still has its dead rows.

@@ -192,7 +192,8 @@ impl Usage {
     /// batch deletes, which saves reading them. Concurrent batches must not change the same row. Returns the size in
     /// bytes of the rows that were added or removed.
     pub fn write(&self, database: &Database, batch: &Batch, known: &Lengths) -> Result<u64, Fault> {
-        let (mut added, mut removed) = (0, 0);
+        let mut added = 0;
+        let mut removed = 0;
         let mut deleted_revisions = Vec::new();
         let appended = self.appended(batch);
         added += appended.unwrap_or(0);
@@ -246,7 +247,8 @@ impl Usage {
     /// bytes of the appended rows and records the new last key. Otherwise returns `None`.
     fn appended(&self, batch: &Batch) -> Option<u64> {
         let mut last_revision = lock(&self.last_revision);
-        let (mut last, mut bytes) = (&*last_revision, 0);
+        let mut last = &*last_revision;
+        let mut bytes = 0;
         for write in &batch.writes {
             match write {
                 Write::Put(Table::Rev, key, value) if key > last => {
@@ -325,7 +327,8 @@ mod tests {
     fn a_deleted_row_counts_the_same_whether_its_length_is_known_or_read() -> Result<(), Fault> {
         let dir = tempfile::tempdir().expect("a directory");
         let backend = RocksBackend::open(dir.path(), &Default::default())?;
-        let (mut puts, mut deletes) = (Batch::default(), Batch::default());
+        let mut puts = Batch::default();
+        let mut deletes = Batch::default();
         for key in ["known", "read"] {
             puts.put(Table::Rev, key, "value");
             deletes.delete(Table::Rev, key);

@@ -40,7 +40,9 @@ pub(crate) fn first_command(disk: &impl Disk, dir: &Path, applied: Index) -> Fir
 fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Option<FirstCommand> {
     // The term at each index, from 0 on.
     let mut terms = vec![Term(0)];
-    let (mut first, mut is_torn, mut chain) = (None::<(Index, Bytes)>, false, Some(0));
+    let mut first = None::<(Index, Bytes)>;
+    let mut is_torn = false;
+    let mut chain = Some(0);
     let mut is_restored = false;
     for (name, seq) in names.iter().zip(0..) {
         (name.seq == seq && !is_torn).then_some(())?;
@@ -72,7 +74,8 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
                 };
             }
         }
-        (is_torn, chain) = (reader.offset < reader.used().ok()?, reader.chain);
+        is_torn = reader.offset < reader.used().ok()?;
+        chain = reader.chain;
     }
     match first.filter(|(index, _)| *index <= applied) {
         // If the WAL is damaged, an unreadable later record may have replaced this entry.
@@ -95,7 +98,8 @@ mod tests {
 
     #[test]
     fn first_command_after_a_restore_is_unknown_once_applied() {
-        let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
+        let disk = MemDisk::new();
+        let dir = Path::new("/wal");
         let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let mut wal = Wal::create(disk.clone(), dir, own, WalOptions::default()).expect("no fault");
         let hard = |at| Some(HardState { term: Term(at), vote: None, commit: Index(at) });
@@ -111,7 +115,8 @@ mod tests {
     #[test]
     fn first_command_is_reported_only_if_known_to_be_committed() {
         for gets_snapshot in [false, true] {
-            let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
+            let disk = MemDisk::new();
+            let dir = Path::new("/wal");
             let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
             let options = WalOptions { segment_bytes: 200, ..WalOptions::default() };
             let mut wal = Wal::create(disk.clone(), dir, own, options).expect("no fault");

@@ -191,7 +191,8 @@ impl MarkedEnd {
     /// Returns a description of the loss if WAL data that were synced before the last batch are gone, because a segment
     /// is missing, truncated or zeroed.
     fn missing(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
-        let (Extent { seq, durable }, shown) = (self.before, self.segment.display());
+        let Extent { seq, durable } = self.before;
+        let shown = self.segment.display();
         if self.seq != seq {
             return Ok(
                 (self.seq < seq).then(|| format!("segment {seq:016x}-*.wal, after {shown}, is missing"))
@@ -227,7 +228,8 @@ impl MarkedEnd {
                 Err(Damage::Garbage(what)) if !reader.is_at_unfinished_record()? => what,
                 Ok(None) | Err(_) => break,
             };
-            let (shown, offset) = (self.segment.display(), reader.offset);
+            let shown = self.segment.display();
+            let offset = reader.offset;
             return Ok(Some(format!(
                 "{what} (the first {durable} bytes were synced) in {shown} at offset {offset}"
             )));

@@ -210,7 +210,8 @@ pub(super) fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)
     if head == 0 {
         return Ok(None);
     }
-    let (len, flag) = (head & LEN_MASK, head >> 56);
+    let len = head & LEN_MASK;
+    let flag = head >> 56;
     let pad = padding(len);
     if len == 0 || flag != (if pad == 0 { 0 } else { 0x80 | pad }) {
         return Err(Damage::Garbage("invalid record length"));

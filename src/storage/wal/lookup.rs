@@ -98,8 +98,8 @@ impl Lookup {
         let offset = |index: Index| index.0.checked_sub(first.0).map(|offset| offset as usize);
         match content {
             Content::Entry(entry) if entry.index <= last.index => {
-                let (at, is_last) =
-                    (offset(entry.index), (entry.index, entry.term) == (last.index, last.term));
+                let at = offset(entry.index);
+                let is_last = (entry.index, entry.term) == (last.index, last.term);
                 let kept = at.unwrap_or(0).min(self.found.len());
                 self.bytes -= self.found.drain(kept..).map(|entry| entry.size()).sum::<usize>();
                 if at > Some(kept) {
@@ -143,7 +143,8 @@ mod tests {
 
     #[test]
     fn lookup_finds_checkpointed_entries_but_never_replaced_ones() {
-        let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
+        let disk = MemDisk::new();
+        let dir = Path::new("/wal");
         let identity = Identity { node: NodeId(1), cluster: ClusterId(1) };
         let options = WalOptions { segment_bytes: 256, wals_max: 1, ..WalOptions::default() };
         let mut wal = Wal::create(disk.clone(), dir, identity, options).unwrap();

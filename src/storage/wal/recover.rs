@@ -59,7 +59,8 @@ pub struct Survey {
 /// can choose a snapshot to recover from. Fails on corruption, as [`super::Wal::open`] does.
 pub fn survey<D: Disk>(disk: &D, dir: &Path) -> Result<Survey, Fault> {
     let findings = Findings::gather(disk, dir, Index(0))?;
-    let (identity, snapshot_records) = (findings.identity()?, findings.committed_snapshots());
+    let identity = findings.identity()?;
+    let snapshot_records = findings.committed_snapshots();
     Ok(Survey {
         identity,
         hard_state: findings.hard,
@@ -366,7 +367,8 @@ fn replay<D: Disk>(disk: &D, dir: &Path, found: &Findings, start: LogId) -> Resu
     for (name, segment) in found.names.iter().zip(0..).skip(first) {
         let mut reader = SegmentReader::open(disk, &name.path(dir), name.seq, None)?;
         while Some(*name) != tail || (reader.offset as u64) < found.end {
-            let (offset, chain) = (reader.offset, reader.chain);
+            let offset = reader.offset;
+            let chain = reader.chain;
             let last = Index(start.index.0 + replay.entries.len() as u64);
             let fault = |what: &str| corrupt(dir, *name, offset as u64, last, what);
             // The first pass accepted these bytes. If they differ now, the disk has changed them.

@@ -114,7 +114,8 @@ impl SalvagedLog {
 
     fn segment(&mut self, disk: &impl Disk, path: &Path, seq: u64) -> Result<(), Fault> {
         let mut reader = SegmentReader::open(disk, path, seq, None)?;
-        let (used, path) = (reader.used()?, path.display());
+        let used = reader.used()?;
+        let path = path.display();
         if used == 0 {
             self.gap(format!("{path} is empty"));
         }
@@ -199,8 +200,10 @@ mod tests {
         let mut records = Encoder::new(0, 0, 0);
         records.push(Kind::Crc, None, Some(0));
         for zeros in 0..=8 {
-            let (mut remains, bytes) = (SalvagedLog::default(), [&records.out[..], &vec![0; zeros]].concat());
-            let (disk, path) = (crate::storage::MemDisk::new(), Path::new("/segment"));
+            let mut remains = SalvagedLog::default();
+            let bytes = [&records.out[..], &vec![0; zeros]].concat();
+            let disk = crate::storage::MemDisk::new();
+            let path = Path::new("/segment");
             disk.put(path, &bytes).expect("no fault");
             remains.segment(&disk, path, 0).expect("no fault");
             assert_eq!(remains.damage, Vec::<String>::new(), "{zeros} zeros");

@@ -46,7 +46,8 @@ impl Scrub {
         let until = *self.until.get_or_insert(chunk.log_end);
         if chunk.at != self.next {
             // The reader skipped segments that are no longer needed.
-            (self.partial, self.chain) = (Vec::new(), None);
+            self.partial = Vec::new();
+            self.chain = None;
         }
         let base = chunk.at.offset as usize - self.partial.len();
         self.partial.extend_from_slice(&chunk.bytes);
@@ -66,7 +67,8 @@ impl Scrub {
                 Err(damage) => break Some(damage),
             }
         };
-        let (checked, chain) = (reader.offset, reader.chain);
+        let checked = reader.offset;
+        let chain = reader.chain;
         if let Some(damage) = damage {
             return Err(Fault::corrupt(format!(
                 "the WAL is corrupt: {} in {} at offset {}",
@@ -116,8 +118,9 @@ mod tests {
 
     #[test]
     fn scrub_detects_each_flipped_record_byte_at_any_chunk_size() {
-        let (disk, dir, own) =
-            (MemDisk::new(), Path::new("/wal"), Identity { node: NodeId(1), cluster: ClusterId(2) });
+        let disk = MemDisk::new();
+        let dir = Path::new("/wal");
+        let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let options = WalOptions { segment_bytes: 400, ..WalOptions::default() };
         let mut wal = Wal::create(disk.clone(), dir, own, options).expect("no fault");
         for index in (1..=9).map(Index) {

@@ -65,7 +65,8 @@ impl<F: DiskFile> SegmentReader<F> {
         let mut reader =
             Reader::new(self.file.frame_at(self.offset)?, self.seq, self.chain).starting_at(self.offset);
         let next = reader.next();
-        (self.offset, self.chain) = (self.offset + reader.offset, reader.chain);
+        self.offset += reader.offset;
+        self.chain = reader.chain;
         Ok(next.map(|found| found.map(|(_, record)| record)))
     }
 
@@ -76,7 +77,8 @@ impl<F: DiskFile> SegmentReader<F> {
         let damaged = self.offset;
         for at in (damaged..end).step_by(8) {
             if let Some((record, length)) = self.file.unverified(self.seq, at)? {
-                (self.offset, self.chain) = (at + length, Some(record.crc));
+                self.offset = at + length;
+                self.chain = Some(record.crc);
                 return Ok((at == damaged && record.author == Author::Kontiki).then_some(record.kind));
             }
         }
@@ -100,7 +102,8 @@ impl<F: DiskFile> SegmentReader<F> {
         let found =
             self.file.unverified(self.seq, next)?.filter(|(record, _)| record.author == Author::Kontiki);
         let Some((record, length)) = found else { return Ok(None) };
-        (self.offset, self.chain) = (next + length, Some(record.crc));
+        self.offset = next + length;
+        self.chain = Some(record.crc);
         Ok(Some(record))
     }
 

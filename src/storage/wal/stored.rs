@@ -77,7 +77,8 @@ impl StoredLog {
                 _ => SegmentReader::open(disk, &name.path(&self.dir), name.seq, None)?,
             };
             let (_, reader) = open.insert((location.segment, reader));
-            (reader.offset, reader.chain) = (location.offset, location.chain);
+            reader.offset = location.offset;
+            reader.chain = location.chain;
             match reader.next()?.ok().flatten().and_then(Content::of) {
                 Some(Content::Entry(entry)) if (entry.index.0, entry.term) == (index, location.term) => {
                     Ok(entry)

@@ -80,7 +80,9 @@ impl Suffix {
     pub fn read(disk: &impl Disk, paths: &Paths, applied: LogId) -> Option<Self> {
         missing_end(disk, paths).ok()?.is_none().then_some(())?;
         let names = segment::list(disk, &paths.wal).ok()?;
-        let (mut run, mut is_damaged, mut chain) = (IntactRecords::default(), false, None);
+        let mut run = IntactRecords::default();
+        let mut is_damaged = false;
+        let mut chain = None;
         for name in segment::newest_run(&names) {
             let mut reader = SegmentReader::open(disk, &name.path(&paths.wal), name.seq, chain).ok()?;
             let used = reader.used().ok().filter(|used| *used > 0)?;
@@ -93,7 +95,8 @@ impl Suffix {
                     Ok(Some(_)) => run = IntactRecords::default(),
                     Ok(None) | Err(_) => {
                         let next = if run.awaits_applied { reader.skip_damaged_record().ok()? } else { None };
-                        (run, is_damaged) = (IntactRecords::default(), true);
+                        run = IntactRecords::default();
+                        is_damaged = true;
                         match next {
                             // A single damaged record can be the applied entry, but can't also hide a later one.
                             Some(record) => {
@@ -110,7 +113,8 @@ impl Suffix {
         let (hard, entries) = run.hard.zip(run.entries).filter(|_| is_damaged)?;
         let last = entries.last().map_or(applied.index, |entry| entry.index);
         let follows = entries.first().is_none_or(|entry| entry.term >= applied.term);
-        let (identity, seq) = (identity(disk, &paths.wal)?, names.last()?.seq);
+        let identity = identity(disk, &paths.wal)?;
+        let seq = names.last()?.seq;
         let hard = HardState { commit: hard.commit.max(applied.index), ..hard };
         (follows && hard.commit <= last).then_some(Self { identity, hard, entries, seq })
     }
@@ -160,7 +164,8 @@ mod tests {
 
     #[test]
     fn suffix_keeps_the_vote_and_unapplied_entries_after_any_bit_flip() {
-        let (sound, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        let sound = MemDisk::new();
+        let paths = Paths::new(Path::new("/data"), None);
         let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let options = WalOptions { segment_bytes: 500, ..WalOptions::default() };
         let mut log = Wal::create(sound.clone(), &paths.wal, own, options).expect("no fault");
@@ -173,7 +178,8 @@ mod tests {
         let whole = wal::read(&sound, &paths.wal, None).expect("no fault");
         let applied = SnapshotMeta { last: LogId { term: Term(2), index: Index(4) }, ..Default::default() };
         assert!(Suffix::read(&sound, &paths, applied.last).is_none());
-        let (mut continued, mut refused) = (0, 0);
+        let mut continued = 0;
+        let mut refused = 0;
         for path in sound.list(&paths.wal).expect("no fault").iter().map(|name| paths.wal.join(name)) {
             let length = sound.contents(&path).expect("no fault").len() as u64;
             for (at, bit) in (0..length).flat_map(|at| (0..8).map(move |bit| (at, bit))) {
@@ -196,7 +202,8 @@ mod tests {
 
     #[test]
     fn the_damaged_record_may_be_the_applied_entry_but_not_the_next() {
-        let (sound, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        let sound = MemDisk::new();
+        let paths = Paths::new(Path::new("/data"), None);
         let own = Identity { node: NodeId(1), cluster: ClusterId(2) };
         let mut log = Wal::create(sound.clone(), &paths.wal, own, WalOptions::default()).expect("no fault");
         let hard = |commit| HardState { term: Term(2), vote: Some(NodeId(1)), commit: Index(commit) };

@@ -53,7 +53,8 @@ fn unhex(text: &str) -> Vec<u8> {
 /// Checks that etcd's WAL segment in the fixture `name` decodes as its JSON description says, and that re-encoding its
 /// records yields the same bytes.
 fn round_trip(name: &str, seq: u64) {
-    let (bytes, json) = (fixture(&format!("{name}.wal")), described(name));
+    let bytes = fixture(&format!("{name}.wal"));
+    let json = described(name);
     let seed = u32::from_str_radix(json["seed_crc"].as_str().unwrap_or("0"), 16).expect("hex");
     let mut reader = Reader::new(&bytes, seq, None);
     let mut encoder = Encoder { stamped: false, ..Encoder::new(seq, 0, seed) };
@@ -250,7 +251,8 @@ fn without_durable_offsets_an_empty_sector_inside_a_record_is_torn() {
     let mut entry = last.expect("it has entries");
     entry.index = entry.index.next();
     entry.payload = Payload::Command(vec![7; 4000].into());
-    let (end, chain) = (reader.offset, reader.chain.expect("it has records"));
+    let end = reader.offset;
+    let chain = reader.chain.expect("it has records");
     let mut encoder = Encoder { stamped: false, ..Encoder::new(0, end as u64, chain) };
     encoder.push(Kind::Entry, Some(&encode_entry(&entry)), None);
     let bytes = [&whole[..end], &encoder.out].concat();
@@ -335,7 +337,8 @@ fn invalid_record_with_valid_checksum_is_reported_with_its_cause() {
         assert!(text.contains("after index 29"), "{text}");
     }
     let next = |index| {
-        let (term, payload) = (crate::types::Term(9), Payload::Empty);
+        let term = crate::types::Term(9);
+        let payload = Payload::Empty;
         encode_entry(&Entry { term, index: Index(index), payload })
     };
     assert_eq!(
@@ -373,7 +376,8 @@ fn used_length_excludes_trailing_zeros() {
 
 /// Returns the offsets of the valid records in the WAL segment `bytes`, and the damage that follows them, if any.
 fn walk(bytes: &[u8]) -> (Vec<usize>, Option<Damage>) {
-    let (mut reader, mut offsets) = (Reader::new(bytes, 0, None), Vec::new());
+    let mut reader = Reader::new(bytes, 0, None);
+    let mut offsets = Vec::new();
     loop {
         match reader.next() {
             Ok(Some((offset, _))) => offsets.push(offset),
@@ -391,7 +395,8 @@ fn a_segment_reads_the_same_through_a_small_buffer() {
     // A record of etcd's may end in any number of zeros.
     records.stamped = false;
     records.push(Kind::Entry, Some(&[0; 600]), None);
-    let (sound, path) = (records.out, dir().join(FIRST));
+    let sound = records.out;
+    let path = dir().join(FIRST);
     let torn = (0..=sound.len()).map(|len| sound[..len].to_vec());
     let flipped = walk(&sound).0.into_iter().flat_map(|at| at * 8..at * 8 + 64).map(|bit| {
         let mut bytes = sound.clone();
@@ -419,7 +424,8 @@ fn a_segment_reads_the_same_through_a_small_buffer() {
 
 #[test]
 fn a_large_entry_is_recovered() {
-    let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
+    let disk = MemDisk::new();
+    let dir = Path::new("/wal");
     let identity = Identity { node: NodeId(u64::MAX), cluster: ClusterId(u64::MAX) };
     let mut wal = Wal::create(disk.clone(), dir, identity, WalOptions::default()).expect("a new log");
     let term = Term(NUMBER_MAX);
@@ -434,7 +440,8 @@ fn a_large_entry_is_recovered() {
 
 #[test]
 fn zeros_ahead_overwrite_no_record() -> Result<(), Fault> {
-    let (disk, dir) = (MemDisk::new(), Path::new("/wal"));
+    let disk = MemDisk::new();
+    let dir = Path::new("/wal");
     let identity = Identity { node: NodeId(1), cluster: ClusterId(1) };
     let options = WalOptions { segment_bytes: 900_000, ..WalOptions::default() };
     let mut wal = Wal::create(disk.clone(), dir, identity, options.clone())?;

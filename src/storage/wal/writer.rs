@@ -330,7 +330,8 @@ impl<D: Disk> Wal<D> {
 
     /// Asserts the invariants that must hold after each write to the WAL, and that recovery relies on.
     fn check(&self) {
-        let (commit, last) = (self.hard.commit, self.last);
+        let commit = self.hard.commit;
+        let last = self.last;
         assert!(commit <= last, "commit index {commit} is beyond last WAL index {last}");
         assert!(self.durable <= self.offset, "synced offset is beyond the write offset");
         assert!(self.snapshot <= commit, "WAL snapshot is beyond the commit index");

@@ -147,7 +147,8 @@ fn is_stale_list(history: &History, op: &Op, then: Micros) -> bool {
 impl<'a> Leases<'a> {
     fn of(history: &'a History, timeline: &'a Timeline) -> Self {
         let (logs, attached, open_deletions, lists, latest, found) = Default::default();
-        let (unknown_id, led_since) = (false, led_since(history));
+        let unknown_id = false;
+        let led_since = led_since(history);
         let mut leases = Self {
             history,
             timeline,
@@ -363,7 +364,8 @@ impl<'a> Leases<'a> {
     }
 
     fn stays_gone(&mut self, lease: i64, log: &LeaseLog<'a>) {
-        let (spans, once) = (self.gone(lease, log), log.grants.len() + log.open_grants.len() <= 1);
+        let spans = self.gone(lease, log);
+        let once = log.grants.len() + log.open_grants.len() <= 1;
         let gone = |op: &Op| {
             let again = |from| !once && log.grants_for(op).iter().any(|(grant, _)| !precedes(grant, from));
             spans.iter().filter(|(from, to)| *to < op.start && !again(*from)).map(|(_, to)| *to).min()

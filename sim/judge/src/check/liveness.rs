@@ -191,7 +191,8 @@ fn convergence(history: &History) -> Vec<Violation> {
     let tell = |node: &u64| {
         let index = last.get(node).copied().unwrap_or(0);
         let text = format!("{node:x} has applied up to {index} at the end, and others up to {newest}");
-        let (ops, watches) = (Vec::new(), Vec::new());
+        let ops = Vec::new();
+        let watches = Vec::new();
         Violation { rule: "liveness/converge", text, ops, watches, at: settings.ended }
     };
     settings.calm_nodes.iter().filter(behind).map(tell).collect()
@@ -214,7 +215,8 @@ fn catching_up(history: &History) -> Option<Violation> {
             *passed += 1;
             if *passed > SNAPSHOTS_PASSED_MAX {
                 let text = format!("{:x} has responded to {passed} snapshots, and taken none", message.from);
-                let (ops, watches) = (Vec::new(), Vec::new());
+                let ops = Vec::new();
+                let watches = Vec::new();
                 return Some(Violation { rule: "liveness/snapshots", text, ops, watches, at: message.at });
             }
         }

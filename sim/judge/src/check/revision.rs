@@ -88,7 +88,8 @@ fn backwards(member: u64, mut ops: Vec<&Op>) -> Vec<Violation> {
     by_end.sort_by_key(|op| op.end);
     ops.sort_by_key(|op| op.start);
     let mut ended = by_end.into_iter().peekable();
-    let (mut revision, mut term): (Option<&Op>, Option<&Op>) = (None, None);
+    let mut revision: Option<&Op> = None;
+    let mut term: Option<&Op> = None;
     let mut violations = Vec::new();
     for op in ops {
         while let Some(before) = ended.next_if(|before| before.end < Some(op.start)) {

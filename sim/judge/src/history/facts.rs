@@ -224,7 +224,8 @@ pub struct Configuration {
 impl From<&membership::Configuration> for Configuration {
     fn from(config: &membership::Configuration) -> Self {
         let ids = |members: &BTreeSet<NodeId>| members.iter().map(|id| id.0).collect();
-        let (voters, outgoing) = (ids(config.incoming()), ids(config.outgoing()));
+        let voters = ids(config.incoming());
+        let outgoing = ids(config.outgoing());
         Self { voters, outgoing, learners: ids(config.learners()) }
     }
 }

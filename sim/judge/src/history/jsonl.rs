@@ -127,7 +127,9 @@ fn decode(text: &str) -> Result<Bytes> {
 
 impl OpLine {
     fn of(op: &Op) -> Self {
-        let (mut ok, mut refused, mut unknown) = (None, None, None);
+        let mut ok = None;
+        let mut refused = None;
+        let mut unknown = None;
         match &op.outcome {
             Outcome::Ok(reply) => ok = Some(BASE64.encode(reply.encode())),
             Outcome::Refused { code, message } => {
@@ -216,7 +218,9 @@ impl Reader {
             }
             Line::WatchEnd(end) => {
                 let watch = self.watch(end.watch)?;
-                (watch.asked, watch.cancel, watch.ended) = (end.asked, end.cancel, end.ended);
+                watch.asked = end.asked;
+                watch.cancel = end.cancel;
+                watch.ended = end.ended;
             }
             Line::Held(held) => history.held.push(held),
             Line::Applied(applied) => history.applied.push(applied),

@@ -91,7 +91,9 @@ impl<H: Host> Workload<H> for WholeApi {
             steps.extend([Step::RangeStream; 20]);
         }
         for _ in 0..rng.log_between(STEPS.0, STEPS.1) {
-            let (api, step, at) = (api.clone(), *rng.pick(&steps), rng.below(plan.calm_from));
+            let api = api.clone();
+            let step = *rng.pick(&steps);
+            let at = rng.below(plan.calm_from);
             let work = async move {
                 api.world.until(at).await;
                 api.step(step).await;
@@ -166,7 +168,8 @@ impl<H: Host> ApiClient<H> {
         }
         self.client.call(member, self.requests.fill()).await;
         if self.rng.chance(400_000) {
-            let (revision, physical) = (self.revision(member), self.rng.chance(500_000));
+            let revision = self.revision(member);
+            let physical = self.rng.chance(500_000);
             self.client.call(member, pb::CompactionRequest { revision, physical }).await;
         }
     }

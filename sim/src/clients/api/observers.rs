@@ -88,8 +88,8 @@ impl<H: Host> ApiClient<H> {
         while let Some(member) = self.member() {
             let mut observed =
                 Observed { name: name.clone(), start: self.world.time(), responses: Vec::new() };
-            let (client, pause) =
-                (self.client.sending(self.metadata()).patient(self.until / 2), self.pause());
+            let client = self.client.sending(self.metadata()).patient(self.until / 2);
+            let pause = self.pause();
             let read = async {
                 let opening = Opening::Observe(electionpb::LeaderRequest { name: name.clone() });
                 let mut stream = Incoming::open(&client, member, opening).await?;

@@ -84,7 +84,9 @@ impl<H: Host> ApiClient<H> {
 
     async fn add_with_hash(&self) -> Option<()> {
         // As in etcd, `hashed_password` is used only by a password change whose plain password is empty.
-        let (name, ignored, last) = (HASHED.to_owned(), hash("ignored"), Passwords::first(HASHED));
+        let name = HASHED.to_owned();
+        let ignored = hash("ignored");
+        let last = Passwords::first(HASHED);
         let options = self.rng.chance(500_000).then(authpb::UserAddOptions::default);
         let add = pb::AuthUserAddRequest {
             name,
@@ -108,7 +110,8 @@ impl<H: Host> ApiClient<H> {
     /// Sends privileged requests as a user without roles, and checks that they are denied. They are not recorded in the
     /// history, so the authorization oracle does not see them.
     async fn check_forbidden(&self) -> Option<()> {
-        let (client, member) = (Client::new(self.world.clone(), NUMBER + 1, TIMEOUT), self.member()?);
+        let client = Client::new(self.world.clone(), NUMBER + 1, TIMEOUT);
+        let member = self.member()?;
         client.become_user(Some(HASHED.to_owned()));
         client.log_in(member).await.then_some(())?;
         let alarm =

@@ -79,7 +79,8 @@ impl Requests {
     /// Generates a range request for a member at revision `now`. `special` is the probability, per million, of each
     /// revision filter; arbitrary sort options are twice as likely.
     pub fn range(&self, now: i64, special: u32) -> pb::RangeRequest {
-        let (rng, (key, range_end)) = (&self.rng, self.span());
+        let rng = &self.rng;
+        let (key, range_end) = self.span();
         let filter = || if rng.chance(special) { self.near(now) } else { 0 };
         let sorted = rng.chance(2 * special);
         pb::RangeRequest {
@@ -100,7 +101,8 @@ impl Requests {
     }
 
     fn put(&self) -> pb::PutRequest {
-        let (ignore_value, ignore_lease) = (self.rng.chance(150_000), self.rng.chance(150_000));
+        let ignore_value = self.rng.chance(150_000);
+        let ignore_lease = self.rng.chance(150_000);
         pb::PutRequest {
             key: self.key(),
             value: if ignore_value && !self.sometimes() { Bytes::new() } else { self.value() },
@@ -234,7 +236,8 @@ impl Requests {
 
     /// Generates an invalid request, which every member must reject.
     pub fn refused(&self) -> Call {
-        let (rng, id) = (&self.rng, STRANGER);
+        let rng = &self.rng;
+        let id = STRANGER;
         let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect();
         match rng.below(22) {
             0 => self.sized(self.request_bytes_max).into(),
@@ -280,7 +283,8 @@ impl Requests {
                 pb::AuthRoleGrantPermissionRequest { name: "root".into(), perm }.into()
             }
             12 => {
-                let (name, password) = ("nobody".to_owned(), "p".repeat(73));
+                let name = "nobody".to_owned();
+                let password = "p".repeat(73);
                 pb::AuthUserChangePasswordRequest { name, password, ..Default::default() }.into()
             }
             _ => {

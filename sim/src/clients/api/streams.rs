@@ -57,7 +57,8 @@ impl<H: Host> Incoming<H> {
     /// Opens a stream. None if the member can't be reached.
     pub async fn open(client: &Client<H>, member: Address, opening: Opening) -> Option<Self> {
         // Read the credentials at the time of sending, since the client may log in while the request is in flight.
-        let (world, proof) = (&client.world, client.shown().0);
+        let world = &client.world;
+        let proof = client.shown().0;
         let (process, api) = client.within(client.reach(member)).await?.ok()?;
         let call = if let Opening::RangeStream(range) = &opening { Some(range.clone().into()) } else { None };
         let visit = Visit::begin(world, member, call.as_ref(), client.wants_leader());
@@ -70,7 +71,8 @@ impl<H: Host> Incoming<H> {
     /// call it again after the stream's end or an error.
     pub async fn leaving(&mut self) -> Result<Part, Status> {
         let part = self.parts.recv().await.unwrap_or_else(|| Err(connection_reset()));
-        let (probe, client) = (&self.client.world.probe, self.client.number);
+        let probe = &self.client.world.probe;
+        let client = self.client.number;
         let text = || format!("{:?} at {}: {part:?}", self.opening, self.member);
         probe.event(|| Event::Watch { client, text: text().chars().take(TRACED_CHARS_MAX).collect() });
         probe.fold(part.as_ref().err().map_or("", Status::message).as_bytes());
@@ -105,7 +107,9 @@ impl<H: Host> Incoming<H> {
 
     /// Fails the run with a violation of `rule` if `wrong` contains the description of a problem with this stream.
     pub fn fail_if(&self, rule: &str, wrong: Option<String>) {
-        let (world, opening, member) = (&self.client.world, &self.opening, self.member);
+        let world = &self.client.world;
+        let opening = &self.opening;
+        let member = self.member;
         world.fail_if(
             wrong.map(|wrong| format!("{rule} at {}: {opening:?} at member {member}: {wrong}", world.time())),
         );
@@ -128,7 +132,8 @@ impl<H: Host> ApiClient<H> {
         }
         let mut request = self.requests.range(self.revision(member), 60_000);
         if self.rng.chance(500_000) {
-            (request.key, request.range_end) = (vec![0].into(), vec![0].into());
+            request.key = vec![0].into();
+            request.range_end = vec![0].into();
         }
         let noted = client.record_call(member, &Call::from(request.clone()));
         let Some(mut stream) = Incoming::open(client, member, Opening::RangeStream(request.clone())).await
@@ -153,9 +158,11 @@ impl<H: Host> ApiClient<H> {
         stream: &mut Incoming<H>,
         request: &pb::RangeRequest,
     ) -> Option<Result<pb::RangeResponse, Status>> {
-        let (pause, mut parts) = (self.pause(), Vec::new());
+        let pause = self.pause();
+        let mut parts = Vec::new();
         // A reader that stalls forever must not block compactions.
-        let (disturbed, stalls) = (self.rng.chance(400_000), self.rng.chance(100_000));
+        let disturbed = self.rng.chance(400_000);
+        let stalls = self.rng.chance(100_000);
         let failed = loop {
             match stream.next().await? {
                 Ok(Part::Range(part)) => parts.push(part),
@@ -249,7 +256,8 @@ pub(crate) async fn fetch_backup<H: Host>(
 }
 
 fn open_backup(file: &[u8]) -> Result<(), Fault> {
-    let (disk, path) = (MemDisk::new(), "/backup");
+    let disk = MemDisk::new();
+    let path = "/backup";
     let written = disk
         .open(Path::new(path), OpenMode::Truncate)
         .and_then(|mut copy| copy.write_at(0, file).map(|()| copy));

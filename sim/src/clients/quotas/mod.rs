@@ -116,7 +116,8 @@ impl<H: Host> Quotas<H> {
     /// Sets the quota of `prefix` through a random member, and records the change for the oracles. Returns `None`
     /// unless the change is acknowledged.
     async fn change(&self, prefix: &'static str, limits: QuotaLimits) -> Option<()> {
-        let (world, member) = (&self.world, self.world.anywhere(&self.rng)?);
+        let world = &self.world;
+        let member = self.world.anywhere(&self.rng)?;
         let mut number = 0;
         let request = |handle| {
             world.probe.event(|| Event::Fault { member, text: format!("quota of {prefix:?}: {limits:?}") });
@@ -138,7 +139,8 @@ impl<H: Host> Quotas<H> {
 
     /// Sets the quota of `STEADY`, and then sends about twice as many puts as it allows, in bursts to random members.
     async fn fill(&self) {
-        let (keys, burst) = (self.rng.log_between(2, 100), self.rng.between(2, 24));
+        let keys = self.rng.log_between(2, 100);
+        let burst = self.rng.between(2, 24);
         let limits = self.limits(keys, keys * 70);
         while self.change(STEADY, limits).await.is_none() && self.world.host.now() < self.calm_from {
             self.world.host.sleep(self.calm_from / 32).await;
@@ -162,8 +164,8 @@ impl<H: Host> Quotas<H> {
         }
         let process = world.process(member);
         let handle = world.handle(member)?;
-        let (id, knows_quota) =
-            (handle.header().member, internals::quotas(&handle).iter().any(|quota| quota.0 == STEADY));
+        let id = handle.header().member;
+        let knows_quota = internals::quotas(&handle).iter().any(|quota| quota.0 == STEADY);
         drop(handle);
         let has_quota = {
             let bound = &mut lock(&self.record).bound;

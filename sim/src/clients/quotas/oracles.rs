@@ -101,7 +101,8 @@ impl Record {
     }
 
     fn explains(&self, op: &Op, message: &str) -> bool {
-        let (puts, end) = (Writes::of(&op.call).puts, op.end.unwrap_or(op.start).0);
+        let puts = Writes::of(&op.call).puts;
+        let end = op.end.unwrap_or(op.start).0;
         let is_named = |(limit, unit): (Option<u64>, &str)| {
             limit.is_some_and(|limit| message.contains(&format!(" of {limit} {unit} are used")))
         };
@@ -145,7 +146,8 @@ fn sum(keys: &BTreeMap<Bytes, [u64; 2]>, counts: impl Fn(&Bytes) -> bool) -> [u6
 impl<H: Host> Quotas<H> {
     /// Runs the quota oracles at growing intervals, until `end` or the run's first failure.
     pub(super) async fn judge(&self, end: Micros) {
-        let (world, mut judged) = (&self.world, BTreeSet::new());
+        let world = &self.world;
+        let mut judged = BTreeSet::new();
         while world.host.now() < end && world.failures().is_empty() {
             for member in world.living().into_iter().filter(|member| world.has_sound_data(*member)) {
                 let fault = self.judge_member(member).err();
@@ -183,14 +185,15 @@ impl<H: Host> Quotas<H> {
         let Some((handle, tables)) = world.handle(member).zip(world.copy_of_tables(member)) else {
             return Ok(());
         };
-        let (index, stored) = (applied_index(&tables), quota_rows(&tables)?);
+        let index = applied_index(&tables);
+        let stored = quota_rows(&tables)?;
         let fail = |rule: &str, text: String| {
             world.fail(format!("quota/{rule} at {}: member {member}, index {index}: {text}", world.time()));
         };
         let limits_of = |prefix: &str| stored.get(prefix.as_bytes()).copied().unwrap_or(NO_LIMITS);
         for prefix in TIGHT.into_iter().chain(LOOSE).chain([STEADY]) {
-            let (found, possible) =
-                (limits_of(prefix), record.possible(prefix, now, |done| done.index <= index));
+            let found = limits_of(prefix);
+            let possible = record.possible(prefix, now, |done| done.index <= index);
             if !possible.contains(&NO_LIMITS) {
                 judge::judged!("quota/kept");
             }
@@ -199,7 +202,8 @@ impl<H: Host> Quotas<H> {
             }
         }
         let Some(compacted) = finished_compaction(&tables) else { return Ok(()) };
-        let (keys, members) = (use_by_key(&tables, &compacted)?, world.addresses().len() as u64);
+        let keys = use_by_key(&tables, &compacted)?;
+        let members = world.addresses().len() as u64;
         record.settle(world, |key| keys.contains_key(key));
         // Deletions are never rejected, so tombstones don't count here.
         let admitted = sum(&use_by_key(&tables, &[u8::MAX])?, |key| record.admitted.contains(key));
@@ -216,14 +220,16 @@ impl<H: Host> Quotas<H> {
             }
         }
         // While entries are being applied, the usage counters are ahead of the backend rows.
-        let (status, may_be_held) = (handle.status(), world.has(Extra::Holds) && now <= self.calm_from);
+        let status = handle.status();
+        let may_be_held = world.has(Extra::Holds) && now <= self.calm_from;
         if !Excuse::ChangingUse
             .applies(may_be_held || status.applied.0 != index || status.committed.0 > index)
         {
             let with_use = |(prefix, limits): (&Bytes, &QuotaLimits)| {
                 (prefix.clone(), *limits, sum(&keys, |key| key.starts_with(prefix)))
             };
-            let (found, expected) = (internals::quotas(&handle), Vec::from_iter(stored.iter().map(with_use)));
+            let found = internals::quotas(&handle);
+            let expected = Vec::from_iter(stored.iter().map(with_use));
             if !expected.is_empty() {
                 judge::judged!("quota/used");
             }

@@ -192,7 +192,8 @@ impl<H: Host> Bucket<H> {
 
     /// Deletes the stored delta or snapshot `name` if `deletes` is set, and otherwise corrupts it.
     pub fn harm(&self, name: &str, deletes: bool) {
-        let (mut notes, mut objects) = (self.notes(), self.objects.objects());
+        let mut notes = self.notes();
+        let mut objects = self.objects.objects();
         notes.harmed.extend(timeline_of(name));
         if let Some(bytes) = objects.remove(name).filter(|_| !deletes) {
             objects.insert(name.to_owned(), self.damage(&bytes));
@@ -248,7 +249,8 @@ impl<H: Host> Bucket<H> {
 
     /// Returns a copy of `bytes` that has one bit flipped or is truncated.
     fn damage(&self, bytes: &Bytes) -> Bytes {
-        let (mut bytes, at) = (bytes.to_vec(), self.rng.below(bytes.len() as u64) as usize);
+        let mut bytes = bytes.to_vec();
+        let at = self.rng.below(bytes.len() as u64) as usize;
         if self.rng.chance(300_000) {
             bytes.truncate(at);
         } else {
@@ -308,7 +310,8 @@ impl<H: Host> Access<H> {
         let this = self.clone();
         Box::pin(async move {
             let (reply, done) = oneshot::channel();
-            let (host, there) = (this.bucket.host.clone(), this.clone());
+            let host = this.bucket.host.clone();
+            let there = this.clone();
             host.at(this.arrival(), Box::new(move || drop(reply.send(there.serve(act)))));
             let done = done.await.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionAborted.into()));
             host.sleep_until(this.arrival()).await;
@@ -332,7 +335,9 @@ impl<H: Host> Access<H> {
     /// Traces that an object is about to be added or removed, and records a violation if its timeline belongs to
     /// another cluster.
     fn change(&self, verb: &'static str, name: &str) {
-        let (bucket, member, cluster) = (&self.bucket, self.member, self.bucket.cluster);
+        let bucket = &self.bucket;
+        let member = self.member;
+        let cluster = self.bucket.cluster;
         bucket.probe.fold(name.as_bytes());
         bucket
             .probe
@@ -389,7 +394,8 @@ impl<H: Host> Access<H> {
 
 impl<H: Host> ArchiveStore for Access<H> {
     fn list<'a>(&'a self, dir: &'a str, after: &'a str, limit: usize) -> Call<'a, Vec<Listed>> {
-        let (dir, after) = (dir.to_owned(), after.to_owned());
+        let dir = dir.to_owned();
+        let after = after.to_owned();
         let listing = self.call(move |this| {
             let listed = at_once(this.bucket.objects.list(&dir, &after, limit))?;
             if listed.iter().any(|listed| listed.name.contains("/deltas/")) {

@@ -79,7 +79,8 @@ impl<H: Host> Net<H> {
         is_append: bool,
     ) {
         // The place in the queue is taken now, because spawned tasks may start in any order.
-        let (net, (transmitted, this_append)) = (self.clone(), oneshot::channel());
+        let net = self.clone();
+        let (transmitted, this_append) = oneshot::channel();
         let previous = match &mut self.lock().narrow {
             Some(narrow) if is_append => narrow.last_append.replace(this_append),
             _ => None,

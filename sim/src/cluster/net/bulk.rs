@@ -59,7 +59,9 @@ impl<H: Host> Net<H> {
         }
         // A duplicate stands for a snapshot that its sender believed lost and sent again.
         if !lost && self.rng.chance(link.twice) {
-            let (net, sent, again) = (self.clone(), self.host.now(), transfer.clone());
+            let net = self.clone();
+            let sent = self.host.now();
+            let again = transfer.clone();
             let at = sent + self.delay(link) + transfer.span();
             let arrive = move || {
                 if !net.lock().has_lost(from, to, sent) {
@@ -78,7 +80,8 @@ impl<H: Host> Net<H> {
     /// Delivers a snapshot after `delay` plus its transmission time, unless it is lost, and reports success or failure
     /// to the sender.
     pub(super) fn carry_bulk(&self, transfer: Transfer, delay: Micros) {
-        let (net, sent) = (self.clone(), self.host.now());
+        let net = self.clone();
+        let sent = self.host.now();
         let at = sent + delay + transfer.span();
         let act = move || {
             let Transfer { from, to, number, .. } = transfer;

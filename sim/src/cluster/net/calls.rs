@@ -75,7 +75,8 @@ impl<H: Host> Net<H> {
         if let Some(dialer) = self.dialer(from) {
             return internals::fetch_absence(&dialer, urls, cluster, id).await;
         }
-        let (net, to) = (self.clone(), self.listener(urls)?);
+        let net = self.clone();
+        let to = self.listener(urls)?;
         let answer = self.request(from, to, RESPONSE_TIMEOUT, move |served| {
             let is_ours = served.cluster().0 == cluster;
             let peers = net.lock().endpoints.get(&to).map(|end| Arc::clone(&end.peers));

@@ -65,7 +65,8 @@ impl<H: Host> Net<H> {
     /// afterwards its peers find that `address` refuses connections.
     pub(super) fn refuse_at(&self, address: Address, id: NodeId) {
         // Three trips: the end of the stream, the attempt to reconnect, and its refusal.
-        let (net, noticed) = (self.clone(), self.host.now() + 3 * self.usual().delay.1);
+        let net = self.clone();
+        let noticed = self.host.now() + 3 * self.usual().delay.1;
         self.lock().refuses_from.insert(address, noticed);
         let report = move || {
             let peers: Vec<Address> = net.lock().endpoints.keys().copied().collect();

@@ -240,7 +240,8 @@ impl<H: Host> Net<H> {
         on_message: OnMessage,
         moments: Moments,
     ) -> Self {
-        let (inner, transports) = (Mutex::new(Inner { usual, ..Inner::default() }), OnceLock::new());
+        let inner = Mutex::new(Inner { usual, ..Inner::default() });
+        let transports = OnceLock::new();
         Self(Arc::new(Shared { host, rng, probe, on_message, moments, inner, transports }))
     }
 
@@ -267,7 +268,8 @@ impl<H: Host> Net<H> {
         let link = inner.links.entry((from, to)).or_insert(usual);
         let was_cut = link.cut;
         change(link);
-        let (healed, goes_on) = (was_cut && !link.cut, !link.held);
+        let healed = was_cut && !link.cut;
+        let goes_on = !link.held;
         let is_cut = !was_cut && link.cut;
         if healed {
             inner.healed.insert((from, to), now);
@@ -305,7 +307,8 @@ impl<H: Host> Net<H> {
     }
 
     fn carry(&self, from: Address, to: Address, number: u64, bytes: Vec<u8>, delay: Micros) {
-        let (net, sent) = (self.clone(), self.host.now());
+        let net = self.clone();
+        let sent = self.host.now();
         let arrive = move || {
             if net.lock().has_lost(from, to, sent) {
                 return net.probe.lost(number);
@@ -347,7 +350,8 @@ impl<H: Host> Net<H> {
     /// dropped if the network heals first.
     fn echo(&self, link: Link, arrive: impl FnOnce(&Self) + Send + 'static) {
         if self.rng.chance(link.echoes) {
-            let (net, sent) = (self.clone(), self.host.now());
+            let net = self.clone();
+            let sent = self.host.now();
             let again = move || {
                 if net.lock().calm_from.is_none_or(|calm| sent > calm) {
                     arrive(&net);
@@ -393,7 +397,8 @@ impl<H: Host> Net<H> {
         disk: MemDisk,
         clock: SimClock<H>,
     ) -> SimPeers<H> {
-        let (peers, observer) = (Peers::default(), self.lock().observer.clone());
+        let peers = Peers::default();
+        let observer = self.lock().observer.clone();
         let endpoint = Endpoint {
             process,
             ports,
@@ -410,7 +415,9 @@ impl<H: Host> Net<H> {
         self.lock().endpoints.insert(address, endpoint);
         self.lock().refuses_from.remove(&address);
         self.set_headroom(local.id, Headroom::Ample);
-        let (net, known, id) = (self.clone(), peers.clone(), local.id);
+        let net = self.clone();
+        let known = peers.clone();
+        let id = local.id;
         let mut peers = SimPeers {
             net: self.clone(),
             me: address,
@@ -495,7 +502,8 @@ impl<H: Host> Net<H> {
 
     /// Sends one Raft message over a link, which may lose, withhold, delay or duplicate it.
     fn send(&self, from: Address, to: Address, message: &Message, bytes: Vec<u8>) {
-        let (link, number) = (self.link(from, to), self.announce(from, to, message));
+        let link = self.link(from, to);
+        let number = self.announce(from, to, message);
         // A real connection never delivers twice. Messages that Raft must tolerate twice are duplicated anyway, but not a proposal, which
         // would be appended twice.
         let once = matches!(message.body, Body::Propose { .. });

@@ -137,8 +137,8 @@ impl<H: Host> RelayLink for Link<H> {
         if lane != Lane::Probes {
             net.probe.count("relay: call relayed");
         }
-        let ((reply, replied), request) =
-            (oneshot::channel(), request.map(|body| self.pipe(*from, self.to, body)));
+        let (reply, replied) = oneshot::channel();
+        let request = request.map(|body| self.pipe(*from, self.to, body));
         net.host.spawn(Process::WORLD, Box::pin(Self::clone(&self).exchange(lane, request, reply)));
         Box::pin(async move { replied.await.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionReset.into())) })
     }
@@ -156,7 +156,8 @@ impl<H: Host> Link<H> {
     /// Waits until `bytes` bytes have travelled from `from` to `to`. Returns `None` if the link stays down for so long
     /// that the connection breaks.
     async fn cross(&self, from: Address, to: Address, bytes: usize) -> Option<()> {
-        let (net, began) = (&self.links.net, self.links.net.host.now());
+        let net = &self.links.net;
+        let began = self.links.net.host.now();
         while net.link(from, to).cut || net.link(from, to).held {
             net.host.sleep(RETRANSMIT_EVERY).await;
             if net.host.now() - began >= self.links.breaks_after {
@@ -175,7 +176,9 @@ impl<H: Host> Link<H> {
         request: Request<Body>,
         mut reply: oneshot::Sender<io::Result<Response<Body>>>,
     ) {
-        let (net, from, to) = (&self.links.net, self.links.from, self.to);
+        let net = &self.links.net;
+        let from = self.links.from;
+        let to = self.to;
         // A connection can't be opened or kept open unless the reverse link works too.
         let (Some(()), Some(())) = (self.cross(to, from, 0).await, self.cross(from, to, 0).await) else {
             return;
@@ -185,7 +188,8 @@ impl<H: Host> Link<H> {
         let Some((process, serve)) = found.filter(|_| !reply.is_closed()) else {
             return drop(reply.send(Err(io::ErrorKind::NotConnected.into())));
         };
-        let ((mut respond, responded), link) = (oneshot::channel(), self.clone());
+        let (mut respond, responded) = oneshot::channel();
+        let link = self.clone();
         let serving = async move {
             let response = tokio::select! { biased; () = respond.closed() => return, response = serve(request) => response };
             drop(respond.send(response.map(|body| link.pipe(to, from, body))));
@@ -209,7 +213,8 @@ impl<H: Host> Link<H> {
 
     /// Pings the peer periodically, and returns when a ping finds that the connection is broken.
     async fn breaks(&self) {
-        let (from, to) = (self.links.from, self.to);
+        let from = self.links.from;
+        let to = self.to;
         loop {
             self.links.net.host.sleep(self.links.breaks_after).await;
             if self.cross(from, to, 0).await.and(self.cross(to, from, 0).await).is_none() {
@@ -221,7 +226,8 @@ impl<H: Host> Link<H> {
     /// Streams `body` over the link, and returns the body that the receiver at `to` reads. The source is read in the
     /// process at `from`, so the returned body fails if that process exits first.
     fn pipe(&self, from: Address, to: Address, mut body: Body) -> Body {
-        let (link, (sender, receiver)) = (self.clone(), mpsc::channel(WINDOW_FRAMES));
+        let link = self.clone();
+        let (sender, receiver) = mpsc::channel(WINDOW_FRAMES);
         let pump = async move {
             loop {
                 let frame = tokio::select! {
@@ -231,10 +237,8 @@ impl<H: Host> Link<H> {
                     () = link.breaks() => return,
                 };
                 let Ok(frame) = frame.transpose() else { return };
-                let (bytes, is_last) = (
-                    frame.as_ref().and_then(|frame| frame.data_ref()).map_or(0, |data| data.len()),
-                    frame.is_none(),
-                );
+                let bytes = frame.as_ref().and_then(|frame| frame.data_ref()).map_or(0, |data| data.len());
+                let is_last = frame.is_none();
                 if link.cross(from, to, bytes).await.is_none() || sender.send(frame).await.is_err() || is_last
                 {
                     return;

@@ -183,7 +183,8 @@ impl<H: Host> World<H> {
             return;
         }
         shocks.left -= 1;
-        let (point, done) = (shocks.point(operations(&shocks.rng)), slot.disk.operations());
+        let point = shocks.point(operations(&shocks.rng));
+        let done = slot.disk.operations();
         match point {
             Point::Operation(after) => slot.disk.crash_at(done + after),
             Point::Error(after, errno) => slot.disk.fail_at(done + after, errno),

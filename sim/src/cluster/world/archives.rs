@@ -75,7 +75,8 @@ impl<H: Host> World<H> {
         if slot.excused {
             bucket.allow_log_gap(address, None);
         }
-        let (archive, replaced) = (bucket.archive(address), bucket.clone());
+        let archive = bucket.archive(address);
+        let replaced = bucket.clone();
         backend.archiving(Archiving {
             archive,
             took: Arc::new(move |tables, batch, index| bucket.took(tables, batch, index)),

@@ -24,7 +24,8 @@ impl<H: Host> World<H> {
     /// exits. Does nothing without `Extra::Audits`.
     pub(super) fn keep_auditing(&self, address: Address) {
         let Some(process) = self.process(address).filter(|_| self.has(Extra::Audits)) else { return };
-        let (world, rng) = (self.clone(), Rng::of(self.seed ^ self.host.now(), "audits"));
+        let world = self.clone();
+        let rng = Rng::of(self.seed ^ self.host.now(), "audits");
         let audits = async move {
             loop {
                 world.audit(address);

@@ -52,7 +52,8 @@ impl<H: Host> World<H> {
         };
         // Use another generator, so that its members don't draw request ids that are already in their logs.
         let rng = Rng::of(self.seed ^ self.host.now(), "beside");
-        let (hasher, planned_loss) = (self.hasher.clone(), self.planned_loss.clone());
+        let hasher = self.hasher.clone();
+        let planned_loss = self.planned_loss.clone();
         Self { hasher, planned_loss, rng, ..self.with_same_checks(knobs, self.seed, None) }
     }
 
@@ -115,7 +116,9 @@ impl<H: Host> World<H> {
         let founders =
             Roster::initial(&cluster, &token).map_err(|error| Fault::Refused(error.to_string()))?;
         let me = founders.members().find(|member| member.name == name(address)).map(|member| member.id);
-        let (disk, tables, me) = (MemDisk::new(), MemBackend::new(), me.unwrap_or_default());
+        let disk = MemDisk::new();
+        let tables = MemBackend::new();
+        let me = me.unwrap_or_default();
         let member = NewMember { data: DATA.into(), wal: None, founders, me, bump };
         let restore =
             |disk: &MemDisk, tables: &MemBackend| make_member(disk, &member, backup, |_| Ok(tables.clone()));
@@ -271,7 +274,9 @@ impl<H: Host> World<H> {
     pub fn mount(&self, address: Address, kept: Unmounted) {
         let Unmounted { disk, tables, excused } = kept;
         self.slot(address, |slot| {
-            (slot.disk, slot.tables, slot.excused) = (disk, tables, excused);
+            slot.disk = disk;
+            slot.tables = tables;
+            slot.excused = excused;
             slot.unmounted = false;
         });
     }

@@ -60,7 +60,8 @@ impl<H: Host> World<H> {
     pub(super) fn options(&self, address: Address, slot: &Slot<H>, no_quota: bool) -> MemberOptions {
         let knobs = &self.knobs;
         let election_ms = knobs.tick_ms * knobs.election_ticks;
-        let (cluster, existing) = (slot.cluster.clone(), slot.existing);
+        let cluster = slot.cluster.clone();
+        let existing = slot.existing;
         let flags = slot.flags.unwrap_or_else(|| knobs.flags());
         let port = slot.ports.last().copied().unwrap_or(PEER_PORT);
         let client_port = if knobs.two_client_urls && slot.incarnation % 2 == 1 { 4001 } else { 2379 };

@@ -18,7 +18,9 @@ use crate::{
 impl<H: Host> World<H> {
     /// Returns the callback that records the backend writes of `member` in the run's ledger of rows.
     pub(super) fn on_rows(&self, member: Address) -> OnWrites {
-        let (ledger, host, net) = (self.ledger.clone(), self.host.clone(), self.net.clone());
+        let ledger = self.ledger.clone();
+        let host = self.host.clone();
+        let net = self.net.clone();
         let occasions = self.occasions.clone();
         Arc::new(move |indices, writes| {
             if writes.iter().any(|write| matches!(write, Write::Put(Table::Auth, ..))) {

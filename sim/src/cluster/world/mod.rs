@@ -214,7 +214,9 @@ impl<H: Host> World<H> {
             pauses: pauses::Pauses::default(),
         };
         let state = Arc::new(Mutex::new(state));
-        let (seen, clock, events) = (state.clone(), host.clone(), probe.clone());
+        let seen = state.clone();
+        let clock = host.clone();
+        let events = probe.clone();
         let ledger = Arc::<Mutex<check::ledger::Ledger>>::default();
         let proposals = ledger.clone();
         let on_message = move |message: &Message| {
@@ -521,7 +523,8 @@ impl<H: Host> World<H> {
             self.note_repair(address);
             self.note_recovered_log(address);
             self.follow_start(address);
-            let (world, process) = (self.clone(), runtime.process);
+            let world = self.clone();
+            let process = runtime.process;
             self.host.spawn(process, Box::pin(async move { world.live(address, runtime, options).await }));
         }
     }
@@ -540,7 +543,8 @@ impl<H: Host> World<H> {
         self.note_initial_config(address, &handle);
         self.observe(address, &handle);
         self.net.serve(address, Arc::new(Peer(handle.clone())));
-        let (serving, (stop, asked)) = (self.open_endpoint(address, &handle), oneshot::channel());
+        let serving = self.open_endpoint(address, &handle);
+        let (stop, asked) = oneshot::channel();
         self.slot(address, |slot| {
             slot.id = Some(id);
             slot.up = Some(handle.clone());

@@ -28,7 +28,8 @@ impl<H: Host> World<H> {
         if founds {
             let mut voters: Vec<u64> = handle.members().iter().map(|member| member.id.0).collect();
             voters.sort_unstable();
-            let (at, node) = (self.time(), handle.header().member.0);
+            let at = self.time();
+            let node = handle.header().member.0;
             let config = Configuration { voters, ..Configuration::default() };
             self.record(|history| history.configs.push(ConfigFact { at, node, index: 0, config }));
         }
@@ -40,7 +41,8 @@ impl<H: Host> World<H> {
         loop {
             let now = *leader.borrow_and_update();
             let header = handle.header();
-            let (term, leads) = (header.term.0, now == Some(header.member));
+            let term = header.term.0;
+            let leads = now == Some(header.member);
             self.probe.fold(&[address as u8, leads.into()]);
             if now.is_some() {
                 self.probe.event(|| Event::Lead { member: address, term, leads });
@@ -118,7 +120,9 @@ impl<H: Host> World<H> {
                 return self.fail(format!("oracle/blind: the snapshot of member {address}: {fault}"));
             }
         };
-        let (at, hash, revision) = (self.time(), None, None);
+        let at = self.time();
+        let hash = None;
+        let revision = None;
         let applied = Applied { at, node, incarnation, index, term, hash, revision, snapshot: true };
         self.record(|history| history.applied.push(applied));
     }
@@ -186,7 +190,9 @@ impl<H: Host> World<H> {
         let had_log = is_sound && self.id(address).is_some() && !is_provisional(&disk);
         match recover(disk, &tables, self.knobs.segment_bytes) {
             Ok(Some(mut boot)) => {
-                (boot.at, boot.incarnation, boot.forgets) = (self.time(), incarnation, forgets);
+                boot.at = self.time();
+                boot.incarnation = incarnation;
+                boot.forgets = forgets;
                 self.record(|history| order::push_boot(history, boot));
             }
             Ok(None) if had_log => self.fail(format!("disk/restart: the WAL of member {address} is gone")),
@@ -207,7 +213,8 @@ pub(super) fn check_campaign<H: Host>(state: &Mutex<State<H>>, message: &Message
     }
     let Some(handle) = sender(state, message) else { return };
     let status = handle.status();
-    let (committed, applied) = (status.committed.0, status.applied.0);
+    let committed = status.committed.0;
+    let applied = status.applied.0;
     let mut state = lock(state);
     let wrong = check::raft::unapplied(message.from, committed, applied, &state.history.configs);
     state.failures.extend(wrong);

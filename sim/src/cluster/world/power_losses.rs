@@ -132,7 +132,8 @@ impl<H: Host> World<H> {
         tables: &MemBackend,
         restore: impl Fn(&MemDisk, &MemBackend) -> Result<(), Fault>,
     ) {
-        let (paths, rng) = (Paths::new(DATA.as_ref(), None), Rng::of(self.seed, "power losses in a restore"));
+        let paths = Paths::new(DATA.as_ref(), None);
+        let rng = Rng::of(self.seed, "power losses in a restore");
         let (Ok(log), Ok(contents)) = (read_as_a_start(&disk.fork(), &paths, tables), Contents::of(tables))
         else {
             return self.fail(
@@ -140,7 +141,8 @@ impl<H: Host> World<H> {
             );
         };
         let judge = |operation: u64| {
-            let (copy, mut restored) = (MemDisk::new(), MemBackend::new());
+            let copy = MemDisk::new();
+            let mut restored = MemBackend::new();
             copy.crash_at(operation);
             let has_succeeded = restore(&copy, &restored).is_ok();
             copy.crash(|choices| if has_succeeded { 0 } else { rng.below(choices) });

@@ -35,8 +35,10 @@ impl<H: Host> World<H> {
         let Some(((disk, tables, clock), Some(options), founds, forgets)) = found.flatten() else {
             return Excuse::WithoutDisk.count();
         };
-        let (node, paths) = (handle.header().member.0, Paths::new(DATA.as_ref(), None));
-        let (mut wal, mut log) = (DurableWal::new(paths.wal.clone()), DurableLog::default());
+        let node = handle.header().member.0;
+        let paths = Paths::new(DATA.as_ref(), None);
+        let mut wal = DurableWal::new(paths.wal.clone());
+        let mut log = DurableLog::default();
         wal.dir_synced(&disk).into_iter().for_each(|record| log.take(record));
         if let Some(why) = wal.undecodable()
             && !Excuse::RecoveryDamaged.applies(self.is_damaged(address))

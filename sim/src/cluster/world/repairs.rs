@@ -55,7 +55,8 @@ impl<H: Host> World<H> {
     /// Returns the options for consistency checks, scrubbing and self-repair that all members use. They are drawn from
     /// the seed, and are not part of the plan.
     pub(crate) fn integrity(&self) -> IntegrityOptions {
-        let (rng, mut options) = (Rng::of(self.seed, "integrity"), IntegrityOptions::default());
+        let rng = Rng::of(self.seed, "integrity");
+        let mut options = IntegrityOptions::default();
         options.repair = rng.chance(850_000);
         options.repair_window = Duration::from_secs(5);
         if rng.chance(700_000) {
@@ -124,7 +125,9 @@ impl<H: Host> World<H> {
                 "repair/promises: the log of member {address} can't be read after its repair"
             ));
         };
-        (boot.at, boot.incarnation, boot.forgets) = (self.time(), incarnation, true);
+        boot.at = self.time();
+        boot.incarnation = incarnation;
+        boot.forgets = true;
         if !boot.is_repaired() {
             self.fail(format!(
                 "repair/promises: member {address} is repaired, and may vote again in term {}",

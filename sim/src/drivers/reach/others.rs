@@ -26,7 +26,8 @@ impl Options {
     /// output, and an added field automatically needs coverage.
     pub fn of_v2(request: &Request) -> Self {
         let method = if request.wait { "v2 Watch".into() } else { format!("v2 {:?}", request.method) };
-        let (sent, unset) = (format!("{request:?}"), format!("{:?}", Request::default()));
+        let sent = format!("{request:?}");
+        let unset = format!("{:?}", Request::default());
         let fields = unset.trim_start_matches("Request { ").trim_end_matches(" }").split(", ");
         let options = fields.filter_map(|field| {
             let (name, _) = field.split_once(':')?;
@@ -92,7 +93,8 @@ pub(super) fn proxied(Item { name, .. }: Item) -> Option<Item> {
 
 /// Returns the coverage items for all v2 options, metadata keys and quota options that clients can send.
 pub(super) fn items() -> impl Iterator<Item = Item> {
-    let (mut watch, envelope) = (Request::default(), tonic::Request::new(()));
+    let mut watch = Request::default();
+    let envelope = tonic::Request::new(());
     watch.wait = true;
     let methods = [Method::Get, Method::Put, Method::Post, Method::Delete, Method::Sync];
     let rest = [

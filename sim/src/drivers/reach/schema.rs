@@ -109,7 +109,8 @@ impl Schema {
     pub fn items_of(&self, method: &str, request: &[u8]) -> BTreeSet<Item> {
         let found = self.methods.iter().find(|(_, known)| known.name().eq_ignore_ascii_case(method));
         let (service, method) = found.expect("clients call the methods of proto/");
-        let (name, mut items) = (format!("{service}.{}", method.name()), BTreeSet::new());
+        let name = format!("{service}.{}", method.name());
+        let mut items = BTreeSet::new();
         self.present(&name, &self.messages[method.input_type()], request, &mut items)
             .expect("prost encoded it");
         items.insert(Item { name, kind: Kind::Method });

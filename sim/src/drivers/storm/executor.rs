@@ -214,7 +214,8 @@ impl Executor {
         main: impl Future<Output = T> + Send + 'static,
     ) -> Option<T> {
         let done = self.start_main(main);
-        let (mut ready, mut due) = (Priorities::new(rng.clone()), Vec::new());
+        let mut ready = Priorities::new(rng.clone());
+        let mut due = Vec::new();
         loop {
             if let Some(result) = lock(&done).take() {
                 return Some(result);

@@ -29,7 +29,8 @@ const DEMOTIONS_MAX: usize = 16;
 
 impl<T> Priorities<T> {
     pub fn new(rng: Rng) -> Self {
-        let (salt, changes) = (rng.bits(), rng.log_between(1_000, 100_000) as u32);
+        let salt = rng.bits();
+        let changes = rng.log_between(1_000, 100_000) as u32;
         Self { rng, salt, changes, demoted: BTreeMap::new(), steps: 0, last: None, ready: Vec::new() }
     }
 
@@ -54,7 +55,8 @@ impl<T> Priorities<T> {
             }
             return None;
         };
-        (self.steps, self.last) = (self.steps + 1, Some(number));
+        self.steps += 1;
+        self.last = Some(number);
         if self.rng.chance(self.changes) {
             self.demoted.insert(number, self.steps);
         }

@@ -40,7 +40,8 @@ const OPTIONS: [(Extra, u32); 14] = [
 /// `has_faults` is false, only the client load runs.
 pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bool) -> Scenario {
     let knobs = settings(rng, usual);
-    let (begin, calm_from) = (knobs.first_leader_by(), rng.between(3 * SECOND, 8 * SECOND));
+    let begin = knobs.first_leader_by();
+    let calm_from = rng.between(3 * SECOND, 8 * SECOND);
     let span = calm_from - begin;
     let who = Who::At(rng.between(1, knobs.members.into()) as Address);
     let load = Fault::Rush { who, pause: span / 50, span, looks: true, leases: rng.chance(200_000) };

@@ -91,7 +91,8 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
         slow_rows(rng, &mut plan.knobs);
     } else if has_faults && rng.chance(if feature == Feature::Leases { 200_000 } else { 40_000 }) {
         // Backups overlap with each other, and with the clients' writes.
-        let (start, pause) = (plan.calm_from - busy, rng.between(busy / 16, busy / 2));
+        let start = plan.calm_from - busy;
+        let pause = rng.between(busy / 16, busy / 2);
         let backup =
             |pause| Timed { at: start + rng.below(busy), what: Fault::Backup { who: Who::Leader, pause } };
         plan.faults.extend([pause, pause, 1].map(backup));

@@ -171,7 +171,8 @@ fn draw(
 /// Adds copies of some single-member `faults` that target other members, up to all of them. At run time, the nemesis
 /// still limits which members' disks may be damaged.
 pub(super) fn spread(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, faults: &mut Vec<Timed<Fault>>) {
-    let (rate, mut more) = (*rng.pick(&[0, 50_000, 200_000, 500_000]), Vec::new());
+    let rate = *rng.pick(&[0, 50_000, 200_000, 500_000]);
+    let mut more = Vec::new();
     for Timed { at, what } in
         faults.iter().filter(|fault| !matches!(fault.what, Fault::Rush { .. }) && rng.chance(rate))
     {
@@ -199,7 +200,8 @@ fn following(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, usual
 /// Draws one to three faults that follow `first` on the same member. Each begins during the previous fault or shortly
 /// after its end.
 fn follow_ups(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, first: &Timed<Fault>) -> Vec<Timed<Fault>> {
-    let (mut at, mut span) = (first.at, first.what.span());
+    let mut at = first.at;
+    let mut span = first.what.span();
     let next = |_| {
         at += if rng.chance(300_000) { rng.below(span) } else { span } + rng.log_between(2, mix.election);
         let what = following(rng, knobs, mix, Who::Struck, &FOLLOWING);
@@ -221,7 +223,8 @@ fn burst(rng: &Rng, mix: &FaultMix, who: Who) -> Fault {
 }
 
 fn burst_for(rng: &Rng, who: Who, span: Micros) -> Fault {
-    let (looks, leases) = (rng.chance(500_000), rng.chance(200_000));
+    let looks = rng.chance(500_000);
+    let leases = rng.chance(200_000);
     Fault::Rush { who, pause: rng.log_between(span / 60, span / 8), span, looks, leases }
 }
 
@@ -257,7 +260,8 @@ fn simultaneous(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -
         17 | 18 => vec![trap(rng, knobs, mix)],
         19 | 20 => seesaw(rng, mix),
         21 => {
-            let (low, high) = (rng.log_between(MS, SECOND), rng.log_between(10 * MS, 12 * SECOND));
+            let low = rng.log_between(MS, SECOND);
+            let high = rng.log_between(10 * MS, 12 * SECOND);
             let span = mix.span(rng).max(2 * high);
             let slow = |n| Fault::SlowDisk { who: Who::At(n), sync: (low.min(high), high), span };
             (1..=knobs.members).filter(|_| rng.chance(750_000)).map(slow).collect()
@@ -278,10 +282,8 @@ fn simultaneous(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -
         33 => lagging_follower(rng, knobs, mix),
         36 => vec![Fault::LoseTables { who: who(rng, knobs), down: mix.down(rng, 2 * SECOND) }],
         37 => {
-            let (rounds, up) = (
-                rng.log_between(2, 15) as u8,
-                mix.fit(rng, rng.log_between(mix.election / 8, 3 * mix.election)),
-            );
+            let rounds = rng.log_between(2, 15) as u8;
+            let up = mix.fit(rng, rng.log_between(mix.election / 8, 3 * mix.election));
             let fault = Fault::CrashLoop { who: who(rng, knobs), rounds, up };
             vec![burst_during(rng, mix, &fault), fault]
         }
@@ -299,8 +301,10 @@ fn simultaneous(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -
 
 /// Draws a fault that corrupts data on a member's disk: bit rot or a misdirected write.
 fn damage(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Fault {
-    let (who, down) = (who(rng, knobs), mix.down(rng, 2 * SECOND));
-    let (one, other) = (rng.below(1 << 20), rng.below(1 << 20));
+    let who = who(rng, knobs);
+    let down = mix.down(rng, 2 * SECOND);
+    let one = rng.below(1 << 20);
+    let other = rng.below(1 << 20);
     if rng.chance(300_000) {
         return Fault::Misdirect { who, from: one, to: other, down };
     }
@@ -424,8 +428,9 @@ fn lagging_follower(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Vec<F
 /// Draws a request burst that renews a lease, and a pause, isolation or disk stall of the leader that may outlast the
 /// lease's TTL. Meanwhile the lease is renewed at other members.
 fn leader_outage(rng: &Rng, mix: &FaultMix) -> Vec<Timed<Fault>> {
-    let (who, after, span) =
-        (Who::Leader, mix.fit(rng, rng.log_between(300 * MS, 3 * SECOND)), rng.between(SECOND, 9 * SECOND));
+    let who = Who::Leader;
+    let after = mix.fit(rng, rng.log_between(300 * MS, 3 * SECOND));
+    let span = rng.between(SECOND, 9 * SECOND);
     let what = match rng.below(5) {
         0..3 => Fault::Pause { who, span },
         3 => Fault::Isolate { who, inbound: true, outbound: true, span },

@@ -280,7 +280,8 @@ fn threads(rng: &Rng, knobs: &mut ClusterSettings) {
 fn slow_rows(rng: &Rng, knobs: &mut ClusterSettings) {
     knobs.read = rng.between(knobs.election() / 400, knobs.election() / 100);
     let tuning = &mut knobs.tuning;
-    (tuning.values_bytes_max, tuning.unread_bytes_max) = (1, 1);
+    tuning.values_bytes_max = 1;
+    tuning.unread_bytes_max = 1;
     tuning.chunk_keys_max = tuning.chunk_keys_max.min(4);
 }
 

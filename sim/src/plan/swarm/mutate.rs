@@ -97,7 +97,9 @@ mod tests {
 
     #[test]
     fn mutants_differ_stay_bounded_and_round_trip_through_json() {
-        let (rng, mut scenario, mut changed) = (Rng::of(1, "mutants"), Swarm::default().tiny(1), 0);
+        let rng = Rng::of(1, "mutants");
+        let mut scenario = Swarm::default().tiny(1);
+        let mut changed = 0;
         for _ in 0..500 {
             let mutant = mutate(&rng, scenario.clone());
             changed += u32::from(mutant != scenario);

@@ -29,7 +29,8 @@ pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: ClusterSettings) -> 
         tuning: usual.tuning,
         ..dense::settings(rng, usual.clone())
     };
-    let (begin, who) = (knobs.first_leader_by(), Who::Follower);
+    let begin = knobs.first_leader_by();
+    let who = Who::Follower;
     let written = begin + 300 * MS;
     // With these writes, the log outgrows what the leader keeps for a follower, and what the WAL keeps.
     let burst = Fault::Rush { who: Who::Leader, pause: 8 * MS, span: 250 * MS, looks: false, leases: false };

@@ -60,14 +60,16 @@ fn shrink_limits(rng: &Rng, knobs: &mut ClusterSettings) {
     let tick_ms = *rng.pick(&[20, 50, 50]);
     let (low, high) = knobs.link.delay;
     knobs.link.delay = (low, (high * tick_ms / knobs.tick_ms).max(low));
-    (knobs.tick_ms, knobs.election_ticks) = (tick_ms, rng.between(5, 8));
+    knobs.tick_ms = tick_ms;
+    knobs.election_ticks = rng.between(5, 8);
     knobs.patience = rng.log_between(200_000, 4_000_000);
     knobs.token_ttl = knobs.token_ttl.min(2);
     knobs.lease_checkpoint_ms = rng.log_between(300, 3_000);
     knobs.compaction_pause_ms = *rng.pick(&[0, 1, 10, 100]);
     let often = || rng.chance(600_000);
     if often() {
-        (knobs.snapshot_entries, knobs.catchup_entries) = (rng.log_between(5, 30), rng.log_between(1, 8));
+        knobs.snapshot_entries = rng.log_between(5, 30);
+        knobs.catchup_entries = rng.log_between(1, 8);
         knobs.segment_bytes = rng.log_between(2_048, 8_192);
     }
     if often() {
@@ -80,7 +82,8 @@ fn shrink_limits(rng: &Rng, knobs: &mut ClusterSettings) {
         knobs.tuning.chunk_keys_max = rng.between(1, 2) as usize;
     }
     if often() {
-        (knobs.tuning.values_bytes_max, knobs.tuning.unread_bytes_max) = (1, 1);
+        knobs.tuning.values_bytes_max = 1;
+        knobs.tuning.unread_bytes_max = 1;
     }
     if rng.chance(100_000) {
         knobs.retention_ms = 1_000;

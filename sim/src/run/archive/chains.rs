@@ -32,7 +32,8 @@ fn list<H: Host>(bucket: &Bucket<H>) -> Vec<Listed> {
 
 /// Lists the objects in the store, except those that an injected fault has damaged.
 fn list_intact<H: Host>(bucket: &Bucket<H>) -> Vec<Listed> {
-    let (mut listing, notes) = (list(bucket), bucket.notes());
+    let mut listing = list(bucket);
+    let notes = bucket.notes();
     listing.retain(|listed| !notes.damaged.contains(&listed.name));
     listing
 }
@@ -40,7 +41,8 @@ fn list_intact<H: Host>(bucket: &Bucket<H>) -> Vec<Listed> {
 /// Returns the timelines written by the cluster that `bucket` belongs to, without the objects that an injected fault
 /// has damaged.
 pub(super) fn intact<H: Host>(bucket: &Bucket<H>) -> Vec<Timeline> {
-    let (mut listing, notes) = (list_intact(bucket), bucket.notes());
+    let mut listing = list_intact(bucket);
+    let notes = bucket.notes();
     let own = notes.owners.iter().filter(|(_, owner)| **owner == bucket.cluster);
     let own: Vec<String> = own.map(|(id, _)| id.to_string()).collect();
     listing.retain(|listed| own.iter().any(|id| listed.name.starts_with(id)));
@@ -55,7 +57,9 @@ pub(super) fn intact_chains<H: Host>(bucket: &Bucket<H>, timeline: &Timeline) ->
 /// Periodically compares the archive with its previous listing, and fails the run if retention has removed a restorable
 /// point too early. Also reports the violations that the simulated store has noticed. Never returns.
 pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) {
-    let (mut listing, mut removals, mut harms) = (Vec::new(), 0, 0);
+    let mut listing = Vec::new();
+    let mut removals = 0;
+    let mut harms = 0;
     loop {
         world.host.sleep(REMOVALS_EVERY).await;
         std::mem::take(&mut bucket.notes().violations).into_iter().for_each(|wrong| world.fail(wrong));
@@ -84,7 +88,8 @@ pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) 
 /// Returns the newest snapshot of `timeline` whose state is older than the retention period at `now`, by true time. A
 /// wall clock's error is allowed for only if it lasted at least half of the retention period.
 fn last_expired<H: Host>(bucket: &Bucket<H>, timeline: &Timeline, now: Micros) -> Option<SnapshotName> {
-    let (notes, retention) = (bucket.notes(), bucket.options.retention.as_micros() as Micros);
+    let notes = bucket.notes();
+    let retention = bucket.options.retention.as_micros() as Micros;
     let record = notes.owner(timeline.id);
     let has_lasted = |clock: &&WrongClock| clock.during.end - clock.during.start >= retention / 2;
     let lasting = record.wrong_clocks.iter().filter(has_lasted);

@@ -83,7 +83,8 @@ pub(super) fn restore_despite_damage<H: Host>(
 /// Returns the time of the last delta of `timeline` that a permanently lost member uploaded, or 0 if there is none.
 /// Such a member may still receive entries and reach the store, but it can't confirm the times in its deltas.
 fn uploaded_by_lost_until<H: Host>(world: &World<H>, bucket: &Bucket<H>, timeline: &Timeline) -> Micros {
-    let (living, notes) = (world.living(), bucket.notes());
+    let living = world.living();
+    let notes = bucket.notes();
     let last = timeline.deltas.iter().rfind(|name| {
         notes.writers.get(&name.to_string()).is_some_and(|(member, _)| !living.contains(member))
     });
@@ -123,7 +124,8 @@ impl Restoration {
     /// Restores `target` from `timeline` into an in-memory backend. The error is the message with which the restore
     /// command would reject it.
     pub fn of<H: Host>(bucket: &Bucket<H>, timeline: &Timeline, target: Target) -> Result<Self, String> {
-        let (disk, tables) = (MemDisk::new(), MemBackend::new());
+        let disk = MemDisk::new();
+        let tables = MemBackend::new();
         let report = Restore::new(&bucket.objects, timeline, target, &|_| {}).and_then(|restore| {
             let restored = restore
                 .with_keys(&keys::after_starts(0))
@@ -185,7 +187,9 @@ impl Restoration {
         members: Address,
         bump: u64,
     ) -> Result<Bucket<H>, String> {
-        let (paths, at, now) = (Paths::new(DATA.as_ref(), None), self.report.at, new.host.now());
+        let paths = Paths::new(DATA.as_ref(), None);
+        let at = self.report.at;
+        let now = new.host.now();
         for member in 1..=members {
             new.restore_member(member, 1..=members, &self.tables, bump).map_err(|fault| fault.to_string())?;
             let disk = new.disk(member).unwrap_or_default();

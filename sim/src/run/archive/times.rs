@@ -66,7 +66,8 @@ pub(super) fn judge(
     rest: &MetaState,
     drift_ppm: u64,
 ) -> Result<Option<Excuse>, String> {
-    let (truth, Restored { at, caveats, .. }) = (&record.truth, restored);
+    let truth = &record.truth;
+    let Restored { at, caveats, .. } = restored;
     if let Some(caveat) = caveats.iter().find(|caveat| matches!(caveat, Caveat::SetBack(..))) {
         if record.wrong_clocks.is_empty() {
             return Err(format!("all clocks were right, and it says: {caveat}"));

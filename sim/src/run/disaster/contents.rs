@@ -58,7 +58,9 @@ pub(super) fn find_mismatch(found: &[KeyValue], revision: i64, writes: u64) -> O
                 created: Revision(at),
                 ..KeyValue::default()
             });
-            (kv.modified.0, kv.version, kv.value) = (at, kv.version + 1, value_of(n));
+            kv.modified.0 = at;
+            kv.version += 1;
+            kv.value = value_of(n);
         }
     }
     let mut pairs = found.iter().map(Some).chain([None]).zip(model.values().map(Some).chain([None]));

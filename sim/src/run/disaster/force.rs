@@ -28,8 +28,10 @@ impl<H: Host> Disaster<'_, H> {
         self.note(survivor, "Forced".into());
         let missed = self.leave_behind(survivor).await?;
         self.held.retain(|member, _| *member == survivor);
-        (self.acknowledged, self.damaged) = (Some(Keys::new()), BTreeSet::new());
-        (self.forced, self.is_split) = (Some(survivor), false);
+        self.acknowledged = Some(Keys::new());
+        self.damaged = BTreeSet::new();
+        self.forced = Some(survivor);
+        self.is_split = false;
         world.disk(survivor).inspect(allow_second_force);
         world.set_forced(survivor, true);
         let others: Vec<_> = world.addresses().into_iter().filter(|member| *member != survivor).collect();

@@ -260,7 +260,8 @@ impl<H: Host> Disaster<'_, H> {
     /// Stops requiring that acknowledged writes survive, after a lost disk or a split. From then on the members may
     /// have two different histories, and any of them may exit.
     fn forget_acknowledged(&mut self) {
-        (self.acknowledged, self.may_have_forked) = (None, true);
+        self.acknowledged = None;
+        self.may_have_forked = true;
         self.world.allow_fork(true);
         self.world.addresses().into_iter().for_each(|member| self.world.allow_exits(member));
     }
@@ -282,8 +283,10 @@ impl<H: Host> Disaster<'_, H> {
     }
 
     async fn inject(&mut self, fault: Fault) -> Result<(), String> {
-        let (world, options) = (self.world.clone(), self.world.integrity());
-        let (mut members, mut is_cold) = (self.some(), false);
+        let world = self.world.clone();
+        let options = self.world.integrity();
+        let mut members = self.some();
+        let mut is_cold = false;
         match fault {
             Fault::Forced => return self.force(members[0]).await,
             Fault::AppliedLogRots => {
@@ -485,7 +488,8 @@ impl<H: Host> Disaster<'_, H> {
     /// Reads all keys from each member, and checks them against the disaster rules. Returns the members that served
     /// this linearizable read, or the first violation.
     async fn read(&mut self) -> Result<Vec<Address>, String> {
-        let (members, mut serving) = (self.world.addresses(), Vec::new());
+        let members = self.world.addresses();
+        let mut serving = Vec::new();
         let all = pb::RangeRequest { key: "k".into(), range_end: "z".into(), ..Default::default() };
         let outcomes = join_all(members.iter().map(|member| self.client.call(*member, all.clone()))).await;
         for (member, outcome) in members.into_iter().zip(outcomes) {

@@ -18,7 +18,8 @@ impl<H: Host> Disaster<'_, H> {
     /// Removes some members, and starts them again with their initial flags, from a backup, or with
     /// `--force-new-cluster`. Checks that they exit, and that the other members keep serving their data.
     pub(super) async fn revive_removed(&mut self) -> Result<(), String> {
-        let (world, all) = (self.world.clone(), self.world.addresses());
+        let world = self.world.clone();
+        let all = self.world.addresses();
         let mut kept = self.some();
         self.damaged.retain(|member| world.is_damaged(*member));
         kept.retain(|member| !Excuse::AlreadyDamaged.applies(self.damaged.contains(member)));
@@ -91,7 +92,8 @@ impl<H: Host> Disaster<'_, H> {
     /// Removes `member` by sending requests to the member `through`, until that one no longer lists it. Returns
     /// `Ok(false)` if this times out while members are damaged, since there may be no quorum then.
     async fn remove(&mut self, member: Address, through: Address) -> Result<bool, String> {
-        let (world, until) = (self.world.clone(), self.world.host.now() + SERVES_WITHIN);
+        let world = self.world.clone();
+        let until = self.world.host.now() + SERVES_WITHIN;
         let id = world.id(member).expect("it has served");
         self.note(member, "it is removed".into());
         while world.handle(through).is_none_or(|handle| handle.members().iter().any(|it| it.id == id)) {
@@ -111,7 +113,8 @@ impl<H: Host> Disaster<'_, H> {
     /// Starts the `kept` members, and waits until all of them serve and none of the removed members in `gone` is
     /// running. Returns a violation after `SERVES_WITHIN`.
     async fn serve_without(&mut self, kept: &[Address], gone: &[Address]) -> Result<(), String> {
-        let (world, until) = (self.world.clone(), self.world.host.now() + SERVES_WITHIN);
+        let world = self.world.clone();
+        let until = self.world.host.now() + SERVES_WITHIN;
         let sound = kept.iter().chain(gone).filter(|member| !self.damaged.contains(member));
         let sound: Vec<_> = sound.filter_map(|member| world.id(*member)).collect();
         judge::judged!("disaster/split");

@@ -97,7 +97,8 @@ impl<H: Host> Check<'_, H> {
     }
 
     pub(super) async fn small_write_passes_a_flood(&self, member: Address) -> Option<()> {
-        let (usual, ended) = (self.put_compared_keys(member).await?, AtomicUsize::new(0));
+        let usual = self.put_compared_keys(member).await?;
+        let ended = AtomicUsize::new(0);
         let heavy = async |number| {
             let outcome = self.expensive_write(member, number).await;
             ended.fetch_add(1, Relaxed);
@@ -151,8 +152,9 @@ impl<H: Host> Check<'_, H> {
         let takes_value = knobs.request_bytes_max > VALUE_BYTES && knobs.quota_bytes == 0;
         self.has_shipped_limits().filter(|()| takes_value && !knobs.auth)?;
         self.put(member, "overload/large", &"v".repeat(VALUE_BYTES)).await?;
-        let (host, process, handle) =
-            (self.world.host.clone(), self.world.process(member)?, self.world.handle(member)?);
+        let host = self.world.host.clone();
+        let process = self.world.process(member)?;
+        let handle = self.world.handle(member)?;
         let reading = async move {
             let readers = Readers { host, services: Grpc::new(handle) };
             let frozen: [Connection; FROZEN_READERS] = Default::default();
@@ -191,7 +193,8 @@ impl<H: Host> Readers<H> {
     }
 
     async fn time_of_a_get(&self) -> Micros {
-        let (start, mut body) = (self.host.now(), self.get(&Connection::default()).await);
+        let start = self.host.now();
+        let mut body = self.get(&Connection::default()).await;
         while body.frame().await.is_some() {}
         self.host.now() - start
     }

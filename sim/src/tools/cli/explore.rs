@@ -79,8 +79,8 @@ impl Explore {
         );
         let stored = self.corpus.as_deref().map(read_plans).transpose()?.unwrap_or_default();
         fs::create_dir_all(&self.out).with_context(|| format!("create {}", self.out.display()))?;
-        let (search, rng) =
-            (Mutex::new(Search { stored, ..Search::default() }), Rng::of(self.from, "explore"));
+        let search = Mutex::new(Search { stored, ..Search::default() });
+        let rng = Rng::of(self.from, "explore");
         std::thread::scope(|scope| {
             let work = || {
                 let done = self.work(&search, &rng);

@@ -229,7 +229,8 @@ struct Totals {
 impl Totals {
     fn add(&mut self, seed: u64, kind: Worlds, mut verdict: Verdict) {
         let (seeds, cpu) = self.kinds.entry(kind).or_default();
-        (*seeds, *cpu) = (*seeds + 1, *cpu + verdict.took.0 + verdict.took.1);
+        *seeds += 1;
+        *cpu = *cpu + verdict.took.0 + verdict.took.1;
         self.runs += 1;
         self.simulated += verdict.simulated;
         self.ran += verdict.took.0;
@@ -270,8 +271,8 @@ impl Totals {
     /// Prints each kind of simulation with its seeds per CPU second and its share of the CPU time.
     fn print_kinds(&self) {
         let describe = |(kind, (seeds, cpu)): (&Worlds, &(u64, Duration))| {
-            let (share, speed) =
-                (100.0 * cpu.div_duration_f64(self.cpu()), *seeds as f64 / cpu.as_secs_f64());
+            let share = 100.0 * cpu.div_duration_f64(self.cpu());
+            let speed = *seeds as f64 / cpu.as_secs_f64();
             (
                 format!("{}: {share:.0} % of the CPU time, {speed:.1} seeds per CPU second", kind.name()),
                 *seeds,
@@ -343,8 +344,12 @@ impl Run {
         let (errors, failures) = mpsc::channel();
         std::thread::scope(|scope| {
             for _ in 0..self.jobs.max(1) {
-                let (errors, next, stop, totals, bar, run) =
-                    (errors.clone(), &next, &stop, &totals, &bar, &self);
+                let errors = errors.clone();
+                let next = &next;
+                let stop = &stop;
+                let totals = &totals;
+                let bar = &bar;
+                let run = &self;
                 scope.spawn(move || {
                     loop {
                         let seed = next.fetch_add(1, Relaxed);

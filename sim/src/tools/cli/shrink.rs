@@ -58,10 +58,12 @@ impl Shrink {
             println!("nothing is wrong: there is nothing to shrink");
             return Ok(ExitCode::from(2));
         }
-        let (began, budget) = (Instant::now(), Duration::from_secs(self.budget));
+        let began = Instant::now();
+        let budget = Duration::from_secs(self.budget);
         let bar =
             ProgressBar::new_spinner().with_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}")?);
-        let (mut runs, mut broken) = (0, None);
+        let mut runs = 0;
+        let mut broken = None;
         let mut fails = |scenario: &Scenario| {
             if began.elapsed() >= budget {
                 return None;
@@ -120,7 +122,8 @@ impl Shrink {
         for violation in once(self.source.driver(), scenario)?.violations.iter().take(1) {
             println!("  {violation}");
         }
-        let (program, plan) = (source::program(), self.source.with_plan(&out));
+        let program = source::program();
+        let plan = self.source.with_plan(&out);
         println!("replay: {program} replay {plan}");
         println!("report: {program} report {plan}");
         Ok(ExitCode::SUCCESS)

@@ -119,8 +119,10 @@ impl SwarmArguments {
     /// search.
     pub(super) fn explored(&self, seed: u64) -> anyhow::Result<(Scenario, Duration)> {
         self.is_possible(self.worlds).map_err(anyhow::Error::msg)?;
-        let (mut scenario, mut cpu) = (self.scenario(seed), Duration::ZERO);
-        let (mut corpus, rng) = (Corpus::default(), Rng::of(seed, "explore"));
+        let mut scenario = self.scenario(seed);
+        let mut cpu = Duration::ZERO;
+        let mut corpus = Corpus::default();
+        let rng = Rng::of(seed, "explore");
         for _ in (0..EXPLORED_RUNS).filter(|_| self.kind(seed).0 == Worlds::Explored) {
             let trial = Trial::of(&scenario)?;
             cpu += trial.cpu();

@@ -94,8 +94,10 @@ mod tests {
 
     #[test]
     fn corpus_keeps_new_features_and_prefers_rare_ones() {
-        let (mut corpus, rng) = (Corpus::default(), Rng::of(1, "picks"));
-        let (common, rare) = (Swarm::default().tiny(1), Swarm::default().tiny(2));
+        let mut corpus = Corpus::default();
+        let rng = Rng::of(1, "picks");
+        let common = Swarm::default().tiny(1);
+        let rare = Swarm::default().tiny(2);
         assert_eq!(corpus.pick(&rng), None);
         assert!(corpus.add(&common, [1], 10) && corpus.add(&rare, [1, 2], 10));
         assert!((0..1_000).all(|_| !corpus.add(&common, [1], 10)));

@@ -118,7 +118,8 @@ fn findings(verdict: &Verdict) -> Vec<Finding> {
 /// Removes the reason from a member's exit mark if the failure mark at the same moment repeats it.
 fn shorten_exits(story: &mut Story) {
     for at in 1..story.marks.len() {
-        let (exit, failure) = (&story.marks[at - 1], &story.marks[at]);
+        let exit = &story.marks[at - 1];
+        let failure = &story.marks[at];
         if (exit.kind, failure.kind, exit.at) == (MarkKind::Exit, MarkKind::Failure, failure.at) {
             story.marks[at - 1].text = "ends by itself".to_owned();
         }

@@ -48,7 +48,8 @@ fn fill(title: &str, data: &str) -> String {
     let data = data.replace('<', "\\u003c");
     let title = title.replace('&', "&amp;").replace('<', "&lt;");
     let parts = [("{{title}}", title.as_str()), ("{{css}}", CSS), ("{{data}}", &data), ("{{js}}", JS)];
-    let (mut page, mut rest) = (String::with_capacity(HTML.len() + data.len() + CSS.len() + JS.len()), HTML);
+    let mut page = String::with_capacity(HTML.len() + data.len() + CSS.len() + JS.len());
+    let mut rest = HTML;
     for (mark, text) in parts {
         let Some((before, behind)) = rest.split_once(mark) else { continue };
         page.push_str(before);

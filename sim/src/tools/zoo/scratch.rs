@@ -118,7 +118,8 @@ impl Scratch {
             .map(PathBuf::from)
             .collect();
         for name in &names {
-            let (from, to) = (self.checkout.join(name), self.tree().join(name));
+            let from = self.checkout.join(name);
+            let to = self.tree().join(name);
             let Ok(wanted) = fs::read(&from) else { continue };
             if fs::read(&to).is_ok_and(|there| there == wanted) {
                 continue;
@@ -265,7 +266,8 @@ impl Scratch {
     /// If the simulator can't be run, or gives no result.
     pub fn run(&self, program: &Path, from: u64, cpu_seconds: u64, jobs: usize) -> anyhow::Result<Catch> {
         let seeds = format!("{from}..");
-        let (budget, jobs) = (cpu_seconds.to_string(), jobs.to_string());
+        let budget = cpu_seconds.to_string();
+        let jobs = jobs.to_string();
         self.run_json(program, from, &["--seeds", &seeds, "--cpu-seconds", &budget, "--jobs", &jobs])
     }
 
@@ -279,7 +281,8 @@ impl Scratch {
             .current_dir(&self.root)
             .output()
             .context("run the simulator")?;
-        let (said, words) = (String::from_utf8_lossy(&run.stdout), String::from_utf8_lossy(&run.stderr));
+        let said = String::from_utf8_lossy(&run.stdout);
+        let words = String::from_utf8_lossy(&run.stderr);
         // If a task never yields, the process exits without printing a result.
         if let Some(seed) = stuck::seed_in(&words) {
             let failed = Some((seed, vec!["a task never yields".into()]));

@@ -38,23 +38,29 @@ struct Parts<'a> {
 
 impl<'a> Parts<'a> {
     fn of(source: &'a str) -> Self {
-        let (mut frames, mut bodies, mut from, mut at) = (Vec::new(), Vec::new(), 0, 0);
+        let mut frames = Vec::new();
+        let mut bodies = Vec::new();
+        let mut from = 0;
+        let mut at = 0;
         // The indentation of the current function, and whether this line is in its body rather than its signature.
         let mut within: Option<(usize, bool)> = None;
         for line in source.split_inclusive('\n') {
-            let (text, indent) = (line.trim(), line.len() - line.trim_start().len());
+            let text = line.trim();
+            let indent = line.len() - line.trim_start().len();
             if within.is_none() && begins_function(text) {
                 within = Some((indent, false));
             }
             match within {
                 Some((own, false)) if text.ends_with('{') => {
                     frames.push(&source[from..at + line.len()]);
-                    (from, within) = (at + line.len(), Some((own, true)));
+                    from = at + line.len();
+                    within = Some((own, true));
                 }
                 Some((_, false)) if text.ends_with([';', '}']) => within = None,
                 Some((own, true)) if own == indent && text == "}" => {
                     bodies.push(&source[from..at]);
-                    (from, within) = (at, None);
+                    from = at;
+                    within = None;
                 }
                 _ => {}
             }

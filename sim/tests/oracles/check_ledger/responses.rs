@@ -57,7 +57,8 @@ fn invented_key_is_found_despite_a_sort_tie_at_the_limit() {
 
 #[test]
 fn each_revision_has_a_call_that_had_reached_a_member() {
-    let (run, rows) = (two_keys(), [row("a", 4, None)]);
+    let run = two_keys();
+    let rows = [row("a", 4, None)];
     let rule = "linear/unexplained-revision";
     run.only_ledger_finds(rule, |run| run.wrote(30, &rows));
     run.only_ledger_finds(rule, |run| run.wrote(30, &rows).unanswered(40, delete("a"), &[]));
@@ -93,7 +94,8 @@ fn ledger_decides_whether_an_unanswered_compaction_happened() {
     let rows = [Write::Put(Table::Meta, bytes("scheduledCompactRev"), at.into())];
     let compact = pb::CompactionRequest { revision: 3, physical: false };
     let old = |serializable| pb::RangeRequest { revision: 2, serializable, ..get("b") };
-    let (mut done, mut lost) = (two_keys(), two_keys());
+    let mut done = two_keys();
+    let mut lost = two_keys();
     done.unanswered(30, compact, &rows).wrote(35, &[]);
     lost.unanswered(30, compact, &[]);
     for serializable in [false, true] {

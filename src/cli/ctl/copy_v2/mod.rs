@@ -258,10 +258,12 @@ impl Copier {
             hidden_keys_listed: bool,
             dry_run: bool,
         }
-        let (keys, empty_directories) = (source.keys.len(), source.empty_directories.len());
+        let keys = source.keys.len();
+        let empty_directories = source.empty_directories.len();
         let counts = counts.iter().map(|(fate, count)| (fate.name(), *count));
         if self.session.printer.format() == Format::Json {
-            let (counts, hidden_keys_listed) = (counts.collect(), !source.lacks_hidden_keys);
+            let counts = counts.collect();
+            let hidden_keys_listed = !source.lacks_hidden_keys;
             return go::json(&Summary {
                 keys,
                 counts,

@@ -133,7 +133,8 @@ mod tests {
                 {"key": "/d/e", "dir": true, "nodes": [{"key": "/d/e/none"}]},
             ]},
         ]});
-        let (mut source, now) = (Source::default(), Instant::now());
+        let mut source = Source::default();
+        let now = Instant::now();
         source.add(serde_json::from_value(root).unwrap(), None, now);
         let ttl = |key: &Key| key.expiry.as_ref().map(|expiry| (expiry.at - now).as_secs());
         let ttls: Vec<_> = source.keys.iter().map(|(path, key)| (path.as_str(), ttl(key))).collect();

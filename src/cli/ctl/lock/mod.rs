@@ -106,7 +106,8 @@ impl<'s> Participant<'s> {
     /// Acquires the lock or leadership `name`, prints the key as `get` would, and holds it until SIGINT or SIGTERM.
     /// Fails if the key or the lease is lost.
     async fn hold(&mut self, name: &str, value: String) -> Outcome {
-        let (session, (held, response)) = (self.session, self.acquire(name, value).await?);
+        let session = self.session;
+        let (held, response) = self.acquire(name, value).await?;
         session.print(&Reply::Get { response, value_only: false })?;
         self.while_renewing::<()>(async { Err(wait_for_deletion(&session.client, &held).await) })
             .await
@@ -188,7 +189,9 @@ pub async fn lock(context: Context) -> Outcome {
     let [name, command @ ..] = context.flags.args.as_slice() else {
         return Err(Failure::args("lock takes a lock name argument and an optional command to execute"));
     };
-    let (name, command, ttl) = (name.clone(), command.to_vec(), context.flags.int("ttl"));
+    let name = name.clone();
+    let command = command.to_vec();
+    let ttl = context.flags.int("ttl");
     let session = context.connect().await?;
     let mut participant = Participant::new(&session, ttl).await?;
     let outcome = match command.as_slice() {
@@ -298,10 +301,12 @@ async fn next_leader(
 /// Prints the current leader and each new one, until an interrupt.
 async fn observe(session: &Session, name: String) -> Outcome {
     let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     let request = election::LeaderRequest { name: words::bytes(&name) };
     let leaders = async {
-        let (mut shown, mut was_refused) = (None, false);
+        let mut shown = None;
+        let mut was_refused = false;
         // A member closes its streams when it stops. A reopened stream starts with the current leader, which may
         // already have been printed.
         loop {

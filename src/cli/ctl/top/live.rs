@@ -37,8 +37,10 @@ async fn run(mut source: Source, mut screen: Screen, interval: Duration) -> io::
         }
     });
     // Catch these signals, so that they can't kill the process before the terminal is restored.
-    let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
-    let (mut hangup, mut resize) = (signal(SignalKind::hangup())?, signal(SignalKind::window_change())?);
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let mut resize = signal(SignalKind::window_change())?;
     let mut terminal = Terminal::enter()?;
     loop {
         let size = terminal.size();

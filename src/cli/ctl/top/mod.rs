@@ -57,7 +57,8 @@ pub async fn top(mut context: Context) -> Outcome {
         Err(_) => return Err(Failure::args("--limit must not be negative")),
     };
     let (settings, printer) = globals::resolve(&mut context.flags, &[]).await?;
-    let (flags, format) = (&context.flags, printer.format());
+    let flags = &context.flags;
+    let format = printer.format();
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
         return Err(Failure::new(Exit::BadFeature, Unsupported::format(flags.text("write-out")).0));
     }

@@ -27,7 +27,8 @@ pub fn rows<'s, const N: usize>(
     hex: bool,
 ) -> Vec<Row> {
     let nodes = with_parents(nodes);
-    let (mut rows, mut children) = (Vec::new(), vec![Vec::new(); nodes.len()]);
+    let mut rows = Vec::new();
+    let mut children = vec![Vec::new(); nodes.len()];
     for (at, (node, parent)) in nodes.iter().enumerate() {
         let name = if node.prefix.is_empty() { "(all keys)".into() } else { text::key(node.prefix, hex) };
         rows.push(Row { parent: *parent, ..Row::new(cells(node.figures), name) });
@@ -47,7 +48,8 @@ pub fn rows<'s, const N: usize>(
             rest[which] - largest > REST_SHARE_MIN * figure(&at, which)
         };
         if !prefixes.is_empty() && (0..N).any(matters) {
-            let (name, row) = (format!("{}(other keys)", text::key(nodes[at].0.prefix, hex)), rows.len());
+            let name = format!("{}(other keys)", text::key(nodes[at].0.prefix, hex));
+            let row = rows.len();
             keys.iter().for_each(|key| rows[*key].parent = Some(row));
             rows.push(Row { parent: Some(at), ..Row::new(cells(rest), name) });
         }

@@ -135,11 +135,14 @@ impl Screen {
     }
 
     fn switch(&mut self, view: usize) {
-        (self.view, self.help, self.scroll) = (view % VIEWS.len(), false, 0);
+        self.view = view % VIEWS.len();
+        self.help = false;
+        self.scroll = 0;
     }
 
     fn table(&self, view: View) -> Option<Table> {
-        let (sample, hex) = (&self.sample, self.hex);
+        let sample = &self.sample;
+        let hex = self.hex;
         let table = match view {
             View::Summary => return None,
             View::Sizes => tables::sizes(sample, hex),
@@ -250,7 +253,9 @@ impl Screen {
             false => format!("{} {view:?}", at + 1),
         };
         let tabs: Vec<String> = VIEWS.iter().enumerate().map(tab).collect();
-        let (all, current, more) = (tabs.join("  "), &tabs[self.view], if more { "↓ more  " } else { "" });
+        let all = tabs.join("  ");
+        let current = &tabs[self.view];
+        let more = if more { "↓ more  " } else { "" };
         let more = format!("{more}{}", if VIEWS[self.view].is_tree() { "a all  " } else { "" });
         let forms = [
             format!("{all}   {more}s sort  ? help  q quit"),

@@ -100,7 +100,8 @@ impl Table {
     /// Returns the index of the next numeric column after the current sort column, wrapping around. Returns `None` if
     /// the table has no rows or no numeric column.
     pub fn next_sort(&self) -> Option<usize> {
-        let (count, first) = (self.columns.len(), self.rows.first()?);
+        let count = self.columns.len();
+        let first = self.rows.first()?;
         let after = self.sort.map_or(0, |sort| sort + 1);
         (after..after + count).map(|at| at % count).find(|at| first.cells[*at].value.is_some())
     }
@@ -160,7 +161,8 @@ impl Table {
         }
         let mut chosen = vec![false; order.len()];
         order.iter().take(count).for_each(|at| chosen[*at] = true);
-        let (mut stack, mut children) = (Vec::new(), vec![Vec::new(); order.len()]);
+        let mut stack = Vec::new();
+        let mut children = vec![Vec::new(); order.len()];
         for &at in order.iter().rev() {
             match self.rows[at].parent {
                 Some(parent) => children[parent].push(at),

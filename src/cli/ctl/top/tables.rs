@@ -45,7 +45,8 @@ fn member_row(sample: &Sample, member: &pb::MemberState) -> Row {
     };
     let report = member.report.as_ref();
     let quota = |report: &pb::MemberReport| {
-        let (used, quota) = (report.used_bytes as f64, report.quota_bytes as f64);
+        let used = report.used_bytes as f64;
+        let quota = report.quota_bytes as f64;
         Cell::figure(text::percent(used, quota), if quota > 0.0 { used / quota } else { 0.0 })
     };
     let fsync = report.and_then(|report| report.fsync.as_ref()).filter(|fsync| fsync.count > 0);
@@ -125,8 +126,8 @@ pub fn quotas(sample: &Sample, hex: bool) -> Table {
             if quota.prefix.is_empty() { "(all keys)".into() } else { text::key(&quota.prefix, hex) },
         )
     };
-    let (rows, empty) =
-        (sample.overview.quotas.iter().map(row).collect(), "No quotas: see `ctl quota set`.".into());
+    let rows = sample.overview.quotas.iter().map(row).collect();
+    let empty = "No quotas: see `ctl quota set`.".into();
     Table { columns: COLUMNS, title: "QUOTA BY PREFIX".into(), rows, sort: Some(0), empty }
 }
 
@@ -202,7 +203,8 @@ fn slow_row(sample: &Sample, request: &pb::SlowRequest) -> Row {
         Cell::text(&request.code),
     ];
     let stages = request.stages.iter().map(|time| format!("{} {}", time.stage, text::seconds(time.seconds)));
-    let (caller, member) = (text::caller(request.caller.as_ref()), sample.member(request.member_id));
+    let caller = text::caller(request.caller.as_ref());
+    let member = sample.member(request.member_id);
     let details = vec![stages.collect::<Vec<_>>().join(", "), format!("from {caller}, at {member}")];
     Row { details, ..Row::new(cells, format!("{} {}", request.method, request.summary)) }
 }
@@ -242,7 +244,8 @@ pub fn watches(sample: &Sample, all: bool, hex: bool) -> Table {
 }
 
 fn watched(watch: &pb::WatchInfo, hex: bool) -> String {
-    let (start, end) = (text::key(&watch.key, hex), &watch.range_end[..]);
+    let start = text::key(&watch.key, hex);
+    let end = &watch.range_end[..];
     match end {
         [] => start,
         [0] if matches!(watch.key[..], [] | [0]) => "(all keys)".into(),

@@ -17,12 +17,14 @@ use crate::{go, wire::kontikipb as pb};
 const HOSTILE: &str = "\x1b[2J\u{9b}\u{202e}\n";
 
 fn size(prefix: &[u8], keys: u64, bytes: u64, history_bytes: u64) -> pb::PrefixSize {
-    let (is_key, prefix) = (keys == 1, Bytes::copy_from_slice(prefix));
+    let is_key = keys == 1;
+    let prefix = Bytes::copy_from_slice(prefix);
     pb::PrefixSize { prefix, is_key, keys, bytes, history_revisions: history_bytes / 1000, history_bytes }
 }
 
 fn rates(reads: f64, writes: f64) -> Option<pb::Rates> {
-    let (received_bytes, sent_bytes) = (writes * 1000.0, reads * 2000.0);
+    let received_bytes = writes * 1000.0;
+    let sent_bytes = reads * 2000.0;
     Some(pb::Rates { reads, writes, received_bytes, sent_bytes, ..Default::default() })
 }
 
@@ -81,7 +83,8 @@ fn sample(name: &str) -> Sample {
     };
     let callers = vec![pb::CallerLoad { caller: caller.clone(), rates: rates(1500.0, 2.5) }];
     let watch = pb::WatchInfo { member_id: 0xa1, key: name.to_owned().into(), caller, ..Default::default() };
-    let (key, range_end) = ("/registry/".into(), "/registry0".into());
+    let key = "/registry/".into();
+    let range_end = "/registry0".into();
     let lagging = pb::WatchInfo { key, range_end, lag_revisions: 40, lag_seconds: 75.0, ..watch.clone() };
     let absent = vec![pb::Absent { member_id: u64::MAX, name: name.into(), reason: "it is down".into() }];
     Sample {

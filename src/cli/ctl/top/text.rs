@@ -42,7 +42,9 @@ impl Line {
     /// Escapes `text` and word-wraps it to `width` columns. The first line is indented by `indent` spaces, and later
     /// lines by two more.
     pub fn wrapped(tone: Tone, indent: usize, text: &str, width: usize) -> Vec<Self> {
-        let (mut lines, mut line, mut has_word) = (Vec::new(), " ".repeat(indent), false);
+        let mut lines = Vec::new();
+        let mut line = " ".repeat(indent);
+        let mut has_word = false;
         for word in escape(text).split(' ') {
             if has_word && measure_text_width(&line) + measure_text_width(word) > width {
                 lines.push(Self::new(tone, line.trim_end(), width));

@@ -59,7 +59,8 @@ impl Job {
 
     /// Builds a command that runs this process's executable and arguments again, with this job in its environment.
     pub fn command(&self) -> io::Result<Command> {
-        let (mut command, mut args) = (Command::new(env::current_exe()?), env::args_os());
+        let mut command = Command::new(env::current_exe()?);
+        let mut args = env::args_os();
         command.arg0(args.next().unwrap_or_default()).args(args).env(JOB, serde_json::to_string(self)?);
         Ok(command)
     }

@@ -88,7 +88,9 @@ impl<'a> Trial<'a> {
         let join_seconds = began.elapsed().as_secs_f64();
         diag!("The learner has caught up. Measuring for {}.", go::format_duration(self.options.duration));
 
-        let (before, began, first) = (self.scrape().await, Instant::now(), self.learner.applied());
+        let before = self.scrape().await;
+        let began = Instant::now();
+        let first = self.learner.applied();
         let meter = progress::meter_with(|samples| samples.for_each(|sample| diag!("{sample}")));
         let step = meter.step("measuring", self.options.duration.as_secs());
         let mut lags = Vec::new();
@@ -98,7 +100,8 @@ impl<'a> Trial<'a> {
             meter.set(began.elapsed().as_secs(), self.options.duration.as_secs());
         }
         drop(step);
-        let (after, seconds) = (self.scrape().await, began.elapsed().as_secs_f64());
+        let after = self.scrape().await;
+        let seconds = began.elapsed().as_secs_f64();
         let entries = self.learner.applied().0 - first.0;
         let role = |voter| if self.leads(voter) { "leader" } else { "follower" };
         let names =
@@ -136,7 +139,8 @@ impl<'a> Trial<'a> {
         &self,
         voters: Vec<(&'v Voter, &'v Client)>,
     ) -> Result<(&'v Voter, &'v Client, pb::StatusResponse), Failure> {
-        let (limit, mut cause) = (self.session.settings.command_timeout, String::new());
+        let limit = self.session.settings.command_timeout;
+        let mut cause = String::new();
         for (voter, client) in voters {
             match call(client, limit, pb::StatusRequest {}).await {
                 Ok(status) => return Ok((voter, client, status)),
@@ -153,12 +157,14 @@ impl<'a> Trial<'a> {
     /// Waits until the learner has applied all entries that are committed at the time of the call, and returns how long
     /// that took. Fails after `--join-timeout`.
     async fn catch_up(&self) -> Result<Duration, Failure> {
-        let (committed, began) = (self.status().await?.raft_index, Instant::now());
+        let committed = self.status().await?.raft_index;
+        let began = Instant::now();
         let mut reported = began;
         while self.learner.applied().0 < committed {
             if reported.elapsed() > LINE_PERIOD {
                 reported = Instant::now();
-                let (applied, url) = (self.learner.applied(), &self.options.peer_url);
+                let applied = self.learner.applied();
+                let url = &self.options.peer_url;
                 diag!(
                     "The learner is at index {applied} of {committed}. The leader's log says whether its snapshot reaches {url}."
                 );
@@ -205,7 +211,8 @@ impl<'a> Trial<'a> {
             let at = if revision == theirs.compact_revision { 0 } else { revision };
             match self.learner.hash_kv(Revision(at), Connection::default()).await {
                 Ok(own) if (own.revision.0, own.compacted.0) == (revision, theirs.compact_revision) => {
-                    let (agree, member) = (own.hash == theirs.hash, voter.name.clone());
+                    let agree = own.hash == theirs.hash;
+                    let member = voter.name.clone();
                     return Ok(Hashes {
                         agree,
                         revision,

@@ -30,7 +30,8 @@ const REMOVE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Adds a learner with the peer URL `url` to the cluster. Returns its member id and the `--initial-cluster` value to
 /// start it with.
 pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64, String), Failure> {
-    let (urls, began) = (vec![url.to_string()], Instant::now());
+    let urls = vec![url.to_string()];
+    let began = Instant::now();
     let error = loop {
         match session
             .call(Retry::Once, pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true })
@@ -115,7 +116,8 @@ pub async fn leave(session: &Session, voters: &[Voter], id: u64, is_voting: impl
 }
 
 async fn remove_at(session: &Session, voter: &Voter, id: u64) -> Result<(), CallError> {
-    let (client, timeout) = (session.client.only(&voter.endpoint), Some(session.settings.command_timeout));
+    let client = session.client.only(&voter.endpoint);
+    let timeout = Some(session.settings.command_timeout);
     client.log_in().await?;
     let list = client.call(timeout, Retry::Once, pb::MemberListRequest { linearizable: true }).await?;
     if list.members.iter().any(|member| member.id == id) {

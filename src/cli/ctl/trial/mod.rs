@@ -88,7 +88,8 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
     // From here on, a signal interrupts only the wait for the child, so the cleanup always runs.
     let (id, initial_cluster) = membership::add(&session, &plan.voters, &options.peer_url).await?;
     diag!("Added learner {id:x}, with its data in {}.", scratch.path().display());
-    let (dir, parent) = (scratch.path().into(), std::process::id());
+    let dir = scratch.path().into();
+    let parent = std::process::id();
     let job = Job { id, initial_cluster, voters: plan.voters, dir, parent, orphaned: false };
     let outcome = supervise(&session, &job, typed_password(&flags, &session), interrupted).await;
     drop(scratch);

@@ -66,7 +66,8 @@ pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Pl
         // The member may still respond at its own client URLs.
         let _ = probe(session, endpoint, &mut found).await;
     }
-    let (mut voters, mut leader) = (Vec::new(), None);
+    let mut voters = Vec::new();
+    let mut leader = None;
     for member in members.iter().filter(|member| !member.is_learner) {
         let (endpoint, status) = healthy_status(session, member, &mut found).await?;
         check_peer(session, &tls, member).await?;
@@ -116,7 +117,8 @@ fn check_certificate(tls: &Tls, url: &Url) -> Outcome {
 fn check_members(members: &[pb::Member], options: &Options, learners_max: usize) -> Outcome {
     let url = options.peer_url.to_string();
     for member in members {
-        let (id, has_url) = (member.id, member.peer_ur_ls.contains(&url));
+        let id = member.id;
+        let has_url = member.peer_ur_ls.contains(&url);
         let problem = if member.is_learner && (member.name == NAME || member.name.is_empty() && has_url) {
             format!(
                 "learner {id:x} belongs to another trial; unless that still runs, run `member remove {id:x}`"
@@ -194,7 +196,8 @@ async fn check_peer(session: &Session, tls: &Arc<Tls>, member: &pb::Member) -> O
             )));
         }
     };
-    let (server, text) = (Version::of_target(&versions.server), versions.server.escape_debug());
+    let server = Version::of_target(&versions.server);
+    let text = versions.server.escape_debug();
     if server < Some(Version::OLDEST) || server > Version::of_target(ReportedVersion::V3_7.as_str()) {
         return Err(Failure::error(format!(
             "member {name} runs etcd {text}, and Kontiki joins only 3.5 to 3.7"
@@ -225,14 +228,16 @@ async fn peer_remedy(session: &Session, member: &pb::Member) -> &'static str {
 
 impl Plan {
     pub fn text(&self, options: &Options) -> String {
-        let (leader, version, url) =
-            (&self.voters[0].name, self.leader.version.escape_debug(), &options.peer_url);
+        let leader = &self.voters[0].name;
+        let version = self.leader.version.escape_debug();
+        let url = &options.peer_url;
         let [size, used, disk] =
             [self.leader.db_size.unsigned_abs(), self.leader.db_size_in_use.unsigned_abs(), self.disk_bytes]
                 .map(go::human_size);
         let seconds = self.leader.db_size.unsigned_abs().div_ceil(125_000_000);
-        let (duration, members, others) =
-            (go::format_duration(options.duration), self.members, self.members - 1);
+        let duration = go::format_duration(options.duration);
+        let members = self.members;
+        let others = self.members - 1;
         let hasher =
             if self.voters.len() == 1 { "the leader, which is the only voter," } else { "one follower" };
         format!(

@@ -57,7 +57,8 @@ impl Archived {
         // Query the member first, so that the archive listing includes everything that the member reports.
         let owner = ownership(cluster).await;
         let archive = Opened::open(flags.text("archive"), flags).await?;
-        let (catalog, name) = (&archive.catalog, format!("the archive {}", archive.url));
+        let catalog = &archive.catalog;
+        let name = format!("the archive {}", archive.url);
         let own = owner
             .and_then(|owner| catalog.owned(owner).ok_or_else(|| "it backs up to another archive".into()));
         let chosen = match (&own, timeline) {

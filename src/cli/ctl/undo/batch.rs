@@ -58,7 +58,8 @@ impl Limits {
     /// lowered below the size of the batch's largest write, since one oversized write says little about the server's
     /// limit.
     pub fn refused_bytes(&mut self, batch: &[Write]) {
-        let (sum, largest) = (batch.iter().map(size).sum::<usize>(), batch.iter().map(size).max());
+        let sum = batch.iter().map(size).sum::<usize>();
+        let largest = batch.iter().map(size).max();
         self.bytes = self.bytes.min((sum / 2).max(largest.unwrap_or(0)));
     }
 }
@@ -121,7 +122,8 @@ mod tests {
             values in prop::collection::vec(0..3000usize, 0..400), ops_max in 1..200usize, bytes_max in 100..50_000usize,
         ) {
             let mut queue: VecDeque<_> = values.iter().copied().map(write).collect();
-            let (mut limits, mut refusals) = (Limits::default(), 0);
+            let mut limits = Limits::default();
+            let mut refusals = 0;
             while !queue.is_empty() {
                 let batch: Vec<_> = queue.iter().take(limits.fit(&queue)).cloned().collect();
                 let bytes = compare_and_swap(&batch).encoded_len();

@@ -104,7 +104,8 @@ impl Cluster {
 
 /// Builds a Range request for `range` at `revision`, where 0 means the latest revision.
 fn request(range: &KeyRange, revision: Revision) -> pb::RangeRequest {
-    let (key, range_end) = (range.start.clone(), range.wire_end());
+    let key = range.start.clone();
+    let range_end = range.wire_end();
     pb::RangeRequest { key, range_end, revision: revision.0, ..Default::default() }
 }
 

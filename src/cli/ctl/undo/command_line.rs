@@ -35,7 +35,9 @@ impl CommandLine {
         let end = if like_flags { format!(" --{args}") } else { String::new() };
         start.push_str(if like_flags { "" } else { &args });
         for flag in UNDO_FLAGS.iter().chain(GLOBAL_FLAGS) {
-            let (name, value, before) = (flag.name, flags.text(flag.name), start.len());
+            let name = flag.name;
+            let value = flags.text(flag.name);
+            let before = start.len();
             let _ = match flag.kind {
                 _ if !flags.given(name) || LEFT_OUT.contains(&name) => Ok(()),
                 Kind::Bool if flags.on(name) => write!(start, " --{name}"),

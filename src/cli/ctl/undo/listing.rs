@@ -109,7 +109,8 @@ impl Listing<'_> {
             report.say(&format!("The latest and the largest of {} deletions {scope}:\n", deletions.count))?;
         }
         report.deletions(deletions)?;
-        let (revision, before) = (largest.revision, Revision(largest.revision.0 - 1));
+        let revision = largest.revision;
+        let before = Revision(largest.revision.0 - 1);
         if oldest.is_some_and(|oldest| before < oldest) {
             return report.say(&format!("\nThe largest needs revision {before}, which is not in {place}."));
         }

@@ -56,7 +56,8 @@ use crate::{
 
 pub async fn undo(mut context: Context) -> Outcome {
     let flags = &context.flags;
-    let (range, policy) = (range(flags)?, policy(flags)?);
+    let range = range(flags)?;
+    let policy = policy(flags)?;
     check_mode(flags)?;
     let time = flags.given("time").then(|| time::parse("time", flags.text("time"))).transpose()?;
     let line = CommandLine::new(&std::env::args_os().next().map(words::text).unwrap_or_default(), flags);
@@ -76,7 +77,8 @@ pub async fn undo(mut context: Context) -> Outcome {
         values: flags.on("show-values"),
     };
     let session = Session::connect(settings, printer).await?;
-    let (cluster, subject) = (Cluster::reach(&session, &range).await?, subject(flags, &range, &report));
+    let cluster = Cluster::reach(&session, &range).await?;
+    let subject = subject(flags, &range, &report);
     let run = async {
         let mut revision = flags.given("rev").then(|| Revision(flags.int("rev")));
         let backup = Backup::open(flags, &cluster).await?;
@@ -107,7 +109,8 @@ pub async fn undo(mut context: Context) -> Outcome {
 /// process.
 pub(super) async fn until_interrupted(work: impl Future<Output = Outcome>) -> Outcome {
     let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
-    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let mut interrupt = listen(SignalKind::interrupt())?;
+    let mut terminate = listen(SignalKind::terminate())?;
     tokio::select! {
         biased;
         outcome = work => return outcome,
@@ -204,7 +207,8 @@ impl Undo<'_> {
             return Err(Failure::new(Exit::Error, text));
         }
         let mut source = Source::open(self.cluster, backup, self.range, revision).await?;
-        let (Self { subject, report, .. }, now) = (self, self.cluster.revision);
+        let Self { subject, report, .. } = self;
+        let now = self.cluster.revision;
         report.say(&format!(
             "Comparing {subject} at revision {revision}, from {}, with the cluster now, at revision {now}.\n",
             source.name
@@ -257,8 +261,11 @@ impl Undo<'_> {
     /// `preflight`. Returns the plan's totals and the spooled writes.
     async fn plan(&self, source: &mut Source, preflight: &mut Preflight) -> Result<(Totals, Spool), Failure> {
         let mut pages = Pages::new(self.range, Revision(0));
-        let (mut then, mut now) = (Page::default(), Page::default());
-        let (mut totals, mut spool, mut leases) = (Totals::default(), Spool::default(), Leases::default());
+        let mut then = Page::default();
+        let mut now = Page::default();
+        let mut totals = Totals::default();
+        let mut spool = Spool::default();
+        let mut leases = Leases::default();
         let bar = progress("{human_pos} keys compared").with_finish(ProgressFinish::AndClear);
         while then.needs_refill() || now.needs_refill() {
             if then.needs_refill() {

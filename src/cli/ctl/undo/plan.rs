@@ -234,7 +234,9 @@ mod tests {
     const LOST: LeaseId = LeaseId(2);
 
     fn kv(key: u8, value: u8, lease: LeaseId, modified: i64) -> KeyValue {
-        let (key, value, modified) = (vec![key].into(), vec![value].into(), Revision(modified));
+        let key = vec![key].into();
+        let value = vec![value].into();
+        let modified = Revision(modified);
         KeyValue { key, value, lease, modified, ..KeyValue::default() }
     }
 
@@ -247,7 +249,8 @@ mod tests {
 
     fn plan(policy: Policy, then: &Keys, now: &Keys, page_keys: [usize; 2]) -> Vec<Step> {
         let mut unread = [then.values().cloned(), now.values().cloned()];
-        let (mut pages, mut steps) = ([Page::default(), Page::default()], Vec::new());
+        let mut pages = [Page::default(), Page::default()];
+        let mut steps = Vec::new();
         while pages.iter().any(Page::needs_refill) {
             for ((page, unread), size) in pages.iter_mut().zip(&mut unread).zip(page_keys) {
                 if page.needs_refill() {
@@ -302,7 +305,8 @@ mod tests {
             prop_assert_eq!(&steps, &plan(policy, &then, &now, [99, 99]));
             prop_assert!(steps.iter().all(|step| step.write.iter().all(|write| write.fate() == step.fate)));
 
-            let (first, mut after) = (writes(&now), now.clone());
+            let first = writes(&now);
+            let mut after = now.clone();
             let (done, rest) = first.split_at(interrupted_after.min(first.len()));
             apply(done, &mut after);
             prop_assert_eq!(&writes(&after), rest);

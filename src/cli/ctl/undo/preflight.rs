@@ -78,7 +78,8 @@ impl PrefixUsage {
             ("keys", quota.max_keys.filter(|_| self.lacks_keys), quota.used_keys, added.keys),
         ];
         limits.into_iter().filter_map(move |(unit, limit, used, added)| {
-            let (limit, prefix) = (limit?, go::quote(&quota.prefix));
+            let limit = limit?;
+            let prefix = go::quote(&quota.prefix);
             let command = line.other(&format!("quota set --{unit}={} -- {}", limit.max(used) + added, quote_bytes(&quota.prefix)));
             Some(format!("The prefix {prefix} uses {used} of {limit} {unit}, and the plan adds {added}. Raise its quota:\n  {command}"))
         })
@@ -160,8 +161,9 @@ impl Preflight {
             return vec!["The alarm CORRUPT stops all writes until the cluster is repaired.".into()];
         }
         let mut obstacles = Vec::new();
-        let (used, quota, needed) =
-            (self.status.db_size_in_use, self.status.db_size_quota, self.store_bytes());
+        let used = self.status.db_size_in_use;
+        let quota = self.status.db_size_quota;
+        let needed = self.store_bytes();
         if self.puts > 0 && quota > 0 && used.saturating_add_unsigned(needed) >= quota {
             obstacles.push(format!(
                 "The store uses {used} of {quota} bytes, and the plan needs {needed}. {}.",
@@ -193,7 +195,8 @@ impl Preflight {
             let probe = batch::compare_and_swap(&[Write { seen: Revision(1), ..largest.clone() }]);
             if cluster.call(probe).await.is_err_and(|error| error.is_too_large()) {
                 // Leave a margin, because the log entry also contains the user's name.
-                let (key, bytes) = (go::quote(&largest.key), batch::size(largest) + 1024);
+                let key = go::quote(&largest.key);
+                let bytes = batch::size(largest) + 1024;
                 refused.push(format!("The key {key} is {TOO_LARGE} to {bytes}."));
             }
         }
@@ -204,7 +207,8 @@ impl Preflight {
     /// quota instead of compacting.
     pub fn explain(&self, error: CallError) -> Failure {
         if let Some(cause) = exceeded_prefix_quota(&error) {
-            let (keys, bytes) = (keys(self.added.keys, ""), self.added.bytes);
+            let keys = keys(self.added.keys, "");
+            let bytes = self.added.bytes;
             Failure::error(format!(
                 "{cause}. The plan adds {keys} and {bytes} bytes: raise the quota to that much above what is used, with \
                  `kontiki ctl quota set` as root"

@@ -120,7 +120,8 @@ impl Report {
         }
         let sides = [("then", step.pair.then()), ("now", step.pair.now())];
         if self.json {
-            let (key, action) = (STANDARD.encode(step.pair.key()), name(step.fate));
+            let key = STANDARD.encode(step.pair.key());
+            let action = name(step.fate);
             let mut line =
                 json!({"type": "key", "key": key, "action": action, "lease_lost": step.lease_lost});
             for (side, kv) in sides {
@@ -242,7 +243,8 @@ impl Report {
             emit(format!("  {:>10}  {:>8}  {:<17}  KEYS\n", "REVISION", "DELETED", "TO UNDO IT").into())?;
         }
         for deletion in deletions.list() {
-            let (revision, count) = (deletion.revision.0, deletion.keys);
+            let revision = deletion.revision.0;
+            let count = deletion.keys;
             if self.json {
                 let [first, last] = [&deletion.first, &deletion.last].map(|key| STANDARD.encode(key));
                 print(&json!({
@@ -251,7 +253,8 @@ impl Report {
                 }))?;
                 continue;
             }
-            let (flag, first) = (format!("--rev={}", revision - 1), self.quote(&deletion.first));
+            let flag = format!("--rev={}", revision - 1);
+            let first = self.quote(&deletion.first);
             let last = if count > 1 { format!(" to {}", self.quote(&deletion.last)) } else { String::new() };
             emit(format!("  {revision:>10}  {count:>8}  {flag:<17}  {first}{last}\n").into())?;
         }
@@ -284,7 +287,8 @@ fn difference(step: &Step) -> String {
 
 /// Returns the line of the plan summary that says what the action `fate` does to `count` keys.
 fn intent(fate: Fate, count: u64, revision: Revision) -> String {
-    let (plain, since) = (keys(count, ""), format!("since revision {revision}"));
+    let plain = keys(count, "");
+    let since = format!("since revision {revision}");
     match fate {
         Fate::Restore => format!("restore {}", keys(count, "deleted ")),
         Fate::Revert => format!("OVERWRITE {plain} written {since}"),

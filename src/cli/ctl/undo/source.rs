@@ -176,7 +176,8 @@ impl Source {
 
 /// Returns an explanation of why the snapshot `stored` does not contain `revision`, and the remedy to suggest.
 fn explain_missing(stored: &Stored, revision: Revision) -> (String, String) {
-    let (name, (oldest, newest)) = (&stored.name, stored.revisions.clone().into_inner());
+    let name = &stored.name;
+    let (oldest, newest) = stored.revisions.clone().into_inner();
     if revision > newest {
         let remedy = format!(
             "use a newer backup, or --rev={newest} to get the keys without their changes after {newest}"

@@ -105,7 +105,8 @@ pub struct StoredPages {
 impl StoredPages {
     pub fn new(stored: Stored, range: &KeyRange, revision: Revision) -> Self {
         assert!(stored.revisions.contains(&revision), "the snapshot lacks revision {revision}");
-        let (unread, index) = (Some(range.clone()), BTreeMap::new());
+        let unread = Some(range.clone());
+        let index = BTreeMap::new();
         Self { stored, revision, unread, index, index_bytes_max: INDEX_BYTES_MAX }
     }
 
@@ -115,7 +116,8 @@ impl StoredPages {
         {
             self.pass(range)?;
         }
-        let (mut page, mut bytes) = (Page::default(), 0);
+        let mut page = Page::default();
+        let mut bytes = 0;
         while bytes < PAGE_BYTES
             && let Some((_, at)) = self.index.pop_first()
         {
@@ -131,9 +133,11 @@ impl StoredPages {
 
     fn pass(&mut self, range: KeyRange) -> Result<(), Fault> {
         let size = |key: &[u8]| key.len() + INDEX_ENTRY_BYTES;
-        let (index, bytes_max) = (&mut self.index, self.index_bytes_max);
+        let index = &mut self.index;
+        let bytes_max = self.index_bytes_max;
         // This key and those after it are left to the next pass.
-        let (mut deferred, mut bytes) = (None::<Box<[u8]>>, 0);
+        let mut deferred = None::<Box<[u8]>>;
+        let mut bytes = 0;
         self.stored.changes(Revision(0)..=self.revision, &mut |at, key, deleted| {
             if !range.contains(key) || deferred.as_deref().is_some_and(|deferred| key >= deferred) {
                 return;
@@ -172,8 +176,10 @@ mod tests {
             changes in prop::collection::vec((0..20u8, prop::option::weighted(0.7, any::<u8>())), 1..60),
             asked: prop::sample::Index, index_keys in 0..25usize,
         ) {
-            let (range, asked) = (KeyRange::from_wire(vec![3].into(), vec![17].into()), asked.index(changes.len()));
-            let (mut batch, mut expected) = (Batch::default(), BTreeMap::new());
+            let range = KeyRange::from_wire(vec![3].into(), vec![17].into());
+            let asked = asked.index(changes.len());
+            let mut batch = Batch::default();
+            let mut expected = BTreeMap::new();
             for (n, (key, value)) in changes.iter().enumerate() {
                 let at = SubRevision { main: Revision(n as i64 + 2), sub: 0 };
                 let kv = KvRef { key: &[*key], value: value.as_slice(), ..KvRef::default() };
@@ -188,7 +194,8 @@ mod tests {
             prop_assert_eq!(&stored.revisions, &(Revision(1)..=Revision(changes.len() as i64 + 1)));
             let mut pages = StoredPages::new(stored, &range, Revision(asked as i64 + 2));
             pages.index_bytes_max = index_keys * (INDEX_ENTRY_BYTES + 1);
-            let (mut found, mut last) = (Vec::new(), false);
+            let mut found = Vec::new();
+            let mut last = false;
             while !last {
                 let page = pages.next()?;
                 prop_assert!(page.keys.len() <= index_keys.max(1));

@@ -78,7 +78,8 @@ impl<'a> Writer<'a> {
         let unreadable = |error| {
             Failure::new(Exit::Io, format!("failed to read the plan's file: {}", go::io_text(&error)))
         };
-        let (mut writes, mut queue) = (plan.into_writes().map_err(unreadable)?, VecDeque::new());
+        let mut writes = plan.into_writes().map_err(unreadable)?;
+        let mut queue = VecDeque::new();
         loop {
             while self.limits.fit(&queue) == queue.len()
                 && let Some(write) = writes.next()
@@ -105,7 +106,8 @@ impl<'a> Writer<'a> {
             Ok(response) if response.succeeded => {
                 batch.iter().for_each(|write| self.written.add(write));
                 self.written.revision = response.header.map(|header| header.revision);
-                (self.denied, self.failed_compares) = (0, 0);
+                self.denied = 0;
+                self.failed_compares = 0;
                 Ok(())
             }
             Ok(_) => self.drop_conflicts(batch).await,
@@ -139,7 +141,8 @@ impl<'a> Writer<'a> {
         let Some(read) = read.filter(|read| read.responses.len() == batch.len()) else {
             return self.split(batch, Missed::Conflict, CHANGED);
         };
-        let (mut due, before) = (Vec::new(), batch.len());
+        let mut due = Vec::new();
+        let before = batch.len();
         for (write, response) in batch.into_iter().zip(&read.responses) {
             let now = key_in(response)?;
             if write.is_applicable(now.as_ref()) {

@@ -49,7 +49,8 @@ enum Product {
 
 /// Runs `utl archive restore`, and prints the timeline, revision, time and index that it restored.
 pub fn restore(flags: &Flags) -> Outcome {
-    let (format, target) = (format(flags)?, target(flags)?);
+    let format = format(flags)?;
+    let target = target(flags)?;
     // Reject an unsupported output format before anything is created.
     if format == Format::Protobuf {
         return show(report::print(format, &COLUMNS, Count::Many, &[]));
@@ -80,7 +81,8 @@ pub fn restore(flags: &Flags) -> Outcome {
         let again = flags_to_repeat(timeline.id, at, bump);
         match product {
             Product::Member(member) if !flags.on("dry-run") => {
-                let (member, parent) = (NewMember { bump, ..member }, timeline.branch(at, bump, now()));
+                let member = NewMember { bump, ..member };
+                let parent = timeline.branch(at, bump, now());
                 let open = |dir: &Path| RocksBackend::open(dir, &Default::default());
                 let meter = progress::meter();
                 let step = meter.step("writing the data directory", tables.size_in_use().unwrap_or(0));
@@ -165,7 +167,8 @@ fn warn_if_suspicious(catalog: &Catalog, timeline: &Timeline, target: Target, at
 
 /// Writes the restored backend `tables` to `output` as a snapshot file, in the same format as `snapshot save`.
 fn save(tables: &RocksBackend, scratch: &Scratch, output: &Path) -> Result<(), Fault> {
-    let (path, name) = (scratch.path().join("snapshot.db"), output.display().to_string());
+    let path = scratch.path().join("snapshot.db");
+    let name = output.display().to_string();
     let cannot_write = |error| Fault::io(format!("write {name}"), error);
     let meter = progress::meter();
     let _step = meter.step("writing the snapshot", tables.size_in_use().unwrap_or(0));
@@ -178,7 +181,8 @@ fn save(tables: &RocksBackend, scratch: &Scratch, output: &Path) -> Result<(), F
 /// Returns the amount to add to the `restored` revision, from `--auto-bump` or `--bump-revision`. Warns if clients may
 /// have seen a revision higher than the result.
 fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product) -> u64 {
-    let (safe, seen) = (catalog.safe_bump(restored), catalog.highest_revision());
+    let safe = catalog.safe_bump(restored);
+    let seen = catalog.highest_revision();
     let bump = if flags.on("auto-bump") { safe } else { flags.int("bump-revision").max(0).unsigned_abs() };
     if let Product::Member(NewMember { founders, .. }) = product
         && flags.on("auto-bump")

@@ -34,7 +34,8 @@ enum Finding {
 
 /// Runs `utl archive verify` and prints its findings. Fails if any finding is bad, such as a damaged or missing object.
 pub fn verify(flags: &Flags) -> Outcome {
-    let (format, temp_dir) = (format(flags)?, temp_dir(flags));
+    let format = format(flags)?;
+    let temp_dir = temp_dir(flags);
     block_on(async {
         let archive = Opened::open(&flags.args[0], flags).await?;
         let timelines = archive.chosen(flags.text("timeline"))?;
@@ -46,7 +47,8 @@ pub fn verify(flags: &Flags) -> Outcome {
         } else if timelines.len() > 1 {
             diag!("A restore of the archive's end needs --timeline, as {}.", archive.names());
         }
-        let (mut rows, mut bad) = (Vec::new(), 0);
+        let mut rows = Vec::new();
+        let mut bad = 0;
         for &timeline in &timelines {
             let (present, damaged) = read(&archive, timeline, &temp_dir, flags.given("temp-dir")).await?;
             let sound = present.readable_with(&archive.keys);
@@ -142,7 +144,9 @@ async fn read(
     needs_files: bool,
 ) -> Result<(Timeline, Vec<Damage>), Failure> {
     let readable = &timeline.readable_with(&archive.keys);
-    let (meter, total, store) = (progress::meter(), readable.bytes(), &*archive.store);
+    let meter = progress::meter();
+    let total = readable.bytes();
+    let store = &*archive.store;
     let _step = meter.step("verifying the archive", total);
     let report = |bytes| meter.set(bytes, total);
     let with_files = async {
@@ -219,7 +223,8 @@ async fn replay(
     let snapshots = || timeline.snapshots.iter().copied().filter(|name| span.contains(&name.at.index));
     let newest = snapshots().next_back().expect("a chain has no snapshot");
     let hash = async |snapshot, until| {
-        let (mut timeline, scratch) = (timeline.clone(), Scratch::within(temp_dir)?);
+        let mut timeline = timeline.clone();
+        let scratch = Scratch::within(temp_dir)?;
         timeline.snapshots = vec![snapshot];
         let (tables, _) = archive.restore(&timeline, Target::Index(until), &scratch, None).await?;
         let store = mvcc::Store::open(tables, StoreOptions::default()).map_err(failure)?;
@@ -251,7 +256,8 @@ async fn replay(
 }
 
 fn check_age(timeline: &Timeline, age_max: Duration) -> Finding {
-    let (seen, now) = (timeline.end().time, now());
+    let seen = timeline.end().time;
+    let now = now();
     let age = Duration::from_millis(now.0.saturating_sub(seen.0));
     let text = format!("its cluster was last seen at {seen}");
     if seen.0 > now.0 + SKEW_MS && Duration::from_millis(seen.0 - now.0) > age_max {

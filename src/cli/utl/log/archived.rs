@@ -78,8 +78,8 @@ pub async fn log(flags: &Flags, format: Format, filter: &Filter) -> Outcome {
     for chain in
         timeline.chains().into_iter().filter(|chain| chain.to.index >= start && chain.from.index < filter.to)
     {
-        let (rest, scratch) =
-            (timeline.starting_by(start.max(chain.from.index)), Scratch::within(&temp_dir(flags))?);
+        let rest = timeline.starting_by(start.max(chain.from.index));
+        let scratch = Scratch::within(&temp_dir(flags))?;
         let replayed = archive
             .restore(&rest, Target::Index(chain.to.index.min(filter.to)), &scratch, Some(&print))
             .await;

@@ -80,7 +80,8 @@ fn describe_op(op: &Op, keys: &mut Vec<KeyRange>) -> String {
         Op::Txn(request) => {
             let mut list =
                 |ops: &[Op]| ops.iter().map(|op| describe_op(op, keys)).collect::<Vec<_>>().join("; ");
-            let (success, failure) = (list(&request.success), list(&request.failure));
+            let success = list(&request.success);
+            let failure = list(&request.failure);
             format!("if {} hold {{{success}}} else {{{failure}}}", request.compare.len())
         }
         Op::Missing => "nothing".into(),
@@ -174,14 +175,17 @@ impl Filter {
             u64::try_from(flags.int(name))
                 .map_err(|_| Failure::args(format!("--{name} must be a non-negative Raft index")))
         };
-        let (from, to, kinds) = (number("from")?, number("to")?, flags.list("type"));
+        let from = number("from")?;
+        let to = number("to")?;
+        let kinds = flags.list("type");
         if let Some(unknown) = kinds.iter().find(|kind| !KINDS.contains(&kind.as_str())) {
             return Err(Failure::args(format!(
                 "--type {unknown} is invalid; expected one of {}",
                 KINDS.join(", ")
             )));
         }
-        let (to, prefix) = (Index(if to == 0 { u64::MAX } else { to }), words::bytes(flags.text("prefix")));
+        let to = Index(if to == 0 { u64::MAX } else { to });
+        let prefix = words::bytes(flags.text("prefix"));
         Ok(Self { from: Index(from), to, kinds, prefix })
     }
 
@@ -216,7 +220,8 @@ pub fn line(format: Format, entry: &Entry, described: &Description, known: Outco
     let revision = revision.map(|revision| revision.to_string());
     if format == Format::Json {
         let revision = revision.as_deref().unwrap_or("null");
-        let (detail, user) = (string(detail), string(user));
+        let detail = string(detail);
+        let user = string(user);
         let times = times.map_or(String::new(), |(earliest, time)| {
             format!(",\"earliest\":\"{earliest}\",\"time\":\"{time}\"")
         });

@@ -42,7 +42,9 @@ impl Candidates {
 /// of `entries` must be the last entry that `machine` has applied.
 pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<Option<Revision>>, Fault> {
     let mut earlier = EarlierState::new(machine);
-    let (mut highest, mut possible, mut all) = (machine.store().revision(), 1u64, Vec::new());
+    let mut highest = machine.store().revision();
+    let mut possible = 1u64;
+    let mut all = Vec::new();
     for entry in entries.iter().rev() {
         let request = match &entry.payload {
             Payload::Command(bytes) => match command::decode(bytes) {
@@ -68,8 +70,8 @@ pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<O
         if before == 0 {
             return Err(Fault::corrupt(format!("WAL entry {} does not match the backend", entry.index)));
         }
-        (highest, possible) =
-            (Revision(highest.0 - i64::from(before.trailing_zeros())), before >> before.trailing_zeros());
+        highest = Revision(highest.0 - i64::from(before.trailing_zeros()));
+        possible = before >> before.trailing_zeros();
         all.push(candidates);
     }
     let mut revisions = vec![None; entries.len() - all.len()];

@@ -185,7 +185,8 @@ pub fn path_unescape(text: &[u8]) -> Result<Vec<u8>, String> {
 
 fn unescape(text: impl AsRef<[u8]>, part: Part) -> Result<Vec<u8>, String> {
     let digit = |byte: &u8| char::from(*byte).to_digit(16);
-    let (mut plain, mut rest) = (Vec::new(), text.as_ref());
+    let mut plain = Vec::new();
+    let mut rest = text.as_ref();
     while let Some(&byte) = rest.first() {
         if byte == b'%' {
             let (escape, after) = rest.split_at(rest.len().min(3));

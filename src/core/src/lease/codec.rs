@@ -35,7 +35,9 @@ pub fn encode(id: LeaseId, ttl: i64, remaining: i64) -> Vec<u8> {
 /// bytes are malformed.
 #[doc(hidden)]
 pub fn decode(mut bytes: &[u8]) -> Option<(LeaseId, i64, i64)> {
-    let (mut id, mut ttl, mut remaining) = (0, 0, 0);
+    let mut id = 0;
+    let mut ttl = 0;
+    let mut remaining = 0;
     while !bytes.is_empty() {
         match take_field(&mut bytes)? {
             (1, Field::Number(number)) => id = number as i64,

@@ -328,8 +328,8 @@ impl Expirer {
     /// expiry and checkpoint queues match the per-lease state.
     #[cfg(feature = "internals")]
     pub(crate) fn audit(&self, leases: impl Iterator<Item = (LeaseId, i64)>) {
-        let (clocks, leases) =
-            (|| self.clocks.iter(), leases.map(|(id, ttl)| (id, ttl.max(self.options.ttl_min))));
+        let clocks = || self.clocks.iter();
+        let leases = leases.map(|(id, ttl)| (id, ttl.max(self.options.ttl_min)));
         assert!(clocks().map(|(id, clock)| (*id, clock.ttl)).eq(leases), "derived/expiry: {self:?}");
         assert_eq!(self.wakes, clocks().map(|(id, clock)| (clock.wake, *id)).collect(), "derived/expiry");
         let checkpoints = clocks().filter_map(|(id, clock)| Some((clock.checkpoint?, *id)));

@@ -58,7 +58,8 @@ fn unpaired<'a>(these: &'a [Url], those: &'a [Url], resolved: &Resolved) -> (Vec
         (Ok(these), Ok(those)) => these.iter().any(|place| those.contains(place)),
         _ => false,
     };
-    let (mut these, mut those) = (Vec::from_iter(these), Vec::from_iter(those));
+    let mut these = Vec::from_iter(these);
+    let mut those = Vec::from_iter(those);
     for same in [&same_text as &dyn Fn(&Url, &Url) -> bool, &same_place] {
         these.retain(|this| {
             let counterpart =

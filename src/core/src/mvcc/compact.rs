@@ -116,7 +116,8 @@ impl<T: Tables> Store<T> {
     /// returns the rows' exact lengths, unless the compaction was `resumed` after a restart and some rows may already
     /// be missing.
     fn batch_of(&self, gone: Removed, target: Revision, resumed: bool) -> Result<(Batch, Lengths), Fault> {
-        let (mut batch, mut lengths) = (Batch::default(), Lengths::new());
+        let mut batch = Batch::default();
+        let mut lengths = Lengths::new();
         for row in gone.rows {
             assert!(row.main <= target.0, "deleting revision {} beyond compact revision {target}", row.main);
             let key = Bytes::from(row.key());

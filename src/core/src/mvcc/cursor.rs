@@ -85,7 +85,8 @@ impl<T: Tables> RangeCursor<T> {
     /// `None` means that counting is unfinished and the caller must call again.
     #[doc(hidden)]
     pub fn memory(&mut self) -> Option<CursorMemory> {
-        let (request, chunk) = (&self.scan.request, self.store.options.chunk_keys_max);
+        let request = &self.scan.request;
+        let chunk = self.store.options.chunk_keys_max;
         let sorts = self.scan.sorter.is_some();
         let keys = match (&request.range.end, self.counted.1.take()) {
             _ if request.count_only => 0,

@@ -44,7 +44,8 @@ fn apply(
     txn: &TxnRequest,
     pieces: Option<usize>,
 ) -> Result<OpResponse, Error> {
-    let (mut writer, mut batch) = (store.writer(), Batch::default());
+    let mut writer = store.writer();
+    let mut batch = Batch::default();
     pieces.inspect(|_| writer.defer_reads());
     let mut response = OpResponse::Txn(writer.txn(txn, &mut Book::default(), &mut batch, &mut Vec::new())?);
     let cursors: Vec<_> =
@@ -57,14 +58,17 @@ fn apply(
             .try_for_each(|batch| store.tables.write(batch?))
     };
     compact()?;
-    let (view, mut operations) = (store.tables.snapshot(), response.operations());
+    let view = store.tables.snapshot();
+    let mut operations = response.operations();
     for (slot, mut cursor) in cursors {
-        let (mut chunks, mut fields) = (Vec::new(), Vec::new());
+        let mut chunks = Vec::new();
+        let mut fields = Vec::new();
         cursor.read_values(false);
         while let Some(chunk) = cursor.next_chunk()? {
             chunks.push(cursor.places());
             if let (OpResponse::Range(range), Some(tail)) = (&mut *operations[slot], chunk.tail) {
-                (range.more, range.count) = (tail.more, tail.count);
+                range.more = tail.more;
+                range.count = tail.count;
             }
         }
         drop(cursor);
@@ -94,7 +98,9 @@ fn again(store: &Arc<Store<MemTables>>, txn: &TxnRequest, first: &TxnResponse) -
         let mut cursor = store.try_deferred_cursor(&read)?;
         while let Some(chunk) = cursor.next_chunk().expect("it is pinned") {
             if let (OpResponse::Range(range), Some(tail)) = (&mut *operations[read.slot], chunk.tail) {
-                (range.revision, range.more, range.count) = (tail.revision, tail.more, tail.count);
+                range.revision = tail.revision;
+                range.more = tail.more;
+                range.count = tail.count;
             }
             operations[read.slot].extend(chunk.kvs);
         }
@@ -105,7 +111,9 @@ fn again(store: &Arc<Store<MemTables>>, txn: &TxnRequest, first: &TxnResponse) -
 proptest! {
     #[test]
     fn response_is_rebuilt_from_its_outline(txns in vec((vec(operation(), 1..6), any::<bool>()), 1..8), compacted in 0..4_i64) {
-        let (store, mut batch, mut done) = (open(), Batch::default(), Vec::new());
+        let store = open();
+        let mut batch = Batch::default();
+        let mut done = Vec::new();
         let never = Compare { range: KeyRange::single("a".into()), result: CompareResult::Less, target: CompareTarget::Version(0) };
         for (ops, succeeds) in txns {
             let txn = match succeeds {
@@ -128,7 +136,8 @@ proptest! {
 
     #[test]
     fn deferred_responses_equal_immediate_ones(txns in vec(vec(operation(), 1..6), 1..8), pieces in 1..300_usize) {
-        let (at_once, later) = (open(), open());
+        let at_once = open();
+        let later = open();
         let limit = |store: &Store<MemTables>| ["", "a", "ab", "aa", "b"].map(|prefix| store.set_quota(prefix.as_bytes(), QuotaLimits { keys: Some(1), bytes: None }));
         limit(&later);
         for success in txns {

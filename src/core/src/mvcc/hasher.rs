@@ -42,8 +42,8 @@ impl Hasher {
         if revision.0 < 0 {
             return Ok(true);
         }
-        let (start, end) =
-            (std::mem::take(next), SubRevision { main: revision.next(), sub: 0 }.to_key(false));
+        let start = std::mem::take(next);
+        let end = SubRevision { main: revision.next(), sub: 0 }.to_key(false);
         let mut read = 0;
         // Rows are scanned in order, so skip the part of `keep` that earlier steps have covered.
         let passed =

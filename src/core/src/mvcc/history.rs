@@ -57,7 +57,8 @@ impl<T: Tables> Store<T> {
             let places: Vec<_> = visible.take(revisions_max + 1).collect();
             (view, places, self.pin(&index, view.compacted))
         };
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         for &(at, deleted) in places.iter().take(revisions_max) {
             let event = if deleted {
                 deletion_event(at, key)
@@ -92,7 +93,9 @@ impl<T: Tables> Store<T> {
             history.next = from;
             return Ok(history);
         }
-        let (mut revisions, mut bytes, mut last) = (0, 0, None);
+        let mut revisions = 0;
+        let mut bytes = 0;
+        let mut last = None;
         let start = SubRevision { main: from, sub: 0 }.to_key(false);
         let end = SubRevision { main: to.next(), sub: 0 }.to_key(false);
         self.tables.scan(Table::Rev, &start, Some(&end), &mut |row, stored| {

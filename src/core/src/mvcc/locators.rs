@@ -115,20 +115,25 @@ impl RowLocators {
     /// Reads the next key-values from the backend, encoded as the repeated protobuf field `number`, which must be
     /// below 16. Returns as many whole key-values as fit into `bytes_max`, or a part of one if none fits.
     pub fn read(&mut self, tables: &impl Tables, number: u8, bytes_max: usize) -> Result<Bytes, Fault> {
-        let (mut rest, mut wanted) = (&self.packed[..], Vec::new());
-        let (mut bytes, mut skipped, mut passed) = (0, 0, 0);
+        let mut rest = &self.packed[..];
+        let mut wanted = Vec::new();
+        let mut bytes = 0;
+        let mut skipped = 0;
+        let mut passed = 0;
         while let Some(place) = RowLocator::take(&mut rest)
             && (bytes == 0
                 || bytes + place.field_bytes() - self.offset <= bytes_max
                     && skipped < SKIPPED_BYTES_MAX.get())
         {
             wanted.push((place, bytes));
-            (bytes, skipped) = (bytes + place.field_bytes(), skipped + place.skipped);
+            bytes += place.field_bytes();
+            skipped += place.skipped;
             passed = self.packed.len() - rest.len();
         }
         let mut out = vec![0; bytes_max.min(bytes - self.offset)];
         self.fetch(tables, wanted, number, &mut out)?;
-        (self.offset, self.unread) = (self.offset + out.len(), self.unread - out.len());
+        self.offset += out.len();
+        self.unread -= out.len();
         if self.offset == bytes {
             self.offset = 0;
             self.packed.advance(passed);
@@ -153,7 +158,8 @@ impl RowLocators {
         };
         wanted.sort_unstable_by_key(|(place, _)| place.at);
         let rows: Vec<_> = wanted.iter().map(|(place, _)| place.at.to_key(false)).collect();
-        let (mut found, mut head) = (0, vec![number << 3 | 2]);
+        let mut found = 0;
+        let mut head = vec![number << 3 | 2];
         let revisions =
             wanted.first().zip(wanted.last()).map_or(0, |(first, last)| last.0.at.main.0 - first.0.at.main.0);
         read_rows(tables, &rows, revisions as usize, &mut |row, stored| {
@@ -200,7 +206,9 @@ fn read_rows(
     visit: &mut RowFn<'_>,
 ) -> Result<(), Fault> {
     if rows.len() >= SCANNED_ROWS_MIN.get() && revisions < 2 * rows.len() {
-        let (first, mut used, mut passed) = (&rows[0], 0, 0);
+        let first = &rows[0];
+        let mut used = 0;
+        let mut passed = 0;
         tables.scan(Table::Rev, first, None, &mut |row, stored| {
             if row == rows[0] {
                 used += stored.len();

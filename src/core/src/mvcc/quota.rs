@@ -61,7 +61,8 @@ impl<T: Tables> Store<T> {
             let mut index = self.index_mut();
             let now = index.published;
             let account = index.quotas.0.entry(Bytes::copy_from_slice(prefix)).or_insert(counted);
-            (account.quota.limits, account.reserve_until) = (limits, now);
+            account.quota.limits = limits;
+            account.reserve_until = now;
         } else {
             return false;
         }
@@ -70,7 +71,8 @@ impl<T: Tables> Store<T> {
     }
 
     fn count_under(&self, prefix: &[u8]) -> Account {
-        let (mut next, mut account) = (Some(prefix.to_vec()), Account::default());
+        let mut next = Some(prefix.to_vec());
+        let mut account = Account::default();
         while let Some(start) = next {
             let index = self.index();
             let mut entries = index.from(&start).take_while(|entry| entry.key().starts_with(prefix));
@@ -98,8 +100,8 @@ impl<T: Tables> Store<T> {
 
 fn of_put(index: &KeyIndex, put: &PutRequest) -> ByPrefix {
     let growth = |account: &Account| {
-        let (before, next) =
-            (index.get(&put.key).filter(|entry| !entry.is_tombstone()), index.published.next());
+        let before = index.get(&put.key).filter(|entry| !entry.is_tombstone());
+        let next = index.published.next();
         let (created, version) = before.map_or((next, 1), |entry| (entry.created(), entry.version() + 1));
         let lease = before.filter(|_| put.ignore_lease).map_or(put.lease, |entry| entry.lease());
         let bytes =

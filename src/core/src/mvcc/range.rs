@@ -112,7 +112,8 @@ impl<T: Tables> Store<T> {
                 response.kvs.append(&mut chunk.kvs);
             }
             if let Some(tail) = chunk.tail {
-                (response.more, response.count) = (tail.more, tail.count);
+                response.more = tail.more;
+                response.count = tail.count;
             }
         }
         Ok(response)
@@ -286,7 +287,8 @@ impl RangeScan {
         let StoreOptions { chunk_keys_max, chunk_bytes_max, .. } = store.options;
         let mut kvs = Vec::with_capacity(if self.defers { 0 } else { self.rows.len().min(chunk_keys_max) });
         self.places.iter_mut().for_each(Vec::clear);
-        let (mut size, mut batched) = (0, false);
+        let mut size = 0;
+        let mut batched = false;
         while let Some(front) = self.rows.front() {
             if front.lacks_bytes(self.trusts_sizes()) && self.emitted < self.limit {
                 // Fetch at most one batch of values per chunk.
@@ -304,7 +306,8 @@ impl RangeScan {
                 self.rows.clear();
                 break;
             }
-            let (at, stored) = (row.at, row.size.bytes() as usize);
+            let at = row.at;
+            let stored = row.size.bytes() as usize;
             let is_known = self.trusts_sizes() && row.size.is_exact();
             let kv = if is_known { None } else { Some(self.emit(row, store, view)?) };
             let bytes = kv.as_ref().map_or(stored, |kv| kv.0.len());
@@ -312,7 +315,8 @@ impl RangeScan {
                 places.push(RowLocator { at, bytes, skipped: stored.saturating_sub(bytes) });
             }
             kvs.extend(kv.filter(|_| !self.defers));
-            (self.emitted, size) = (self.emitted + 1, size + bytes);
+            self.emitted += 1;
+            size += bytes;
             if size >= chunk_bytes_max {
                 break;
             }
@@ -337,7 +341,8 @@ impl RangeScan {
     /// Fetches from the backend, in one batch, the missing values among the buffered rows that make up the next `room`
     /// bytes of the result.
     fn fetch<T: Tables>(&mut self, store: &Store<T>, room: usize) -> Result<(), Fault> {
-        let (trusts_sizes, mut bytes) = (self.trusts_sizes(), 0);
+        let trusts_sizes = self.trusts_sizes();
+        let mut bytes = 0;
         let next = self.rows.iter_mut().take(self.limit - self.emitted).take_while(|row| {
             let before = bytes;
             bytes += row.loaded_size();
@@ -365,7 +370,8 @@ impl RangeScan {
                 sorter.push(number, row.at, row.size);
             }
         }
-        let (sorter, options) = (self.sorter.insert(sorter), store.options);
+        let sorter = self.sorter.insert(sorter);
+        let options = store.options;
         let value_at = |at| {
             let bytes = store.load(at, view)?;
             Ok(bytes.slice_ref(decode(&bytes, at)?.value))
@@ -406,7 +412,8 @@ impl RangeScan {
         // A keys-only read copies keys, and no memory budget counts copies that stay buffered between chunks. So buffer
         // only the rows that fit the next chunk and its one batch of values.
         let copies = self.request.keys_only && self.sorter.is_none();
-        let (mut bytes, mut lacking) = (0, 0);
+        let mut bytes = 0;
+        let mut lacking = 0;
         // The index's key counts apply only to whole revisions, so a read partway through one can't use them.
         let entries = if self.sub_limit.is_none() {
             index.live_from(&start, self.revision)
@@ -465,7 +472,8 @@ impl RangeScan {
                 } else if request.keys_only {
                     Row { bytes: Some(without_value(head).0), ..row }
                 } else {
-                    let (again, bytes) = (head.touch(), head.bytes().cloned());
+                    let again = head.touch();
+                    let bytes = head.bytes().cloned();
                     Row { keep: bytes.is_none() && (again || room), bytes, ..row }
                 }
             }
@@ -499,7 +507,8 @@ impl RangeScan {
 
     /// Returns whether the row's key passes the request's `min_create_revision` and `max_create_revision` filters.
     fn admits<T: Tables>(&self, row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<bool, Error> {
-        let (min, max) = (self.request.min_create_revision, self.request.max_create_revision);
+        let min = self.request.min_create_revision;
+        let max = self.request.max_create_revision;
         Ok((min, max) == (Revision(0), Revision(0)) || within(Self::creation(row, store, view)?.0, min, max))
     }
 
@@ -521,7 +530,8 @@ impl<T: Tables> Store<T> {
     /// Returns the key-value of `key` just before revision `before`, or `None` if the key did not exist then or that
     /// revision is compacted.
     pub fn prev_kv(&self, key: &[u8], before: Revision) -> Result<Option<KvBytes>, Fault> {
-        let (index, revision) = (self.index(), Revision(before.0.saturating_sub(1)));
+        let index = self.index();
+        let revision = Revision(before.0.saturating_sub(1));
         let is_readable =
             revision.0 > 0 && self.published_view(&index).is_ok_and(|view| view.resolve(revision).is_ok());
         let seen = index.get(key).filter(|_| is_readable).and_then(|entry| entry.seen(revision));

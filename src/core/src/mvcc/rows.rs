@@ -49,8 +49,8 @@ pub fn compaction_revision<T: Tables>(tables: &T, key: &[u8]) -> Result<Revision
 /// Builds the key index by scanning all revisions in the backend. Also returns the revision of the last finished
 /// compaction.
 pub(super) fn load<T: Tables>(tables: &T, unread_max: usize) -> Result<(KeyIndex, Revision), Fault> {
-    let (scheduled, finished) =
-        (compaction_revision(tables, SCHEDULED)?, compaction_revision(tables, FINISHED)?);
+    let scheduled = compaction_revision(tables, SCHEDULED)?;
+    let finished = compaction_revision(tables, FINISHED)?;
     let mut index = KeyIndex::new(unread_max);
     scan(tables, &[], Tombstones::default(), &mut index)?;
     index.compacted = scheduled.max(finished);

@@ -62,7 +62,8 @@ impl SavedIndexName {
         let Some(row) = tables.get(Table::Meta, SAVED_INDEX_KEY)? else { return Ok(None) };
         let Some((at, checksum)) = row.split_first_chunk() else { return Ok(None) };
         let Ok(checksum) = checksum.try_into() else { return Ok(None) };
-        let (at, checksum) = (Revision(i64::from_be_bytes(*at)), u32::from_be_bytes(checksum));
+        let at = Revision(i64::from_be_bytes(*at));
+        let checksum = u32::from_be_bytes(checksum);
         Ok(Some(Self { at, checksum }))
     }
 
@@ -232,8 +233,8 @@ fn load_from<T: Tables>(
     pieces: &mut dyn Iterator<Item = Result<Bytes, Fault>>,
     unread_max: usize,
 ) -> Result<(KeyIndex, Revision), Unusable> {
-    let (scheduled, finished) =
-        (compaction_revision(tables, SCHEDULED)?, compaction_revision(tables, FINISHED)?);
+    let scheduled = compaction_revision(tables, SCHEDULED)?;
+    let finished = compaction_revision(tables, FINISHED)?;
     let first = pieces.next().ok_or_else(|| Unusable("file is empty".into()))??;
     let mut first = &first[..];
     let at = Revision(i64::try_from(take_varint(&mut first)?).map_err(|_| Malformed)?);

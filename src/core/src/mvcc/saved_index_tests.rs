@@ -124,7 +124,8 @@ impl Member {
             Step::Piece => self.piece(),
             Step::Open => {
                 self.publish();
-                (self.removal, self.cut) = (None, None);
+                self.removal = None;
+                self.cut = None;
                 let mut pieces = self.named.iter().flatten().cloned().map(Ok);
                 self.store = Store::open_from(self.tables.clone(), CONFIG, Some(&mut pieces))
                     .expect("memory has no faults")
@@ -222,11 +223,15 @@ proptest! {
         steps.iter().for_each(|step| member.step(step));
         member.publish();
         let store = Store::open(member.tables.clone(), CONFIG).expect("the tables are whole");
-        let (mut walk, mut counted, mut keys) = (Walk::under(b"key"), Sizes::default(), Vec::new());
+        let mut walk = Walk::under(b"key");
+        let mut counted = Sizes::default();
+        let mut keys = Vec::new();
         while walk.step(&store, |facts| { counted += facts.sizes; keys.push(facts.key.to_vec()) }) {}
-        let (mut rows, mut bytes) = (0, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
         member.tables.scan(Table::Rev, &[], None, &mut |_, row| {
-            (rows, bytes) = (rows + 1, bytes + row.len() as u64);
+            rows += 1;
+            bytes += row.len() as u64;
             Ok(Scan::Continue)
         })?;
         prop_assert_eq!((counted.keys + counted.history_revisions, counted.all_bytes()), (rows, bytes));

@@ -91,7 +91,8 @@ impl Sorter {
                 let value = value_at(item.at)?;
                 item.rank = rank(&value, &pivot) ^ self.mask;
                 self.ranked += 1;
-                (rows, bytes) = (rows.saturating_sub(1), bytes.saturating_sub(value.len()));
+                rows = rows.saturating_sub(1);
+                bytes = bytes.saturating_sub(value.len());
                 if rows == 0 || bytes == 0 {
                     return Ok(false);
                 }

@@ -188,7 +188,8 @@ impl<T: Tables> Store<T> {
     /// Creates a store from a backend and its loaded key `index`. `finished` is the revision of the last finished
     /// compaction.
     pub(super) fn new(tables: T, options: StoreOptions, index: KeyIndex, finished: Revision) -> Self {
-        let (published, compacted) = (index.published, index.compacted);
+        let published = index.published;
+        let compacted = index.compacted;
         assert!(
             finished <= compacted,
             "finished compaction {finished} is beyond scheduled compaction {compacted}"
@@ -252,7 +253,8 @@ impl<T: Tables> Store<T> {
     /// Calls `add` for each entry of the key index, and returns the items that it appends. The index is locked for one
     /// chunk at a time.
     pub(super) fn collect<I>(&self, add: impl Fn(&Entry, &mut Vec<I>)) -> Vec<I> {
-        let (mut all, mut next) = (Vec::new(), Some(Vec::new()));
+        let mut all = Vec::new();
+        let mut next = Some(Vec::new());
         // Growing would copy hundreds of megabytes while the index is locked. Pages that stay empty take no memory.
         let keys = self.index().keys();
         all.reserve(2 * keys);
@@ -438,7 +440,9 @@ impl<T: Tables> Store<T> {
         };
         let bytes = self.load(at, view)?;
         let kv = decode(&bytes, at)?;
-        let (created, version, lease) = (kv.created, kv.version, kv.lease);
+        let created = kv.created;
+        let version = kv.version;
+        let lease = kv.lease;
         Ok(Some(Found { at, created, version, lease, bytes: Some(bytes) }))
     }
 

@@ -141,7 +141,8 @@ impl<T: Tables> Store<T> {
     /// Evaluates a comparison of metadata (not values) over a key range from the key index alone. Returns `None` if a
     /// key has changed after revision `now` and the backend must be read, which never happens for the writer.
     fn holds_by_index(&self, compare: &Compare, now: Revision) -> Option<bool> {
-        let (mut next, mut is_empty) = (Some(compare.range.start.to_vec()), true);
+        let mut next = Some(compare.range.start.to_vec());
+        let mut is_empty = true;
         while let Some(start) = next {
             let index = self.index();
             let mut entries =
@@ -150,8 +151,10 @@ impl<T: Tables> Store<T> {
                 entries.by_ref().take(self.options.chunk_keys_max.max(1)).filter_map(|entry| entry.seen(now))
             {
                 let Seen::Head(head) = seen else { return None };
-                let (created, modified, version, lease) =
-                    (head.created(), head.at().main, head.version(), head.lease());
+                let created = head.created();
+                let modified = head.at().main;
+                let version = head.version();
+                let lease = head.lease();
                 if !holds_for(compare, KvRef { created, modified, version, lease, ..KvRef::default() }) {
                     return Some(false);
                 }
@@ -266,6 +269,9 @@ fn holds_for(compare: &Compare, kv: KvRef<'_>) -> bool {
 #[doc(hidden)]
 pub fn holds_for_key(compare: &Compare, kv: Option<&KeyValue>) -> bool {
     let Some(kv) = kv else { return holds_for_none(compare) };
-    let (created, modified, version, lease) = (kv.created, kv.modified, kv.version, kv.lease);
+    let created = kv.created;
+    let modified = kv.modified;
+    let version = kv.version;
+    let lease = kv.lease;
     holds_for(compare, KvRef { key: &kv.key, created, modified, version, value: &kv.value, lease })
 }

@@ -271,7 +271,8 @@ impl<T: Tables> Writer<'_, T> {
         let read = decode(&kv.0, at)?;
         assert!(read == state, "revision {main}.{sub} does not decode to what was encoded");
         let key = kv.0.slice_ref(read.key);
-        let (size, bytes) = (Size::of(kv.0.len()), Some(kv.0.clone()));
+        let size = Size::of(kv.0.len());
+        let bytes = Some(kv.0.clone());
         let head = Head { main, sub, tombstone: false, created, version, lease, size, bytes };
         self.store.index_mut().push(&request.key, head).expect(NEWEST);
         if lease_before != lease {
@@ -289,7 +290,8 @@ impl<T: Tables> Writer<'_, T> {
         applied: &mut Request<'_>,
         writing: &mut Writing,
     ) -> Result<DeleteResponse, Error> {
-        let (range, before) = (&request.range, applied.changes);
+        let range = &request.range;
+        let before = applied.changes;
         let prev_kvs = match request.prev_kv {
             true => self.read(&RangeRequest::of(range.clone()), applied, writing)?.kvs,
             false => Vec::new(),
@@ -315,12 +317,15 @@ impl<T: Tables> Writer<'_, T> {
         applied: &mut Request<'_>,
     ) -> Result<Option<Bytes>, Error> {
         // One shared buffer holds each key's row key and event. The event's encoding begins with the stored tombstone.
-        let (mut buffer, mut doomed, main) = (BytesMut::new(), Vec::new(), applied.begin.next());
+        let mut buffer = BytesMut::new();
+        let mut doomed = Vec::new();
+        let main = applied.begin.next();
         let next = self.store.index_mut().delete(range, start, main, |entry| {
             let sub = applied.changes.saturating_add(doomed.len() as u32);
             let row = SubRevision { main, sub: sub.into() }.to_key(true);
             let stored = KvRef { key: entry.key(), ..KvRef::default() };
-            let (event, bytes) = (KvRef { modified: main, ..stored }, stored.encoded_len());
+            let event = KvRef { modified: main, ..stored };
+            let bytes = stored.encoded_len();
             buffer.extend_from_slice(&row);
             event.encode_into(&mut buffer);
             doomed.push((entry.lease(), row.len(), event.encoded_len(), bytes - entry.key().len()..bytes));
@@ -328,8 +333,11 @@ impl<T: Tables> Writer<'_, T> {
         });
         let mut buffer = Bytes::copy_from_slice(&buffer);
         for (lease, row, kv, key) in doomed {
-            let (row, kv, (_, sub)) = (buffer.split_to(row), buffer.split_to(kv), applied.next()?);
-            let (stored, key) = (kv.slice(..key.end), kv.slice(key));
+            let row = buffer.split_to(row);
+            let kv = buffer.split_to(kv);
+            let (_, sub) = applied.next()?;
+            let stored = kv.slice(..key.end);
+            let key = kv.slice(key);
             move_lease(&key, lease, LeaseId(0), applied);
             applied.batch.put(Table::Rev, row, stored);
             let at = SubRevision { main, sub: sub.into() };

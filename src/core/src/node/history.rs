@@ -182,7 +182,8 @@ mod tests {
     #[test]
     fn equal_indices_prove_no_common_history() {
         let first = HistoryId::of_first_command(Revision(1), b"first");
-        let (again, forced) = (HistoryId::of_first_command(Revision(1), b"again"), first.forked(7));
+        let again = HistoryId::of_first_command(Revision(1), b"again");
+        let forced = first.forked(7);
         for (own, history, applied, published, expected) in [
             (Some(first), Some(first), 10, true, "Continues"),
             (Some(first), Some(first), 9, true, "Other"),
@@ -202,9 +203,11 @@ mod tests {
 
     #[test]
     fn origins_conflict_only_in_parts_that_both_know() {
-        let (empty, restored) = (Origin::at(Revision(1)), Origin::at(Revision(12)));
+        let empty = Origin::at(Revision(1));
+        let restored = Origin::at(Revision(12));
         let origin = |revision, command| HistoryId::of_first_command(Revision(revision), command).origin;
-        let (first, again) = (origin(1, b"first"), origin(1, b"again"));
+        let first = origin(1, b"first");
+        let again = origin(1, b"again");
         for (one, other, expected) in [
             (first, first, false),
             (first, again, true),

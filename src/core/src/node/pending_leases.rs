@@ -22,7 +22,8 @@ pub struct PendingLeases {
 
 impl PendingLeases {
     pub fn of(commands: impl Iterator<Item = Command>) -> Self {
-        let (mut pending, mut revoked) = (Self::default(), BTreeSet::new());
+        let mut pending = Self::default();
+        let mut revoked = BTreeSet::new();
         for command in commands {
             if let Command::LeaseRevoke { id } = command {
                 revoked.insert(id);
@@ -78,7 +79,8 @@ mod tests {
 
     #[test]
     fn regranted_lease_id_is_neither_revoked_nor_checkpointed() {
-        let (revoke, grant) = (Command::LeaseRevoke { id: ID }, Command::LeaseGrant { id: ID, ttl: 5 });
+        let revoke = Command::LeaseRevoke { id: ID };
+        let grant = Command::LeaseGrant { id: ID, ttl: 5 };
         assert_eq!(behind(&[&revoke, &grant]), (false, false));
         // A client that keeps requesting an id that is in use must not keep that lease alive.
         assert_eq!(behind(&[&grant, &revoke]), (true, true));

@@ -109,7 +109,8 @@ impl LogPolicy {
     }
 
     pub fn checkpointed(&mut self, index: Index) {
-        (self.running, self.is_overdue) = (false, false);
+        self.running = false;
+        self.is_overdue = false;
         self.checkpointed = self.checkpointed.max(index);
         self.bytes_checkpointed = self.bytes;
     }
@@ -156,7 +157,8 @@ impl LogPolicy {
         let mut cut = None;
         let needed = self.behind.values().map(|(held, _)| *held).min();
         while let Some(&(last, upto)) = self.runs.front() {
-            let (entries, bytes) = (applied.0.saturating_sub(last.0), self.bytes - upto);
+            let entries = applied.0.saturating_sub(last.0);
+            let bytes = self.bytes - upto;
             let fits = entries < options.catchup_entries && bytes < options.catchup_bytes;
             let bearable = bytes + ENTRY_BYTES * entries < CATCH_UP_SHARE * options.catchup_bytes;
             let lagging = entries < options.catchup_entries && self.slowest.is_some_and(|held| last > held);
@@ -236,7 +238,8 @@ mod tests {
     fn entries_after_a_snapshot_are_kept_for_its_receiver() {
         let options = NodeOptions { catchup_bytes: 1_000_000, ..options() };
         let status = |state, matched| {
-            let (matched, next) = (Index(matched), Index(matched + 1));
+            let matched = Index(matched);
+            let next = matched.next();
             PeerStatus { matched, next, state, recent_active: true, inflight: 0 }
         };
         let grown = |policy: &mut LogPolicy, to: u64| {
@@ -321,7 +324,9 @@ mod tests {
     proptest! {
         #[test]
         fn checkpoints_and_compactions_match_the_model(steps in prop::collection::vec(step(), 1..60)) {
-            let (options, mut policy, mut model) = (options(), LogPolicy::new(Index(0)), Model::default());
+            let options = options();
+            let mut policy = LogPolicy::new(Index(0));
+            let mut model = Model::default();
             for step in steps {
                 match step {
                     Step::Handed { entries, bytes } => {
@@ -332,7 +337,9 @@ mod tests {
                     }
                     Step::Applied { lag } => model.applied = model.applied.max(model.last.saturating_sub(lag)),
                     Step::Checkpointed => {
-                        (model.checkpointed, model.running, model.bytes_since) = (model.applied, false, 0);
+                        model.checkpointed = model.applied;
+                        model.running = false;
+                        model.bytes_since = 0;
                         policy.checkpointed(Index(model.applied));
                     }
                     Step::Installed { ahead } => {

@@ -33,7 +33,8 @@ impl PreCandidate {
     /// Starts a pre-vote by sending requests to the other voters. `undecided` is this member's timed-out election in
     /// the current term, if any.
     pub fn begin_request(common: &mut Common, undecided: Option<Candidate>) -> Self {
-        let (term, last) = (next_term(common.term), common.log.last());
+        let term = next_term(common.term);
+        let last = common.log.last();
         request_votes(common, term, true, last, false);
         Self { votes: BTreeMap::from([(common.id(), true)]), undecided }
     }

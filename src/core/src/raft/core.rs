@@ -62,7 +62,8 @@ impl Raft {
     /// Asserts Raft's local invariants (figure 3 of the paper) after an input, whatever its source. `before` is the
     /// hard state before the input.
     fn check(&self, before: HardState) {
-        let (now, common) = (self.hard_state(), &self.common);
+        let now = self.hard_state();
+        let common = &self.common;
         let last = common.log.last();
         assert!(now.term >= before.term, "term regressed");
         assert!(now.commit >= before.commit, "commit index regressed");
@@ -328,7 +329,8 @@ impl Raft {
     /// A candidate that got this member's vote and still did not win may be unable to receive messages, and so request
     /// votes in every term. In that case a new random timeout is chosen, because a long one would never expire.
     fn enter_for_vote(&mut self, candidate: NodeId, term: Term) {
-        let (elapsed, timeout) = (self.common.elapsed, self.common.timeout);
+        let elapsed = self.common.elapsed;
+        let timeout = self.common.timeout;
         let asks_again = self.common.vote == Some(candidate) && self.leader().is_none();
         let leads = matches!(self.role, Role::Leader(_));
         self.follow(term, None);

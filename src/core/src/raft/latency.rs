@@ -25,12 +25,14 @@ impl Latency {
     /// index.
     pub fn tick(&mut self, matched: Index, last: Index, election_ticks: u64) {
         if matched >= self.awaited {
-            (self.awaited, self.waited) = (last, 0);
+            self.awaited = last;
+            self.waited = 0;
         }
         self.waited += u64::from(matched < self.awaited);
         self.window_ticks += 1;
         if self.window_ticks >= WINDOW_ELECTIONS * election_ticks {
-            (self.window_ticks, self.longest_before) = (0, std::mem::take(&mut self.longest));
+            self.window_ticks = 0;
+            self.longest_before = std::mem::take(&mut self.longest);
         }
         self.longest = self.longest.max(self.waited);
     }

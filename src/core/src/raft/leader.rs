@@ -371,7 +371,8 @@ impl Leader {
     }
 
     pub fn accepted(&mut self, common: &mut Common, from: NodeId, matched: Index) -> Next {
-        let (base, last) = (common.log.base().index, common.log.last().index);
+        let base = common.log.base().index;
+        let last = common.log.last().index;
         let Some(peer) = self.peers.get_mut(&from) else { return Next::Stay };
         if matched > last {
             return Next::Stay;
@@ -397,7 +398,8 @@ impl Leader {
     /// Sends each peer the entries or the commit index that it lacks, as far as flow control allows. Requests a
     /// snapshot for a peer that needs compacted entries.
     pub fn send_appends(&mut self, common: &mut Common) {
-        let (base, commit) = (common.log.base().index, common.log.commit_to_send());
+        let base = common.log.base().index;
+        let commit = common.log.commit_to_send();
         for (&id, peer) in &mut self.peers {
             loop {
                 match plan(peer, &common.log, peer.is_full(&common.options)) {
@@ -417,7 +419,8 @@ impl Leader {
                         let prev = peer.next.prev();
                         let Some(term) = common.log.term_at(prev) else { break };
                         let prev = LogId { term, index: prev };
-                        let (last, max) = (common.log.last().index, common.options.append_bytes_max);
+                        let last = common.log.last().index;
+                        let max = common.options.append_bytes_max;
                         let entries =
                             if entries { common.log.slice(peer.next, last, max) } else { Vec::new() };
                         let sent = entries.last().map_or(prev.index, |entry| entry.index);

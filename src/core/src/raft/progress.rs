@@ -71,7 +71,8 @@ impl Progress {
     fn check(&self) {
         assert!(self.matched < self.next, "next index is not above match index");
         if let SendMode::Replicate { inflight, bytes } = &self.mode {
-            let (first, last) = (inflight.front(), inflight.back());
+            let first = inflight.front();
+            let last = inflight.back();
             assert!(
                 first.is_none_or(|(index, _)| *index > self.matched),
                 "acknowledged entries are still in flight"

@@ -148,7 +148,8 @@ impl FollowerReads {
         assert!(self.asked.iter().all(|asked| asked.context != context), "read index context is reused");
         let ids = std::mem::take(&mut self.waiting);
         self.asked.push_back(IndexRequest { context, ids });
-        (self.ticks, self.overdue) = (0, false);
+        self.ticks = 0;
+        self.overdue = false;
         if self.asked.len() > REQUESTS_MAX.get()
             && let Some(oldest) = self.asked.pop_front()
             && let Some(next) = self.asked.front_mut()

@@ -90,7 +90,8 @@ fn encode(alarm: Alarm) -> Vec<u8> {
 /// Decodes a key of the alarm table. Returns `None` if the key is malformed, and `Some(None)` if the alarm's type is
 /// unknown, since etcd stores any number that a client sends.
 fn decode(mut bytes: &[u8]) -> Option<Option<Alarm>> {
-    let (mut member, mut kind) = (NodeId(0), Some(AlarmKind::None));
+    let mut member = NodeId(0);
+    let mut kind = Some(AlarmKind::None);
     while !bytes.is_empty() {
         match take_varint(&mut bytes)? {
             8 => member = NodeId(take_varint(&mut bytes)?),

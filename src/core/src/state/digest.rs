@@ -47,7 +47,8 @@ impl Digest {
     pub fn advance(&mut self, view: &impl OneMoment, bytes_max: usize) -> Result<usize, Fault> {
         let mut read = 0;
         while let Some(table) = Table::ALL.get(self.next.0).copied() {
-            let (start, mut rest) = (std::mem::take(&mut self.next.1), None);
+            let start = std::mem::take(&mut self.next.1);
+            let mut rest = None;
             view.scan(table, &start, None, &mut |key, value| {
                 if read > bytes_max {
                     rest = Some(key.to_vec());

@@ -224,7 +224,8 @@ impl<T: Tables> Machine<T> {
             if alone && self.core.meta.applied > before {
                 break;
             }
-            let (first, events) = (batch.writes.len(), applied.events.len());
+            let first = batch.writes.len();
+            let events = applied.events.len();
             let outcomes = self.core.v2_effects.outcomes.len();
             self.core.apply_entry(entry.index, task, &mut writer, &mut batch, &mut applied)?;
             self.core.meta.extend(entry.index, entry.term, &batch.writes[first..]);
@@ -373,7 +374,9 @@ impl Core {
         batch: &mut Batch,
         applied: &mut Applied,
     ) -> Result<(), Fault> {
-        let (before, writes, events) = (writer.revision(), batch.writes.len(), applied.events.len());
+        let before = writer.revision();
+        let writes = batch.writes.len();
+        let events = applied.events.len();
         let (id, command, reply) = match task {
             Task::Nothing => return Ok(()),
             Task::Change(change) => {
@@ -399,7 +402,8 @@ impl Core {
             }
         };
         let revision = writer.revision();
-        let (writes, events) = (&batch.writes[writes..], &applied.events[events..]);
+        let writes = &batch.writes[writes..];
+        let events = &applied.events[events..];
         let due = if events.is_empty() { before } else { before.next() };
         assert!(revision == due, "{command} at {index} produced the wrong revision");
         assert!(writes.len() >= events.len(), "fewer writes than events");
@@ -473,7 +477,8 @@ impl Core {
         batch: &mut Batch,
         applied: &mut Applied,
     ) -> Result<Result<Reply, Refusal>, Fault> {
-        let (leases, events) = (&mut self.leases, &mut applied.events);
+        let leases = &mut self.leases;
+        let events = &mut applied.events;
         let reply = match command {
             Command::Range(request) => writer.range(request).map(Reply::Range),
             Command::Put(request) => writer.put(request, leases, batch, events).map(Reply::Put),

@@ -63,7 +63,8 @@ impl Meta {
 
     /// Restarts the state hash at the last applied entry, seeding it with that entry's index so that all members agree.
     pub fn restart_hash(&mut self, batch: &mut Batch) {
-        (self.hash, self.restarted) = (Some(self.applied.0), true);
+        self.hash = Some(self.applied.0);
+        self.restarted = true;
         batch.delete(Table::Meta, HASH_KEY);
     }
 

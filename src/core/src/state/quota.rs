@@ -48,7 +48,8 @@ impl QuotaChange {
     /// Builds the log entry for this quota change, by appending it as a field to an encoded request that sets a
     /// member's attributes.
     pub fn append_to(&self, request: &[u8]) -> Bytes {
-        let (mut out, limits) = (request.to_vec(), encode(self.limits));
+        let mut out = request.to_vec();
+        let limits = encode(self.limits);
         put_varint(&mut out, FIELD << 3 | 2);
         put_varint(&mut out, (limits.len() + self.prefix.len()) as u64);
         [&out[..], &limits, &self.prefix].concat().into()

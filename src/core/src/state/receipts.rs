@@ -85,12 +85,14 @@ impl Receipts {
     /// Rebuilds the result of request `id` from its receipt and its original `command`. Returns `None` if there is no
     /// receipt, or it does not match the command.
     pub fn find(&self, id: u64, command: &Command) -> Option<Receipt> {
-        let (numbers, mut at) = (self.0.get(&proposer(id))?, 0);
+        let numbers = self.0.get(&proposer(id))?;
+        let mut at = 0;
         while *numbers.get(at + 1)? != id as i64 {
             at += HEAD + numbers[at] as usize;
         }
         let outline: Vec<i64> = numbers.range(at + HEAD..).take(numbers[at] as usize).copied().collect();
-        let (before, after) = (Revision(numbers[at + 2]), Revision(numbers[at + 3]));
+        let before = Revision(numbers[at + 2]);
+        let after = Revision(numbers[at + 3]);
         let write = match (command.clone(), &outline[..]) {
             (Command::Put(put), _) => Op::Put(put),
             (Command::Delete(delete), _) => Op::Delete(delete),
@@ -113,9 +115,12 @@ mod tests {
 
     #[test]
     fn busy_proposer_evicts_only_its_own_receipts() {
-        let (mut receipts, lease) = (Receipts::default(), LeaseId(7));
+        let mut receipts = Receipts::default();
+        let lease = LeaseId(7);
         let reply = |id: u64| Reply::LeaseGrant { id: lease, ttl: (id & 0xffff) as i64 };
-        let (own, degraded, busy) = (1 << 48, 0xffff << 48 | 5, 3 << 48);
+        let own = 1 << 48;
+        let degraded = 0xffff << 48 | 5;
+        let busy = 3 << 48;
         for id in [own, degraded].into_iter().chain(busy..=busy + 20_000) {
             receipts
                 .keep(NodeId(1), &[Replied { id, command: "", revision: Revision(9), reply: Ok(reply(id)) }]);

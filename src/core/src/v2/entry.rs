@@ -92,8 +92,10 @@ impl Entry {
 
     /// Decodes all fields of a v2 request except its method. Also returns the raw bytes of the method field.
     fn decode_fields(mut bytes: &[u8]) -> Option<(Self, &[u8])> {
-        let (mut id, mut request, mut base, mut method) =
-            (0, Request::default(), ProposerIndex::Unknown, &b""[..]);
+        let mut id = 0;
+        let mut request = Request::default();
+        let mut base = ProposerIndex::Unknown;
+        let mut method = &b""[..];
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         while !bytes.is_empty() {
             match take_field(&mut bytes)? {

@@ -71,7 +71,8 @@ impl Store {
             return Ok(if new { store } else { Self { index_state: IndexState::Uncounted, ..store } });
         };
         let mut read = || {
-            let (index, cleared) = (row.try_get_u64().ok()?, row.try_get_u64().ok()?);
+            let index = row.try_get_u64().ok()?;
+            let cleared = row.try_get_u64().ok()?;
             Some((index, cleared, *INDEX_STATES.get(usize::from(row.try_get_u8().ok()?))?))
         };
         (store.index, store.history.cleared, store.index_state) = read().ok_or_else(|| unreadable(HEAD))?;
@@ -105,7 +106,8 @@ pub(super) fn put_node(path: &str, node: &Stored, batch: &mut Batch) {
 }
 
 fn node(mut row: &[u8]) -> Option<Stored> {
-    let (created, modified) = (row.try_get_u64().ok()?, row.try_get_u64().ok()?);
+    let created = row.try_get_u64().ok()?;
+    let modified = row.try_get_u64().ok()?;
     let expiration = Some(Timestamp(row.try_get_i64().ok()?)).filter(|at| at.0 != 0);
     let value = match row {
         [0] => None,

@@ -109,8 +109,11 @@ impl Store {
     /// Parses a v2 store from etcd's snapshot JSON, ignoring the cluster's members. The error describes what is wrong
     /// with the JSON.
     pub fn from_snapshot(json: &[u8]) -> Result<Self, String> {
-        let (mut store, mut hub, mut nodes) = (Self::default(), Hub::default(), Vec::new());
-        let (mut reader, mut is_written) = (Reader(json), false);
+        let mut store = Self::default();
+        let mut hub = Hub::default();
+        let mut nodes = Vec::new();
+        let mut reader = Reader(json);
+        let mut is_written = false;
         reader.expect(b'{')?;
         while let Some(field) = reader.field()? {
             match field.as_str() {
@@ -144,7 +147,8 @@ impl Store {
 /// directory.
 fn open_node(path: &str, node: &Stored, out: &mut String) {
     let expiration = node.expiration.map_or_else(|| NEVER.to_owned(), |at| at.to_string());
-    let (path, value) = (go::json(&path), go::json(&node.value.as_deref().unwrap_or_default()));
+    let path = go::json(&path);
+    let value = go::json(&node.value.as_deref().unwrap_or_default());
     let Stored { created, modified, .. } = node;
     let children = if node.is_dir() { "{" } else { "null}" };
     let _ = write!(out, r#"{{"Path":{path},"CreatedIndex":{created},"ModifiedIndex":{modified},"#);
@@ -169,7 +173,8 @@ impl Reader<'_> {
     /// Parses the JSON object of the root node, and returns it and all its descendants with their paths.
     fn tree(&mut self) -> Result<Vec<(String, Stored)>, String> {
         self.expect(b'{')?;
-        let (mut nodes, mut open) = (Vec::new(), vec![OpenNode::default()]);
+        let mut nodes = Vec::new();
+        let mut open = vec![OpenNode::default()];
         while let Some(mut top) = open.pop() {
             match (top.in_children, self.field()?.as_deref()) {
                 (true, Some(_)) => {

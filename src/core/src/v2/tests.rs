@@ -97,7 +97,8 @@ impl Runner {
         let time = START.after_seconds(self.seconds);
         let mut args = command.consume_args();
         let mut positional = || args.next_pos().map(|arg| arg.value.clone()).unwrap_or_default();
-        let (path, value) = (clean(&format!("{KEYS}/{}", positional())), positional());
+        let path = clean(&format!("{KEYS}/{}", positional()));
+        let value = positional();
         let request = Request {
             value,
             time,
@@ -119,7 +120,9 @@ impl Runner {
     }
 
     fn apply(&mut self, entry: Entry) -> Result<String, Box<dyn StdError>> {
-        let (mut effects, mut out, before) = (Effects::default(), String::new(), self.store.index_state());
+        let mut effects = Effects::default();
+        let mut out = String::new();
+        let before = self.store.index_state();
         assert_eq!(Entry::decode(&entry.encode()).as_ref(), Some(&entry));
         self.store.apply(1, &entry, &mut effects);
         self.rows.write(effects.batch);

@@ -112,7 +112,8 @@ impl Store {
                 // Each entry that the proposer had not applied may have consumed two indexes, and no member's index may
                 // decrease.
                 let unseen = at.saturating_sub(applied).saturating_sub(1);
-                (self.index, self.history.cleared) = (index.saturating_add(unseen.saturating_mul(2)), 0);
+                self.index = index.saturating_add(unseen.saturating_mul(2));
+                self.history.cleared = 0;
                 IndexState::Written
             }
             (IndexState::Uncounted | IndexState::Diverged, _) => IndexState::Diverged,
@@ -129,9 +130,11 @@ impl Store {
     }
 
     fn write(&mut self, id: u64, action: Action, path: String, request: &Request, effects: &mut Effects) {
-        let (index, batch) = (self.index.saturating_add(1), &mut effects.batch);
+        let index = self.index.saturating_add(1);
+        let batch = &mut effects.batch;
         let mut write = Write { store: self, request, action, path, index, batch, removed: Vec::new() };
-        let (mut result, removed) = (write.run(), write.removed);
+        let mut result = write.run();
+        let removed = write.removed;
         if let Ok(event) = &mut result {
             // etcd's proposals have no time. Their TTLs are computed when they are delivered.
             if request.time != Timestamp::default() {
@@ -210,7 +213,8 @@ impl Write<'_> {
     }
 
     fn delete(&mut self) -> Result<Event, Error> {
-        let (Request { dir, recursive, .. }, before) = (self.request, self.store.find(&self.path)?);
+        let Request { dir, recursive, .. } = self.request;
+        let before = self.store.find(&self.path)?;
         let mut below = self.store.tree.below(&self.path).map(|(path, _)| path.clone()).peekable();
         match self.action {
             Action::CompareAndDelete => self.compare(before)?,

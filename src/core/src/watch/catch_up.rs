@@ -138,8 +138,8 @@ impl Hub {
         history: &dyn History,
     ) -> Result<Option<(Vec<WatchEvent>, Reservation)>, Fault> {
         let watch = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
-        let (prev_kv, mut sent) =
-            (watch.is_some_and(|watch| watch.prev_kv), Vec::with_capacity(events.len()));
+        let prev_kv = watch.is_some_and(|watch| watch.prev_kv);
+        let mut sent = Vec::with_capacity(events.len());
         let takes_placeholders =
             self.streams.get(&key.stream).is_some_and(|stream| stream.takes_placeholders);
         let mut room = if takes_placeholders { PREVIOUS_BYTES_MAX } else { usize::MAX };
@@ -219,7 +219,8 @@ impl Hub {
         }
         // Most watches want few of the events. If their lists exceed the memory limit, serve only as many watches as
         // would fit if each wanted every event.
-        let (events_max, watches_max) = (self.ledger.bytes_max / EVENT_BYTES, self.options.poll_frames_max);
+        let events_max = self.ledger.bytes_max / EVENT_BYTES;
+        let watches_max = self.options.poll_frames_max;
         let mut served = self.served(leader, from, chunk.through, watches_max);
         let mut frames = self.match_events(&served, &chunk.events, events_max).unwrap_or_else(|| {
             served = self.served(leader, from, chunk.through, events_max / chunk.events.len());
@@ -289,7 +290,8 @@ impl Hub {
         events_max: usize,
     ) -> Option<BTreeMap<WatchKey, Vec<Event>>> {
         let mut count = 0;
-        let (mut index, mut wanting) = (WatchIndex::default(), Vec::new());
+        let mut index = WatchIndex::default();
+        let mut wanting = Vec::new();
         for (key, next) in served {
             if let Some(watch) = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id)) {
                 index.insert(&watch.span, *key);

@@ -289,7 +289,8 @@ impl Hub {
             seen = events[0].at.main;
             assert!(seen == due || self.streams.is_empty(), "got events of revision {seen}, expected {due}");
         }
-        let (mut rest, limit) = (&events[fresh..], BATCH_BYTES_MAX.get().min(self.options.stream_bytes_max));
+        let mut rest = &events[fresh..];
+        let limit = BATCH_BYTES_MAX.get().min(self.options.stream_bytes_max);
         for length in run_lengths(rest, limit, |event| event.kv.0.len(), |a, b| a.at.main == b.at.main) {
             self.publish(&rest[..length]);
             rest = &rest[length..];

@@ -233,11 +233,13 @@ impl Tree {
     /// Removes the node `gone` from the subtree `at`, which must contain it. Returns the subtree's new root.
     fn cut(&mut self, at: Link, gone: u32) -> Link {
         let here = at.expect("tree node to remove is missing");
-        let (left, right) = (self.node(here).left, self.node(here).right);
+        let left = self.node(here).left;
+        let right = self.node(here).right;
         if here == gone {
             return self.merge(left, right);
         }
-        let (node, target) = (self.node(here), self.node(gone));
+        let node = self.node(here);
+        let target = self.node(gone);
         if (&target.start, &target.end) < (&node.start, &node.end) {
             self.node_mut(here).left = self.cut(left, gone);
         } else {
@@ -252,7 +254,8 @@ impl Tree {
     fn split(&mut self, at: Link, start: &[u8], end: &End) -> (Link, Link) {
         let Some(here) = at else { return (None, None) };
         let node = self.node(here);
-        let (left, right) = (node.left, node.right);
+        let left = node.left;
+        let right = node.right;
         if (node.start.as_ref(), &node.end) < (start, end) {
             let (below, above) = self.split(right, start, end);
             self.node_mut(here).right = below;

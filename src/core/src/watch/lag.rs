@@ -40,7 +40,9 @@ impl Hub {
     /// if its client lacks a revision up to `overdue`.
     #[doc(hidden)]
     pub fn lags(&self, overdue: Revision, watches_max: usize) -> Lags {
-        let (mut worst, mut count, mut lagging) = (BinaryHeap::new(), 0, 0);
+        let mut worst = BinaryHeap::new();
+        let mut count = 0;
+        let mut lagging = 0;
         for (stream_id, stream) in &self.streams {
             let lacking = stream.lacking();
             for (id, _) in stream.slots.iter().filter(|(_, slot)| matches!(slot, Slot::Live(_))) {

@@ -112,7 +112,9 @@ impl Ledger {
         kvs: impl Iterator<Item = &'k mut KvBytes>,
         limit: usize,
     ) -> Option<Reservation> {
-        let (before, mut own, mut shared) = (self.bytes(lane), 0, Vec::new());
+        let before = self.bytes(lane);
+        let mut own = 0;
+        let mut shared = Vec::new();
         let mut buffer = 0;
         for kv in kvs {
             buffer =

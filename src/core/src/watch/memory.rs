@@ -20,9 +20,12 @@ impl Hub {
     /// budget bounds the number of matches visited. Watches beyond that bound become unsynced, and read these revisions
     /// from history.
     pub(super) fn wanted(&mut self, events: &[Event]) -> Vec<(WatchKey, usize)> {
-        let (first, last) = (events[0].at.main, events[events.len() - 1].at.main);
+        let first = events[0].at.main;
+        let last = events[events.len() - 1].at.main;
         let mut visits_left = events.len().max(self.ledger.bytes_max / EVENT_BYTES);
-        let (mut wanted, mut left_out, mut not_begun) = (Vec::new(), Vec::new(), Vec::new());
+        let mut wanted = Vec::new();
+        let mut left_out = Vec::new();
+        let mut not_begun = Vec::new();
         for (at, event) in events.iter().enumerate() {
             let set_aside = not_begun.len();
             self.synced.matches(&event.key, |key| {
@@ -216,7 +219,8 @@ mod tests {
 
     #[test]
     fn catch_up_responses_fit_4_mib_and_carry_their_last_revision() {
-        let (mut hub, mut sent) = (Hub::new(HubOptions::default(), NOW), 0);
+        let mut hub = Hub::new(HubOptions::default(), NOW);
+        let mut sent = 0;
         stall(&mut hub, 0);
         while hub.has_work() {
             let frames = hub.poll(&Puts(vec![1; VALUE_BYTES].into())).expect("no fault");
@@ -232,9 +236,10 @@ mod tests {
     #[test]
     fn more_idle_watches_than_a_queue_holds_all_get_progress() {
         let mut hub = Hub::new(HubOptions::default(), NOW);
-        let (stream, mut notified) = (hub.open_stream(), std::collections::BTreeSet::new());
-        let (count, HubOptions { progress_interval_ms, tick_ms, .. }) =
-            (3 * hub.options.stream_queue_max, hub.options);
+        let stream = hub.open_stream();
+        let mut notified = std::collections::BTreeSet::new();
+        let count = 3 * hub.options.stream_queue_max;
+        let HubOptions { progress_interval_ms, tick_ms, .. } = hub.options;
         for _ in 0..count {
             let create =
                 Create { progress_notify: true, ..Create::of(KeyRange::single("k".into()), Revision(0)) };

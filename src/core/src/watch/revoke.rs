@@ -36,7 +36,8 @@ impl Hub {
             stream.slots.extend(denied.iter().map(|watch_id| (*watch_id, Slot::Canceled)));
         }
         for watch_id in denied {
-            let (revision, cancel_reason) = (self.revision, REVOKED.into());
+            let revision = self.revision;
+            let cancel_reason = REVOKED.into();
             let frame = Frame { watch_id, revision, canceled: true, cancel_reason, ..Frame::default() };
             self.push(id, Queued::Control(frame));
         }

@@ -40,7 +40,8 @@ pub(super) fn run_lengths<E>(
     encoded_len: impl Fn(&E) -> usize,
     together: fn(&E, &E) -> bool,
 ) -> Vec<usize> {
-    let (mut lengths, mut bytes) = (Vec::new(), 0);
+    let mut lengths = Vec::new();
+    let mut bytes = 0;
     for group in events.chunk_by(together) {
         let size: usize = group.iter().map(|event| field_bytes(encoded_len(event))).sum();
         match lengths.last_mut() {

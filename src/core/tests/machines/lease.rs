@@ -231,7 +231,8 @@ fn the_largest_ttl_does_not_overflow() {
 
 #[test]
 fn leases_loaded_from_the_backend_match_those_in_memory() {
-    let (mut book, mut batch) = (Book::default(), Batch::default());
+    let mut book = Book::default();
+    let mut batch = Batch::default();
     assert!(book.is_empty());
     for (id, ttl, granted) in [
         (1, 10, Ok(10)),
@@ -282,7 +283,8 @@ fn malformed_lease_rows_are_reported_as_corruption() {
         (i64::MAX.to_be_bytes().to_vec(), &[8, 255, 255, 255, 255, 255, 255, 255, 255, 255, 2, 16, 5]),
         (vec![0, 0, 0, 0, 0, 0, 0, 1], &[8, 1, 16, 5, 0x23]),
     ] {
-        let (tables, mut batch) = (MapTables::default(), Batch::default());
+        let tables = MapTables::default();
+        let mut batch = Batch::default();
         batch.put(Table::Lease, vec![0, 0, 0, 0, 0, 0, 0, 1], row.to_vec());
         batch.put(Table::Lease, key.clone(), value.to_vec());
         tables.write(batch);
@@ -292,7 +294,8 @@ fn malformed_lease_rows_are_reported_as_corruption() {
 
 #[test]
 fn unknown_protobuf_fields_in_a_lease_row_are_skipped() {
-    let (tables, mut batch) = (MapTables::default(), Batch::default());
+    let tables = MapTables::default();
+    let mut batch = Batch::default();
     let row = [
         &[8, 1, 0x20, 9][..],
         &[0x29, 0, 0, 0, 0, 0, 0, 0, 8],
@@ -309,7 +312,8 @@ fn unknown_protobuf_fields_in_a_lease_row_are_skipped() {
 #[test]
 fn too_short_ttl_logged_by_etcd_is_raised_to_the_minimum() {
     let options = ExpirerOptions { ttl_min: 8, ..ExpirerOptions::default() };
-    let (old, new) = (LeaseId(1), LeaseId(2));
+    let old = LeaseId(1);
+    let new = LeaseId(2);
     let mut expirer = Expirer::new(options, [(old, 2, 0)].into_iter(), 0, Instant(0));
     expirer.applied(LeaseChange::Granted(new, 2), Instant(0));
     assert_eq!(expirer.due(Instant(7_999), 9), []);

@@ -229,7 +229,8 @@ fn membership_change_context_matches_etcd_json() {
 #[test]
 fn invalid_membership_changes_get_the_matching_error() {
     let mut store = Store::new(three());
-    let (a, b) = (id_of(&store.roster, "a"), id_of(&store.roster, "b"));
+    let a = id_of(&store.roster, "a");
+    let b = id_of(&store.roster, "b");
     let learner = store.add("http://l:1", 1, true).unwrap();
     let gone = store.add("http://g:1", 2, false).unwrap();
     store.apply(&removal(0, gone)).unwrap();
@@ -408,7 +409,8 @@ fn promoting_a_learner_must_keep_a_quorum() {
 
 #[test]
 fn learner_is_caught_up_at_90_percent_of_the_leaders_log() {
-    let (learner, leader) = (NodeId(2), NodeId(1));
+    let learner = NodeId(2);
+    let leader = NodeId(1);
     for (has, of, ready) in
         [(0, 0, true), (0, 1, false), (8, 10, false), (9, 10, true), (89, 99, false), (90, 99, true)]
     {
@@ -474,7 +476,8 @@ fn members_are_read_from_an_etcd_v2_store_snapshot() {
             r#"{{"Path":"{path}","CreatedIndex":4,"ModifiedIndex":5,"ExpireTime":"0001-01-01T00:00:00Z","Value":"{value}","Children":{children}}}"#
         )
     };
-    let (n1, learner) = ("/0/members/bf0cc0850d55cb3c", "/0/members/eaa03025402698ce");
+    let n1 = "/0/members/bf0cc0850d55cb3c";
+    let learner = "/0/members/eaa03025402698ce";
     let n1_files = format!(
         r#"{{"attributes":{},"raftAttributes":{}}}"#,
         node(&format!("{n1}/attributes"), r#"{"name":"n1","clientURLs":["http://127.0.0.1:33379"]}"#, "null"),

@@ -55,7 +55,8 @@ proptest! {
 
     #[test]
     fn random_changes_keep_membership_valid_and_equal_to_its_stored_form(changes in prop::collection::vec(any_change(), 1..40)) {
-        let (mut roster, tables) = (Roster::default(), MapTables::default());
+        let mut roster = Roster::default();
+        let tables = MapTables::default();
         for change in &changes {
             let before = roster.clone();
             let mut batch = Batch::default();

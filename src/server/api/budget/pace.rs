@@ -94,7 +94,8 @@ pub(crate) struct StallTimer {
 
 impl StallTimer {
     pub fn tick(&mut self, pace: &Pace, millis: u64) {
-        let (millis, bytes) = (if pace.is_busy() { 0 } else { millis }, pace.bytes.load(Relaxed));
+        let millis = if pace.is_busy() { 0 } else { millis };
+        let bytes = pace.bytes.load(Relaxed);
         let transferred = bytes.max(pace.connection.transferred().load(Relaxed));
         self.connection.tick(transferred, millis);
         self.frozen.tick(transferred, millis);
@@ -119,7 +120,8 @@ impl StallTimer {
     /// Clears the time for which the client has blocked others. Called whenever no other client is waiting for its
     /// memory.
     pub fn reset(&mut self) {
-        (self.connection.millis, self.slow.millis) = (0, 0);
+        self.connection.millis = 0;
+        self.slow.millis = 0;
     }
 
     /// Returns whether a client that holds `held` bytes of a pool's `capacity` has blocked other clients for too long.
@@ -138,7 +140,8 @@ mod tests {
     /// Returns after how many seconds a client is evicted if its stream and its connection transfer the given kB per
     /// second, or `None` if it survives ten minutes.
     fn evicted_after(stream: usize, connection: u64) -> Option<u64> {
-        let (pace, mut timer) = (Pace::new(&Connection::default()), StallTimer::default());
+        let pace = Pace::new(&Connection::default());
+        let mut timer = StallTimer::default();
         (1..600).find(|_| {
             pace.advance(stream * 1000);
             pace.connection.transferred().fetch_add(connection * 1000, Relaxed);

@@ -164,7 +164,8 @@ impl Pool {
         };
         let (grant, granted) = oneshot::channel();
         let queued = {
-            let (mut state, flow) = (lock(&self.state), (connection.id(), bytes > ALLOWANCE_BYTES));
+            let mut state = lock(&self.state);
+            let flow = (connection.id(), bytes > ALLOWANCE_BYTES);
             let ticket = state.waiting.push(user, flow, bytes, (connection.clone(), grant));
             state.dispatch(self.capacity);
             Queued { pool: self, user, ticket, bytes }
@@ -253,7 +254,8 @@ impl Permit {
 
     /// Reduces the permit to at most `bytes`, and releases the excess.
     pub fn shrink_to(&mut self, bytes: usize) {
-        let (freed, holding) = (self.bytes.saturating_sub(bytes), self.connection.holding(self.resource));
+        let freed = self.bytes.saturating_sub(bytes);
+        let holding = self.connection.holding(self.resource);
         self.bytes -= freed;
         let Some(pool) = &self.pool else { return holding.allowance.add_permits(freed) };
         holding.pooled.fetch_sub(freed, Relaxed);
@@ -294,8 +296,9 @@ mod tests {
 
     #[test]
     fn light_client_overtakes_heavy_one_and_no_bytes_leak() {
-        let (pool, heavy, light) =
-            (Pool::new(Resource::Plans, 2 * MB), Connection::default(), Connection::default());
+        let pool = Pool::new(Resource::Plans, 2 * MB);
+        let heavy = Connection::default();
+        let light = Connection::default();
         let mut oversized = pool.try_acquire(&heavy, 9 * MB).expect("the pool is empty");
         let mut waits = [&heavy, &heavy, &heavy, &light].map(|client| Box::pin(pool.acquire("", client, MB)));
         assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_none()));
@@ -309,7 +312,8 @@ mod tests {
 
     #[test]
     fn connection_at_its_cap_waits_without_blocking_others() {
-        let (pool, frozen) = (Pool::shared_by(4, Resource::Buffers, 8 * MB), Connection::default());
+        let pool = Pool::shared_by(4, Resource::Buffers, 8 * MB);
+        let frozen = Connection::default();
         let mut held: Vec<_> = std::iter::from_fn(|| pool.try_acquire(&frozen, MB)).collect();
         let mut next = Box::pin(pool.acquire("", &frozen, MB / 2));
         assert!(held.len() == 2 && next.as_mut().now_or_never().is_none());
@@ -320,7 +324,8 @@ mod tests {
 
     #[test]
     fn connection_allowance_is_usable_while_the_pool_is_full() {
-        let (pool, client) = (Pool::new(Resource::Buffers, MB), Connection::default());
+        let pool = Pool::new(Resource::Buffers, MB);
+        let client = Connection::default();
         let _all = pool.force(&Connection::default(), MB);
         let first = pool.try_acquire(&client, ALLOWANCE_BYTES).expect("it is its own");
         let mut second = Box::pin(pool.acquire("", &client, 1));

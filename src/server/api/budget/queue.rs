@@ -54,7 +54,8 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
             User { start: self.now, now: 0, flows_max: 1, entries: BTreeMap::new(), flows: BTreeMap::new() };
         let user = self.users.entry(user.to_owned()).or_insert(new);
         let (tag, count) = user.flows.entry(flow).or_insert((user.now, 0));
-        (*tag, *count) = (*tag + cost as u64, *count + 1);
+        *tag += cost as u64;
+        *count += 1;
         self.serial += 1;
         let ticket = (*tag, self.serial);
         user.entries.insert(ticket, Entry { flow, cost, item });

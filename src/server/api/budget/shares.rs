@@ -167,8 +167,9 @@ mod tests {
     fn renewals_proceed_in_small_batches_when_their_pool_is_full() {
         use futures_util::FutureExt as _;
 
-        let (budget, heavy, light) =
-            (Budget::new(384 << 20, Arc::new(NoTime)), Connection::default(), Connection::default());
+        let budget = Budget::new(384 << 20, Arc::new(NoTime));
+        let heavy = Connection::default();
+        let light = Connection::default();
         let flood: Vec<_> =
             std::iter::from_fn(|| budget.for_renewals(&heavy, 1_000).now_or_never()).collect();
         assert_eq!(flood.iter().map(|(count, _)| count).sum::<usize>(), RENEWALS_MAX + 16);

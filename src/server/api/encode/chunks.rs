@@ -100,7 +100,8 @@ fn compress(plain: Vec<u8>) -> Result<Bytes, Status> {
 }
 
 fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Chunks {
-    let (pace, mut left) = (Pace::new(charge.connection()), parts.bytes);
+    let pace = Pace::new(charge.connection());
+    let mut left = parts.bytes;
     if charge.plan.is_some()
         || charge.holds_more()
         || parts.has_unread()
@@ -136,7 +137,8 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Chunks {
                 yield chunk;
                 continue;
             };
-            (kept, left) = (None, left - remainder.unread());
+            kept = None;
+            left -= remainder.unread();
             while let Some(places) = remainder.chunks.front() {
                 let (bytes, permit) = buffers.batch(places).await;
                 let mut batch = Permit::tie(permit, pace.server_work(remainder.read(number, bytes)).await?);
@@ -171,7 +173,8 @@ impl Buffers {
     /// Reserves memory for the next response chunk. Returns the granted size, which is at most `bytes`, and the
     /// permits.
     async fn chunk(&mut self, bytes: usize) -> (usize, Buffer) {
-        let (pool, connection) = (&self.budget.buffers, &self.connection);
+        let pool = &self.budget.buffers;
+        let connection = &self.connection;
         let is_heavy = pool.held_by(connection) >= OVERDRAFT_BYTES_MAX;
         let overdraft = async {
             let only = self.overdraft.clone().acquire_owned().await.ok();
@@ -193,7 +196,9 @@ impl Buffers {
     /// Reserves memory for the next backend read of the deferred values at `places`. Returns how many bytes to read,
     /// and the permits.
     async fn batch(&mut self, places: &RowLocators) -> (usize, Buffer) {
-        let (pool, connection, field) = (&self.budget.buffers, &self.connection, places.next_field());
+        let pool = &self.budget.buffers;
+        let connection = &self.connection;
+        let field = places.next_field();
         let batch = places.unread().min(BATCH_BYTES).max(field);
         if let Some(permit) = self.budget.spare(connection, batch) {
             self.waits |= permit.is_pooled();

@@ -121,13 +121,16 @@ struct Encoding<S> {
 
 impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> Encoding<S> {
     fn fail(&mut self, status: Status) {
-        (self.messages, self.large, self.status) = (None, None, Some(Err(status)));
+        self.messages = None;
+        self.large = None;
+        self.status = Some(Err(status));
     }
 
     /// Encodes the small messages that are ready into one buffer. Stops at the first large message, or when the batch
     /// is full.
     fn gather(&mut self, context: &mut Context<'_>) -> Bytes {
-        let (mut out, mut charges) = (Vec::new(), Vec::new());
+        let mut out = Vec::new();
+        let mut charges = Vec::new();
         while let Some(messages) =
             self.messages.as_mut().filter(|_| out.len() < SMALL_BYTES && self.large.is_none())
             && let Poll::Ready(next) = messages.poll_next_unpin(context)
@@ -149,7 +152,8 @@ impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> Encoding<S>
         charge: Option<Box<Charge>>,
         out: &mut Vec<u8>,
     ) -> Result<Option<Box<Charge>>, Status> {
-        let (bytes, Encoder { client, compresses }) = (message.encoded_len(), &self.encoder);
+        let bytes = message.encoded_len();
+        let Encoder { client, compresses } = &self.encoder;
         if bytes <= SMALL_BYTES && !compresses && charge.as_ref().is_none_or(|charge| !charge.holds_more()) {
             out.reserve(PREFIX_BYTES + bytes);
             append(&message, bytes, out);

@@ -84,7 +84,8 @@ impl Parts {
     /// from `source`. Otherwise does nothing.
     pub(super) async fn replace_placeholders(&mut self, source: &dyn Source) -> Result<(), Refusal> {
         let Some(Part::Placeholders(rest)) = self.parts.front_mut() else { return Ok(()) };
-        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut events = Vec::new();
+        let mut bytes = 0;
         while bytes < PLACEHOLDERS_BYTES
             && let Some(event) = rest.next()
         {
@@ -144,7 +145,9 @@ impl Parts {
 
     fn nested(&mut self, number: u8, messages: impl IntoIterator<Item: Split>) {
         for message in messages {
-            let (at, before, mut head) = (self.parts.len(), self.bytes, Vec::new());
+            let at = self.parts.len();
+            let before = self.bytes;
+            let mut head = Vec::new();
             message.split(self);
             encode_key(number.into(), WireType::LengthDelimited, &mut head);
             encode_varint((self.bytes - before) as u64, &mut head);
@@ -320,8 +323,8 @@ mod tests {
     fn chunked_encoding_matches_whole_message_encoding() {
         let kvs: Vec<_> =
             [3, 0, 127, 128, 900].map(|bytes| RawKeyValue(vec![bytes as u8; bytes].into())).into();
-        let (header, kv) =
-            (Some(pb::ResponseHeader { revision: 7, ..Default::default() }), kvs.last().cloned());
+        let header = Some(pb::ResponseHeader { revision: 7, ..Default::default() });
+        let kv = kvs.last().cloned();
         let range = pb::RangeResponse { header, kvs: kvs.clone(), more: true, count: 9 };
         let txn = |all: Vec<Response>| {
             let responses = all.into_iter().map(|one| pb::ResponseOp { response: Some(one) }).collect();

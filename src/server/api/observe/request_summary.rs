@@ -20,7 +20,11 @@ pub(in crate::server::api) fn size(body: &[u8]) -> Option<u32> {
 /// Formats a `KV` request as text from `body`, the start of its body; fields beyond that are omitted. Returns `None`
 /// for a compressed request, and for other services, whose requests may contain a password.
 pub(in crate::server::api) fn content(service: &str, method: &str, body: &[u8]) -> Option<String> {
-    let (0, message) = (*body.first()?, body.get(PREFIX_BYTES..)?) else { return None };
+    let is_compressed = *body.first()? != 0;
+    if is_compressed {
+        return None;
+    }
+    let message = body.get(PREFIX_BYTES..)?;
     let service = DESCRIPTORS.get_service_by_name(service).filter(|service| service.name() == "KV")?;
     let method = service.methods().find(|known| known.name() == method)?;
     let mut request = DynamicMessage::new(method.input());

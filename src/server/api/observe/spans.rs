@@ -83,7 +83,8 @@ impl Spans {
         let name = uri.path().trim_start_matches('/');
         let (service, method) = name.rsplit_once('/').unwrap_or_default();
         let parent = self.parents.extract_with_context(&Parent::new(), &Headers(headers));
-        let (started, since) = (Instant::now(), SystemTime::now());
+        let started = Instant::now();
+        let since = SystemTime::now();
         let span = SpanBuilder::from_name(name.to_owned())
             .with_kind(SpanKind::Server)
             .with_start_time(since)

@@ -70,7 +70,8 @@ impl Stopwatch {
         if took <= self.expected && !tracing::enabled!(Level::DEBUG) {
             return;
         }
-        let (path, first_bytes) = (self.uri.path(), first_bytes());
+        let path = self.uri.path();
+        let first_bytes = first_bytes();
         log_stats(path, recorder.client.context(), &first_bytes, took, self.expected, code);
         if took > self.expected {
             let (service, method) = split_path(path);
@@ -109,7 +110,8 @@ impl Tap for LongResponse {
 
 impl Drop for LongResponse {
     fn drop(&mut self) {
-        let (now, code) = (self.recorder.client.services().now(), self.code.unwrap_or(Code::Cancelled));
+        let now = self.recorder.client.services().now();
+        let code = self.code.unwrap_or(Code::Cancelled);
         self.stopwatch.stop(&self.recorder, now, code, || self.first_bytes.clone());
     }
 }

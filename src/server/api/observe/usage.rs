@@ -146,7 +146,8 @@ impl RequestUsage {
     /// key of their first event.
     pub fn frame(&mut self, stream: StreamId, frame: &Frame) {
         if frame.created {
-            (self.requests, self.watches) = (self.requests + 1, Some(stream));
+            self.requests += 1;
+            self.watches = Some(stream);
         }
         if let Some(first) = frame.events.first().filter(|_| self.subject.is_none())
             && let Ok(kv) = KvRef::decode(&first.kv.0)
@@ -156,7 +157,8 @@ impl RequestUsage {
     }
 
     pub fn granted(&mut self, lease: LeaseId) {
-        (self.leases, self.granted) = (vec![lease], true);
+        self.leases = vec![lease];
+        self.granted = true;
     }
 
     /// Counts one renewal on a keep-alive stream and, if the lease `exists`, records this client as its holder.
@@ -205,7 +207,8 @@ mod tests {
             let stages = usage.stages(at(10)).into_iter();
             stages.map(|(stage, took)| format!("{} {} ", stage.name(), took.as_millis())).collect::<String>()
         };
-        let (received, confirmed) = ((Stage::Receive, 1), (Stage::Confirm, 4));
+        let received = (Stage::Receive, 1);
+        let confirmed = (Stage::Confirm, 4);
         assert_eq!(told(&[], None), "receive 10 ");
         assert_eq!(
             told(&[received, (Stage::Propose, 2)], Some(Stage::Commit)),

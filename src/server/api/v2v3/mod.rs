@@ -138,7 +138,8 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
         let create = Create { prev_kv: true, ..Create::of(self.layout.all(), start) };
         let mut watch = wait_queue::open(&self.client(false), create).await?;
         let created = watch.frame().await.filter(|frame| !frame.canceled).ok_or(Refusal::WatchCanceled)?;
-        let (layout, count) = (self.layout.clone(), if request.stream { usize::MAX } else { 1 });
+        let layout = self.layout.clone();
+        let count = if request.stream { usize::MAX } else { 1 };
         let events = stream! {
             while let Some(frame) = watch.frame().await.filter(|frame| !frame.canceled) {
                 for event in events::of_frame(&layout, &frame) {

@@ -84,8 +84,8 @@ impl<'a> Write<'a> {
 
     fn conditions(&self) -> Vec<Condition> {
         let Self { layout, request, path, .. } = self;
-        let (file, directory) =
-            (KeyRange::single(layout.file(path)), KeyRange::single(layout.directory(path)));
+        let file = KeyRange::single(layout.file(path));
+        let directory = KeyRange::single(layout.directory(path));
         let parents =
             self.ancestors().map(|path| (absent(KeyRange::single(layout.file(path))), ErrorCode::NOT_DIR));
         match self.action {
@@ -188,9 +188,10 @@ impl<'a> Write<'a> {
     /// revision instead of its v2 index.
     fn mismatch(&self, node: &Node) -> String {
         let Request { prev_value, prev_index, .. } = self.request;
-        let (value, revision) = (node.value.as_deref().unwrap_or_default(), node.modified_index + 1);
-        let (values, indexes) =
-            (format!("[{prev_value} != {value}]"), format!("[{prev_index} != {revision}]"));
+        let value = node.value.as_deref().unwrap_or_default();
+        let revision = node.modified_index + 1;
+        let values = format!("[{prev_value} != {value}]");
+        let indexes = format!("[{prev_index} != {revision}]");
         match (prev_value.is_empty() || prev_value == value, [0, revision].contains(prev_index)) {
             (false, true) => values,
             (true, false) => indexes,

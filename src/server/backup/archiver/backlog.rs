@@ -225,7 +225,8 @@ impl Backlog {
         }
         // These entries belong to a batch that was timestamped before the restart.
         if let Some(saved) = self.ahead.front() {
-            (mark.stamp.earliest, mark.stamp.time) = (saved.stamp.earliest, saved.stamp.time);
+            mark.stamp.earliest = saved.stamp.earliest;
+            mark.stamp.time = saved.stamp.time;
         }
         self.append(mark, 0);
         let mut grain = 1;
@@ -241,7 +242,8 @@ impl Backlog {
     /// Appends `mark`, or merges it into the last mark if their times differ by at most `grain` milliseconds.
     fn append(&mut self, mark: Mark, grain: u64) {
         let merged = self.marks.back().filter(|before| {
-            let (one, other) = (before.stamp, mark.stamp);
+            let one = before.stamp;
+            let other = mark.stamp;
             let blur = one.time.0.abs_diff(other.time.0).max(one.earliest.0.abs_diff(other.earliest.0));
             blur <= grain
                 && before.last.index != self.pinned
@@ -257,7 +259,8 @@ impl Backlog {
     fn forget_marks(&mut self, count: usize) {
         self.marks.drain(..count);
         let first = &mut self.marks[0].stamp;
-        (first.earliest, first.changed) = (UnixMillis(0), true);
+        first.earliest = UnixMillis(0);
+        first.changed = true;
     }
 
     /// Returns the link (index and digest) of the last applied request, and the revision after it. Returns `None` if no
@@ -350,7 +353,8 @@ impl Backlog {
         let missing = || self.marks.range(self.first_after(index)..);
         let bytes = missing().map(|mark| mark.bytes).sum();
         let oldest = missing().find(|mark| mark.stamp.changed || self.is_large(bytes));
-        (self.pending_since, self.pending_bytes) = (oldest.map(|mark| mark.stamp.since), bytes);
+        self.pending_since = oldest.map(|mark| mark.stamp.since);
+        self.pending_bytes = bytes;
     }
 
     /// Drops the entries before `index`, which are safely archived, from the cache and lets the WAL remove them.
@@ -405,7 +409,8 @@ mod tests {
     /// Appends the entries up to index `last` to `backlog` as one batch, whose revision and time also equal `last`.
     fn push(backlog: &mut Backlog, last: u64, changed: bool) {
         let entries: Vec<_> = (backlog.applied().0 + 1..=last).map(|index| request(index, index)).collect();
-        let (revision, time) = (Revision(last as i64), UnixMillis(last));
+        let revision = Revision(last as i64);
+        let time = UnixMillis(last);
         backlog.push(&entries, Stamp { revision, earliest: time, time, since: Instant(last), changed });
     }
 

@@ -130,8 +130,10 @@ impl Cursor {
 
     /// Forgets the known deltas, so that the next listing starts at the newest verified snapshot.
     pub fn forget_deltas(&mut self) {
-        (self.tail, self.bytes_since_base) = (None, 0);
-        (self.number, self.reach) = (None, self.base().map(|base| base.at.index));
+        self.tail = None;
+        self.bytes_since_base = 0;
+        self.reach = self.base().map(|base| base.at.index);
+        self.number = None;
     }
 
     /// Prepares for a listing of deltas, and returns the object name after which to list. The listing will include the
@@ -239,7 +241,8 @@ mod tests {
     }
 
     fn delta(after: u64, last: u64) -> DeltaName {
-        let (after, end) = (Link { index: Index(after), digest: 0 }, point(last, 0));
+        let after = Link { index: Index(after), digest: 0 };
+        let end = point(last, 0);
         DeltaName {
             timeline: ID,
             number: last,

@@ -105,7 +105,8 @@ impl<C: Clock> BackupHooks<C> for Feed {
         let mut timing = self.timing();
         let reading = self.observe(&mut timing, clock);
         let earliest = timing.earliest(reading, [first.term, last.term]);
-        let (cut_off, since) = (timing.cut_off_since(reading.now), reading.now);
+        let cut_off = timing.cut_off_since(reading.now);
+        let since = reading.now;
         timing.applied = last.index;
         drop(timing);
         // This increases the backup's age but makes no upload due sooner, because the leader has better times for these

@@ -110,7 +110,8 @@ impl<R: Runtime> Jobs<R> {
                 .map_err(|why| Fault::corrupt(format!("{base} is damaged ({why})")))?;
         }
         chain.deltas.retain(|name| name.end.index <= until);
-        let (mut reached, mut path) = (base.link(), chain.path(base.link()).into_iter());
+        let mut reached = base.link();
+        let mut path = chain.path(base.link()).into_iter();
         while let Some(name) = path.next() {
             let is_trusted = !reads || !self.remote.keys().can_read(name.key);
             if is_trusted
@@ -151,7 +152,8 @@ impl<R: Runtime> Jobs<R> {
     /// Streams `view` to the store as the snapshot `name`, and returns the size of the object in bytes.
     async fn upload<V: OneMoment + 'static>(&self, name: SnapshotName, view: V) -> Result<u64, Fault> {
         let encryptor = self.remote.keys().encryptor(&name, name.key)?;
-        let (remote, name) = (&self.remote, name.to_string());
+        let remote = &self.remote;
+        let name = name.to_string();
         let mut upload = remote.call("write", &name, 0, remote.store().upload(&name)).await?;
         match self.stream(&name, view, encryptor, &mut *upload).await {
             Ok(bytes) => remote.call("write", &name, IN_FLIGHT_BYTES, upload.finish()).await.map(|()| bytes),
@@ -170,7 +172,8 @@ impl<R: Runtime> Jobs<R> {
         encryptor: Box<dyn Filter>,
         upload: &mut dyn Upload,
     ) -> Result<u64, Fault> {
-        let (remote, bytes_max) = (&self.remote, self.chunk_bytes_max);
+        let remote = &self.remote;
+        let bytes_max = self.chunk_bytes_max;
         let plan = remote.blocking(move || Plan::new(view)).await??;
         let mut reading = Some((Sweep::new(Arc::new(plan)), Sha256::new(), encryptor));
         let mut bytes = 0;
@@ -218,7 +221,8 @@ impl<R: Runtime> Jobs<R> {
     }
 
     async fn read(&self, snapshot: SnapshotName) -> Result<Result<(), &'static str>, Fault> {
-        let (remote, name) = (&self.remote, snapshot.to_string());
+        let remote = &self.remote;
+        let name = snapshot.to_string();
         // Use the size that the store reports, which may differ from the size that was written.
         let listed = remote.list_all(&snapshot.timeline.snapshots_dir()).await?;
         let bytes = listed.iter().find(|listed| listed.name == name).map(|listed| listed.bytes);
@@ -249,7 +253,9 @@ impl<R: Runtime> Jobs<R> {
         for name in &older {
             self.remove(*name).await?;
         }
-        let (dir, mut after, mut deltas) = (kept.timeline.deltas_dir(), String::new(), 0);
+        let dir = kept.timeline.deltas_dir();
+        let mut after = String::new();
+        let mut deltas = 0;
         loop {
             let mut expired = Vec::new();
             let take = |listed: Listed| {
@@ -271,7 +277,8 @@ impl<R: Runtime> Jobs<R> {
             self.remote.delete(fact.name_in(kept.timeline)).await?;
         }
         if deltas + older.len() > 0 {
-            let (snapshots, restorable_from) = (older.len(), kept.at.to_string());
+            let snapshots = older.len();
+            let restorable_from = kept.at.to_string();
             tracing::info!(
                 snapshots,
                 deltas,

@@ -24,10 +24,12 @@ const WATCH_CLOCK_EVERY: Duration = Duration::from_millis(500);
 /// Makes a linearizable read every `CONFIRM_EVERY_MS` and after each change of leader. [`super::timing`] uses these
 /// reads to bound when entries were committed. Never returns.
 pub(super) async fn confirm<R: Runtime>(handle: &Handle<R>, feed: &Feed) {
-    let (clock, mut leader) = (handle.runtime().clock(), handle.leaders());
+    let clock = handle.runtime().clock();
+    let mut leader = handle.leaders();
     loop {
         if handle.known_leader().is_some() {
-            let (began, term) = (read_clocks(&clock), handle.term());
+            let began = read_clocks(&clock);
+            let term = handle.term();
             if handle.catch_up().await.is_ok() {
                 let led = (handle.leads() && handle.term() == term).then_some(term);
                 feed.timing().confirm(began, led);
@@ -52,7 +54,9 @@ pub(super) async fn watch_clock(feed: &Feed, clock: &impl Clock) {
 /// Saves the backlog's marks (revisions and times) to disk while the backup is behind, and removes their file when it
 /// has caught up. Also saves the clock steps when they change. Never returns.
 pub(super) async fn persist_marks<R: Runtime>(handle: &Handle<R>, remote: &Remote<R::Clock>) {
-    let (feed, lag, mut has_file) = (&remote.feed, remote.schedule.lag(), true);
+    let feed = &remote.feed;
+    let lag = remote.schedule.lag();
+    let mut has_file = true;
     let mut saved_steps = feed.timing().steps.clone();
     loop {
         tokio::select! {
@@ -80,7 +84,9 @@ pub(super) async fn save_marks<R: Runtime>(handle: &Handle<R>, remote: &Remote<R
         let mut backlog = remote.feed.backlog();
         if backlog.pending().is_some() { backlog.take_for_saving() } else { Vec::new() }
     };
-    let (disk, paths, any) = (handle.runtime().disk(), handle.paths().clone(), !marks.is_empty());
+    let disk = handle.runtime().disk();
+    let paths = handle.paths().clone();
+    let any = !marks.is_empty();
     let steps = remote.feed.timing().steps.clone();
     let write = move || {
         steps_file::write(&disk, &paths, &steps).and_then(|()| marks_file::write(&disk, &paths, &marks))

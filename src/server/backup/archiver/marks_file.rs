@@ -31,7 +31,9 @@ pub(super) fn read(disk: &impl Disk, paths: &Paths, since: Instant) -> Option<Ve
     let decode = |mut fields: &[u8]| {
         let [index, term, digest, revision, earliest, time, bytes, changed] =
             [(); FIELDS].map(|()| fields.get_u64_le());
-        let (index, earliest, time) = (Index(index), UnixMillis(earliest), UnixMillis(time));
+        let index = Index(index);
+        let earliest = UnixMillis(earliest);
+        let time = UnixMillis(time);
         Mark {
             last: LogId { term: Term(term), index },
             link: (digest != 0).then_some(Link { index, digest }),
@@ -57,7 +59,8 @@ pub(super) fn write(disk: &impl Disk, paths: &Paths, marks: &[Mark]) -> io::Resu
     let (magic, mut checksum) = framed::start(MAGIC);
     let frame = framed::frame(&mut checksum, |out| {
         for Mark { last, link, stamp, bytes } in marks {
-            let (digest, revision) = (link.map_or(0, |link| link.digest), stamp.revision.0 as u64);
+            let digest = link.map_or(0, |link| link.digest);
+            let revision = stamp.revision.0 as u64;
             let fields: [u64; FIELDS] = [
                 last.index.0,
                 last.term.0,

@@ -87,7 +87,8 @@ async fn run<R: Runtime>(
     remote: Arc<Remote<R::Clock>>,
     stopped: oneshot::Receiver<()>,
 ) {
-    let (feed, (finish, finishing)) = (&remote.feed, oneshot::channel());
+    let feed = &remote.feed;
+    let (finish, finishing) = oneshot::channel();
     let mut is_orderly = false;
     let overdue = async {
         let beside = join3(

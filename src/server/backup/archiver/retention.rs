@@ -57,7 +57,8 @@ impl Retention {
     /// Records `reading`, and returns the earliest current time, in milliseconds since 1970, that any recent clock
     /// reading implies. Returns `None` until the readings span the agreement period.
     fn agreed_time(&mut self, reading: Reading) -> Option<u64> {
-        let (agreement, age) = (AGREEMENT_MS.min(self.span / 2), |old: &Reading| reading.now.since(old.now));
+        let agreement = AGREEMENT_MS.min(self.span / 2);
+        let age = |old: &Reading| reading.now.since(old.now);
         if self.readings.back().is_none_or(|last| age(last) >= agreement / READINGS) {
             self.readings.push_back(reading);
         }
@@ -78,7 +79,8 @@ impl Retention {
         let since = |index| (index, self.known_since.get(&index).copied().unwrap_or(reading.now));
         self.known_since = snapshots.iter().map(|(name, _)| since(name.at.index)).collect();
         let time = time.filter(|_| self.span > 0)?;
-        let (mut age, mut next) = (0, time);
+        let mut age = 0;
+        let mut next = time;
         let proven = snapshots.iter().rposition(|(name, _)| {
             age += std::mem::replace(&mut next, name.at.time.0)
                 .saturating_sub(name.at.time.0)
@@ -131,8 +133,8 @@ mod tests {
             )
         };
         let snapshots: Vec<_> = (1..).zip(hours).map(snapshot).collect();
-        let (mut retention, mut expiry) =
-            (Retention::new(ArchiveOptions { retention, ..ArchiveOptions::default() }), None);
+        let mut retention = Retention::new(ArchiveOptions { retention, ..ArchiveOptions::default() });
+        let mut expiry = None;
         for (minute, hour) in readings {
             let reading = Reading { now: Instant(minute * 60_000), time: UnixMillis(hour * HOUR) };
             expiry = retention.expiry(&snapshots, reading);

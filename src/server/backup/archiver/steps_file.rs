@@ -44,7 +44,8 @@ mod tests {
 
     #[test]
     fn a_power_loss_keeps_the_written_steps_and_brings_back_no_removed_ones() -> io::Result<()> {
-        let (disk, paths) = (MemDisk::default(), Paths::new(Path::new("/data"), None));
+        let disk = MemDisk::default();
+        let paths = Paths::new(Path::new("/data"), None);
         disk.create_dir_all(&paths.member)?;
         ["/", "/data"].into_iter().try_for_each(|dir| disk.sync_dir(Path::new(dir)))?;
         let step = ClockStep {

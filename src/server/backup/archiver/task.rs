@@ -53,7 +53,8 @@ pub(super) async fn run<R: Runtime>(
         remote: Remote::new(handle.runtime(), feed.clone(), "archiver-jobs"),
         chunk_bytes_max: handle.settings().tuning.backup_piece_bytes_max,
     };
-    let ((start_job, mut started), (end_job, ended)) = (mpsc::unbounded_channel(), mpsc::unbounded_channel());
+    let (start_job, mut started) = mpsc::unbounded_channel();
+    let (end_job, ended) = mpsc::unbounded_channel();
     let work = async move {
         while let Some(job) = started.recv().await {
             let _ = end_job.send(jobs.run(job).await);
@@ -159,14 +160,16 @@ struct Uploader<R: Runtime> {
 
 impl<R: Runtime> Uploader<R> {
     async fn run(mut self, mut ended: mpsc::UnboundedReceiver<JobResult>, mut finish: oneshot::Receiver<()>) {
-        let (feed, clock) = (self.feed.clone(), self.remote.clock.clone());
+        let feed = self.feed.clone();
+        let clock = self.remote.clock.clone();
         let mut leader = self.handle.leaders();
         loop {
             let has_key = !feed.summary().lacks_key;
             feed.summary().uploads = self.role().uploads() && has_key;
             let wanted = feed.summary().wanted;
             if std::mem::replace(&mut self.state.wanted, wanted) != wanted {
-                (self.state.survey_at, self.state.snapshots) = (clock.now(), Backoff::default());
+                self.state.survey_at = clock.now();
+                self.state.snapshots = Backoff::default();
             }
             let wait = Duration::from_millis(self.next_round().since(clock.now()));
             tokio::select! {
@@ -232,7 +235,8 @@ impl<R: Runtime> Uploader<R> {
     /// Runs one round of the archiver: lists the archive, and then continues this member's timeline or prepares a new
     /// chain. Returns `false` if the member has no timeline to continue yet or lacks the key, so that the caller backs off.
     async fn round(&mut self) -> Result<bool, Fault> {
-        let (began, survey) = (self.now(), self.now() >= self.state.survey_at);
+        let began = self.now();
+        let survey = self.now() >= self.state.survey_at;
         let found = self.timelines.find_own(survey).await;
         if !matches!(found, Ok(Found::Own(_))) {
             self.feed.summary().unrestorable_since.get_or_insert(began);
@@ -399,7 +403,8 @@ impl<R: Runtime> Uploader<R> {
     fn update_status(&mut self, cursor: &Cursor) {
         let Some(tail) = cursor.tail else { return };
         self.compare_clocks(cursor);
-        let (now, history) = (self.now(), self.timelines.history());
+        let now = self.now();
+        let history = self.timelines.history();
         let missing_since = self.feed.pending_since().unwrap_or(now);
         let mut backlog = self.feed.backlog();
         let before = backlog.pending().map_or(now, |pending| pending.since);
@@ -427,7 +432,8 @@ impl<R: Runtime> Uploader<R> {
             }
             return;
         }
-        (summary.unrestorable_since, summary.revision) = (None, tail.end.revision);
+        summary.unrestorable_since = None;
+        summary.revision = tail.end.revision;
         if has_advanced {
             summary.age_at_start = 0;
         }

@@ -103,7 +103,8 @@ impl<R: Runtime> Timelines<R> {
         if survey {
             self.list_timelines().await?;
         }
-        let (mut in_doubt, mut resumable) = (false, None);
+        let mut in_doubt = false;
+        let mut resumable = None;
         for mut cursor in self.candidates.clone() {
             self.list(&mut cursor, survey).await?;
             self.remember(&cursor);
@@ -155,8 +156,8 @@ impl<R: Runtime> Timelines<R> {
     /// can't catch up.
     pub async fn leave_if_overtaken(&mut self) -> Result<bool, Fault> {
         let own = self.candidates.iter().find(|cursor| Some(cursor.id) == self.own);
-        let (oldest, head) =
-            (own.and_then(|own| own.recent.first().copied()), self.remote.feed.backlog().head());
+        let oldest = own.and_then(|own| own.recent.first().copied());
+        let head = self.remote.feed.backlog().head();
         let Some((oldest, (head, _))) = oldest.zip(head) else { return Ok(false) };
         if oldest.after.index < head.index {
             return Ok(false);
@@ -271,7 +272,8 @@ impl<R: Runtime> Timelines<R> {
         deltas.retain(|name| {
             name.end.index <= self.handle.applied() && fork.is_none_or(|fork| name.end.index < fork)
         });
-        let (mut rest, mut shared) = (&deltas[..], None);
+        let mut rest = &deltas[..];
+        let mut shared = None;
         while let (before, [name, after @ ..]) = rest.split_at(rest.len() / 2) {
             (rest, shared) = match self.log.provenance(name.link()).await? {
                 Provenance::Own => (after, Some(name.end)),
@@ -291,7 +293,8 @@ impl<R: Runtime> Timelines<R> {
             return;
         }
         tracing::info!(timeline = %id, "backing up to timeline");
-        let (disk, paths) = (self.handle.runtime().disk(), self.handle.paths().clone());
+        let disk = self.handle.runtime().disk();
+        let paths = self.handle.paths().clone();
         if let Ok(Err(error)) = self.remote.blocking(move || memo::write(&disk, &paths, id)).await {
             tracing::warn!(%error, "failed to note the backup's timeline; after a long outage a new one may begin");
         }
@@ -345,7 +348,9 @@ impl<R: Runtime> Timelines<R> {
                 cursor.about = self.remote.about(cursor.id).await?;
                 cursor.set_snapshots(&self.remote.list_all(&cursor.id.snapshots_dir()).await?);
             }
-            let (dir, after, mut expected) = (cursor.id.deltas_dir(), cursor.begin_listing(), cursor.tail);
+            let dir = cursor.id.deltas_dir();
+            let after = cursor.begin_listing();
+            let mut expected = cursor.tail;
             let take = |listed: Listed| {
                 if let Some(Object::Delta(name)) = Object::parse(&listed.name, listed.bytes) {
                     expected.take_if(|tail| *tail == name);

@@ -53,7 +53,8 @@ impl Timing {
     /// Records that a linearizable read, started at `began`, has succeeded. `led` is the term if this member was the
     /// leader during the read.
     pub fn confirm(&mut self, began: Reading, led: Option<Term>) {
-        (self.confirmed, self.led) = (began, led);
+        self.confirmed = began;
+        self.led = led;
     }
 
     /// Returns whether this member was the leader during the last successful linearizable read.

@@ -136,8 +136,10 @@ impl Requests {
             "" => Ok(self.client.store.list(Some(dir))),
             name => self.path(name).map(|path| self.client.store.list_with_offset(Some(dir), &path)),
         };
-        let (mut objects, mut after) = (list_after(after)?, after.to_owned());
-        let (mut found, mut foreign_in_a_row) = (Vec::new(), 0);
+        let mut objects = list_after(after)?;
+        let mut after = after.to_owned();
+        let mut found = Vec::new();
+        let mut foreign_in_a_row = 0;
         while found.len() < limit
             && let Some(object) = self.send(0, objects.try_next()).await?
         {
@@ -150,7 +152,9 @@ impl Requests {
             } else if foreign_in_a_row >= PAGE_MAX
                 && let Some(later) = foreign::skip_from(name)
             {
-                (objects, after, foreign_in_a_row) = (list_after(&later)?, later, 0);
+                objects = list_after(&later)?;
+                after = later;
+                foreign_in_a_row = 0;
             }
         }
         Ok(found)
@@ -235,12 +239,14 @@ struct PartsUpload {
 impl PartsUpload {
     /// Sends the buffered data as the next part of the upload. If `last` is true, also completes the object.
     async fn send_part(&mut self, last: bool) -> io::Result<()> {
-        let (part, bytes): (PutPayload, _) = (self.chunks.drain(..).collect(), self.bytes);
-        let (requests, path, multipart) =
-            (Arc::clone(&self.requests), self.path.clone(), self.multipart.take());
+        let part: PutPayload = self.chunks.drain(..).collect();
+        let bytes = self.bytes;
+        let requests = Arc::clone(&self.requests);
+        let path = self.path.clone();
+        let multipart = self.multipart.take();
         let executor = Arc::clone(&self.executor);
-        let (is_multipart, with_checksum) =
-            (multipart.is_some() || !last, requests.checksum_in_parts.load(Relaxed));
+        let is_multipart = multipart.is_some() || !last;
+        let with_checksum = requests.checksum_in_parts.load(Relaxed);
         let send = async move {
             let mut multipart = match multipart {
                 Some(multipart) => multipart,
@@ -301,8 +307,8 @@ impl Upload for PartsUpload {
     }
 
     fn abort(mut self: Box<Self>) -> Call<'static, ()> {
-        let (parts, requests) =
-            (self.multipart.as_mut().and_then(|multipart| multipart.parts.take()), self.requests);
+        let parts = self.multipart.as_mut().and_then(|multipart| multipart.parts.take());
+        let requests = self.requests;
         self.executor.run(Box::pin(async move {
             let Some(mut parts) = parts else { return Ok(()) };
             requests.send(0, parts.abort()).await

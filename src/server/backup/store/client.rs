@@ -87,7 +87,8 @@ impl Client {
             );
         }
         let mut variables = variables(service, environment)?;
-        let (redactor, options) = (Redactor::new(&variables), options(&variables)?);
+        let redactor = Redactor::new(&variables);
+        let options = options(&variables)?;
         let note =
             credentials::unused(service, environment).map(|note| format!("; {note}")).unwrap_or_default();
         let build = |variables: &[_]| {

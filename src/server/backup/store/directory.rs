@@ -64,7 +64,9 @@ impl Directory {
         bytes: usize,
         work: impl FnOnce(&Path) -> io::Result<T> + Send + 'static,
     ) -> Call<'static, T> {
-        let (path, root, mount) = (self.root.join(name), self.root.clone(), Arc::clone(&self.mount));
+        let path = self.root.join(name);
+        let root = self.root.clone();
+        let mount = Arc::clone(&self.mount);
         self.executor.run_blocking(bytes, move || {
             let done = mount.check(&root).and_then(|()| work(&path));
             // The mount may have been lost meanwhile.
@@ -108,7 +110,8 @@ impl ArchiveStore for Directory {
     }
 
     fn upload<'a>(&'a self, name: &'a str) -> Call<'a, Box<dyn Upload>> {
-        let (guarded, executor) = (Arc::clone(&self.guarded), Arc::clone(&self.executor));
+        let guarded = Arc::clone(&self.guarded);
+        let executor = Arc::clone(&self.executor);
         self.at(name, 0, move |path| {
             path.parent().into_iter().for_each(remove_stale);
             Ok(Box::new(FileUpload { file: Some(NewFile::create(path, &guarded)?), executor }) as _)

@@ -64,7 +64,8 @@ struct KeyFilter(HttpClient);
 
 impl HttpService for KeyFilter {
     fn call<'a: 'b, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>> {
-        let (mut element, mut depth) = (None, 0);
+        let mut element = None;
+        let mut depth = 0;
         for (name, value) in form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes()) {
             match (&*name, &*value) {
                 ("list-type", _) => element = Some("Key"),
@@ -95,7 +96,8 @@ impl HttpService for KeyFilter {
 /// dropped, because a page without keys would look like a stall. `element` is the XML tag of a key. The first `depth`
 /// segments of a key are the listing's prefix, and are not checked because they may have XML escapes.
 fn replace_odd_keys(xml: &str, element: &str, depth: usize) -> String {
-    let (open, close) = (format!("<{element}"), format!("</{element}>"));
+    let open = format!("<{element}");
+    let close = format!("</{element}>");
     let replace = |piece: &str| {
         let (before, rest) = piece.strip_suffix(&close)?.rsplit_once(&open)?;
         let name = rest.split_once('>')?.1.splitn(depth + 1, '/').last()?;

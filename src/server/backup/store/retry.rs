@@ -72,7 +72,8 @@ impl Retrying {
     }
 
     async fn retry<'a, T>(&self, read: impl Fn() -> Call<'a, T>) -> io::Result<T> {
-        let (mut first_failure, mut backoff) = (None, BACKOFF.start);
+        let mut first_failure = None;
+        let mut backoff = BACKOFF.start;
         loop {
             let error = match read().await {
                 Ok(found) => {

@@ -90,8 +90,8 @@ async fn behaves_as_the_store_in_memory(store: &dyn ArchiveStore) {
         assert_eq!(store.get(name).await.unwrap(), name);
     }
     let large: Bytes = [1, 2, 3].map(|byte| vec![byte; 6 * MIB]).concat().into();
-    let (mut kept, mut aborted) =
-        (store.upload("0001-a/large").await.unwrap(), store.upload("0001-a/not").await.unwrap());
+    let mut kept = store.upload("0001-a/large").await.unwrap();
+    let mut aborted = store.upload("0001-a/not").await.unwrap();
     for start in (0..large.len()).step_by(5 * MIB) {
         kept.write(large.slice(start..large.len().min(start + 5 * MIB))).await.unwrap();
     }
@@ -99,7 +99,8 @@ async fn behaves_as_the_store_in_memory(store: &dyn ArchiveStore) {
     for dir in ["", "0001-a", "0001-a/b", "none"] {
         for after in names.into_iter().chain(["", "0001-a", "0001-a/b/10", "z"]) {
             for limit in [1, 3, 100] {
-                let (found, due) = (store.list(dir, after, limit).await, model.list(dir, after, limit).await);
+                let found = store.list(dir, after, limit).await;
+                let due = model.list(dir, after, limit).await;
                 assert_eq!(found.unwrap(), due.unwrap(), "{dir:?} after {after:?}");
             }
         }
@@ -395,7 +396,8 @@ async fn foreign_directories_are_not_entered() {
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_lost_mount_fails_until_it_is_back() {
-    let (dir, remote) = (tempfile::tempdir_in("/tmp").unwrap(), tempfile::tempdir_in("/dev/shm").unwrap());
+    let dir = tempfile::tempdir_in("/tmp").unwrap();
+    let remote = tempfile::tempdir_in("/dev/shm").unwrap();
     let point = dir.path().join("mount");
     let start = || Directory::new(&point.join("etcd"), vec![dir.path().into()], Executor::start().unwrap());
     let store = start();

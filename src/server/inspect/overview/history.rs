@@ -52,14 +52,17 @@ impl Buckets {
     /// durations are far below the first bound, so the first bucket is assumed to end at twice the mean if that is
     /// lower.
     fn quantile(&self, share: f64) -> f64 {
-        let (rank, mean) = (share * self.count as f64, self.sum_seconds.max(0.0) / self.count as f64);
-        let (mut start, mut below) = (0.0, 0);
+        let rank = share * self.count as f64;
+        let mean = self.sum_seconds.max(0.0) / self.count as f64;
+        let mut start = 0.0;
+        let mut below = 0;
         for &(bound, count) in &self.at_most {
             if count as f64 >= rank {
                 let end = if start == 0.0 { bound.min(2.0 * mean) } else { bound };
                 return start + (end - start) * (rank - below as f64) / (count - below) as f64;
             }
-            (start, below) = (bound, count);
+            start = bound;
+            below = count;
         }
         start
     }

@@ -92,7 +92,8 @@ pub(super) fn states(
     let mut states: Vec<MemberState> = contacts.into_iter().map(state).collect();
     for at in 0..states.len() {
         let lag = lag(&states[at], &states);
-        (states[at].lag_known, states[at].lag_entries) = (lag.is_some(), lag.unwrap_or(0));
+        states[at].lag_known = lag.is_some();
+        states[at].lag_entries = lag.unwrap_or(0);
     }
     states.sort_by_key(|state| (state.name.is_empty(), state.name.clone(), state.id));
     states
@@ -214,7 +215,9 @@ mod tests {
     #[test]
     fn lag_is_what_a_member_lacks_or_has_not_applied() {
         let leader = report(900, 900, &[(1, 900), (2, 900), (3, 900), (4, 400), (5, 0), (6, 0)]);
-        let (earlier, applying, new) = (report(100, 100, &[]), report(900, 700, &[]), report(0, 0, &[]));
+        let earlier = report(100, 100, &[]);
+        let applying = report(900, 700, &[]);
+        let new = report(0, 0, &[]);
         assert_eq!(
             lags(vec![leader, earlier, applying, Contact::of_link(true), Contact::of_link(false), new]),
             [Some(0), Some(0), Some(200), Some(500), None, Some(900)]

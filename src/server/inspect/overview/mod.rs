@@ -133,7 +133,8 @@ impl<R: Runtime> Overview for Inspection<R> {
         request: Request<MoveLeaderRequest>,
     ) -> Result<Response<MoveLeaderResponse>, Status> {
         self.require_root().await?;
-        let (handle, target) = (&self.member, NodeId(request.get_ref().target_id));
+        let handle = &self.member;
+        let target = NodeId(request.get_ref().target_id);
         if handle.view().roster.member(target).is_none_or(|member| member.learner) {
             return Err(Refusal::BadLeaderTransferee.into());
         }

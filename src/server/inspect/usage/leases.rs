@@ -44,7 +44,8 @@ impl<R: Runtime> Inspector<R> {
             lease.granted_seconds = lease.granted_seconds.max(self.member.limits().lease_ttl_min);
             lease.remaining_seconds = remaining.get(&lease.id).copied().unwrap_or(-1);
             if let Some(holder) = holders.remove(&lease.id) {
-                (lease.holder, lease.held_seconds) = (holder.caller, holder.held_seconds);
+                lease.holder = holder.caller;
+                lease.held_seconds = holder.held_seconds;
             }
         }
         Ok(LeasesResponse { header: convert::now(self.member.header()), absent, ..page })

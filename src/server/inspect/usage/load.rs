@@ -88,7 +88,8 @@ type Name = Option<(String, String, String)>;
 pub(super) fn merge(parts: impl IntoIterator<Item = LoadResponse>) -> LoadResponse {
     let mut all = LoadResponse::default();
     let mut prefixes = BTreeMap::<(Bytes, bool), Rates>::new();
-    let (mut users, mut clients) = (BTreeMap::<Name, Rates>::new(), BTreeMap::new());
+    let mut users = BTreeMap::<Name, Rates>::new();
+    let mut clients = BTreeMap::new();
     for part in parts {
         all.seconds = all.seconds.max(part.seconds);
         all.slow_seconds = all.slow_seconds.max(part.slow_seconds);

@@ -95,7 +95,8 @@ impl Survey for Queues {
 fn read<T: Tables>(store: &Store<T>, name: Vec<u8>, queue: Queue) -> Result<Option<LockState>, mvcc::Error> {
     // A busy lock has changed hands since the scan, so rescan its keys. They are few, unless unrelated keys share the
     // prefix.
-    let (mut walk, mut now) = (Walk::under(&[&name[..], b"/"].concat()), Queues::default());
+    let mut walk = Walk::under(&[&name[..], b"/"].concat());
+    let mut now = Queues::default();
     let more = walk.step(store, |key| {
         if name_of(key.key, key.lease) == Some(&name) {
             now.visit(key)
@@ -150,7 +151,8 @@ impl<R: Runtime> Inspector<R> {
         let mut locks = reading.await?;
         let leases = locks.iter().flat_map(|lock| &lock.queue).map(|contender| contender.lease);
         let (holders, absent) = self.holders(leases.collect()).await;
-        let (timeline, now) = (self.usage.timeline(), Instant::now());
+        let timeline = self.usage.timeline();
+        let now = Instant::now();
         for contender in locks.iter_mut().flat_map(|lock| &mut lock.queue) {
             let created = Revision(contender.create_revision);
             contender.caller = holders.get(&contender.lease).and_then(|holder| holder.caller.clone());
@@ -189,7 +191,8 @@ mod tests {
             (1..=50).map(|lease| (format!("a/{lease:x}"), lease)).chain(inner).collect();
         let mut survey = Queues::begin(b"");
         for (key, lease) in keys {
-            let (created, lease) = (Revision(100 - lease), LeaseId(lease));
+            let created = Revision(100 - lease);
+            let lease = LeaseId(lease);
             survey.visit(KeyFacts { key: key.as_bytes(), sizes: Sizes::default(), created, lease });
         }
         let found = survey.finish();

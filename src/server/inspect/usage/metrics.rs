@@ -38,8 +38,10 @@ pub(super) fn feed<R: Runtime>(
     metrics: &Metrics,
     prefixes: Option<usize>,
 ) -> impl Future<Output = ()> + use<R> {
-    let (shown, (counted, newest)) = (metrics.add_prefixes(), watch::channel(Vec::<PrefixSize>::new()));
-    let (scraped, member) = (handle.downgrade(), handle.downgrade());
+    let shown = metrics.add_prefixes();
+    let (counted, newest) = watch::channel(Vec::<PrefixSize>::new());
+    let scraped = handle.downgrade();
+    let member = handle.downgrade();
     metrics.on_scrape(move || {
         let is_open = scraped.upgrade().is_some_and(|handle| !handle.state().users().enabled());
         if let Some(handle) = scraped.upgrade() {
@@ -81,7 +83,8 @@ fn show_quotas<R: Runtime>(handle: &Handle<R>, shown: &PrefixMetrics, names_pref
         for (resource, used, limit) in
             [("bytes", quota.used_bytes, quota.max_bytes), ("keys", quota.used_keys, quota.max_keys)]
         {
-            let (Some(limit), labels) = (limit, [&label(&quota.prefix), resource]) else { continue };
+            let Some(limit) = limit else { continue };
+            let labels = [&label(&quota.prefix), resource];
             shown.quota_limits.with_label_values(&labels).set(limit as i64);
             shown.quota_used.with_label_values(&labels).set(used as i64);
         }

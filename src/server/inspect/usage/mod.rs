@@ -109,7 +109,8 @@ impl<R: Runtime> Inspector<R> {
         scope: Option<pb::Scope>,
         own: impl Future<Output = Result<A, Refusal>>,
     ) -> Result<(Vec<A>, Vec<pb::Absent>), Refusal> {
-        let (handle, only) = (&self.member, scope.unwrap_or_default().member_id);
+        let handle = &self.member;
+        let only = scope.unwrap_or_default().member_id;
         if only != 0 && handle.view().roster.members().all(|member| member.id.0 != only) {
             return Err(Refusal::MemberNotFound);
         }
@@ -125,9 +126,11 @@ impl<R: Runtime> Inspector<R> {
 impl<R: Runtime> Usage for Inspection<R> {
     async fn sizes(&self, request: Request<pb::SizesRequest>) -> Result<Response<pb::SizesResponse>, Status> {
         self.require_root().await?;
-        let (prefix, connection) = (&request.get_ref().prefix, self.client.connection().clone());
+        let prefix = &request.get_ref().prefix;
+        let connection = self.client.connection().clone();
         let found = self.usage.sizes.get(&self.member, prefix, survey::ON_REQUEST, connection).await?;
-        let (prefixes, age_seconds) = (found.result.clone(), found.age().as_secs_f64());
+        let prefixes = found.result.clone();
+        let age_seconds = found.age().as_secs_f64();
         Ok(Response::new(pb::SizesResponse {
             header: convert::now(self.member.header()),
             prefixes,

@@ -64,7 +64,8 @@ impl Survey for Largest {
         if !key.starts_with(&self.path) {
             self.close(common_prefix_len(key, &self.path));
         }
-        let (depth, (length, _)) = (self.open.len() - 1, self.open[self.open.len() - 1]);
+        let depth = self.open.len() - 1;
+        let (length, _) = self.open[self.open.len() - 1];
         self.path.truncate(length);
         for end in prefix_ends(key, length).take(DEPTH_MAX - depth) {
             self.path.extend_from_slice(&key[self.path.len()..end]);
@@ -106,10 +107,12 @@ mod tests {
             keys in prop::collection::btree_map("[ab/:]{1,14}", 1..30_u64, 0..900),
             prefix in "[a/]{0,2}",
         ) {
-            let (mut survey, mut all) = (Largest::begin(prefix.as_bytes()), BTreeMap::<_, u64>::new());
+            let mut survey = Largest::begin(prefix.as_bytes());
+            let mut all = BTreeMap::<_, u64>::new();
             all.insert((prefix.as_bytes(), false), 0);
             for (key, bytes) in keys.iter().filter(|(key, _)| key.starts_with(&prefix)) {
-                let (key, sizes) = (key.as_bytes(), Sizes { keys: 1, bytes: *bytes, ..Sizes::default() });
+                let key = key.as_bytes();
+                let sizes = Sizes { keys: 1, bytes: *bytes, ..Sizes::default() };
                 survey.visit(KeyFacts { key, sizes, created: Revision(2), lease: LeaseId(0) });
                 let prefixes = prefix_ends(key, prefix.len()).chain([prefix.len()]).map(|end| (&key[..end], false));
                 prefixes.chain([(key, true)]).for_each(|name| *all.entry(name).or_default() += bytes);

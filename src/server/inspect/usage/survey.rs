@@ -86,11 +86,14 @@ impl<S: Survey> Surveys<S> {
         if let Some(last) = last.filter(|last| last.state == state || last.age() < last.took * factor) {
             return Ok(Arc::clone(last));
         }
-        let (mut progress, mut took) = ((Walk::under(prefix), S::begin(prefix)), Duration::ZERO);
+        let mut progress = (Walk::under(prefix), S::begin(prefix));
+        let mut took = Duration::ZERO;
         let survey = loop {
-            let (mut job, scanned) = (Some(progress), store.clone());
+            let mut job = Some(progress);
+            let scanned = store.clone();
             let step = move || {
-                let (start, (mut walk, mut survey)) = (Instant::now(), job.take()?);
+                let start = Instant::now();
+                let (mut walk, mut survey) = job.take()?;
                 let more = walk.step(&scanned, |key| survey.visit(key));
                 Some((walk, survey, more, start.elapsed()))
             };

@@ -29,7 +29,8 @@ impl Timeline {
         self.0.push((revision, now));
         if self.0.len() > SAMPLES_MAX {
             // The revisions of a sample that is dropped get the time of the next one that is kept.
-            let (first, mut next) = (self.0[0].0, None);
+            let first = self.0[0].0;
+            let mut next = None;
             self.0.reverse();
             self.0.retain(|&(revision, seen)| {
                 let keep =
@@ -69,8 +70,8 @@ mod tests {
     fn revision_ages_stay_accurate_over_a_week() {
         const WEEK: u64 = 7 * 24 * 3600;
         let start = Instant::now();
-        let (at, mut timeline) =
-            (|seconds| start + Duration::from_secs(seconds), Timeline::new(Revision(0), start));
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let mut timeline = Timeline::new(Revision(0), start);
         (1..=WEEK).for_each(|second| timeline.record(Revision(second as i64), at(second)));
         assert!(timeline.0.len() <= SAMPLES_MAX);
         for age in [0, 1, 60, 3600, 86_400, WEEK - 1] {

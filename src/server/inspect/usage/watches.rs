@@ -22,7 +22,8 @@ const OVERDUE: Duration = Duration::from_secs(1);
 
 impl<R: Runtime> Inspector<R> {
     pub(super) async fn own_watches(&self) -> Result<WatchesResponse, Refusal> {
-        let (handle, now) = (&self.member, Instant::now());
+        let handle = &self.member;
+        let now = Instant::now();
         let overdue = self.usage.timeline().older_than(OVERDUE, now);
         let Lags { revision, watches, count, lagging } =
             handle.inspect_hub(move |hub| hub.lags(overdue, WATCHES_MAX)).await?;

@@ -94,7 +94,8 @@ pub(super) async fn snapshot<R: Runtime>(
     let discard = || drop(disk.remove_file(&files::download_path(paths)));
     discard();
     RepairSpace::new(&disk, paths, damage.evidence).require(0, 0).map_err(Failure::Local)?;
-    let (mut refusals, mut is_wasted) = (Vec::new(), false);
+    let mut refusals = Vec::new();
+    let mut is_wasted = false;
     let commit_max = Duration::from_millis(options.request_timeout_ms()) + CALL_TIMEOUT;
     for member in others {
         let source = Source { runtime, identity, member: &member };
@@ -179,7 +180,8 @@ impl<R: Runtime> Source<'_, R> {
     /// continues this member's history, and downloads it.
     async fn fetch(&self, paths: &Paths, damage: &Damage) -> Result<Fetched, Failure> {
         let Offer { term, history, snapshot, bytes: offered_bytes } = self.offer().await?;
-        let (last, roster) = (snapshot.meta.last, Roster::from_snapshot(&snapshot.data).map_err(later)?);
+        let last = snapshot.meta.last;
+        let roster = Roster::from_snapshot(&snapshot.data).map_err(later)?;
         let published = roster.member(self.identity.node).is_none_or(Member::has_published);
         // The check entry is newer than any entry that this member has applied, so it is not counted.
         let present = MemberRecord { history, applied: last.index.0.saturating_sub(1), published };
@@ -206,7 +208,8 @@ impl<R: Runtime> Source<'_, R> {
     }
 
     async fn offer(&self) -> Result<Offer, Failure> {
-        let (clock, mut pause) = (self.runtime.clock(), POLL.0);
+        let clock = self.runtime.clock();
+        let mut pause = POLL.0;
         let until = clock.now().after(OFFER_TIMEOUT_MS);
         while clock.now() < until {
             if let (Response::Offer { term, history, bytes }, file) =
@@ -230,12 +233,14 @@ impl<R: Runtime> Source<'_, R> {
         index: Index,
         offered_bytes: u64,
     ) -> Result<u64, Failure> {
-        let (disk, path) = (self.runtime.disk(), files::download_path(paths));
+        let disk = self.runtime.disk();
+        let path = files::download_path(paths);
         let space = RepairSpace::new(&disk, paths, damage.evidence);
         space.require_for_download(offered_bytes, 0).map_err(Failure::Local)?;
         let mut written = 0;
         let mut body = FramesWriter::create(&disk, &path, state::SNAPSHOT_MAGIC).map_err(Failure::Local)?;
-        let (mut cursor, mut found) = (Some(Cursor::default()), None);
+        let mut cursor = Some(Cursor::default());
+        let mut found = None;
         while let Some(from) = cursor {
             let answer = self.call(Call::Rows { index: index.0, from }, ROWS_TIMEOUT, TRIES_MAX).await?;
             let (Response::Rows { checksum, next }, rows) = answer else {

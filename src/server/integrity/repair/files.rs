@@ -287,7 +287,8 @@ mod tests {
 
     #[test]
     fn marker_from_release_0_3_is_read_as_lost_entries() {
-        let (disk, paths) = (MemDisk::new(), Paths::new(Path::new("/data"), None));
+        let disk = MemDisk::new();
+        let paths = Paths::new(Path::new("/data"), None);
         let old = r#"{"cause":"c","ids":[1,2],"contacts":[],"applied":7,"can_run":true,"evidence":null,"moved":false}"#;
         disk.put(&marker(&paths), old.as_bytes()).expect("no fault");
         let damage = Damage::read(&disk, &paths).expect("no fault").expect("a marker");

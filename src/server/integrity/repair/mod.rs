@@ -109,7 +109,8 @@ pub(crate) async fn boot_repaired<R: Runtime>(
     paths: &Paths,
     repairing: &(dyn Fn() + Sync),
 ) -> Result<Booted<R>, StopReason> {
-    let (disk, repairs) = (runtime.disk(), settings.integrity.repair);
+    let disk = runtime.disk();
+    let repairs = settings.integrity.repair;
     let mut known = Damage::read(&disk, paths)?;
     let was_forced = known.as_ref().is_some_and(|damage| damage.forced);
     if was_forced && settings.force_new_cluster {
@@ -185,10 +186,12 @@ async fn repair<R: Runtime>(
     paths: &Paths,
     damage: &mut Damage,
 ) -> Result<(), StopReason> {
-    let (clock, disk) = (runtime.clock(), runtime.disk());
+    let clock = runtime.clock();
+    let disk = runtime.disk();
     let began = clock.now();
     let long_pause = PAUSE_MS.1.max(window.as_millis() as u64 / PAUSES_PER_WINDOW);
-    let (mut pause, mut log_after) = (PAUSE_MS.0, LOG_AFTER_MS.0);
+    let mut pause = PAUSE_MS.0;
+    let mut log_after = LOG_AFTER_MS.0;
     let wait = Ledger::read(&disk, paths).wait(clock.unix_millis() / 1000, window);
     let waits = format!("{WAITS} {}", Advice::WITHOUT_QUORUM);
     let allowed = began.after(wait.as_millis() as u64);
@@ -196,7 +199,8 @@ async fn repair<R: Runtime>(
     damage.remove_unfinished(&disk, paths)?;
     loop {
         let (why, retry) = if clock.now() < allowed {
-            let (count, seconds) = (IntegrityOptions::REPAIRS_MAX, allowed.since(clock.now()) / 1_000);
+            let count = IntegrityOptions::REPAIRS_MAX;
+            let seconds = allowed.since(clock.now()) / 1_000;
             (format!("after {count} repairs, the next waits {seconds} s"), Some((TOO_OFTEN, PAUSE_MS.1)))
         } else {
             match fetch::snapshot(runtime, options, paths, damage).await {
@@ -243,8 +247,10 @@ fn replace<R: Runtime>(
     damage: &mut Damage,
     fetched: &Fetched,
 ) -> Result<(), Fault> {
-    let (disk, Fetched { identity, source, term, history, snapshot, bytes }) = (runtime.disk(), fetched);
-    let (index, now) = (snapshot.meta.last.index, runtime.clock().unix_millis() / 1000);
+    let disk = runtime.disk();
+    let Fetched { identity, source, term, history, snapshot, bytes } = fetched;
+    let index = snapshot.meta.last.index;
+    let now = runtime.clock().unix_millis() / 1000;
     let keeps_old_files = RepairSpace::new(&disk, paths, damage.evidence).can_keep_old_files(*bytes);
     let old_wal = if keeps_old_files { OldWal::Move } else { OldWal::Delete };
     let evidence = damage.move_aside(&disk, paths, old_wal)?;

@@ -18,7 +18,9 @@ use crate::{
 /// peer may be able to supply a snapshot. A disconnected peer counts, because right after a start no peer has reported
 /// its capabilities yet.
 pub(crate) fn can_repair<R: Runtime>(handle: &Handle<R>) -> bool {
-    let (me, members, links) = (handle.id(), handle.members_known(), handle.links());
+    let me = handle.id();
+    let members = handle.members_known();
+    let links = handle.links();
     let may_be_source = |id| links.capabilities(id).answers_calls || links.active_since(id).is_none();
     handle.settings().integrity.repair
         && have_quorum_without(me, members.iter())
@@ -34,9 +36,10 @@ pub(crate) fn self_fence<R: Runtime>(
     cause: String,
     advice: Advice,
 ) -> StopReason {
-    let (identity, members) =
-        (Identity { node: handle.id(), cluster: handle.cluster() }, handle.members_known());
-    let (past, can_repair) = (handle.record_of(handle.id()), can_repair(handle));
+    let identity = Identity { node: handle.id(), cluster: handle.cluster() };
+    let members = handle.members_known();
+    let past = handle.record_of(handle.id());
+    let can_repair = can_repair(handle);
     // The lock keeps a less severe condition from overwriting the marker.
     let mut findings = integrity.findings();
     let condition = findings.step(RepairEvent::Found(found));

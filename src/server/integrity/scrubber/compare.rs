@@ -75,7 +75,8 @@ pub(super) async fn digests<R: Runtime>(
         config.members().filter(|id| *id != handle.id() && handle.links().capabilities(*id).answers_calls);
     let mut answers: FuturesUnordered<_> =
         others.map(|id| async move { Some((id, digest_of(handle, id, index).await?)) }).collect();
-    let (mut digests, mut damaged) = (BTreeMap::from([(handle.id(), own)]), Vec::new());
+    let mut digests = BTreeMap::from([(handle.id(), own)]);
+    let mut damaged = Vec::new();
     while matches!(Verdict::of(handle.id(), &config, &digests), Verdict::Split | Verdict::Unknown)
         && let Some(answer) = answers.next().await
     {
@@ -94,7 +95,8 @@ pub(super) async fn digests<R: Runtime>(
 }
 
 async fn digest_of<R: Runtime>(handle: &CheckedMember<R>, member: NodeId, index: Index) -> Option<Response> {
-    let (clock, mut pause) = (handle.runtime().clock(), POLL.0);
+    let clock = handle.runtime().clock();
+    let mut pause = POLL.0;
     let pending_ms = handle.pending_ms();
     let began = clock.now();
     loop {

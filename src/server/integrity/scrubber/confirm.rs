@@ -69,7 +69,8 @@ impl<R: Runtime> CheckedMember<R> {
     /// Returns whether the consistency check that has just agreed also vouches for the backend view at `index`. It does
     /// if no compaction has followed `compacted`, or a check from before the view agreed, too.
     fn covers(&self, index: Index, compacted: Revision) -> bool {
-        let (applied, is_unchanged) = (self.applied(), self.state().store().compacted() == compacted);
+        let applied = self.applied();
+        let is_unchanged = self.state().store().compacted() == compacted;
         let mut findings = self.integrity.findings();
         findings.note_agreement(index, applied);
         is_unchanged || findings.agreed_by.is_some_and(|agreed| agreed <= index)
@@ -78,7 +79,8 @@ impl<R: Runtime> CheckedMember<R> {
     /// Proposes an urgent consistency check, and returns its verdict or that of a check that supersedes it. Returns
     /// `None` if the proposal fails.
     async fn check_now(&self) -> Option<Verdict> {
-        let (before, mut verdicts) = (*self.integrity.newest.borrow(), self.integrity.verdict.subscribe());
+        let before = *self.integrity.newest.borrow();
+        let mut verdicts = self.integrity.verdict.subscribe();
         let (id, entry) = self.check_entry(Check { restarts_hash: false, urgent: true });
         self.submit(id, entry).await.ok()?;
         let ended = async { verdicts.wait_for(|(index, _)| *index > before).await.ok().map(|ended| ended.1) };

@@ -124,8 +124,9 @@ impl DamageHandler {
 
     /// Returns an error if a repair would be delayed by its rate limit or backoff, or would not fit on the disk.
     fn check_ready<R: Runtime>(&self, handle: &CheckedMember<R>) -> Result<(), Fault> {
-        let (clock, options, ledger) =
-            (handle.runtime().clock(), handle.settings().integrity, handle.integrity.ledger());
+        let clock = handle.runtime().clock();
+        let options = handle.settings().integrity;
+        let ledger = handle.integrity.ledger();
         if !options.repair {
             return Ok(());
         }

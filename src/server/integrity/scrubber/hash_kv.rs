@@ -95,7 +95,8 @@ pub(crate) async fn before_serving<R: Runtime>(handle: &CheckedMember<R>) {
 /// Runs the periodic check of the feature gate `CompactHashCheck`, which compares the hashes that the members computed
 /// during their latest compaction.
 pub(in super::super) async fn after_compactions<R: Runtime>(handle: CheckedMember<R>) {
-    let (clock, options) = (handle.runtime().clock(), handle.settings().integrity);
+    let clock = handle.runtime().clock();
+    let options = handle.settings().integrity;
     let mut checked = Revision(0);
     if !options.compact_check {
         return;

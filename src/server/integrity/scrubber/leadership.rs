@@ -25,7 +25,8 @@ pub(in super::super) async fn avoid_leading_while_damaged<R: Runtime>(handle: Ch
     let clock = handle.runtime().clock();
     loop {
         handle.integrity.damaged.notified().await;
-        let (mut pause, mut transfer_at) = (POLL_EVERY, clock.now());
+        let mut pause = POLL_EVERY;
+        let mut transfer_at = clock.now();
         while handle.condition() == Condition::Damaged {
             if let Some(leader) = handle.known_leader().filter(|leader| *leader != handle.id()) {
                 // This call makes the leader disregard this member's `--leader-priority`.
@@ -47,7 +48,8 @@ pub(in super::super) async fn avoid_leading_while_damaged<R: Runtime>(handle: Ch
 /// Chooses a voter to transfer leadership to: one that keeps up with the log and is not known to be damaged, preferably
 /// one that checks its own data.
 async fn transferee<R: Runtime>(handle: &CheckedMember<R>) -> Option<NodeId> {
-    let (view, committed) = (handle.view(), handle.committed());
+    let view = handle.view();
+    let committed = handle.committed();
     // Under load, a voter outside the fastest quorum is always a few entries behind.
     handle.runtime().clock().sleep(POLL_EVERY).await;
     let Ok(Answer::Progress(matched)) = handle.ask(|waiter| Request::Progress { waiter }).await else {

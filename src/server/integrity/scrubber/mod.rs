@@ -74,7 +74,8 @@ struct Scrubber<R: Runtime> {
 /// Runs the scrubber loop until the member stops. If `is_new`, the member has no data to check yet, and skips the early
 /// first check.
 pub(super) async fn run<R: Runtime>(handle: CheckedMember<R>, is_new: bool) {
-    let (clock, integrity) = (handle.runtime().clock(), &handle.integrity);
+    let clock = handle.runtime().clock();
+    let integrity = &handle.integrity;
     let now = clock.now();
     let mut scrubber = Scrubber {
         handle: handle.clone(),

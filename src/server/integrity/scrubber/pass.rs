@@ -37,7 +37,8 @@ impl<'m, R: Runtime> Pass<'m, R> {
     /// Reads all backend rows in the view of `moment`, and returns their digest. Returns `None` if a read fails, or a
     /// newer compaction makes the digest incomparable.
     pub async fn read_tables(&mut self, moment: &CheckView<R>) -> Option<u64> {
-        let (view, state) = (moment.view.clone(), moment.state.clone());
+        let view = moment.view.clone();
+        let state = moment.state.clone();
         let begin = move || {
             let [scheduled, finished] =
                 [SCHEDULED, FINISHED].map(|row| mvcc::compaction_revision(&*view, row));
@@ -88,7 +89,8 @@ impl<'m, R: Runtime> Pass<'m, R> {
             self.blocking(move || state.tables().verify().and_then(|()| state.tables().live_files())).await?
         {
             for offset in (0..).step_by(STEP_BYTES) {
-                let (disk, path) = (self.handle.runtime().disk(), path.clone());
+                let disk = self.handle.runtime().disk();
+                let path = path.clone();
                 let read = self.blocking(move || device::compare(&disk, &path, offset, STEP_BYTES)).await?;
                 self.pace(read).await;
                 if read < STEP_BYTES {

@@ -54,7 +54,8 @@ impl<R: Runtime> CheckedMember<R> {
 
     async fn answer_call(&self, Request { cluster, from, to, call }: Request) -> CallResult {
         let from = NodeId(from);
-        let (view, integrity) = (self.view(), &self.integrity);
+        let view = self.view();
+        let integrity = &self.integrity;
         if cluster != self.cluster().0 || to != self.id().0 {
             return Err(format!("it is member {} of cluster {}", self.id(), self.cluster()));
         }
@@ -145,7 +146,8 @@ impl<R: Runtime> CheckedMember<R> {
         let Some((index, view)) = self.offered(member)? else { return bare(Response::Pending) };
         let snapshot = snapshot_body::describe(&*view).map_err(|fault| fault.to_string())?;
         tracing::info!(%member, %index, "sending a snapshot to a member that repairs itself");
-        let (term, history) = (self.term().0, self.record_of(member).history);
+        let term = self.term().0;
+        let history = self.record_of(member).history;
         Ok((
             Response::Offer { term, history, bytes: self.db_size() },
             snapshot_file::encode_snapshot(&snapshot),
@@ -157,7 +159,8 @@ impl<R: Runtime> CheckedMember<R> {
         let (_, view) = offered.ok_or("it no longer has that snapshot")?;
         let bytes_max = (4 * self.settings().tuning.snapshot_frame_bytes_max).max(ROWS_BYTES_MIN.get());
         let read = move || -> Result<_, Fault> {
-            let (mut rows, mut out) = (Rows::new(&*view, bytes_max).resumed(cursor.clone()), BytesMut::new());
+            let mut rows = Rows::new(&*view, bytes_max).resumed(cursor.clone());
+            let mut out = BytesMut::new();
             state::encode_rows(&rows.next().transpose()?.unwrap_or_default(), &mut out);
             Ok((Response::Rows { checksum: crc32c::crc32c(&out), next: rows.rest() }, out.freeze()))
         };

@@ -16,7 +16,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let began = self.now();
         // Keep probing any process that has reported an established cluster: if it then falls silent, that prevents a
         // bootstrap.
-        let (mut reports, mut with_data) = (Reports::new(), BTreeSet::new());
+        let mut reports = Reports::new();
+        let mut with_data = BTreeSet::new();
         loop {
             if let Some(request) = self.requests.next_force() {
                 self.requests.refuse(request, "this member has no data. Force one that has");
@@ -71,7 +72,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             }
         }
         let mut state = self.state();
-        (state.start, state.waiting) = (Some(start.clone()), None);
+        state.start = Some(start.clone());
+        state.waiting = None;
         start
     }
 

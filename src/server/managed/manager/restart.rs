@@ -39,7 +39,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             && before.as_ref().is_some_and(|before| logged != *before && logged.is_subset(before));
         let mut refusal =
             before.map(|_| "an earlier start has refused the request, or has failed".to_owned());
-        let (mut first, data) = (is_asked.then_some(Request::Alias), self.files.paths.data.display());
+        let mut first = is_asked.then_some(Request::Alias);
+        let data = self.files.paths.data.display();
         let forces = loop {
             match first.take().or_else(|| self.requests.next()) {
                 None => {}
@@ -86,7 +87,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     /// WAL, even uncommitted ones, because the WAL may end between a force's removals and their commit index. Read
     /// errors are left for the server to report.
     fn read_members(&self) -> (Survivor, BTreeSet<NodeId>) {
-        let (disk, paths) = (self.runtime.disk(), &self.files.paths);
+        let disk = self.runtime.disk();
+        let paths = &self.files.paths;
         let (id, cluster) =
             wal::identity(&disk, &paths.wal).map(|own| (own.node, own.cluster)).unwrap_or_default();
         let backend = self.read_backend().ok().flatten();

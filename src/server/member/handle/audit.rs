@@ -23,7 +23,8 @@ impl<R: Runtime> Handle<R> {
     /// published to readers. Must run on the apply worker.
     pub(crate) fn audit(&self, machine: &Machine<R::Backend>, copy: impl Tables) -> Result<(), Fault> {
         machine.audit(copy)?;
-        let (shown, facts) = (self.shared.state(), &self.shared.facts);
+        let shown = self.shared.state();
+        let facts = &self.shared.facts;
         assert!(Arc::ptr_eq(shown.store(), machine.store()), "derived/shown: readers have another store");
         assert_eq!(shown.users(), machine.auth(), "derived/shown");
         assert_eq!(facts.applied(), machine.applied(), "derived/shown");

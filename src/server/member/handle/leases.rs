@@ -106,8 +106,10 @@ impl<R: Runtime> Handle<R> {
         keys: bool,
         read_ttl: impl Fn() -> F,
     ) -> Result<Option<LeaseInfo>, Refusal> {
-        let (clock, settings) = (self.shared.runtime.clock(), &self.shared.settings);
-        let (started, ttl_min) = (clock.now(), settings.limits.lease_ttl_min);
+        let clock = self.shared.runtime.clock();
+        let settings = &self.shared.settings;
+        let started = clock.now();
+        let ttl_min = settings.limits.lease_ttl_min;
         while clock.now().since(started) < settings.request_timeout_ms() {
             let begun = self.shared.facts.applied();
             let Some(ttl) = read_ttl().await? else { return Ok(None) };

@@ -29,7 +29,8 @@ impl<R: Runtime> Handle<R> {
     /// Fetches the remaining members from the peers that have applied this member's removal. The local member list may
     /// lack any number of earlier changes.
     async fn members_left(&self) -> Result<Vec<Member>, Refusal> {
-        let (shared, view) = (&self.shared, self.shared.facts.view());
+        let shared = &self.shared;
+        let view = self.shared.facts.view();
         let aware = shared.facts.removed_by.get().into_iter().flatten();
         let urls: Vec<_> = aware.filter_map(|id| Some(view.roster.member(*id)?.peer_urls.clone())).collect();
         let mut lists = bootstrap::ask(&shared.runtime, urls, RESPONSE_TIMEOUT).await.into_values();

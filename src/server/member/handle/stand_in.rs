@@ -45,7 +45,8 @@ impl<R: Runtime> Handle<R> {
     /// Returns whether this member can serve clients. It can't while the relay considers it stalled, or while it has no
     /// leader and is connected to too few voters to elect one.
     pub(super) fn can_serve(&self) -> bool {
-        let (shared, view) = (&self.shared, self.view());
+        let shared = &self.shared;
+        let view = self.view();
         let connected = view
             .roster
             .voters()

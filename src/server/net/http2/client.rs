@@ -145,7 +145,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let server = async {
-            let (mut socket, mut received) = (listener.accept().await.unwrap().0, Vec::new());
+            let mut socket = listener.accept().await.unwrap().0;
+            let mut received = Vec::new();
             while !received.ends_with(END_OF_REQUEST) {
                 received.push(socket.read_u8().await.unwrap());
             }

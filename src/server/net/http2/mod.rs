@@ -111,8 +111,10 @@ pub(crate) async fn serve(
         signals.push(silence(socket.clone(), pings, keepalive).map(|()| Signal::Silent).boxed());
     }
     signals.extend(options.parked.map(changed));
-    let (mut bodies, mut streams) = (FuturesUnordered::new(), FuturesUnordered::new());
-    let (mut is_stopped, tasks) = (false, Arc::new(()));
+    let mut bodies = FuturesUnordered::new();
+    let mut streams = FuturesUnordered::new();
+    let mut is_stopped = false;
+    let tasks = Arc::new(());
     let round = |context: &mut Context<'_>| {
         while let Poll::Ready(Some(signal)) = signals.poll_next_unpin(context) {
             match signal {

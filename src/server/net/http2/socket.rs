@@ -116,7 +116,8 @@ impl AsyncRead for Socket {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let (mut state, before) = (self.state(), buffer.filled().len());
+        let mut state = self.state();
+        let before = buffer.filled().len();
         if state.read_in_round >= ROUND_BYTES_MAX {
             context.waker().wake_by_ref();
             return Poll::Pending;

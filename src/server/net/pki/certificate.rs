@@ -108,7 +108,9 @@ impl Certificate {
             return Err("x509: inner and outer signature algorithm identifiers don't match".into());
         }
         let name = |der| common_name(der).ok_or("x509: invalid RDNSequence: a malformed issuer or subject");
-        let (_, common_name) = (name(fields.issuer)?, name(fields.subject)?);
+        // The issuer's name is not needed, but it must be well-formed.
+        name(fields.issuer)?;
+        let common_name = name(fields.subject)?;
         Ok(Self {
             der: der.into(),
             signed: fields.signed.into(),
@@ -192,7 +194,8 @@ impl Certificate {
 fn common_name(name: &[u8]) -> Option<Option<String>> {
     let attribute = |set: &mut Reader<'_>| {
         let mut fields = set.sequence()?;
-        let (kind, (tag, value)) = (fields.oid()?, fields.any()?);
+        let kind = fields.oid()?;
+        let (tag, value) = fields.any()?;
         Some(Some(text(tag, value)?).filter(|_| kind == COMMON_NAME))
     };
     let sets = Reader(name).sequence()?.list(|sets| Reader(sets.read(SET)?).list(attribute))?;

@@ -205,7 +205,8 @@ fn check_alone(certificate: &Certificate, now: i64) -> Result<(), VerifyError> {
         _ if now > certificate.not_after => ("after", certificate.not_after),
         _ => return Ok(()),
     };
-    let (now, limit) = (rfc3339(now), rfc3339(limit));
+    let now = rfc3339(now);
+    let limit = rfc3339(limit);
     Err(VerifyError::Expired(format!("current time {now} is {relation} {limit} ({subject:?})")))
 }
 

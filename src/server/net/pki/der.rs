@@ -34,7 +34,8 @@ impl<'a> Reader<'a> {
         if self.0.len() - rest.len() != shortest {
             return None;
         }
-        let (tag, (content, rest)) = (self.0[0], rest.split_at_checked(length)?);
+        let tag = self.0[0];
+        let (content, rest) = rest.split_at_checked(length)?;
         self.0 = rest;
         Some((tag, content))
     }

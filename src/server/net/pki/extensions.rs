@@ -89,7 +89,8 @@ impl Extensions {
                 Some((fields.oid()?, fields.flag()?, fields.read(OCTET_STRING)?))
             })
         });
-        let (mut all, mut seen) = (Self::default(), BTreeSet::new());
+        let mut all = Self::default();
+        let mut seen = BTreeSet::new();
         for (oid, critical, value) in extensions.ok_or("x509: malformed extensions")? {
             let name = asn1_rs::Oid::new(oid.into());
             if !seen.insert(oid) {
@@ -114,7 +115,8 @@ impl Extensions {
             [0x55, 0x1d, 14] => self.subject_key_id = value.read(OCTET_STRING)?.into(),
             [0x55, 0x1d, 15] => self.lacks_cert_sign = lacks_cert_sign(value)?,
             [0x55, 0x1d, 17] => {
-                (self.raw_names, self.names) = (Some(value.0.into()), alternative_names(value)?);
+                self.names = alternative_names(value)?;
+                self.raw_names = Some(value.0.into());
                 return Some(self.names.count() > 0);
             }
             [0x55, 0x1d, 19] => self.basic_constraints = Some(basic_constraints(value)?),
@@ -233,7 +235,8 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 /// contiguous.
 fn network(bytes: &[u8]) -> Option<Network> {
     let (base, mask) = bytes.split_at(bytes.len() / 2);
-    let (address, mask) = (address(base)?, left_aligned(address(mask)?));
+    let mask = left_aligned(address(mask)?);
+    let address = address(base)?;
     let prefix = mask.leading_ones();
     (prefix == mask.count_ones()).then_some(Network { address, prefix })
 }

@@ -17,8 +17,9 @@ type Policies<'a> = BTreeSet<&'a [u8]>;
 pub(super) fn are_valid(chain: &[&Certificate]) -> bool {
     let [leaf, intermediates @ .., _] = chain else { return true };
     // How many more certificates may follow until each of these rules applies.
-    let (mut until_explicit, mut until_no_mapping, mut until_no_any) =
-        (chain.len(), chain.len(), chain.len());
+    let mut until_explicit = chain.len();
+    let mut until_no_mapping = chain.len();
+    let mut until_no_any = chain.len();
     // The policies that the next certificate may assert. `None` after a certificate that has no policies.
     let mut expected = Some(Policies::from([ANY_POLICY]));
     for certificate in intermediates.iter().rev() {

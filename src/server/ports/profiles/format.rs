@@ -102,7 +102,8 @@ impl Profile {
             return *id;
         }
         let id = self.functions.len() as u64 + 1;
-        let (name, filename) = (self.text(name), self.text(file));
+        let name = self.text(name);
+        let filename = self.text(file);
         // Omit `system_name`: pprof would treat it as a C++ name, and strip the parts in `<>`.
         self.file.function.push(Function { id, name, filename });
         self.functions.insert(key, id);

@@ -270,7 +270,8 @@ impl Held {
     /// Registers a write to `ranges`, and clears the cached values that it may change. Returns the write's id for
     /// `end_write`, and tickets for the held keys that the write's transaction can read back to refill the cache.
     pub fn begin_write(&mut self, ranges: Vec<KeyRange>) -> (u64, Vec<Ticket>) {
-        let (write, mut tickets) = (self.tick(), Vec::new());
+        let write = self.tick();
+        let mut tickets = Vec::new();
         for key in self.keys_in(&ranges) {
             let session = self.session().filter(|_| !self.is_written(&key));
             let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.written != write) else {
@@ -303,7 +304,8 @@ mod tests {
     static KEY: Bytes = Bytes::from_static(b"k");
 
     fn with_session() -> (Held, Instant) {
-        let (mut held, now) = (Held::default(), Instant(0));
+        let mut held = Held::default();
+        let now = Instant(0);
         held.renewed(SESSION, now.after(60_000));
         (held, now)
     }
@@ -370,7 +372,8 @@ mod tests {
         held.acquired(&before, kv("old"), at(5));
         assert_eq!(held.value(&KEY, now), None);
 
-        let ((second, tickets), (third, none)) = (write(&mut held), write(&mut held));
+        let (second, tickets) = write(&mut held);
+        let (third, none) = write(&mut held);
         assert!(none.is_empty() && matches!(held.next(&KEY, now), Next::Forward));
         held.end_write(third, true);
         held.store(&tickets[0], kv("second"), at(6));

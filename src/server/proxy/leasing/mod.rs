@@ -134,7 +134,8 @@ impl Leasing {
         };
         let acquired = async {
             let response = self.remote.txn(&caller, kv::txn_to_wire(&txn)).await?;
-            let (header, mut reads) = (response.header, ranges(response.responses));
+            let header = response.header;
+            let mut reads = ranges(response.responses);
             let found = pb::RangeResponse { header, ..reads.next().ok_or_else(unexpected)? };
             let value = first(&found)?;
             if response.succeeded {

@@ -76,7 +76,8 @@ impl Leasing {
         let sent = self.runtime().now();
         let grant = Request::new(pb::LeaseGrantRequest { ttl: self.runtime().limits.session_ttl, id: 0 });
         let granted = self.leases.lease_grant(grant).await?.into_inner();
-        let (lease, deadline) = (LeaseId(granted.id), deadline(sent, granted.ttl));
+        let lease = LeaseId(granted.id);
+        let deadline = deadline(sent, granted.ttl);
         self.held().renewed(lease, deadline);
         tracing::info!(lease = format!("{:016x}", lease.0), "created leasing session");
         Ok(Session { lease, deadline, revision: revision(granted.header) })
@@ -114,8 +115,10 @@ impl Leasing {
     }
 
     async fn keep_alive(&self, session: &Session) -> &'static str {
-        let (caller, period) = (Caller::default(), self.ttl() / 3);
-        let (mut until, mut pause) = (session.deadline, period);
+        let caller = Caller::default();
+        let period = self.ttl() / 3;
+        let mut until = session.deadline;
+        let mut pause = period;
         loop {
             // Renew when the pause ends, or earlier if the lease is suspected to be gone.
             self.runtime().timeout(pause, self.lease_suspect.notified()).await;

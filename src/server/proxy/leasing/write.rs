@@ -132,7 +132,8 @@ impl Leasing {
         let held = self.held();
         let guard = |range: &KeyRange| -> Result<Guard, Status> {
             let own = held.created(&range.start).filter(|_| range.end == RangeEnd::Single);
-            let (mut key, mut end) = (range.start.clone(), range.wire_end());
+            let mut key = range.start.clone();
+            let mut end = range.wire_end();
             self.prefix.enter(&mut key, &mut end)?;
             Ok(Guard { leasing_keys: KeyRange::from_wire(key, end), newest: own.unwrap_or_default() })
         };

@@ -91,9 +91,11 @@ impl Cluster {
             return None;
         }
         if peer_urls != self.peer_urls {
-            let (from, to) = (self.peer_urls.join(","), peer_urls.join(","));
+            let from = self.peer_urls.join(",");
+            let to = peer_urls.join(",");
             tracing::info!(from, to, "proxy updated peer URLs");
-            (self.peer_urls, self.saved) = (peer_urls, false);
+            self.peer_urls = peer_urls;
+            self.saved = false;
         }
         if !self.saved {
             match self.save().await {
@@ -105,8 +107,8 @@ impl Cluster {
     }
 
     async fn save(&self) -> io::Result<()> {
-        let (dir, content) =
-            (self.dir.clone(), serde_json::to_vec(&Saved { peer_urls: self.peer_urls.clone() })?);
+        let dir = self.dir.clone();
+        let content = serde_json::to_vec(&Saved { peer_urls: self.peer_urls.clone() })?;
         let write = move || {
             let mut file = StagedFile::create(OsDisk, &dir, FILE, 0)?;
             file.write(&content)?;

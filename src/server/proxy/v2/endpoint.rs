@@ -66,7 +66,8 @@ impl Endpoint {
             .pool_max_idle_per_host(IDLE_MAX)
             .http1_title_case_headers(true)
             .build(connector);
-        let (read_timeout, failure_wait) = (options.read_timeout, options.failure_wait);
+        let read_timeout = options.read_timeout;
+        let failure_wait = options.failure_wait;
         Self { url, route, client, read_timeout, failure_wait, failed_at: Mutex::default() }
     }
 

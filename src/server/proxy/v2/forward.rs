@@ -77,7 +77,8 @@ impl Forwarder {
         origins: Origins,
         read_only: bool,
     ) -> PortService {
-        let (page, memory) = (V2ProxyPage::default(), Semaphore::new(BODIES_BYTES_MAX));
+        let page = V2ProxyPage::default();
+        let memory = Semaphore::new(BODIES_BYTES_MAX);
         PortService {
             forwarder: Arc::new(Self { director, access, origins, read_only, page, memory }),
             client: None,
@@ -121,7 +122,9 @@ impl Forwarder {
         client: Option<IpAddr>,
     ) -> Result<Response<Body>, ProxyError> {
         let (mut head, body) = request.into_parts();
-        let (metrics, method, started) = (&self.page.proxy, label(&head.method), Instant::now());
+        let metrics = &self.page.proxy;
+        let method = label(&head.method);
+        let started = Instant::now();
         let dropped = |reason| metrics.dropped.with_label_values(&[method, reason]).inc();
         metrics.requests.with_label_values(&[method]).inc();
         let (body, _held) = self.read(body).await?;
@@ -156,7 +159,8 @@ impl Forwarder {
     /// against the memory limit.
     async fn read(&self, mut body: Body) -> Result<(Bytes, SemaphorePermit<'_>), ProxyError> {
         let reserve = |bytes: usize| self.memory.try_acquire_many(bytes as u32).map_err(|_| ProxyError::Busy);
-        let (mut bytes, mut held) = (Vec::new(), reserve(0)?);
+        let mut bytes = Vec::new();
+        let mut held = reserve(0)?;
         while let Some(frame) = body.frame().await {
             let Ok(data) = frame.map_err(ProxyError::Read)?.into_data() else { continue };
             if bytes.len() + data.len() > BODY_BYTES_MAX {

@@ -42,9 +42,11 @@ pub(crate) async fn serve(
     managed: bool,
 ) -> Served {
     let failed = |fault: Fault| Err(fault.into());
-    let (data, options) = (config.data_dir.display(), extensions.proxy.clone());
+    let data = config.data_dir.display();
+    let options = extensions.proxy.clone();
     let was_member = Paths::new(&config.data_dir, None).member.exists();
-    let (was_proxy, asked) = (directory(&config).exists(), options.mode != V2ProxyMode::Off);
+    let was_proxy = directory(&config).exists();
+    let asked = options.mode != V2ProxyMode::Off;
     if was_member && was_proxy {
         return failed(Fault::Refused(format!(
             "invalid datadir; both member and proxy directories exist in {data}: remove {data}/proxy, which has no keys"
@@ -132,7 +134,8 @@ async fn start(
 /// Returns the TLS files with which the v2 proxy connects to the members' client URLs. As in etcd, a proxy without
 /// `--cert-file` uses the peer TLS files.
 fn files_for_members(config: &Config) -> TlsFiles {
-    let (client, peer) = (&config.client_tls, &config.peer_tls);
+    let client = &config.client_tls;
+    let peer = &config.peer_tls;
     let mut files =
         if client.cert.is_empty() && client.client_cert.is_empty() { peer.clone() } else { client.clone() };
     if files.trusted_ca.is_empty() {

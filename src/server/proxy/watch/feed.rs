@@ -395,7 +395,8 @@ impl Feed {
                 (stream.next_id..).find(|id| !stream.watches.contains_key(id)).unwrap_or_default();
             stream.next_id = create.watch_id + 1;
         }
-        let (range, now) = ((create.key.clone(), create.range_end.clone()), header.revision);
+        let range = (create.key.clone(), create.range_end.clone());
+        let now = header.revision;
         stream.watches.insert(create.watch_id, range.clone());
         let next = if create.start_revision == 0 { now + 1 } else { create.start_revision };
         let watcher = Watcher { client: stream.client.clone(), create, next, bookmark: 0 };

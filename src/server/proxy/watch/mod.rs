@@ -237,7 +237,8 @@ impl Session {
     async fn serve(&self, requests: impl Requests) -> Status {
         // A client that has closed its side of the stream still receives events, as at a member.
         let mut requests = requests.chain(futures_util::stream::pending());
-        let (client, runtime) = (self.client.number, &self.link.hub.runtime);
+        let client = self.client.number;
+        let runtime = &self.link.hub.runtime;
         let owes_progress = || self.with(|feed| feed.owes_progress(client));
         let mut retry = None;
         loop {

@@ -22,7 +22,8 @@ pub(super) fn watches(
     requests: mpsc::UnboundedReceiver<WatchRequest>,
 ) -> Answers<WatchResponse> {
     merged(requests, move |create| {
-        let (runtime, caller) = (runtime.clone(), caller.clone());
+        let runtime = runtime.clone();
+        let caller = caller.clone();
         async move { runtime.cluster.watch(&caller, create).await }
     })
 }
@@ -34,7 +35,9 @@ fn merged<F: Future<Output = Result<Answers<WatchResponse>, Status>> + Send>(
     watch: impl Fn(WatchCreateRequest) -> F + Send + 'static,
 ) -> Answers<WatchResponse> {
     Box::pin(try_stream! {
-        let (mut streams, mut open, mut watch_id) = (SelectAll::<Abortable<Answers<WatchResponse>>>::new(), BTreeMap::<i64, AbortHandle>::new(), 0);
+        let mut streams = SelectAll::<Abortable<Answers<WatchResponse>>>::new();
+        let mut open = BTreeMap::<i64, AbortHandle>::new();
+        let mut watch_id = 0;
         loop {
             let next = tokio::select! {
                 biased;

@@ -39,7 +39,8 @@ fn events(revisions: impl IntoIterator<Item = i64>, bytes: usize) -> Vec<Event> 
 
 impl Rig {
     fn new() -> Self {
-        let ((out, sent), (end, ended)) = (mpsc::channel(8), oneshot::channel());
+        let (out, sent) = mpsc::channel(8);
+        let (end, ended) = oneshot::channel();
         let mut feed = Feed::new(Namespace::new(""));
         feed.join(Client::new(1, out, end));
         Self { upstream: feed.reopen(), feed, sent, ended }

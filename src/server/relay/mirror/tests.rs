@@ -64,7 +64,8 @@ impl Side {
     }
 
     fn apply(&mut self, revisions: i64) {
-        let (now, to) = (self.0.revision().0, LAST.min(self.0.revision().0 + revisions));
+        let now = self.0.revision().0;
+        let to = LAST.min(self.0.revision().0 + revisions);
         self.0.events(&events(now + 1, to), Revision(to));
     }
 
@@ -96,7 +97,8 @@ struct Client {
 
 impl Client {
     fn receive(&mut self, response: pb::WatchResponse) {
-        let (id, revision) = (response.watch_id, response.header.expect("a header").revision);
+        let id = response.watch_id;
+        let revision = response.header.expect("a header").revision;
         assert!(self.in_fragments_of.is_none_or(|watch| watch == id && !response.events.is_empty()));
         self.in_fragments_of = response.fragment.then_some(id);
         if response.created {

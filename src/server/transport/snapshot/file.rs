@@ -77,7 +77,8 @@ impl<E: Environment> Transport<E> {
                     "the peer now runs etcd; the next snapshot will be sent in etcd's format",
                 ));
             }
-            let (headers, kind) = (self.own_headers(), Some("application/octet-stream"));
+            let headers = self.own_headers();
+            let kind = Some("application/octet-stream");
             let request =
                 headers::request(Method::POST, "/raft/snapshot", headers, kind, Body::Chunks(body.boxed()));
             // This limit is for the whole exchange. If the receiver stops reading, the connection's write timeout ends
@@ -212,7 +213,8 @@ impl<E: Environment> Transport<E> {
         mut queue: mpsc::Receiver<Bytes>,
         whole: oneshot::Receiver<()>,
     ) -> io::Result<PathBuf> {
-        let (disk, dir) = (self.env.disk(), &self.local.snapshot_dir);
+        let disk = self.env.disk();
+        let dir = &self.local.snapshot_dir;
         let number = self.staged.fetch_add(1, Ordering::Relaxed);
         let expected_bytes = self.refused_bytes.load(Ordering::Relaxed);
         let mut staged = snapshot_space::require(&disk, dir, snapshot_space::to_install(expected_bytes))

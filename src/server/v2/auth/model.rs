@@ -176,8 +176,8 @@ impl Role {
     /// Returns a copy of this role with the permission grants and revocations in `change` applied. A duplicate grant is
     /// an error, but revoking a permission that the role lacks is not.
     pub fn changed(&self, change: &Self) -> Result<Self, Failure> {
-        let (grant, revoke) =
-            (change.grant.clone().unwrap_or_default(), change.revoke.clone().unwrap_or_default());
+        let grant = change.grant.clone().unwrap_or_default();
+        let revoke = change.revoke.clone().unwrap_or_default();
         let changed = |access: &str, held: &List, grant: List, revoke: List| {
             let mut patterns: BTreeSet<String> = held.iter().flatten().cloned().collect();
             if let Some(pattern) =

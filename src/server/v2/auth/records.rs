@@ -35,7 +35,8 @@ fn enabled_path() -> String {
 
 fn put(path: String, value: String, exists: bool) -> Request {
     let mut request = Request::new(Method::Put, path);
-    (request.value, request.prev_exist) = (value, Some(exists));
+    request.value = value;
+    request.prev_exist = Some(exists);
     request
 }
 

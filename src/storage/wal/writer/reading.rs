@@ -62,7 +62,8 @@ impl<D: Disk> Wal<D> {
         bytes_max: usize,
         read: fn(&D::File, u64, &mut [u8]) -> std::io::Result<usize>,
     ) -> Result<WalChunk, Fault> {
-        let (path, is_tail) = (name.path(&self.dir), name == self.name);
+        let path = name.path(&self.dir);
+        let is_tail = name == self.name;
         let fault = |error| Fault::reading(format!("reading {}", path.display()), error);
         let at = if name.seq == from.seq { from } else { WalPosition { seq: name.seq, offset: 0 } };
         let end = if is_tail { self.durable } else { file.len().map_err(fault)? };

@@ -73,7 +73,8 @@ impl Alarms {
     /// Applies an `Alarm` request to the model, and returns the (member id, alarm type) pairs that the response must
     /// list.
     fn act(&mut self, request: &pb::AlarmRequest) -> Vec<(u64, AlarmType)> {
-        let (alarm, any) = ((request.member_id, request.alarm()), request.alarm() == AlarmType::None);
+        let alarm = (request.member_id, request.alarm());
+        let any = request.alarm() == AlarmType::None;
         match request.action() {
             AlarmAction::Get => self.0.iter().filter(|(_, kind)| any || *kind == alarm.1).copied().collect(),
             AlarmAction::Activate if any => Vec::new(),

@@ -130,8 +130,8 @@ impl Served {
     /// Checks a `RangeStream` that failed with the "compacted" error, and returns a violation if no member had
     /// compacted the revision that it read. `revision` is the requested revision, or 0 for the current one.
     pub fn compacted_under(&self, revision: i64) -> Option<String> {
-        let (read, compacted) =
-            (if revision > 0 { revision } else { self.before.header.revision.0 }, self.compacted);
+        let read = if revision > 0 { revision } else { self.before.header.revision.0 };
+        let compacted = self.compacted;
         crate::judged!("api/revision");
         (read >= compacted)
             .then(|| format!("it failed as compacted at revision {read}, which is kept from {compacted} on"))
@@ -141,7 +141,8 @@ impl Served {
     /// while it served the request.
     pub fn header(&self, header: Option<&pb::ResponseHeader>) -> Option<String> {
         crate::judged!("api/header");
-        let (before, after) = (self.before.header, self.after.header);
+        let before = self.before.header;
+        let after = self.after.header;
         let Some(header) = header else { return Some("it has no header".to_owned()) };
         let newest = if self.may_be_relayed { i64::MAX } else { after.revision.0 };
         let revisions = before.revision.0.max(self.committed)..=newest;
@@ -188,7 +189,8 @@ impl Served {
                 | Reply::MemberList(_),
                 Some(header),
             ) => self.ids(header).or_else(|| {
-                let (applied, committed) = (self.after.header.revision.0, self.committed);
+                let applied = self.after.header.revision.0;
+                let committed = self.committed;
                 (applied < committed && !self.may_be_relayed).then(|| {
                     format!("it is linearizable, and was served at revision {applied} of {committed}")
                 })
@@ -223,7 +225,8 @@ impl Served {
             Call::Txn(txn) if !any_range(txn, |range| range.revision != 0) => 0,
             _ => return None,
         };
-        let (had, compacted) = (self.before.header.revision.0, self.compacted);
+        let had = self.before.header.revision.0;
+        let compacted = self.compacted;
         if is(status, FUTURE) || is(status, COMPACTED) {
             crate::judged!("api/revision");
         }
@@ -237,7 +240,8 @@ impl Served {
     fn maintenance(&self, call: &Call, reply: &Reply) -> Option<String> {
         match (call, reply) {
             (_, Reply::Status(status)) => {
-                let (before, after) = (self.before.status.as_ref()?, self.after.status.as_ref()?);
+                let before = self.before.status.as_ref()?;
+                let after = self.after.status.as_ref()?;
                 crate::judged!("api/maintenance");
                 self.status(status, before, after).map(|field| format!("{field} is wrong in {status:?}"))
             }

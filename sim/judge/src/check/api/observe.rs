@@ -27,7 +27,8 @@ pub fn wrong(
     compacted: i64,
 ) -> Option<String> {
     let end = |last: &[u8]| Bytes::from([name, last].concat());
-    let (model, line) = (&timeline.model, Span::new(&end(b"/"), &end(b"0")));
+    let model = &timeline.model;
+    let line = Span::new(&end(b"/"), &end(b"0"));
     let mut previous: Option<Kv> = None;
     for response in responses {
         let (Some(header), Some(kv)) = (&response.header, response.kv.as_ref().and_then(Kv::from_raw)) else {

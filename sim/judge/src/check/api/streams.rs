@@ -21,7 +21,8 @@ pub fn join_range(
     bytes_max: usize,
 ) -> Result<pb::RangeResponse, String> {
     crate::judged!("api/range-stream");
-    let (count, mut joined) = (parts.len(), pb::RangeResponse::default());
+    let count = parts.len();
+    let mut joined = pb::RangeResponse::default();
     for (part, number) in parts.into_iter().zip(1..) {
         let part = part.range_response.unwrap_or_default();
         let bytes: usize = part.kvs.iter().rev().skip(1).map(|kv| kv.0.len()).sum();
@@ -32,7 +33,9 @@ pub fn join_range(
             _ if part.kvs.len() > keys_max || bytes >= bytes_max => "is too large",
             _ => {
                 joined.kvs.extend(part.kvs);
-                (joined.header, joined.more, joined.count) = (part.header, part.more, part.count);
+                joined.header = part.header;
+                joined.more = part.more;
+                joined.count = part.count;
                 continue;
             }
         };
@@ -57,7 +60,8 @@ pub fn join_backup(parts: &[pb::SnapshotResponse]) -> Result<Vec<u8>, String> {
         let due = left.min(BLOB_BYTES);
         left -= part.blob.len();
         if (part.blob.len(), part.remaining_bytes) != (due, left as u64) {
-            let (bytes, remaining) = (part.blob.len(), part.remaining_bytes);
+            let bytes = part.blob.len();
+            let remaining = part.remaining_bytes;
             return Err(format!(
                 "part {number} has {bytes} bytes and {remaining} remaining, not {due} and {left}"
             ));

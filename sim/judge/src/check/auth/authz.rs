@@ -153,7 +153,8 @@ impl<'a> Judge<'a> {
             latest
         });
         let started = started.collect();
-        let (facts, found) = (Facts::of(history), Vec::new());
+        let facts = Facts::of(history);
+        let found = Vec::new();
         let (newest_applied, applied) = progress(history);
         Self {
             history,
@@ -337,7 +338,8 @@ impl<'a> Judge<'a> {
     /// Returns true if the member that served `op` may have forgotten `token` or never known it, which justifies an
     /// "invalid auth token" error.
     fn may_be_unknown(&self, token: Token<'_>, op: &Op) -> bool {
-        let (given, end) = (token.op.start, op.end.unwrap_or(op.start));
+        let given = token.op.start;
+        let end = op.end.unwrap_or(op.start);
         let Some(_) = token.index else { return true };
         if end.since(given) > self.history.settings.token_life_min
             || self.facts.may_end_tokens(op.user.as_deref().unwrap_or_default(), given, end)
@@ -476,14 +478,16 @@ impl<'a> Judge<'a> {
         };
         if self.found.len() < LISTED_MAX {
             let text = format!("client {}'s watch {} (member {}) {text}", log.client, log.id, log.member);
-            let (ops, watches) = (Vec::new(), vec![log.id]);
+            let ops = Vec::new();
+            let watches = vec![log.id];
             self.found.push(Violation { rule: "authz/watch", text, ops, watches, at: *at });
         }
     }
 
     fn authenticate(&mut self, op: &'a Op) {
         let Call::Authenticate(request) = &op.call else { return };
-        let (from, to) = (op.start, op.end.unwrap_or(op.start));
+        let from = op.start;
+        let to = op.end.unwrap_or(op.start);
         let right = self.facts.may_be_password(&request.name, &request.password, from, to);
         let wrong = self.facts.may_not_be_password(&request.name, &request.password, from, to);
         if !op.outcome.is_unknown() && !self.facts.may_be_off(from, to) {

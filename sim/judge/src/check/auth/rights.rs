@@ -252,7 +252,8 @@ impl Facts {
         let names = Names::of(history);
         let changes = history.ops.iter().filter_map(|op| names.change(op)).collect();
         let Names { users, roles, ranges } = names;
-        let (registers, found) = (BTreeMap::new(), Vec::new());
+        let registers = BTreeMap::new();
+        let found = Vec::new();
         let mut facts = Self { registers, ranges, users, roles, changes, found };
         if history.settings.first_revision == 1 {
             facts.count(history);
@@ -282,8 +283,10 @@ impl Facts {
         let mut told: Vec<(&Op, u64)> = told.collect();
         told.sort_by_key(|(op, _)| op.end);
         for (op, revision) in told {
-            let (start, end) = (op.start, op.end.unwrap_or(op.start));
-            let (mut least, mut most) = (1, 1);
+            let start = op.start;
+            let end = op.end.unwrap_or(op.start);
+            let mut least = 1;
+            let mut most = 1;
             for change in &self.changes {
                 if change.until < start {
                     least += change.moves.0;
@@ -546,7 +549,8 @@ impl Facts {
     /// Returns a violation if the error `message` of an auth call, such as "user name not found", contradicts every
     /// auth state that was possible during the call.
     fn wrong_refusal(&self, op: &Op, message: &str) -> Option<String> {
-        let (from, to) = (op.start, op.end.unwrap_or(op.start));
+        let from = op.start;
+        let to = op.end.unwrap_or(op.start);
         let is = |fact: Fact, is: bool| self.may_be(&fact, is, from, to);
         let said = |refusal: Refusal| *message == refusal.to_string();
         let possible = match &op.call {

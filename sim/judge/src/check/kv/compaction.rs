@@ -27,7 +27,8 @@ struct Compactions<'a> {
 
 impl<'a> Compactions<'a> {
     fn of(history: &'a History) -> Self {
-        let (mut done, mut possible) = (Vec::new(), Vec::new());
+        let mut done = Vec::new();
+        let mut possible = Vec::new();
         for op in &history.ops {
             let Call::Compact(request) = &op.call else { continue };
             match &op.outcome {
@@ -87,7 +88,8 @@ fn txn(request: &pb::TxnRequest, revisions: &mut Vec<i64>) {
 
 fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<Violation> {
     let (revisions, serializable) = asked(&op.call);
-    let (oldest, newest) = (*revisions.iter().min()?, *revisions.iter().max()?);
+    let oldest = *revisions.iter().min()?;
+    let newest = *revisions.iter().max()?;
 
     let is_linearizable_range = !serializable && matches!(op.call, Call::Range(_));
     if is_linearizable_range && !op.outcome.is_unknown() && compactions.certain(op, oldest).is_some() {

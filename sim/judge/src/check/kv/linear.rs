@@ -189,7 +189,8 @@ fn other_rows(timeline: &Timeline) -> Option<Violation> {
     let mut sound = written.revisions.iter().take_while(|(revision, _)| *revision <= timeline.sound_until);
     sound.find_map(|&(revision, at)| {
         crate::judged!("linear/rows");
-        let (found, due) = (written.keys.changes(revision), timeline.model.changes(revision));
+        let found = written.keys.changes(revision);
+        let due = timeline.model.changes(revision);
         let text =
             (found != due).then(|| format!("revision {revision} has the rows {found:?}, not {due:?}"))?;
         Some(Violation { rule: "linear/rows", text, ops: Vec::new(), watches: Vec::new(), at })

@@ -163,7 +163,8 @@ impl Model {
         let versions = self.keys.entry(kv.key.clone()).or_default();
         self.open.push((kv.key.clone(), versions.len()));
         let before = versions.last().map_or(0, |kv| kv.lease);
-        let (key, lease) = (kv.key.clone(), kv.lease);
+        let key = kv.key.clone();
+        let lease = kv.lease;
         versions.push(kv);
         self.attach(key, before, lease);
     }

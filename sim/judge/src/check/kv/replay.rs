@@ -184,7 +184,8 @@ impl<'a> Replay<'a> {
                 match self.settle(revision, mismatch) {
                     Settled::Reported => {}
                     Settled::Resume(at) => {
-                        (revision, resumed) = (at, true);
+                        revision = at;
+                        resumed = true;
                         reads = self.claims.reads.partition_point(|read| read.revision < at);
                         continue 'revisions;
                     }
@@ -200,7 +201,8 @@ impl<'a> Replay<'a> {
                 match self.settle(revision, mismatch) {
                     Settled::Reported => {}
                     Settled::Resume(at) => {
-                        (revision, resumed) = (at, true);
+                        revision = at;
+                        resumed = true;
                         reads = self.claims.reads.partition_point(|read| read.revision < at);
                         continue 'revisions;
                     }
@@ -445,7 +447,8 @@ impl<'a> Replay<'a> {
             self.owners.push(cause);
             let left: Vec<Owner> = causes.collect();
             let ambiguous = !self.is_exact() && self.is_ambiguous(revision, cause, &left);
-            let (spans, failed) = (spans.clone(), failed.clone());
+            let spans = spans.clone();
+            let failed = failed.clone();
             self.choices.push(Choice { revision, taken: cause, left, spans, failed, ambiguous });
             return true;
         }

@@ -74,7 +74,8 @@ fn operations(request: &pb::TxnRequest, left: usize) -> Vec<Validity> {
 /// Returns the keys that a transaction branch may put and the ranges that it may delete, including nested transactions.
 /// `None` if it may write a key twice, which etcd rejects.
 fn written(ops: &[pb::RequestOp]) -> Option<(BTreeSet<Bytes>, Vec<Span>)> {
-    let (mut puts, mut deletes) = (BTreeSet::new(), Vec::new());
+    let mut puts = BTreeSet::new();
+    let mut deletes = Vec::new();
     for op in ops {
         if let Some(Request::RequestDeleteRange(request)) = &op.request {
             deletes.push(Span::new(&request.key, &request.range_end));
@@ -83,7 +84,8 @@ fn written(ops: &[pb::RequestOp]) -> Option<(BTreeSet<Bytes>, Vec<Span>)> {
     let deleted = |deletes: &[Span], key: &Bytes| deletes.iter().any(|span| span.contains(key));
     for op in ops {
         let Some(Request::RequestTxn(nested)) = &op.request else { continue };
-        let (success, failure) = (written(&nested.success)?, written(&nested.failure)?);
+        let success = written(&nested.success)?;
+        let failure = written(&nested.failure)?;
         let both: BTreeSet<Bytes> = success.0.union(&failure.0).cloned().collect();
         if both.iter().any(|key| puts.contains(key) || deleted(&deletes, key)) {
             return None;
@@ -325,7 +327,8 @@ mod tests {
         let told = "transaction [if modified of \"k\" < 3: put \"a\", put \"a\", put \"a\", 2 more; \
                     else: range \"b\"..\"d\"]";
         assert_eq!(transaction(&request), told);
-        (request.compare, request.success) = (Vec::new(), Vec::new());
+        request.compare = Vec::new();
+        request.success = Vec::new();
         assert_eq!(transaction(&request), "transaction [nothing]");
     }
 }

@@ -87,7 +87,8 @@ impl WatchChecker<'_> {
                 "client {}'s watch {} (member {}) {text}",
                 self.log.client, self.log.id, self.log.member
             );
-            let (ops, watches) = (Vec::new(), vec![self.log.id]);
+            let ops = Vec::new();
+            let watches = vec![self.log.id];
             self.violations.push(Violation { rule, text, ops, watches, at: self.at });
         }
     }
@@ -257,13 +258,16 @@ impl WatchChecker<'_> {
             return self.events.push(event);
         }
         self.close();
-        (self.revision, self.events, self.closed) = (revision, vec![event], false);
+        self.revision = revision;
+        self.events = vec![event];
+        self.closed = false;
     }
 
     /// Marks the events of the current revision as complete. Checks that the watch skipped no earlier change, and that
     /// the events match the model's changes.
     fn close(&mut self) {
-        let (Some(next), revision) = (self.next, self.revision) else { return };
+        let Some(next) = self.next else { return };
+        let revision = self.revision;
         if std::mem::replace(&mut self.closed, true) {
             return;
         }
@@ -310,10 +314,8 @@ impl WatchChecker<'_> {
                 .any(|((kv, _), seen)| *kv != seen.kv || kv.is_deletion() != seen.deletes);
         if differs {
             let list = |kvs: Vec<&Kv>| kvs.into_iter().take(4).map(show_kv).collect::<Vec<_>>().join(", ");
-            let (saw, did) = (
-                list(seen.iter().map(|event| &event.kv).collect()),
-                list(expected.iter().map(|(kv, _)| *kv).collect()),
-            );
+            let saw = list(seen.iter().map(|event| &event.kv).collect());
+            let did = list(expected.iter().map(|(kv, _)| *kv).collect());
             return self
                 .report("watch/events", format!("got [{saw}] at revision {revision}, which did [{did}]"));
         }
@@ -327,7 +329,9 @@ impl WatchChecker<'_> {
             }
             if seen != due && !Excuse::CompactedEvent.applies(seen.is_none() && compacted) {
                 let or_nothing = |kv: &Option<Kv>| kv.as_ref().map_or("nothing".to_owned(), show_kv);
-                let (key, seen, due) = (show(&kv.key), or_nothing(&seen), or_nothing(&due));
+                let key = show(&kv.key);
+                let seen = or_nothing(&seen);
+                let due = or_nothing(&due);
                 let text = format!("got {seen} as what {key} was before revision {revision}, not {due}");
                 self.report("watch/prev-kv", text);
             }
@@ -462,7 +466,8 @@ fn wanted(create: &pb::WatchCreateRequest, kv: &Kv) -> bool {
 
 /// Checks all watches in `history` against etcd's watch guarantees. `timeline` is the history's key-value replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
-    let (compactions, ahead) = (compactions(history, &timeline.seen), ahead(history, &timeline.seen));
+    let compactions = compactions(history, &timeline.seen);
+    let ahead = ahead(history, &timeline.seen);
     let mut violations = super::watch_frames::check(history);
     for log in &history.watches {
         let mut walk = WatchChecker {

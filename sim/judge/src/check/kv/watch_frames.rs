@@ -42,7 +42,9 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
         }
         let over = |other: &WatchLog| other.responses.iter().any(|(end, ended)| ended.canceled && *end <= at);
         if let Some(other) = with(response.watch_id).find(|other| !over(other)) {
-            let (other, own, id) = (other.id, log.id, response.watch_id);
+            let other = other.id;
+            let own = log.id;
+            let id = response.watch_id;
             return Some((
                 "watch/id",
                 format!("was created: watches {other} and {own} of one stream both have the id {id}"),
@@ -69,7 +71,8 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
 fn fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
     crate::judged!("watch/fields");
     let pb::WatchResponse { created, canceled, compact_revision, fragment, .. } = *response;
-    let (events, reason) = (!response.events.is_empty(), !response.cancel_reason.is_empty());
+    let events = !response.events.is_empty();
+    let reason = !response.cancel_reason.is_empty();
     if (created || canceled) && events
         || fragment && !events
         || !canceled && (reason || compact_revision != 0)

@@ -96,7 +96,9 @@ impl<'a> Judge<'a> {
     /// Records the `token` that an `Authenticate` call returned, or reports a violation if the password was wrong. A
     /// simple token is checked at its own log index, and a signed one at the auth revision that it names.
     fn login(&mut self, op: &'a Op, request: &'a pb::AuthenticateRequest, token: &str) {
-        let (states, window, index) = (self.states, self.states.window(op), index_of(token));
+        let states = self.states;
+        let window = self.states.window(op);
+        let index = index_of(token);
         let numbers = states.all[*window.start()].store..=states.all[*window.end()].store;
         let at_index = |index| states.stores.partition_point(|(state, _)| states.all[*state].index < index);
         // The simulator's signed tokens are plain text: the user, the auth revision, the expiry.
@@ -163,7 +165,8 @@ impl<'a> Judge<'a> {
     /// Returns true if the users and roles in `state` grant `need` to `user`. The keys attached to leases are taken
     /// from the state with the number `leases`.
     fn permits(&self, user: Option<&str>, need: &Need, state: usize, leases: usize) -> bool {
-        let (states, store) = (self.states, self.states.store(state));
+        let states = self.states;
+        let store = self.states.store(state);
         let each = |lease: i64, need: fn(Span) -> Need| {
             states.keys_of(lease, leases).all(|key| store.permits(user, &need(Span::one(key))))
         };
@@ -196,7 +199,8 @@ impl<'a> Judge<'a> {
     /// Returns true if `user` may have lacked one of `needs` in some state of `window`. A lease's keys may be those of
     /// any state in the window, since the leader may have supplied them.
     fn may_deny(&self, user: Option<&str>, needs: &[Need], window: &Window) -> bool {
-        let (first, last) = (self.states.all[*window.start()].store, self.states.all[*window.end()].store);
+        let first = self.states.all[*window.start()].store;
+        let last = self.states.all[*window.end()].store;
         let mut stores = self.states.stores[first..=last].iter().filter(|(_, store)| store.enabled);
         stores.any(|&(state, _)| {
             needs.iter().any(|need| match need {
@@ -336,7 +340,8 @@ impl<'a> Judge<'a> {
     /// user could read the range at that revision or later. A user who may read a range may also read its past
     /// revisions.
     fn revocation(&mut self, log: &WatchLog) {
-        let (states, user) = (self.states, log.user.as_deref());
+        let states = self.states;
+        let user = log.user.as_deref();
         let needs = [Need::Read(Span::of_watch(&log.create.key, &log.create.range_end))];
         let wrong = log.responses.iter().find_map(|(at, response)| {
             let shown = || states.shown(log.member, log.start, *at);

@@ -31,7 +31,8 @@ pub(super) fn asks_for(call: &Call, old: Option<&pb::Member>, new: Option<&pb::M
 /// change that no call requested, returns the violated rule and a description of the change.
 fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, String)> {
     let mut calls = states.history.ops.iter().filter(|op| states.may_make(op, state)).map(|op| &op.call);
-    let (previous, compacted) = (states.all[state - 1], states.all[state].compacted);
+    let previous = states.all[state - 1];
+    let compacted = states.all[state].compacted;
     // With a retention period, members compact automatically; the rule `compaction/young` checks that.
     if compacted != previous.compacted && states.history.settings.retention.is_none() {
         crate::judged!("compaction/cause");
@@ -41,7 +42,8 @@ fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, Strin
     if states.all[state].cluster == previous.cluster {
         return None;
     }
-    let (before, after) = (states.cluster(state - 1), states.cluster(state));
+    let before = states.cluster(state - 1);
+    let after = states.cluster(state);
     if let Some(&(member_id, kind @ AlarmType::Nospace)) = before.alarms.difference(&after.alarms).next() {
         crate::judged!("api/alarm");
         let disarm = Call::Alarm(disarm_request(member_id, kind));

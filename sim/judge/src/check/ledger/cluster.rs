@@ -47,7 +47,8 @@ impl Cluster {
         next.members.remove(&id);
         if let Some(value) = &row.value {
             let MemberRow { name, peers, clients, is_learner } = serde_json::from_slice(value).ok()?;
-            let (peer_ur_ls, client_ur_ls) = (peers.unwrap_or_default(), clients.unwrap_or_default());
+            let peer_ur_ls = peers.unwrap_or_default();
+            let client_ur_ls = clients.unwrap_or_default();
             next.members.insert(id, pb::Member { id, name, peer_ur_ls, client_ur_ls, is_learner });
         }
         Some(next)

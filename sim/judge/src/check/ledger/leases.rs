@@ -225,7 +225,8 @@ impl<'a> Judge<'a> {
         asked: &pb::LeaseTimeToLiveRequest,
         reply: &pb::LeaseTimeToLiveResponse,
     ) {
-        let (states, window) = (self.states, self.states.window(op));
+        let states = self.states;
+        let window = self.states.window(op);
         let said = format!("got {} of {} s and {} keys", reply.ttl, reply.granted_ttl, reply.keys.len());
         if reply.id != asked.id || !asked.keys && !reply.keys.is_empty() {
             return self.report("lease/keys", op, &format!("{said} of lease {:x}, unasked", reply.id));
@@ -427,7 +428,8 @@ impl<'a> Judge<'a> {
     /// Checks that in the liveness phase a lease that is no longer renewed gets checkpoints, and expires in time.
     /// `led_since` is the time from which a stable leader has been counting down leases.
     fn expires(&mut self, id: i64, generation: &Generation, led_since: Micros) {
-        let (states, settings) = (self.states, &self.states.history.settings);
+        let states = self.states;
+        let settings = &self.states.history.settings;
         let ended = generation.ended.map_or(settings.ended, |ended| states.all[ended].at.min(settings.ended));
         let last = self.last_renewal(id, ended).unwrap_or_default();
         let drift = Micros(generation.ttl as u64 * settings.clock_drift_ppm);

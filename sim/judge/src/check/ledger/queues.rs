@@ -148,7 +148,8 @@ impl Judge<'_> {
 
 /// Returns true if `op` may have deleted the queue key `kv` in the change that led to `state`.
 fn may_delete(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
-    let (key, created) = (&kv.key, kv.create_revision);
+    let key = &kv.key;
+    let created = kv.create_revision;
     if !states.may_make(op, state) || revision_of(op).is_some_and(|at| at != states.all[state].revision) {
         return false;
     }
@@ -194,7 +195,8 @@ fn departures(states: &States<'_>, found: &mut Vec<Violation>) {
     let queued = states.keys.histories().filter(|(key, _)| queues.iter().any(|queue| queue.contains(key)));
     for (key, versions) in queued {
         for pair in versions.windows(2).filter(|pair| pair[1].is_deletion()) {
-            let (before, revision) = (&pair[0], pair[1].mod_revision);
+            let before = &pair[0];
+            let revision = pair[1].mod_revision;
             let state = states.first_with(revision);
             let expired = states.generations(before.lease).iter().any(|lease| lease.ended == Some(state));
             let causes: Vec<&Op> = ops.iter().filter(|op| may_delete(states, op, before, state)).collect();
@@ -227,7 +229,8 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for op in &states.history.ops {
         let window = states.window(op);
-        let (from, to) = (states.all[*window.start()].revision, states.all[*window.end()].revision);
+        let from = states.all[*window.start()].revision;
+        let to = states.all[*window.end()].revision;
         let judge = Judge { states, op, revisions: from..=to };
         if let Some(rule) = op.outcome.reply().map_or_else(|| judge.failure(), |reply| judge.answer(reply)) {
             let text =

@@ -69,7 +69,8 @@ impl Point<'_> {
     /// Returns whether `call` gets the error `refusal` in this state. `None` for lock, election, keep-alive and promote
     /// calls, whose errors are not checked here.
     fn refuses(&self, call: &Call, refusal: Refusal) -> Option<bool> {
-        let (now, cluster) = (self.states.all[self.state], self.states.cluster(self.state));
+        let now = self.states.all[self.state];
+        let cluster = self.states.cluster(self.state);
         let grows = || matches!(call, Call::LeaseGrant(_)) || !Writes::of(call).puts.is_empty();
         let changes = || {
             grows() || matches!(call, Call::Compact(_) | Call::LeaseRevoke(_)) || !Writes::of(call).is_empty()
@@ -177,9 +178,12 @@ impl Point<'_> {
     /// Returns true if `op`, executed in this state, gets the response `reply`. If the call changes something, its
     /// effect must be the next state.
     fn gives(&self, op: &Op, reply: &Reply) -> bool {
-        let (states, state) = (self.states, self.state);
+        let states = self.states;
+        let state = self.state;
         let next = (state + 1).min(*self.window.end());
-        let (now, then, cluster) = (states.all[state], states.all[next], states.cluster(state));
+        let now = states.all[state];
+        let then = states.all[next];
+        let cluster = states.cluster(state);
         if let Some(members) = listed(op) {
             return cluster.members.values().eq(members)
                 || Excuse::ForeseenStart.applies(removes_itself(op) && self.lacks_only_published(members));
@@ -210,8 +214,10 @@ impl Point<'_> {
     }
 
     fn has_alarms(&self, request: &pb::AlarmRequest, reply: &pb::AlarmResponse, next: usize) -> bool {
-        let (now, then) = (&self.states.cluster(self.state).alarms, &self.states.cluster(next).alarms);
-        let (named, any) = ((request.member_id, request.alarm()), request.alarm() == AlarmType::None);
+        let now = &self.states.cluster(self.state).alarms;
+        let then = &self.states.cluster(next).alarms;
+        let named = (request.member_id, request.alarm());
+        let any = request.alarm() == AlarmType::None;
         let mut listed: Vec<_> = reply.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
         listed.sort_unstable();
         match request.action() {
@@ -266,7 +272,8 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
             _ => states.window(op),
         };
         let rule = broken(states, op, &window)?;
-        let (first, last) = (states.all[*window.start()], states.all[*window.end()]);
+        let first = states.all[*window.start()];
+        let last = states.all[*window.end()];
         let text =
             format!("{} got {:?}, which fits no state from {first:?} to {last:?}", describe(op), op.outcome);
         Some(violation(rule, text, &[op]))

@@ -147,12 +147,15 @@ impl<'a> States<'a> {
             cluster: 0,
         };
         let (leases, leased, barriers) = Default::default();
-        let (all, keys, stores) = (vec![first], Model::new(revision), vec![(0, Store::default())]);
+        let all = vec![first];
+        let keys = Model::new(revision);
+        let stores = vec![(0, Store::default())];
         let clusters = vec![Cluster::default()];
         let mut states = Self { history, ledger, clusters, all, keys, leases, stores, leased, barriers };
         let mut state = first;
         while let Some(row) = ledger.rows.get(state.rows) {
-            (state.at, state.index) = (row.at, row.index);
+            state.at = row.at;
+            state.index = row.index;
             crate::judged!("state/row");
             let read = match row.table {
                 Table::Rev => states.read_revision(&mut state),
@@ -213,7 +216,8 @@ impl<'a> States<'a> {
     }
 
     fn read_lease(&mut self, state: &mut State) -> Result<(), Wrong> {
-        let (row, now) = (&self.ledger.rows[state.rows], self.all.len());
+        let row = &self.ledger.rows[state.rows];
+        let now = self.all.len();
         let id = number(row, &row.key)?;
         state.rows += 1;
         let generations = self.leases.entry(id).or_default();
@@ -309,7 +313,8 @@ impl<'a> States<'a> {
             let with_keys = ends.filter(|ended| self.all[ended - 1].revision < self.all[*ended].revision);
             lease_ends.extend(with_keys.map(|ended| (self.all[ended].revision, *id)));
         }
-        let (revisions, compactions) = (steps(|state| state.revision), steps(|state| state.compacted));
+        let revisions = steps(|state| state.revision);
+        let compactions = steps(|state| state.compacted);
         Written { keys: self.keys, revisions, compactions, lease_ends }
     }
 
@@ -338,7 +343,8 @@ impl<'a> States<'a> {
 
     /// Returns each version of the users and roles that existed in the states of `window`.
     pub fn stores_in(&self, window: &Window) -> impl Iterator<Item = &Store> {
-        let (first, last) = (self.all[*window.start()].store, self.all[*window.end()].store);
+        let first = self.all[*window.start()].store;
+        let last = self.all[*window.end()].store;
         self.stores[first..=last].iter().map(|(_, store)| store)
     }
 
@@ -378,7 +384,8 @@ impl<'a> States<'a> {
     /// Returns the states from which `member` may have served a request between the times `from` and `to`. None is
     /// older than what the member had already acknowledged, even through its relay target.
     pub fn shown(&self, member: u32, from: Micros, to: Micros) -> Window {
-        let (up, held) = (self.last_up(member, to), self.held(member, from, to));
+        let up = self.last_up(member, to);
+        let held = self.held(member, from, to);
         let barriers = self.barriers.get(&member).map_or(&[] as &[_], Vec::as_slice);
         let barrier = barriers[..barriers.partition_point(|(end, ..)| *end < from)].last();
         let passed = barrier.filter(|(_, start, _)| *start > up).map_or(0, |(.., state)| *state);

@@ -40,7 +40,8 @@ pub(super) fn is_hash_of(states: &States<'_>, hash: &Bytes, password: &str) -> O
 
 /// Returns true if `op` may have turned the auth state `states.stores[number - 1]` into `states.stores[number]`.
 pub(super) fn makes(states: &States<'_>, op: &Op, number: usize) -> bool {
-    let ((_, before), (state, after)) = (&states.stores[number - 1], &states.stores[number]);
+    let (_, before) = &states.stores[number - 1];
+    let (state, after) = &states.stores[number];
     if !states.may_make(op, *state) || !before.permits(op.user.as_deref(), &Need::Root) {
         return false;
     }
@@ -86,9 +87,11 @@ fn refusal(store: &Store, call: &Call) -> Option<Refusal> {
 }
 
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
-    let (ops, mut found) = (&states.history.ops, Vec::new());
+    let ops = &states.history.ops;
+    let mut found = Vec::new();
     let changes: Vec<&Op> = ops.iter().filter(|op| is_change(&op.call)).collect();
-    let (mut calls_used, mut changes_used) = (Matching::default(), Matching::default());
+    let mut calls_used = Matching::default();
+    let mut changes_used = Matching::default();
     for (number, (state, store)) in states.stores.iter().enumerate().skip(1) {
         crate::judged!("authz/change");
         if !calls_used.take(changes.iter().filter(|op| makes(states, op, number)).map(|op| op.id).collect()) {

@@ -128,7 +128,8 @@ impl Promises {
     /// Checks a newly committed `index`: the entry must be durable on a quorum and, if `node` is the leader,
     /// acknowledged by one. Returns the id of a member whose log has the entry.
     fn quorum_behind(&self, node: u64, index: u64) -> Result<u64, Broken> {
-        let (config, member) = (self.committed.config_at(index)?, &self.members[&node]);
+        let config = self.committed.config_at(index)?;
+        let member = &self.members[&node];
         let durable = |term: u64| {
             let holds = |voter: &Member| voter.forgets || voter.log.term_at(index) == Some(term);
             is_quorum(config, |voter| self.members.get(&voter).is_some_and(holds))
@@ -228,7 +229,8 @@ impl Promises {
 
     /// Checks that a snapshot of `node` ends at a committed entry, and has the Raft configuration of that index.
     pub(super) fn is_committed_state(&self, node: u64, meta: &SnapshotMeta) -> Kept {
-        let (last, config) = (LogFact::from(meta.last), Configuration::from(&meta.config));
+        let last = LogFact::from(meta.last);
+        let config = Configuration::from(&meta.config);
         demand!(
             self.committed.log.holds(last),
             "raft/snapshot",
@@ -250,7 +252,9 @@ impl Promises {
     /// that the commit index and any snapshot are really committed.
     pub fn synced(&mut self, now: Micros, node: u64, records: Vec<Record>) -> Kept {
         let log = &mut self.member(node).log;
-        let (term, vote, snapshot) = (log.term(), log.vote(), log.snapshot().last);
+        let term = log.term();
+        let vote = log.vote();
+        let snapshot = log.snapshot().last;
         records.into_iter().for_each(|record| log.take(record));
         demand!(
             log.term() > term || log.term() == term && (vote.is_none() || log.vote() == vote),

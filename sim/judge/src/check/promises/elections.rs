@@ -52,7 +52,8 @@ impl Voter {
     }
 
     pub fn hears_leader(&mut self, term: u64, clock: u64) {
-        (self.reset, self.lease) = (clock, Some((term, clock)));
+        self.reset = clock;
+        self.lease = Some((term, clock));
         self.leader_gone.take_if(|gone| *gone < term);
     }
 
@@ -66,12 +67,14 @@ impl Voter {
 
     fn note_leader(&mut self, term: u64, leader: u64) {
         if term > self.leader.0 {
-            (self.leader, self.holds) = ((term, leader), LogFact::default());
+            self.leader = (term, leader);
+            self.holds = LogFact::default();
         }
     }
 
     pub fn receive(&mut self, message: &Message, counts_from: u64, clock: u64) {
-        let (from, term) = (message.from.0, message.term.0);
+        let from = message.from.0;
+        let term = message.term.0;
         let mut supports_from = term;
         match message.body {
             Body::Vote { pre, last, transfer } => {
@@ -145,7 +148,8 @@ impl Promises {
         let commit = self.members[&node].log.commit();
         self.counts_from(node, commit);
         let member = &self.members[&node];
-        let (voter, applied) = (&member.voter, member.applied);
+        let voter = &member.voter;
+        let applied = member.applied;
         demand!(
             self.committed.change_within(applied, commit).is_none() && applied >= member.log.base().index,
             "raft/left-config",
@@ -187,7 +191,8 @@ impl Promises {
         }
         if pre {
             let voter = &mut self.member(node).voter;
-            (voter.reset, voter.asked) = (clock, Some(clock));
+            voter.reset = clock;
+            voter.asked = Some(clock);
         }
         Ok(())
     }

@@ -73,7 +73,8 @@ impl Leases {
         match &request.command {
             Command::LeaseGrant { id, .. } => self.all.entry(id.0).or_default().checkpoint = 0,
             Command::LeaseRevoke { id } => {
-                let (id, expires) = (id.0, request.auth_revision == Who::member().revision);
+                let id = id.0;
+                let expires = request.auth_revision == Who::member().revision;
                 let promised = self.promised(id).filter(|_| expires).unwrap_or_default();
                 if promised > Micros(0) {
                     demand!(

@@ -195,7 +195,9 @@ impl Promises {
     /// time in milliseconds.
     pub fn sent(&mut self, now: Micros, message: &Message, clock: u64) -> Kept {
         self.next_step();
-        let (node, to, term) = (message.from.0, message.to.0, message.term.0);
+        let node = message.from.0;
+        let to = message.to.0;
+        let term = message.term.0;
         self.member(node).reader.send(message);
         match &message.body {
             Body::Vote { pre, last, transfer } => {
@@ -244,7 +246,8 @@ impl Promises {
     /// Records that a Raft message was put into the inbox of the member `node`. `clock` is that member's time in
     /// milliseconds.
     pub fn received(&mut self, node: u64, message: &Message, clock: u64) {
-        let (step, committed) = (self.next_step(), self.committed.index());
+        let step = self.next_step();
+        let committed = self.committed.index();
         let member = self.member(node);
         if matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_)) {
             member.leaders.insert(message.from.0, step);

@@ -102,8 +102,9 @@ impl Leadership {
         let ticks = self.ticks;
         let peer = self.peer(message.from.0);
         peer.has_caught_up |= acked * 10 >= applied * 9;
-        (peer.acked, peer.confirmed, peer.heard) =
-            (peer.acked.max(acked), peer.confirmed.max(confirmed), ticks);
+        peer.acked = peer.acked.max(acked);
+        peer.confirmed = peer.confirmed.max(confirmed);
+        peer.heard = ticks;
     }
 }
 
@@ -115,7 +116,8 @@ impl Promises {
     pub(super) fn begin_leadership(&mut self, node: u64, term: u64, clock: u64) {
         let member = self.member(node);
         member.leads = Some(term);
-        let (mut runs, last) = (member.log.runs(), member.log.last());
+        let mut runs = member.log.runs();
+        let last = member.log.last();
         if last.term < term {
             runs.push(TermRun { first: last.index + 1, term });
         }
@@ -137,7 +139,8 @@ impl Promises {
     /// `TimeoutNow` to a lagging peer.
     pub(super) fn keeps_leading(&mut self, node: u64, term: u64, clock: u64) -> Kept {
         let options = &self.members[&node].options;
-        let (tick_ms, silent_max) = (options.tick_ms, SILENT_TIMEOUTS_MAX * options.election_ticks);
+        let tick_ms = options.tick_ms;
+        let silent_max = SILENT_TIMEOUTS_MAX * options.election_ticks;
         let leadership = self.leadership(term);
         if leadership.early_transferee.is_some() {
             let text = format!(
@@ -150,7 +153,8 @@ impl Promises {
         if clock < leadership.ticked + tick_ms {
             return Ok(());
         }
-        (leadership.ticks, leadership.ticked) = (leadership.ticks + 1, clock);
+        leadership.ticks += 1;
+        leadership.ticked = clock;
         let Leadership { peers, ticks, .. } = &self.leaderships[&term];
         demand!(
             self.has_quorum(node, |id| peers.get(&id).is_none_or(|peer| ticks - peer.heard <= silent_max)),
@@ -189,8 +193,8 @@ impl Promises {
             return Ok(());
         }
         while peer.inflight.pop_front_if(|(end, _)| *end <= peer.acked).is_some() {}
-        let (count, bytes) =
-            (peer.inflight.len(), peer.inflight.iter().map(|(_, bytes)| bytes).sum::<usize>());
+        let count = peer.inflight.len();
+        let bytes = peer.inflight.iter().map(|(_, bytes)| bytes).sum::<usize>();
         if count > 0 {
             demand!(
                 count < tuning.inflight_max && bytes < tuning.inflight_bytes_max,

@@ -219,7 +219,9 @@ impl Promises {
     }
 
     fn has_true_header(&self, request: &Request, name: &str, header: &pb::ResponseHeader) -> Kept {
-        let (node, revision, term) = (request.node, header.revision, header.raft_term);
+        let node = request.node;
+        let revision = header.revision;
+        let term = header.raft_term;
         demand!(
             header.member_id == node,
             "header/sane",
@@ -248,7 +250,9 @@ impl Promises {
     }
 
     fn has_true_status(&self, node: u64, status: &pb::StatusResponse) -> Kept {
-        let (member, leader, term) = (&self.members[&node], status.leader, status.raft_term);
+        let member = &self.members[&node];
+        let leader = status.leader;
+        let term = status.raft_term;
         let has_led = match self.leaderships.get(&term) {
             Some(leadership) => leadership.leader == leader,
             // A leader without peers sends nothing.

@@ -68,7 +68,8 @@ fn made(exchange: &Exchange, call: &Call) -> Option<Outcome> {
     let Some(Reply::Txn(reply)) = exchange.outcome.reply().filter(|_| is_first) else {
         return is_first.then(|| exchange.outcome.clone());
     };
-    let (header, first) = (reply.header, reply.responses.first().filter(|_| reply.succeeded)?);
+    let header = reply.header;
+    let first = reply.responses.first().filter(|_| reply.succeeded)?;
     Some(Outcome::Ok(match first.response.clone()? {
         Response::ResponsePut(put) => pb::PutResponse { header, ..put }.into(),
         Response::ResponseDeleteRange(delete) => pb::DeleteRangeResponse { header, ..delete }.into(),
@@ -101,7 +102,9 @@ impl Observer {
             crate::judged!("proxy/namespace");
         }
         let Span { key, end } = spans(call).into_iter().find(|span| !self.namespace().covers(span))?;
-        let (name, key, end) = (call.name(), show(&key), show(&end));
+        let name = call.name();
+        let key = show(&key);
+        let end = show(&end);
         Some(format!("proxy/namespace: a {name} names {key} to {end}, outside of {:?}", self.setup.namespace))
     }
 
@@ -111,7 +114,8 @@ impl Observer {
         if let Some(text) = error(&outcome) {
             self.failed(&who, text);
         }
-        let (now, exchange) = (self.tick(), Exchange { who, call, outcome });
+        let now = self.tick();
+        let exchange = Exchange { who, call, outcome };
         match during.and_then(|number| self.pending.get_mut(&number)) {
             Some(pending) => pending.exchanges.push(exchange),
             None => {
@@ -218,7 +222,8 @@ impl Observer {
             let compacted = self.compacted;
             return (range.revision < compacted).then(|| format!("the proxy has compacted to {compacted}"));
         }
-        let (span, read) = (Span::new(&range.key, &range.range_end), reply.header?.revision);
+        let span = Span::new(&range.key, &range.range_end);
+        let read = reply.header?.revision;
         let (_, written) =
             self.writes.iter().find(|(other, written)| *written > read && other.meets(&span))?;
         Some(format!("it hides the proxy's write at revision {written}"))

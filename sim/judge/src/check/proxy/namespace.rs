@@ -90,7 +90,8 @@ impl Prefix<'_> {
     pub fn call(self, mut call: Call) -> Call {
         each_range(&mut call, &mut |key, end| {
             let span = self.span(&Span::new(key, end));
-            (*key, *end) = (span.key, span.end);
+            *key = span.key;
+            *end = span.end;
         });
         call
     }

@@ -73,8 +73,8 @@ impl Observer {
 
     /// Records that `client` sends the watch request `create` on the stream `number`.
     pub fn create(&mut self, number: u64, client: u32, create: &pb::WatchCreateRequest, at: Micros) {
-        let (now, span) =
-            (self.tick(), self.namespace().span(&Span::of_watch(&create.key, &create.range_end)));
+        let now = self.tick();
+        let span = self.namespace().span(&Span::of_watch(&create.key, &create.range_end));
         let Some(stream) = self.streams.get_mut(&number) else { return };
         stream.asked.push_back((now, self.logs.len()));
         self.upstream_revisions.entry((stream.who.clone(), span.clone())).or_default();
@@ -106,7 +106,8 @@ impl Observer {
     /// violation if one of them is not justified, or there are more than the proxy may buffer.
     pub fn read(&mut self, number: u64, responses: Vec<pb::WatchResponse>, at: Micros) -> Option<String> {
         self.streams.get_mut(&number)?.drained = self.deliveries;
-        let (count, max) = (responses.len(), self.setup.unread_max);
+        let count = responses.len();
+        let max = self.setup.unread_max;
         if count > 0 {
             crate::judged!("proxy/limit");
         }
@@ -130,7 +131,8 @@ impl Observer {
     ) -> Result<(), &'static str> {
         crate::judged!("proxy/watch");
         let stream = self.streams.get_mut(&number).ok_or("the stream has ended")?;
-        let (who, id) = (stream.who.clone(), response.watch_id);
+        let who = stream.who.clone();
+        let id = response.watch_id;
         if response.created {
             let (asked, log) = stream.asked.pop_front().ok_or("no watch was requested")?;
             let is_taken = stream.ids.contains_key(&self.logs[log].create.watch_id);
@@ -157,7 +159,8 @@ impl Observer {
         }
         let log = &mut self.logs[*stream.ids.get(&id).ok_or("no watch has this id")?];
         log.responses.push((at, response.clone()));
-        let (reason, wants_progress) = (&response.cancel_reason, log.create.progress_notify);
+        let reason = &response.cancel_reason;
+        let wants_progress = log.create.progress_notify;
         if response.canceled && response.compact_revision == 0 && reason.is_empty() {
             stream.ids.remove(&id);
         }
@@ -181,7 +184,8 @@ impl Observer {
         asked: u64,
         is_taken: bool,
     ) -> Result<(), &'static str> {
-        let (span, reason) = (span_of(log), response.cancel_reason.as_str());
+        let span = span_of(log);
+        let reason = response.cancel_reason.as_str();
         let flaws = [
             (log.create.start_revision < 0).then(|| Refusal::Compacted.to_string()),
             (!span.contains(&span.key)).then(|| EMPTY_RANGE.to_owned()),
@@ -242,7 +246,8 @@ impl Observer {
     /// # Errors
     /// The text of the violation, if no client has asked to watch that range as that caller.
     pub fn watches(&mut self, who: &Who, create: &pb::WatchCreateRequest) -> Result<u64, String> {
-        let (number, topic) = (self.tick(), (who.clone(), Span::new(&create.key, &create.range_end)));
+        let number = self.tick();
+        let topic = (who.clone(), Span::new(&create.key, &create.range_end));
         if self.leases_keys() && create.key.starts_with(&self.leasing_key(b"")) {
             Excuse::ProxyLeasingWatch.count();
             return Ok(number);
@@ -250,14 +255,16 @@ impl Observer {
         if !self.upstream_revisions.contains_key(&topic) {
             return Err(format!("proxy/watch: no client has asked for {create:?} as {who:?}"));
         }
-        let (start, progress) = (create.start_revision, create.progress_notify.then_some(0));
+        let start = create.start_revision;
+        let progress = create.progress_notify.then_some(0);
         self.shared.insert(number, Shared { topic, start, heard: start - 1, progress, current: None });
         Ok(number)
     }
 
     /// Records that the proxy receives `response` on its upstream watch `number`.
     pub fn delivered(&mut self, number: u64, response: &pb::WatchResponse) {
-        let (now, reach) = (self.tick(), reach(response));
+        let now = self.tick();
+        let reach = reach(response);
         let Some(shared) = self.shared.get_mut(&number) else { return };
         self.deliveries += 1;
         shared.heard = shared.heard.max(reach);

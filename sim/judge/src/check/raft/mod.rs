@@ -242,7 +242,8 @@ fn promise(message: &MessageFact, promises: &mut BTreeMap<u64, Promise>, sent: &
 }
 
 fn keeps(boot: &Boot, promise: &Promise, sent: &Sent) -> Option<String> {
-    let (node, term) = (boot.node, promise.term);
+    let node = boot.node;
+    let term = promise.term;
     if boot.term < term {
         return Some(format!(
             "{node:x} came back in term {}, and had promised something in term {term}",
@@ -271,7 +272,8 @@ fn keeps(boot: &Boot, promise: &Promise, sent: &Sent) -> Option<String> {
             boot.last.index, promise.matched
         ));
     }
-    let (wanted, has) = (sent.get(&(term, promise.matched)), boot.term_at(promise.matched));
+    let wanted = sent.get(&(term, promise.matched));
+    let has = boot.term_at(promise.matched);
     match (wanted, has) {
         (Some(wanted), Some(has)) if *wanted != has => Some(format!(
             "{node:x} came back with an entry of term {has} at index {}, and had acknowledged one of term {wanted}",
@@ -284,7 +286,8 @@ fn keeps(boot: &Boot, promise: &Promise, sent: &Sent) -> Option<String> {
 /// Returns a violation if the state with which a member starts after a self-repair (`boot`) lacks an acknowledged entry
 /// or a vote that a leader may still rely on.
 fn repaired(boot: &Boot, promise: &Promise, history: &History) -> Option<String> {
-    let (node, term) = (boot.node, promise.term);
+    let node = boot.node;
+    let term = promise.term;
     let has_won = |sent: &MessageFact| (sent.from, sent.term) == (promise.vote, term) && leads(&sent.fact);
     let held = promise.applied.max(if term == boot.term { promise.matched } else { 0 });
     if boot.last.index < held {

@@ -185,7 +185,8 @@ impl Ledger {
     fn is_full(&self, process: u32, message: &Message) -> (bool, bool) {
         let member = &self.members[&process];
         let Some(peer) = member.peers.get(&message.to) else { return (false, false) };
-        let (kind, limits) = (kind_of(message), member.limits);
+        let kind = kind_of(message);
+        let limits = member.limits;
         let full = match peer.writing.get(&kind) {
             Some(stream) => self.streams[stream].queue.len() >= limits.stream_queue_max,
             None => peer.queue.len() >= limits.post_queue_max,
@@ -416,7 +417,8 @@ impl Ledger {
     /// Returns the ids of the two streams on which the process `sender` sends to the process `receiver`. `None` unless
     /// both streams are open at both ends.
     pub fn link(&mut self, sender: u32, receiver: u32) -> Option<Vec<u64>> {
-        let (from, to) = (self.member(sender).id, self.member(receiver).id);
+        let from = self.member(sender).id;
+        let to = self.member(receiver).id;
         let writing = self.peer(sender, to).writing.clone();
         let up = self.reads_both(receiver, from) && self.peer(receiver, from).reading == writing;
         up.then(|| writing.into_values().collect())

@@ -43,7 +43,8 @@ impl Snapshots {
     /// `body` is the checksum of the snapshot file, or `None` if the file can't be read.
     pub fn begin(&mut self, sender: u32, now: u64, number: u64, message: Message, body: Option<u64>) {
         let open = self.open.entry((sender, message.to)).or_default();
-        (open.since, open.unreported) = (now, open.unreported + 1);
+        open.since = now;
+        open.unreported += 1;
         self.sent.push(Sent { number, sender, message, body, arrived: false });
     }
 
@@ -54,7 +55,8 @@ impl Snapshots {
         let sent = sent
             .ok_or_else(|| format!("transport/invented: {message:?} was not sent, or has arrived before"))?;
         sent.arrived = true;
-        let (sender, number) = (sent.sender, sent.number);
+        let sender = sent.sender;
+        let number = sent.number;
         self.open.entry((sender, message.to)).and_modify(|open| open.arrived += 1);
         Ok(number)
     }
@@ -71,7 +73,8 @@ impl Snapshots {
         let open = self.open.get_mut(&(sender, by)).filter(|open| open.arrived > 0);
         let open = open
             .ok_or_else(|| format!("transport/snapshot: {by} confirms a snapshot that it was not told of"))?;
-        (open.arrived, open.confirmed) = (open.arrived - 1, open.confirmed + 1);
+        open.arrived -= 1;
+        open.confirmed += 1;
         Ok(())
     }
 

@@ -92,7 +92,8 @@ pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
 fn replay<'a>(ops: &[V2Op], answered: &[Answered<'a>], violations: &mut Vec<Violation>) -> Timeline<'a> {
     let mut model = Model::default();
     let mut timeline = Timeline { events: BTreeMap::new(), models: BTreeMap::from([(0, model.clone())]) };
-    let (mut next, mut values) = (1, BTreeSet::new());
+    let mut next = 1;
+    let mut values = BTreeSet::new();
     let has_stored = ops.iter().any(|op| op.is_stored);
     for call in answered.iter().filter(|call| call.op.is_stored == has_stored) {
         let request = &call.op.request;
@@ -131,7 +132,8 @@ fn explain(
     model: &Model,
     ops: &[V2Op],
 ) -> Result<(), Violation> {
-    let (index, before) = (node.modified_index, model.get(&node.key).ok());
+    let index = node.modified_index;
+    let before = model.get(&node.key).ok();
     crate::judged!("v2/previous");
     if event.prev_node.as_ref().map(Entry::of).as_ref() != before {
         return Err(seen.broke("v2/previous", format!("the previous node was {before:?}")));
@@ -162,7 +164,8 @@ fn explain(
 
 /// Compares the response to a v2 call with the replayed model. `None` if the replay did not reach the response's index.
 fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>> {
-    let (request, index) = (&call.op.request, call.response.index());
+    let request = &call.op.request;
+    let index = call.response.index();
     let verdict =
         |same: bool, rule, expected: String| if same { Ok(()) } else { Err(call.broke(rule, expected)) };
     let code = call.response.result.as_ref().err().map(|error| error.code);
@@ -201,7 +204,8 @@ fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>>
 /// Checks that each event of a v2 watch is the next event in `timeline` that matches the watch. `None` if that can't be
 /// decided, such as when the replay did not get that far.
 fn compare_watch(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>> {
-    let (request, response) = (&call.op.request, call.response);
+    let request = &call.op.request;
+    let response = call.response;
     let mut events: Vec<&Event> = [call.event()?.0].into_iter().chain(&response.further).collect();
     // As in etcd, a stream gets the deletion of its own path twice.
     events.dedup_by(|one, other| {
@@ -213,7 +217,8 @@ fn compare_watch(call: Answered, timeline: &Timeline) -> Option<Result<(), Viola
     let mut due =
         timeline.events.range(since..).map(|(_, seen)| *seen).filter(|seen| concerns(call, *seen, timeline));
     for event in events {
-        let (node, next) = (event.node.as_ref()?, due.next());
+        let node = event.node.as_ref()?;
+        let next = due.next();
         timeline.model_at(node.modified_index)?;
         crate::judged!("v2/watch");
         if !next.is_some_and(|next| same_change(next, (event, node))) {
@@ -231,7 +236,8 @@ fn compare_watch(call: Answered, timeline: &Timeline) -> Option<Result<(), Viola
 /// Returns true if the v2 watch `call` must get the event. As in etcd, an event from before the watch began also
 /// matches if its node is hidden, or if it deletes a directory above a watched path that did not exist.
 fn concerns(call: Answered, (event, node): (&Event, &Node), timeline: &Timeline) -> bool {
-    let (watch, index) = (&call.op.request, node.modified_index);
+    let watch = &call.op.request;
+    let index = node.modified_index;
     let is_past = call.response.start_index.is_none_or(|start| index <= start);
     let existed = || timeline.model_at(index - 1).is_some_and(|model| model.get(&watch.path).is_ok());
     let is_inside = watch.recursive

@@ -67,7 +67,8 @@ impl<H: Host> Client<H> {
 
     /// Returns the response body of a Raft stream, and reports each read from it to the transport oracle.
     fn stream(&mut self, kind: StreamKind) -> Body {
-        let (site, number) = (self.site.clone(), self.socket.number);
+        let site = self.site.clone();
+        let number = self.socket.number;
         self.carries_stream = true;
         self.socket.set_watched();
         site.ledger().begin_reading(site.process.0, self.server, kind, number);
@@ -104,7 +105,8 @@ impl<H: Host> transport::Connection for Client<H> {
         };
         let head = tokio::select! { biased; head = read_head(&self.socket) => head?, failed = writing => return failed };
         let Head::Response(head) = head else { return Err(io::ErrorKind::InvalidData.into()) };
-        let (site, server) = (&self.site, self.server);
+        let site = &self.site;
+        let server = self.server;
         match (head.status, uri.path(), stream_kind(uri.path())) {
             (StatusCode::OK, _, Some(kind)) => return Ok(Response::from_parts(head, self.stream(kind))),
             (StatusCode::NO_CONTENT, "/raft", _) => site.ledger().confirmed(site.process.0, server),
@@ -238,7 +240,8 @@ async fn route<H: Host>(
     request: &Parts,
     body: Body,
 ) -> Result<(StatusCode, Body), Refused> {
-    let (transport, headers) = (&links.transport, &request.headers);
+    let transport = &links.transport;
+    let headers = &request.headers;
     match request.uri.path() {
         "/raft" => transport.receive_message(headers, body).await?,
         "/raft/snapshot" => transport.receive_snapshot(headers, body).await?,

@@ -268,7 +268,8 @@ impl<H: Host> Links<H> {
     }
 
     pub fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
-        let (site, net) = (self.site(), &self.site().net);
+        let site = self.site();
+        let net = &self.site().net;
         let number = site.address_of(to).map_or(0, |to| net.announce(site.address, to, &message));
         let Body::Snapshot(snapshot) = &message.body else { panic!("{message:?} is no snapshot") };
         let dir = kontiki::internals::outgoing_snapshot(&self.backend_dir(), to, snapshot.meta.last.index);

@@ -39,7 +39,8 @@ pub(super) async fn run<H: Host>(links: Links<H>) {
     site.notes().ran = (host.now(), host.now());
     loop {
         host.sleep(ROUND).await;
-        let (now, mut notes) = (host.now(), site.notes());
+        let now = host.now();
+        let mut notes = site.notes();
         let paused = now > notes.ran.1 + ROUND + LATE;
         notes.ran = (if paused { now } else { notes.ran.0 }, now);
         let failures = std::mem::take(&mut notes.failures);
@@ -77,7 +78,8 @@ fn staged_body<H: Host>(site: &Site<H>, dir: &Path) -> Option<String> {
 }
 
 fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
-    let (site, transport) = (links.site(), &links.transport);
+    let site = links.site();
+    let transport = &links.transport;
     let active = transport.active_since(id).is_some();
     if active {
         judge::judged!("transport/active");
@@ -98,7 +100,8 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
         Excuse::DisturbedLink.applies(site.net.is_calm());
         return None;
     };
-    let (now, due) = (site.net.host.now(), since + RECOVERY_TIMEOUT);
+    let now = site.net.host.now();
+    let due = since + RECOVERY_TIMEOUT;
     if now < due {
         return None;
     }
@@ -120,7 +123,8 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
 /// Returns the transport of the peer `id`, and the time since which nothing has prevented `site` from connecting to it.
 /// Returns `None` during the fault phase, or if something still prevents that.
 fn undisturbed<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)> {
-    let (net, now) = (&site.net, site.net.host.now());
+    let net = &site.net;
+    let now = site.net.host.now();
     let mut since = net.lock().calm_from?;
     let (address, port) = site.notes().peers.get(&id)?.0.iter().find_map(|url| place_of(url))?;
     let links = net.links_at(address).filter(|_| net.listens(address, port))?;

@@ -272,7 +272,8 @@ impl<H: Host> Environment for SimEnvironment<H> {
         let counted = async move {
             task.await;
             let mut notes = site.notes();
-            (notes.file_tasks, notes.touched_files) = (notes.file_tasks - 1, true);
+            notes.file_tasks -= 1;
+            notes.touched_files = true;
         };
         let host = &self.0.net.host;
         host.spawn_thread(self.0.process, holds::task(host, type_name_of_val(&counted), counted));

@@ -100,7 +100,8 @@ impl BackupScenario {
 
     /// Returns a new cluster, not yet started, with copies of the current disks of the given `members` of production.
     pub(super) fn copy(&self, members: &[Address]) -> Checked<Site> {
-        let (old, new) = (&self.production, self.empty_world());
+        let old = &self.production;
+        let new = self.empty_world();
         members.iter().for_each(|member| old.world.copy_member(*member, End::Kill, &new, *member));
         let tables = members.iter().filter_map(|member| new.copy_of_tables(*member));
         let tables = tables.max_by_key(applied_index).unwrap_or_default();
@@ -113,7 +114,8 @@ impl BackupScenario {
     /// cluster is started from the same restore.
     fn restore_production(&mut self) -> Checked<Site> {
         const TRIES: usize = 100;
-        let (catalog, own) = (catalog(&self.bucket), intact(&self.production.bucket));
+        let catalog = catalog(&self.bucket);
+        let own = intact(&self.production.bucket);
         let own: Vec<_> =
             catalog.timelines.iter().filter(|one| own.iter().any(|own| own.id == one.id)).collect();
         for timeline in own.into_iter().rev().cycle().take(TRIES) {

@@ -39,7 +39,8 @@ impl BackupScenario {
         for timeline in &catalog.timelines {
             self.judge_parent(&catalog, timeline)?;
             let restored = self.rng.pick(&catalog.timelines).end().revision;
-            let (bump, seen) = (catalog.safe_bump(restored), self.owner(timeline).revision());
+            let bump = catalog.safe_bump(restored);
+            let seen = self.owner(timeline).revision();
             judge::judged!("archive/bump");
             if restored.0 + bump as i64 <= seen.0 {
                 return Err(format!(
@@ -74,7 +75,8 @@ impl BackupScenario {
     }
 
     fn judge_parent(&self, catalog: &Catalog, timeline: &Timeline) -> Checked {
-        let (site, id) = (self.owner(timeline), timeline.id);
+        let site = self.owner(timeline);
+        let id = timeline.id;
         let recorded = timeline.parent().map(|parent| (parent.timeline, parent.at, parent.bump));
         let first =
             catalog.timelines.iter().find(|one| self.owner(one).bucket.cluster == site.bucket.cluster);
@@ -92,8 +94,10 @@ impl BackupScenario {
     }
 
     pub(super) fn draw_goal<'a>(&self, catalog: &'a Catalog, named: &'a Timeline) -> Goal<'a> {
-        let (rng, mut home) = (&self.rng, named);
-        let (mut last_revision, mut last_time) = (named.end().revision, self.now() + SECOND);
+        let rng = &self.rng;
+        let mut home = named;
+        let mut last_revision = named.end().revision;
+        let mut last_time = self.now() + SECOND;
         while let Some(parent) = home.parent().filter(|_| rng.chance(400_000))
             && let Some(ancestor) = catalog.timelines.iter().find(|one| one.id == parent.timeline)
             && intact_chains(&self.bucket, ancestor)
@@ -102,7 +106,8 @@ impl BackupScenario {
         {
             let branched =
                 self.owner(ancestor).bucket.record(|record| record.truth.applied_at(parent.at.index.0));
-            (home, last_revision) = (ancestor, parent.at.revision.min(last_revision));
+            home = ancestor;
+            last_revision = parent.at.revision.min(last_revision);
             last_time = branched.unwrap_or_default().saturating_sub(1_000).min(last_time);
         }
         let first_revision =
@@ -164,7 +169,8 @@ impl BackupScenario {
     }
 
     fn judge(&self, &Goal { named, home, target }: &Goal<'_>, restored: &Restoration) -> Checked {
-        let (chosen, at) = (&restored.timeline, restored.report.at);
+        let chosen = &restored.timeline;
+        let at = restored.report.at;
         let judged = restored.judge(&self.world, &self.bucket);
         judged.map_err(|wrong| format!("archive/restore: {} to {target}: {wrong}", chosen.id))?;
         let has_wrong_clocks = |timeline: &Timeline| {

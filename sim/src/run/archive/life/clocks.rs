@@ -20,7 +20,8 @@ impl BackupScenario {
     /// Only a cluster's first clock error may begin while the members are stopped. A later one could be mistaken for
     /// the correction of an earlier error, and the archive could not tell the difference.
     pub(super) async fn clock_step(&self) -> Checked {
-        let (site, members) = (&self.production, self.some_members());
+        let site = &self.production;
+        let members = self.some_members();
         let error_ms = self.rng.log_between(1_000, *self.rng.pick(&[60_000, 4 * WEEK_MS]));
         let (behind_ms, ahead_ms) = *self.rng.pick(&[(error_ms, 0), (0, error_ms)]);
         let by_ms = ahead_ms as i64 - behind_ms as i64;

@@ -22,7 +22,8 @@ impl BackupScenario {
         self.others().for_each(|other| other.world.end());
         self.bucket.notes().has_copies = true;
         Excuse::ArchiveCopies.count();
-        let (shared, copy) = (self.production.revision(), self.copy(&self.production.world.addresses())?);
+        let shared = self.production.revision();
+        let copy = self.copy(&self.production.world.addresses())?;
         let slow_until = self.now() + self.rng.pick(&[0, 10, 30]) * SECOND;
         self.bucket.begin_outage(OutageKind::Slow, slow_until);
         self.start(&copy);

@@ -16,7 +16,8 @@ impl BackupScenario {
     /// partitioned, or get a burst of writes.
     pub(super) async fn outage(&self) -> Checked {
         self.note("life: outage");
-        let (world, until) = (&self.production.world, self.now() + self.rng.between(4 * SECOND, 20 * SECOND));
+        let world = &self.production.world;
+        let until = self.now() + self.rng.between(4 * SECOND, 20 * SECOND);
         let troubles = [
             OutageKind::Away,
             OutageKind::Away,
@@ -55,7 +56,8 @@ impl BackupScenario {
     }
 
     pub(super) async fn restart(&self) {
-        let (site, end) = (&self.production, *self.rng.pick(&[None, Some(End::Kill), Some(End::Power)]));
+        let site = &self.production;
+        let end = *self.rng.pick(&[None, Some(End::Kill), Some(End::Power)]);
         self.note(if end == Some(End::Power) { "life: power loss" } else { "life: restart" });
         site.state().stable_since = None;
         match end {

@@ -57,7 +57,8 @@ pub(super) async fn monitor(site: Site) {
 /// Returns a violation if a member's reported backup age is too low. It must be at least the age of the oldest write
 /// that can't be restored, or the member's uptime if that is less.
 fn judge_ages(site: &Site) -> Checked {
-    let (archived, now) = (site.archived(), site.world.host.now());
+    let archived = site.archived();
+    let now = site.world.host.now();
     let missing = site.bucket.record(|record| record.truth.written_after(archived));
     let is_excused = || Excuse::ArchiveHarmed.applies(site.state().is_harmed);
     let Some(since) = missing.filter(|since| since + AGE_SLACK < now && !is_excused()) else {

@@ -98,7 +98,8 @@ impl BackupScenario {
         self.settle().await?;
         // With few episodes, the copy finds an archive with one timeline, where a restore has no other reason to be
         // rejected.
-        let (has_copy, episodes) = (self.world.rng.chance(300_000), self.rng.between(3, 7));
+        let has_copy = self.world.rng.chance(300_000);
+        let episodes = self.rng.between(3, 7);
         for _ in 0..episodes - if has_copy { 3 } else { 0 } {
             match self.rng.below(14) {
                 0 | 1 => self.disaster().await?,

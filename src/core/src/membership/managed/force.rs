@@ -184,7 +184,9 @@ impl Survivor {
             urls.iter().filter_map(|url| Some(url.split_once("://")?.1.to_owned())).collect()
         };
         let has_other_scheme = overlap(&addresses(&expected), &addresses(own_urls));
-        let (id, expected, own) = (self.id, expected.join(","), own_urls.join(","));
+        let id = self.id;
+        let expected = expected.join(",");
+        let own = own_urls.join(",");
         if !has_moved || contact.reaches_old_urls {
             // Without a leader, the others may need this member's vote.
             let is_connected = contact.reaches_peer && (contact.was_called || self.leader(reports).is_none());
@@ -243,7 +245,8 @@ mod tests {
 
     #[test]
     fn quorum_is_counted_in_the_newer_member_list() {
-        let (reports, urls) = (Reports::from([peer(2, &[1, 2, 3], false)]), member(2).peer_urls);
+        let reports = Reports::from([peer(2, &[1, 2, 3], false)]);
+        let urls = member(2).peer_urls;
         let of_four = survivor(&[1, 2, 3, 4]);
         assert_eq!(of_four.absences(&reports), [(urls.clone(), NodeId(4))]);
         assert!(of_four.objection(&reports, &[].into()).is_some(), "the peer has removed member 4");

@@ -141,7 +141,8 @@ impl Reconciler {
     /// Creates a reconciler for the desired members in `list`. `listed` is what [`Self::listed`] returned before the
     /// last restart, or `None` if the data directory was last used without managed membership.
     pub fn new(list: List, listed: Option<BTreeSet<NodeId>>) -> Self {
-        let (adopting, listed) = (listed.is_none(), listed.unwrap_or_default());
+        let adopting = listed.is_none();
+        let listed = listed.unwrap_or_default();
         Self {
             list,
             listed,
@@ -450,7 +451,8 @@ mod tests {
                     confirmed,
                     ..Local::default()
                 };
-                let (now, is_removed) = (Instant(round * REMOVED_MS), |id: NodeId| removed.contains(&id.0));
+                let now = Instant(round * REMOVED_MS);
+                let is_removed = |id: NodeId| removed.contains(&id.0);
                 let verdict = format!("{:?}", reconciler.decide(now, &local, reports, serves, is_removed));
                 assert!(
                     verdict.contains(expected),

@@ -159,7 +159,8 @@ fn is_numbered_like(one: &str, other: &str) -> bool {
     fn runs(text: &str) -> Vec<&[u8]> {
         text.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit()).collect()
     }
-    let (one, other) = (runs(one), runs(other));
+    let one = runs(one);
+    let other = runs(other);
     let different: Vec<_> = one.iter().zip(&other).filter(|(a, b)| a != b).collect();
     let numbers = different.iter().all(|(a, b)| a[0].is_ascii_digit() && b[0].is_ascii_digit());
     one.len() == other.len() && different.len() <= 1 && numbers

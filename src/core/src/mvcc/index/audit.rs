@@ -30,7 +30,8 @@ impl<T: Tables> Store<T> {
         if is_compacted {
             fresh.audit_survey()?;
         }
-        let (index, loaded) = (self.index(), fresh.index());
+        let index = self.index();
+        let loaded = fresh.index();
         index.audit_entries(&loaded, is_compacted);
         index.audit_sums(&loaded);
         assert_eq!(self.has_quotas.load(Ordering::Relaxed), !loaded.quotas.0.is_empty(), "derived/quotas");
@@ -47,11 +48,14 @@ impl<T: Tables> Store<T> {
     /// Panics unless the revision count and total size that a [`Walk`] over the key index reports match the backend
     /// rows.
     fn audit_survey(&self) -> Result<(), Fault> {
-        let (mut walk, mut reported) = (Walk::under(b""), Sizes::default());
+        let mut walk = Walk::under(b"");
+        let mut reported = Sizes::default();
         while walk.step(self, |key| reported += key.sizes) {}
-        let (mut rows, mut bytes) = (0, 0);
+        let mut rows = 0;
+        let mut bytes = 0;
         self.tables.scan(Table::Rev, b"", None, &mut |_, row| {
-            (rows, bytes) = (rows + 1, bytes + Size::of(row.len()).bytes());
+            rows += 1;
+            bytes += Size::of(row.len()).bytes();
             Ok(Scan::Continue)
         })?;
         assert_eq!(

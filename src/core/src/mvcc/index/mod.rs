@@ -141,7 +141,8 @@ impl KeyIndex {
     pub(super) fn push(&mut self, key: &[u8], head: Head) -> Result<(), NotNewer> {
         let room = self.has_room(weight(head.bytes.as_ref()));
         self.changes += 1;
-        let (held, quotas) = (&mut self.held, &mut self.quotas);
+        let held = &mut self.held;
+        let quotas = &mut self.quotas;
         self.root.push(key, head, |before, head| {
             let new = Older { main: head.main.0, sub: head.sub, tombstone: head.tombstone, size: head.size };
             quotas.count_write(key, before, new);
@@ -163,7 +164,8 @@ impl KeyIndex {
         mut tombstone: impl FnMut(&Entry) -> (u32, Size),
     ) -> Option<Box<[u8]>> {
         let (_, next) = self.root.delete_in_leaf(start, main, |entries| {
-            let (end, mut deleted) = (entries.partition_point(|entry| !past_end(range, &entry.key)), 0);
+            let end = entries.partition_point(|entry| !past_end(range, &entry.key));
+            let mut deleted = 0;
             for entry in entries[..end].iter_mut().filter(|entry| !entry.tombstone) {
                 let (sub, size) = tombstone(entry);
                 assert!(

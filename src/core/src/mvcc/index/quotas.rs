@@ -96,9 +96,11 @@ impl Account {
     /// Returns how many bytes updates may still add to an existing key after the quota's reserve is used up, so that
     /// clean-up can finish. A compaction renews this allowance.
     pub fn clean_up_bytes(&self, entry: &Entry) -> u64 {
-        let (mut added, mut size) = (0, 0);
+        let mut added = 0;
+        let mut size = 0;
         for revision in entry.revisions().rev().take_while(|revision| !revision.tombstone) {
-            (added, size) = (added + size, revision.stored_bytes());
+            added += size;
+            size = revision.stored_bytes();
             if revision.main <= self.reserve_until.0 {
                 break;
             }

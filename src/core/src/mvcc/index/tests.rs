@@ -64,7 +64,8 @@ fn leaves_merge_when_compaction_removes_their_keys() {
         }
     }
     let full = leaves(&index);
-    let (mut gone, mut next) = (Removed::default(), Some(Box::default()));
+    let mut gone = Removed::default();
+    let mut next = Some(Box::default());
     while let Some(start) = next {
         let before = gone.rows.len();
         next = index.compact(&start, Revision(3000), before + 7, 50, &mut gone);
@@ -77,7 +78,8 @@ fn leaves_merge_when_compaction_removes_their_keys() {
 
 #[test]
 fn readers_and_deletions_skip_subtrees_without_live_keys() {
-    let (mut index, all) = (KeyIndex::new(0), KeyRange::from_wire("0".into(), "9".into()));
+    let mut index = KeyIndex::new(0);
+    let all = KeyRange::from_wire("0".into(), "9".into());
     (0..50_000).for_each(|n| push(&mut index, format!("{n:05}").as_bytes(), head(2, None)));
     let delete_all = |index: &mut KeyIndex, main| {
         let step = |start: &Vec<u8>| {
@@ -142,10 +144,14 @@ fn unread_values_are_cached_only_up_to_a_limit() {
 
 /// Calls `KeyIndex::count` until the range is exhausted. Returns the number of keys and the number of calls.
 fn count(index: &KeyIndex, start: &[u8], end: Option<&[u8]>, at: i64, visits: usize) -> (usize, usize) {
-    let (mut keys, mut steps, mut next) = (0, 0, Some(start));
+    let mut keys = 0;
+    let mut steps = 0;
+    let mut next = Some(start);
     while let Some(start) = next {
         let (found, rest) = index.count(start, end, Revision(at), visits);
-        (keys, steps, next) = (keys + found, steps + 1, rest);
+        keys += found;
+        steps += 1;
+        next = rest;
     }
     (keys, steps)
 }
@@ -182,8 +188,10 @@ proptest! {
         runs in prop::collection::vec((0..6_000_u32, 1..3_000_u32, 0..4_u8, 1..50_u32), 4..12),
         asked in prop::collection::vec((0..9_000_u32, 0..9_000_u32, 0..3_000_i64), 8),
     ) {
-        let (mut index, mut exists) = (KeyIndex::new(0), BTreeMap::new());
-        let (mut now, mut compacted) = (1, 1);
+        let mut index = KeyIndex::new(0);
+        let mut exists = BTreeMap::new();
+        let mut now = 1;
+        let mut compacted = 1;
         for (first, len, kind, per_revision) in [(0, 5_000, 0, 1)].into_iter().chain(runs) {
             for (done, key) in (0..).zip(first..first + len) {
                 now += i64::from(done % per_revision == 0);
@@ -192,13 +200,16 @@ proptest! {
                 exists.insert(key, !tombstone);
             }
             if kind == 3 {
-                (now, compacted) = (now + 1, now + 1);
+                now += 1;
+compacted = now;
                 index.compact(b"", Revision(compacted), usize::MAX, usize::MAX, &mut Removed::default());
                 exists.retain(|_, exists| *exists);
             }
             prop_assert!(index.from(b"").map(Entry::key).eq(exists.keys().map(|key| key.to_be_bytes())));
             for (start, end, back) in &asked {
-                let (start, end, at) = (start.to_be_bytes(), end.to_be_bytes(), compacted.max(now - back));
+                let start = start.to_be_bytes();
+                let end = end.to_be_bytes();
+                let at = compacted.max(now - back);
                 let within = index.from(&start).take_while(|entry| entry.key() < &end[..]);
                 let scanned = within.filter(|entry| entry.seen(Revision(at)).is_some()).count();
                 prop_assert_eq!(count(&index, &start, Some(&end), at, 100).0, scanned);

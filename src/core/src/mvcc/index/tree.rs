@@ -138,7 +138,8 @@ impl Node {
         mut head: Head,
         before: impl FnOnce(Option<&Entry>, &mut Head),
     ) -> Result<(isize, Option<Self>), NotNewer> {
-        let (revision, exists) = (head.main, isize::from(!head.tombstone));
+        let revision = head.main;
+        let exists = isize::from(!head.tombstone);
         let (by, right, changes_max) = match &mut self.children {
             Children::Entries(entries) => match search(entries, key) {
                 Ok(at) => {
@@ -249,7 +250,8 @@ impl Node {
             }
             Children::Nodes(nodes) => {
                 let place = |key| child_of(nodes, key);
-                let (first, last) = (start.map_or(0, place), end.map_or(nodes.len() - 1, place));
+                let first = start.map_or(0, place);
+                let last = end.map_or(nodes.len() - 1, place);
                 for (at, node) in nodes.iter().enumerate().take(last + 1).skip(first) {
                     node.count(start.filter(|_| at == first), end.filter(|_| at == last), count)?;
                 }
@@ -339,7 +341,8 @@ fn insert<T>(children: &mut Vec<T>, at: usize, child: T) -> Option<Vec<T>> {
 /// Merges the node at position `at` with a neighbour if it is empty, or if it is under a quarter full and the merged
 /// node would be at most three quarters full.
 fn merge_if_small(nodes: &mut Vec<Node>, at: usize) {
-    let (len, left) = (nodes[at].children.len(), at.saturating_sub(1));
+    let len = nodes[at].children.len();
+    let left = at.saturating_sub(1);
     let Some([one, other]) = nodes.get(left..left + 2) else { return };
     if len > 0
         && (len >= CHILDREN_MAX.get() / 4

@@ -62,7 +62,8 @@ impl<W> Node<W> {
             }
         }
         let Some(expirer) = self.leases.expirer() else { return };
-        let (due, left) = (expirer.due(self.now, usize::MAX), expirer.checkpoint(self.now));
+        let due = expirer.due(self.now, usize::MAX);
+        let left = expirer.checkpoint(self.now);
         if !due.is_empty() {
             self.effects.push(Effect::RevokeLeases(term, due));
         }

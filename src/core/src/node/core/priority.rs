@@ -60,7 +60,8 @@ impl<W> Node<W> {
         if !self.leads() || self.raft.transferee().is_some() {
             return self.successors.voters.clear();
         }
-        let (raft, election) = (&self.raft, self.options.election_ms());
+        let raft = &self.raft;
+        let election = self.options.election_ms();
         let Successors { voters, checked, transfers } = &mut self.successors;
         if self.now.since(checked.0) < election / 2 {
             return;

@@ -42,7 +42,8 @@ impl<W> Node<W> {
     /// Proposes this member's own requests. Returns the only term in which they can enter the log, or `None` if that is
     /// not guaranteed.
     pub(super) fn propose_own(&mut self, payloads: Vec<Payload>) -> Result<Option<Term>, StepError> {
-        let (from, term) = (self.raft.id(), self.raft.term());
+        let from = self.raft.id();
+        let term = self.raft.term();
         // A leader that transfers leadership to etcd must forward a change itself, because it knows when etcd accepts
         // one.
         let binds = self.retries.binding == Some(term) && !self.has_etcd_members();

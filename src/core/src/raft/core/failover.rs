@@ -63,7 +63,8 @@ impl Raft {
     }
 
     pub(super) fn tick_failover(&mut self) {
-        let (Some(failover), common) = (&mut self.failover, &self.common) else { return };
+        let Some(failover) = &mut self.failover else { return };
+        let common = &self.common;
         failover.ticks_left -= 1;
         let Failover { term, ticks_left, .. } = *failover;
         let has_voted = common.term > term && common.vote.is_some_and(|vote| vote != common.id());

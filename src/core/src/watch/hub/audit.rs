@@ -22,7 +22,9 @@ impl Hub {
             self.streams.is_empty() || self.revision >= revision,
             "derived/watches: revision {revision} was not reported"
         );
-        let (mut behind, mut ready, mut lagging) = (BTreeSet::new(), BTreeSet::new(), BTreeSet::new());
+        let mut behind = BTreeSet::new();
+        let mut ready = BTreeSet::new();
+        let mut lagging = BTreeSet::new();
         let watch_of = |key: &WatchKey| self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
         for (&id, stream) in &self.streams {
             let mut own = BTreeSet::new();
@@ -72,7 +74,8 @@ impl Hub {
 
     /// Panics unless the metrics and the list of lagging watches agree with each other.
     fn audit_reports(&self) {
-        let (all, worst) = (self.lags(self.revision, usize::MAX), self.lags(self.revision, 1));
+        let all = self.lags(self.revision, usize::MAX);
+        let worst = self.lags(self.revision, 1);
         let lagging = all.watches.iter().filter(|watch| watch.lacks <= self.revision).count();
         assert_eq!(self.watches(), (all.watches.len(), self.behind.len()), "derived/lags");
         assert_eq!((all.count, all.lagging), (all.watches.len() as u64, lagging as u64), "derived/lags");

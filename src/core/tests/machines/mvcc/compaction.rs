@@ -60,7 +60,8 @@ fn range_cursor_reads_at_a_fixed_revision_and_delays_compaction() {
     let mut cursor = store.range_cursor(&range("a", "z")).expect("the range is read");
     let first = cursor.next_chunk().expect("no fault").expect("there is more");
     assert_eq!((first.kvs.len(), first.tail), (1, None));
-    let (mut batch, mut events) = (Batch::default(), Vec::new());
+    let mut batch = Batch::default();
+    let mut events = Vec::new();
     let change = all(vec![delete("b", ""), put("c", "new"), put("cc", "new")]);
     store.writer().txn(&change, &mut leases, &mut batch, &mut events).expect("taken");
     store.writer().compact(Revision(6), &mut batch).expect("taken");

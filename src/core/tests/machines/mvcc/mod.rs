@@ -61,7 +61,8 @@ impl Member {
     fn txn(&mut self, ops: Vec<Op>) -> Result<TxnResponse, Refusal> {
         let request = all(ops);
         check_txn(&request, 128)?;
-        let (mut batch, mut events) = (Batch::default(), Vec::new());
+        let mut batch = Batch::default();
+        let mut events = Vec::new();
         let result = self.store.writer().txn(&request, &mut self.leases, &mut batch, &mut events);
         self.tables.write(batch);
         self.store.publish();

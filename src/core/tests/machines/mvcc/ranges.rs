@@ -146,7 +146,8 @@ fn reading_an_old_revision_does_not_cache_a_stale_value() {
     let Member { store, tables, mut leases } = member;
     let store = std::sync::Arc::new(store);
     let write = |key: &str, value: &str, leases: &mut FakeLeases| {
-        let (mut batch, mut events) = (Batch::default(), Vec::new());
+        let mut batch = Batch::default();
+        let mut events = Vec::new();
         store.writer().txn(&all(vec![put(key, value)]), leases, &mut batch, &mut events).expect("taken");
         tables.write(batch);
         store.publish();

@@ -23,7 +23,8 @@ fn read_only_txn_sees_only_published_writes() {
         TxnRequest { compare: vec![there], success: vec![read(), nested(vec![read()])], failure: vec![] };
     let done = member.store.txn_readonly(&request).expect("it is read");
     let by_the_writer = {
-        let (mut batch, mut events) = (Batch::default(), Vec::new());
+        let mut batch = Batch::default();
+        let mut events = Vec::new();
         let Member { store, leases, .. } = &mut member;
         store.writer().txn(&request, leases, &mut batch, &mut events).expect("it is read")
     };
@@ -32,7 +33,8 @@ fn read_only_txn_sees_only_published_writes() {
     let kontiki_core::mvcc::OpResponse::Range(found) = &done.responses[0] else { panic!("{done:?}") };
     assert_eq!((found.count, found.kvs.len()), (2, 2));
     // A read-only transaction does not see unpublished writes, and can't write.
-    let (mut batch, mut events) = (Batch::default(), Vec::new());
+    let mut batch = Batch::default();
+    let mut events = Vec::new();
     member
         .store
         .writer()
@@ -52,7 +54,8 @@ fn deleting_lease_keys_counts_only_existing_keys() {
     let mut member = Member::new();
     member.put("a", "1");
     member.put("b", "1");
-    let (mut batch, mut events) = (Batch::default(), Vec::new());
+    let mut batch = Batch::default();
+    let mut events = Vec::new();
     let keys = [bytes("a"), bytes("b"), bytes("nosuch")];
     let deleted = member.store.writer().delete_keys(&keys, &mut member.leases, &mut batch, &mut events);
     assert_eq!((deleted.expect("no fault"), events.len()), (2, 2));

@@ -292,13 +292,15 @@ impl Runner {
                 let last = LogId { term: Term(1), index: Index(named(args, "index")?) };
                 let config = members.member(id).node.raft().configuration().clone();
                 let snapshot = Snapshot { meta: SnapshotMeta { last, config }, data: Default::default() };
-                let (from, term) = (NodeId(named(args, "from")?), Term(named(args, "term")?));
+                let from = NodeId(named(args, "from")?);
+                let term = Term(named(args, "term")?);
                 members.event(id, Event::SnapshotReceived { from, term, snapshot });
             }
             "diverge" => {
                 let raft = members.member(id).node.raft();
                 let prev = LogId { term: Term(1), index: raft.commit() };
-                let (from, term) = (NodeId(named(args, "from")?), Term(named(args, "term")?));
+                let from = NodeId(named(args, "from")?);
+                let term = Term(named(args, "term")?);
                 let body = Body::Append { prev, entries: Vec::new(), commit: prev.index };
                 members.event(id, Event::Message(Message { from, to: id, term, body }));
             }

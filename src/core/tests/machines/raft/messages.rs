@@ -255,7 +255,8 @@ fn heartbeat_reply_for_an_unknown_round_confirms_no_read() {
         _ => None,
     };
     let own = settle(&mut raft).iter().find_map(asked).expect("a round is opened");
-    let (mut other_term, mut other_round) = (own.to_vec(), own.to_vec());
+    let mut other_term = own.to_vec();
+    let mut other_round = own.to_vec();
     other_term[7] -= 1;
     other_round[15] += 1;
     for (context, confirms) in
@@ -327,7 +328,8 @@ fn follower_ignores_candidates_for_one_timeout_after_leader_contact() {
 #[test]
 fn denied_vote_does_not_reset_the_election_timer() {
     for (last, campaigns) in [(id(2, 3), true), (id(2, 4), false)] {
-        let (mut raft, mut campaigned) = (follower(), false);
+        let mut raft = follower();
+        let mut campaigned = false;
         for term in 3..7 {
             let vote = Body::Vote { pre: false, last, transfer: false };
             receive(&mut raft, term, vote).expect("taken");
@@ -369,7 +371,8 @@ fn log_byte_count_tracks_appends_truncation_and_compaction() {
     };
     assert_eq!(change(1, b"abcde").size(), change(1, b"").size() + 5);
     assert_eq!(change(2, b"abcde").size(), 2 * change(1, b"").size() + 5);
-    let (empty, five) = (entry(1, 1).size(), Payload::Command(b"abcde".as_slice().into()));
+    let empty = entry(1, 1).size();
+    let five = Payload::Command(b"abcde".as_slice().into());
     let mut raft = follower();
     assert_eq!(raft.log_bytes(), 3 * empty);
     let mut entries = vec![entry(3, 4), entry(3, 5)];

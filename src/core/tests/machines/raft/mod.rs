@@ -41,7 +41,8 @@ fn raft_stays_safe_under_random_faults() {
         let (from, to) = seeds.split_once("..")?;
         Some(from.parse().ok()?..to.parse().ok()?)
     });
-    let (mut committed, mut answered) = (0, 0);
+    let mut committed = 0;
+    let mut answered = 0;
     for seed in seeds.unwrap_or(0..60) {
         let result = std::panic::catch_unwind(|| raft_storm::run(seed, 3000));
         let (entries, reads) =

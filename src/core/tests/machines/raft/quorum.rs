@@ -182,7 +182,8 @@ fn auto_transition_uses_joint_consensus_only_for_several_steps() {
         let steps = steps.iter().map(|&(kind, id)| ChangeStep { kind, node: NodeId(id) }).collect();
         Change::Joint { transition: Transition::Auto, steps, context: Default::default() }
     };
-    let (add, remove) = ((ChangeKind::AddVoter, 4), (ChangeKind::Remove, 1));
+    let add = (ChangeKind::AddVoter, 4);
+    let remove = (ChangeKind::Remove, 1);
     let after = |config: &Configuration, change: &Change| {
         config.apply(change).map(|config| (config.is_joint(), config.incoming().len()))
     };

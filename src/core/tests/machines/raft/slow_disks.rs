@@ -125,7 +125,8 @@ fn leader_is_elected_despite_slow_fsyncs_without_pre_vote() {
 fn voter_with_a_stale_log_does_not_cause_endless_split_votes() {
     let shapes = cases_of(&["sss", "ssss", "sssss", "sfs", "sfss", "sfsss", "sfsfs"], 50);
     for (case @ (shape, sync, seed), pre_vote) in shapes.flat_map(|case| [(case, false), (case, true)]) {
-        let (mut timed, leader) = (TimedCluster::new(shape, seed, pre_vote), NodeId(1));
+        let mut timed = TimedCluster::new(shape, seed, pre_vote);
+        let leader = NodeId(1);
         timed.cluster.input(leader, Input::Campaign).expect("taken");
         timed.tick();
         timed.cluster.cut.insert((leader, NodeId(2)));

@@ -194,7 +194,8 @@ impl goldenscript::Runner for Runner {
             "close" => self.hub.close_stream(stream(&text()?)?),
             "create" => self.create(command)?,
             "cancel" => {
-                let (stream, id) = (stream(&text()?)?, WatchId(text()?.parse()?));
+                let stream = stream(&text()?)?;
+                let id = WatchId(text()?.parse()?);
                 self.hub.request(
                     stream,
                     WatchRequest::Cancel { id },
@@ -207,7 +208,8 @@ impl goldenscript::Runner for Runner {
                 self.hub.request(stream, WatchRequest::Progress, self.model.revision(), Instant(self.now));
             }
             "refuse" => {
-                let (stream, refused) = (stream(&text()?)?, WatchRequest::Refused(text()?));
+                let stream = stream(&text()?)?;
+                let refused = WatchRequest::Refused(text()?);
                 self.hub.request(stream, refused, self.model.revision(), Instant(self.now));
             }
             // Writes in one revision and publishes.
@@ -301,7 +303,8 @@ fn progress_notification_is_due_after_its_interval_plus_jitter() {
     let mut waits = BTreeSet::new();
     for streams in 1..=20 {
         let config = HubOptions { progress_interval_ms: 1000, ..HubOptions::default() };
-        let (mut hub, model) = (Hub::new(config, Revision(1)), Model::new());
+        let mut hub = Hub::new(config, Revision(1));
+        let model = Model::new();
         let last = (0..streams).map(|_| hub.open_stream()).last().unwrap();
         assert_eq!((hub.streams(), hub.next_tick()), (streams, None));
         let create = Create { progress_notify: true, ..Create::of(range("a"), Revision(0)) };
@@ -347,7 +350,8 @@ fn earliest_tick_is_the_first_that_sends_a_progress_notification() {
 fn progress_interval_of_at_most_a_tick_notifies_on_every_tick() {
     for progress_interval_ms in [100, 50, 1] {
         let config = HubOptions { progress_interval_ms, tick_ms: 100, ..HubOptions::default() };
-        let (mut hub, model) = (Hub::new(config, Revision(1)), Model::new());
+        let mut hub = Hub::new(config, Revision(1));
+        let model = Model::new();
         let stream = hub.open_stream();
         let create = Create { progress_notify: true, ..Create::of(range("a"), Revision(0)) };
         hub.request(stream, WatchRequest::Create(create), Revision(1), Instant(0));

@@ -126,7 +126,8 @@ impl Model {
             lease: request.lease,
         };
         if let Some(before) = &before {
-            (kv.created, kv.version) = (before.created, before.version + 1);
+            kv.created = before.created;
+            kv.version = before.version + 1;
         }
         if request.ignore_value {
             kv.value = before.as_ref().map_or(Bytes::new(), |before| before.value.clone());
@@ -296,7 +297,8 @@ impl Pair {
     pub fn new(options: StoreOptions) -> Self {
         let tables = MapTables::default();
         let store = Arc::new(Store::open(tables.clone(), options).expect("empty tables open"));
-        let (model, published) = (Model::new(), Model::new());
+        let model = Model::new();
+        let published = Model::new();
         Self {
             store,
             tables,
@@ -366,7 +368,9 @@ impl Pair {
         while let Some(chunk) = cursor.next_chunk().expect("no fault") {
             whole.kvs.extend(chunk.kvs);
             if let Some(tail) = chunk.tail {
-                (whole.revision, whole.more, whole.count) = (tail.revision, tail.more, tail.count);
+                whole.revision = tail.revision;
+                whole.more = tail.more;
+                whole.count = tail.count;
             }
         }
         assert_eq!(Ok(whole), theirs);

@@ -93,8 +93,8 @@ impl State {
             Some(&"checkpoint") => {
                 for word in &words[2..] {
                     let (id, left) = word.split_once('=').expect("it is ID=SECONDS");
-                    let (id, left) =
-                        (LeaseId(id.parse().expect("a number")), left.parse().expect("a number"));
+                    let id = LeaseId(id.parse().expect("a number"));
+                    let left = left.parse().expect("a number");
                     if let Some(lease) = self.leases.get_mut(&id) {
                         lease.1 = left;
                         report.leases.push(LeaseChange::Checkpointed(id, left));

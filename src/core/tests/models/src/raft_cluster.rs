@@ -128,7 +128,8 @@ impl Cluster {
     pub fn add(&mut self, id: NodeId, stored: Stored, shape: impl Fn(&mut RaftOptions)) {
         let mut config = RaftOptions::new(id, 0);
         shape(&mut config);
-        let (applied, conf) = (stored.snapshot.last.index, stored.snapshot.config.clone());
+        let applied = stored.snapshot.last.index;
+        let conf = stored.snapshot.config.clone();
         let node = Node {
             raft: None,
             config,
@@ -216,7 +217,8 @@ impl Cluster {
     /// receiver is down.
     pub fn deliver(&mut self, at: usize) {
         let message = self.net.remove(at);
-        let (from, to) = (message.from, message.to);
+        let from = message.from;
+        let to = message.to;
         if self.cut.contains(&(from, to)) || self.raft(to).is_none() {
             return;
         }

@@ -104,7 +104,8 @@ impl History for Model {
         if from.0 < self.compacted {
             return Ok(None);
         }
-        let (mut events, mut bytes): (Vec<Event>, usize) = (Vec::new(), 0);
+        let mut events: Vec<Event> = Vec::new();
+        let mut bytes: usize = 0;
         for revision in from.0..=to.0 {
             if revision - from.0 >= revisions_max as i64 || bytes >= bytes_max {
                 return Ok(Some(Chunk { events, through: Revision(revision - 1) }));

@@ -194,7 +194,8 @@ impl WatchHarness {
     }
 
     fn receive(&mut self, stream: StreamId, frame: Frame) {
-        let (model, published) = (&self.model, self.hub.revision());
+        let model = &self.model;
+        let published = self.hub.revision();
         let client = self.clients.get_mut(&stream).expect("frames go to open streams");
         client.undrained += 1;
         if frame.created {

@@ -61,7 +61,8 @@ impl Windows {
             let ended = std::mem::take(&mut self.current);
             let (previous, since) =
                 if age < 2 * WINDOW { (ended, self.since + WINDOW) } else { (Window::default(), now) };
-            (self.previous, self.since) = (Some(previous), since);
+            self.previous = Some(previous);
+            self.since = since;
         }
     }
 }

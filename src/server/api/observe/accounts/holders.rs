@@ -53,7 +53,9 @@ mod tests {
 
     #[test]
     fn renewed_lease_survives_eviction_from_the_holders_table() {
-        let (mut holders, caller, start) = (Holders::default(), Arc::default(), Instant::now());
+        let mut holders = Holders::default();
+        let caller = Arc::default();
+        let start = Instant::now();
         for n in 1..200_000 {
             let now = start + Duration::from_millis(n);
             holders.note(LeaseId(n as i64), &caller, true, now);

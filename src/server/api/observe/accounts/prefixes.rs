@@ -31,7 +31,8 @@ struct Node {
 
 impl Prefixes {
     pub fn add(&mut self, Subject { start, is_key, .. }: &Subject, counts: Counts) {
-        let (mut node, mut from) = (&mut self.root, 0);
+        let mut node = &mut self.root;
+        let mut from = 0;
         node.counts += counts;
         let whole = (*is_key && start.len() <= KEY_BYTES_MAX).then_some((start.len(), true));
         for (end, is_key) in prefix_ends(start, 0).map(|end| (end, false)).chain(whole) {

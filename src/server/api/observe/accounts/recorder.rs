@@ -61,8 +61,10 @@ impl Account {
     /// Calls `with` on the caller that a request is attributed to. A request that fails before its user is resolved,
     /// such as on a quota or without a quorum, is attributed to the previous request's user if the credentials match.
     fn as_caller<T>(&self, usage: &RequestUsage, with: impl FnOnce(&Arc<Caller>) -> T) -> T {
-        let ((credentials, last), user) = (&mut *lock(&self.last), usage.user.as_str());
-        let (user_id, is_same) = (xxh3_64(user.as_bytes()), *credentials == usage.credentials);
+        let (credentials, last) = &mut *lock(&self.last);
+        let user = usage.user.as_str();
+        let user_id = xxh3_64(user.as_bytes());
+        let is_same = *credentials == usage.credentials;
         last.take_if(|last| last.user_id != user_id && !(is_same && user.is_empty()));
         *credentials = usage.credentials;
         with(last.get_or_insert_with(|| {
@@ -85,7 +87,8 @@ pub(in crate::server::api) struct UsageRecorder {
 impl UsageRecorder {
     /// Fills in the caller and stage timings of `slow`, and adds it to the member's list of recent slow requests.
     pub fn was_slow(&self, slow: Slow) {
-        let (ended, usage) = (self.client.member().micros(), &mut *self.client.usage());
+        let ended = self.client.member().micros();
+        let usage = &mut *self.client.usage();
         let caller = self.account.as_caller(usage, Arc::clone);
         let slow = Slow { caller, stages: usage.stages(ended), ..slow };
         let mut last = lock(&self.account.accounts.slow);
@@ -126,8 +129,8 @@ impl UsageRecorder {
     fn settle(&self, usage: &mut RequestUsage, now: Instant, mut counts: Counts) {
         let accounts = &self.account.accounts;
         counts.others += std::mem::take(&mut usage.requests);
-        (counts.received, counts.sent) =
-            (std::mem::take(&mut usage.received), std::mem::take(&mut usage.sent));
+        counts.received = std::mem::take(&mut usage.received);
+        counts.sent = std::mem::take(&mut usage.sent);
         self.account.as_caller(usage, |caller| {
             accounts.add(now, caller, usage.subject.as_ref(), counts);
             if !usage.leases.is_empty() {
@@ -141,7 +144,8 @@ impl UsageRecorder {
     /// Wraps a response body so that its bytes are added to the usage statistics as they are sent, along with any
     /// further requests on the stream.
     pub fn count(self, body: Body) -> Body {
-        let (has_subject, opened) = (self.client.usage().subject.is_some(), self.client.services().now());
+        let has_subject = self.client.usage().subject.is_some();
+        let opened = self.client.services().now();
         Accounted { recorder: self, has_subject, opened, stream: None }.wrap(body)
     }
 }
@@ -162,7 +166,8 @@ impl Tap for Accounted {
         let frame = ready!(poll());
         let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
         if let Some(data) = data {
-            let (now, usage) = (recorder.client.services().now(), &mut *recorder.client.usage());
+            let now = recorder.client.services().now();
+            let usage = &mut *recorder.client.usage();
             usage.sent += data.len() as u64;
             if let Some(id) = usage.watches.take() {
                 let caller = recorder.account.as_caller(usage, Arc::clone);

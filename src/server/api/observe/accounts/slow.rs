@@ -26,8 +26,10 @@ pub(crate) struct Slow {
 
 impl Slow {
     pub(in crate::server::api) fn new(method: &str, summary: &str, code: Code) -> Self {
-        let (method, summary) = (cut(method), cut(summary.trim_end()));
-        let (caller, at) = (Arc::default(), SystemTime::now());
+        let method = cut(method);
+        let summary = cut(summary.trim_end());
+        let caller = Arc::default();
+        let at = SystemTime::now();
         Self { method, summary, code, caller, at, stages: Vec::new() }
     }
 }

@@ -55,7 +55,8 @@ impl Window {
     }
 
     pub fn report(&self) -> Load {
-        let (users, clients) = (self.users.report(), self.clients.report());
+        let users = self.users.report();
+        let clients = self.clients.report();
         Load { total: self.total, prefixes: self.prefixes.report(), users, clients }
     }
 }
@@ -66,7 +67,8 @@ mod tests {
 
     #[test]
     fn busiest_prefixes_and_clients_are_found_in_bounded_memory() {
-        let (mut window, read) = (Window::default(), Counts { reads: 1, sent: 100, ..Counts::default() });
+        let mut window = Window::default();
+        let read = Counts { reads: 1, sent: 100, ..Counts::default() };
         let heavy = Arc::new(Caller { host: "heavy".into(), id: u64::MAX, ..Caller::default() });
         let subject = |key: String| Subject { start: key.into(), is_key: true, writes: false };
         for n in 0..200_000 {

@@ -14,7 +14,8 @@ impl<R: Runtime> Uploader<R> {
     /// Compares the timestamp of each new delta with the time at which this member applied the delta's last entry.
     /// Queues a clock skew record if the difference has changed by more than `SKEW_MS`.
     pub(super) fn compare_clocks(&mut self, cursor: &Cursor) {
-        let (member, state) = (self.handle.id(), &mut self.state);
+        let member = self.handle.id();
+        let state = &mut self.state;
         let recorded = cursor.about.clocks.skews_at(Index(u64::MAX)).find(|skew| skew.member == member);
         for delta in cursor.recent.iter().filter(|delta| delta.entries() > 0) {
             let (since, before) = state
@@ -68,7 +69,8 @@ impl<R: Runtime> Uploader<R> {
     /// Writes a record that ends the clock skew of a member that was removed from the cluster, and so can't write that
     /// record itself.
     pub(super) async fn end_orphaned_skew(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
-        let (view, end) = (self.handle.view(), cursor.settled());
+        let view = self.handle.view();
+        let end = cursor.settled();
         let is_orphaned = |skew: &ClockSkew| {
             skew.millis != 0 && view.roster.members().all(|member| member.id != skew.member)
         };

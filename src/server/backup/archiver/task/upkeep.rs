@@ -80,7 +80,8 @@ impl<R: Runtime> Uploader<R> {
 
     /// Starts a full snapshot, the verification of one, or a recheck of the newest chain, if such a job is due.
     pub(super) async fn start_job(&mut self, cursor: &mut Cursor, surveyed: bool) -> Result<(), Fault> {
-        let (options, now) = (self.feed.archive.options, self.now());
+        let options = self.feed.archive.options;
+        let now = self.now();
         let bytes_min = OUTGROWN_BACKLOGS.saturating_mul(self.feed.backlog().bytes_max() as u64);
         let suspect = cursor.base().filter(|base| base.at.index < self.repaired);
         let is_wanted = cursor.base().is_some_and(|base| base.at.index < self.state.wanted);
@@ -131,7 +132,8 @@ impl<R: Runtime> Uploader<R> {
     /// so that the backup age that it reports rests on what it has seen itself.
     fn start_recheck(&mut self, cursor: &Cursor, surveyed: bool) {
         let Some(base) = cursor.tail.and(cursor.base()) else { return };
-        let (now, (deltas, bytes)) = (self.now(), cursor.chain_size());
+        let now = self.now();
+        let (deltas, bytes) = cursor.chain_size();
         // The findings from before a restart are unknown, so the first recheck reads everything.
         let (listed, read) = self.state.rechecked.unzip();
         let recent = read.filter(|read| {
@@ -143,14 +145,16 @@ impl<R: Runtime> Uploader<R> {
             let searched =
                 self.state.searched.filter(|last| now < self.schedule.relist_after(*last, cursor.deltas()));
             self.state.searched = searched.or(Some(now));
-            let (until, reads) = (cursor.settled(), recent.is_none());
+            let until = cursor.settled();
+            let reads = recent.is_none();
             self.send(Job::Recheck(Recheck { base, until, reads, searches_all: searched.is_none() }));
         }
     }
 
     pub(super) fn job_ended(&mut self, done: JobResult) {
         let now = self.now();
-        (self.state.job_runs, self.state.survey_at) = (false, now);
+        self.state.job_runs = false;
+        self.state.survey_at = now;
         let (result, backoff, message) = match done {
             JobResult::Snapshot(result) => {
                 (result, &mut self.state.snapshots, "failed to back up a full snapshot; retrying")

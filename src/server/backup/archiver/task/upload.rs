@@ -85,7 +85,8 @@ impl<R: Runtime> Uploader<R> {
     /// Returns the earliest claimed entry of an empty timeline, if it is still in this member's cache. The first delta
     /// starts after that entry, so two members that begin the timeline at once leave no gap between them.
     fn first_claim(&self, cursor: &Cursor) -> Option<Link> {
-        let (claim, backlog) = (*cursor.about.claims.iter().min()?, self.feed.backlog());
+        let claim = *cursor.about.claims.iter().min()?;
+        let backlog = self.feed.backlog();
         let is_recent = cursor.is_empty()
             && backlog.provenance(claim) == Ok(Provenance::Own)
             && backlog.cached(claim.index, claim.index).is_some();
@@ -93,7 +94,8 @@ impl<R: Runtime> Uploader<R> {
     }
 
     fn name(&self, cursor: &Cursor, key: Option<KeyId>, after: Link, last: Link, end: Point) -> DeltaName {
-        let (timeline, writer) = (cursor.id, self.handle.id());
+        let timeline = cursor.id;
+        let writer = self.handle.id();
         DeltaName {
             timeline,
             number: cursor.next_number(),
@@ -109,7 +111,8 @@ impl<R: Runtime> Uploader<R> {
     /// Writes the delta `name` to the store, reads it back to check it, and records it in `cursor`. A follower that
     /// does this takes over the uploads from the leader.
     async fn put(&mut self, cursor: &mut Cursor, name: DeltaName, bytes: Bytes) -> Result<(), Fault> {
-        let (name, text) = (DeltaName { bytes: bytes.len() as u64, ..name }, name.to_string());
+        let text = name.to_string();
+        let name = DeltaName { bytes: bytes.len() as u64, ..name };
         let ends_plain_chain = name.key.is_some() && cursor.tail.is_some_and(|tail| tail.key.is_none());
         self.record_clocks(cursor).await?;
         self.remote.put(&text, bytes.clone()).await?;
@@ -125,7 +128,8 @@ impl<R: Runtime> Uploader<R> {
         }
         self.timelines.remember(cursor);
         self.update_status(cursor);
-        (self.state.tail, self.state.written) = (cursor.tail, self.now());
+        self.state.tail = cursor.tail;
+        self.state.written = self.now();
         if !self.role().uploads() {
             tracing::info!("the leader does not upload the backup; this member stands in for it");
             self.state.is_substitute = true;
@@ -211,7 +215,8 @@ impl<R: Runtime> Uploader<R> {
         let (view, compacted, head) = taken.map_err(|refusal| Fault::Refused(refusal.to_string()))?;
         let (link, revision) =
             head.ok_or_else(|| Fault::Refused("the member has just installed a snapshot".into()))?;
-        let (view, at) = (view?, Point { index: link.index, revision, time: self.time() });
+        let view = view?;
+        let at = Point { index: link.index, revision, time: self.time() };
         if !begins_chain || cursor.is_empty() {
             self.upload_until(cursor, link.index).await?;
         }
@@ -249,7 +254,8 @@ impl<R: Runtime> Uploader<R> {
     /// Writes a heartbeat object if one is due, to record that the idle cluster is alive and has no changes after the
     /// newest delta. Only the newest two heartbeats are kept.
     pub(super) async fn heartbeat(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
-        let (now, time) = (self.now(), self.time());
+        let now = self.now();
+        let time = self.time();
         let Some(tail) = cursor.tail.filter(|tail| cursor.checked == Some(*tail)) else { return Ok(()) };
         if now < self.schedule.heartbeat_after(self.state.written) || self.feed.age(now) > 0 {
             return Ok(());

@@ -125,7 +125,8 @@ impl Findings<'_> {
         else {
             return;
         };
-        let (age, failures) = (span(backup.age_seconds), counted(backup.failures, "time"));
+        let age = span(backup.age_seconds);
+        let failures = counted(backup.failures, "time");
         let severity = if backup.age_seconds >= HOUR { Severity::Critical } else { Severity::Warning };
         match (backup.age_seconds > backup.due_seconds, backup.failures > 0) {
             (true, true) => {
@@ -156,7 +157,8 @@ impl Findings<'_> {
             members.iter().map(|member| member.report.as_ref().map_or(0, |report| report.uptime_seconds));
         let together = uptimes.min().filter(|_| members.len() > 1).unwrap_or(0);
         for (member, report) in self.reports() {
-            let (name, Some(scrub)) = (label(member), &report.scrub) else { continue };
+            let name = label(member);
+            let Some(scrub) = &report.scrub else { continue };
             let unread = self.age(scrub.read_at).min(report.uptime_seconds);
             let uncompared = self.age(scrub.compared_at).min(together);
             if unread > scrub.due_seconds {

@@ -247,7 +247,8 @@ impl Findings<'_> {
 
     /// Reports a running member that relays, knows no leader or lags behind, and a learner that is ready for promotion.
     fn following(&mut self, member: &MemberState) {
-        let (name, lag) = (label(member), member.lag_entries);
+        let name = label(member);
+        let lag = member.lag_entries;
         let report = member.report.as_ref();
         if let Some(target) = report.and_then(|report| self.member(report.relay_target_id)) {
             let summary = format!(

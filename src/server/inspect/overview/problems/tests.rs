@@ -106,7 +106,8 @@ impl Cluster {
     /// Adds a certificate to the report of member `id`. Its validity starts at `from` and ends at `to`, both in days
     /// from `NOW`.
     fn certified(self, id: usize, flag: &str, (from, to): (i64, i64)) -> Self {
-        let (not_before, not_after) = (NOW + from * DAYS, NOW + to * DAYS);
+        let not_before = NOW + from * DAYS;
+        let not_after = NOW + to * DAYS;
         let certificate =
             CertificateState { flag: flag.into(), subject: "CN=a".into(), not_before, not_after };
         self.reporting(id, |report| report.certificates.push(certificate))

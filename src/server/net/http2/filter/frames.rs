@@ -96,7 +96,8 @@ impl Frames {
             return None;
         }
         let frame = Frame::parse(self.header);
-        (self.seen, self.left) = (0, frame.length);
+        self.seen = 0;
+        self.left = frame.length;
         Some(frame)
     }
 }
@@ -120,7 +121,8 @@ pub(in crate::server::net) mod tests {
         let sent =
             [frame(4, 0, 0, &[0; 6]), frame(HEADERS, 4, 1, b"block"), frame(DATA, 1, 300, b"")].concat();
         for length in 1..=sent.len() {
-            let (mut frames, mut found) = (Frames::default(), Vec::new());
+            let mut frames = Frames::default();
+            let mut found = Vec::new();
             for mut piece in sent.chunks(length) {
                 found.extend(std::iter::from_fn(|| frames.next(&mut piece)));
             }

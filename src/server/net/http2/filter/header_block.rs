@@ -60,7 +60,8 @@ impl HeaderBlock {
             bytes.drain(..self.take_fields(&bytes));
             self.partial = bytes;
         }
-        let (last, cut) = (frame.has(END_HEADERS), !self.partial.is_empty() || self.removed > 0);
+        let last = frame.has(END_HEADERS);
+        let cut = !self.partial.is_empty() || self.removed > 0;
         if last && cut || self.fields.len() + self.partial.len() > BLOCK_BYTES_MAX {
             return Err(ProtocolError);
         }
@@ -74,7 +75,8 @@ impl HeaderBlock {
     /// Returns whether h2 will reject the completed header block as too large, which h2 reports only to the client.
     /// Names and values taken from HPACK's tables are not counted.
     fn is_too_large(&self) -> bool {
-        let (mut rest, mut bytes) = (&self.fields[..], 0);
+        let mut rest = &self.fields[..];
+        let mut bytes = 0;
         // Usual blocks are far smaller, and are not parsed again.
         while self.fields.len() > HEADERS_BYTES_MAX / 8
             && let Some(field) = Field::parse(rest)
@@ -110,11 +112,15 @@ impl HeaderBlock {
     /// Writes the repaired header block to `out` in as few frames as possible. They replace the client's frames, of
     /// which `first` was the HEADERS frame.
     pub fn write(&self, first: Frame, out: &mut Output<'_>) {
-        let (mut kind, mut flags, mut rest) = (HEADERS, first.flags & END_STREAM, &self.fields[..]);
+        let mut kind = HEADERS;
+        let mut flags = first.flags & END_STREAM;
+        let mut rest = &self.fields[..];
         while rest.len() > PAYLOAD_BYTES_MAX {
             let (payload, after) = rest.split_at(PAYLOAD_BYTES_MAX);
             out.add(Frame { kind, flags, length: payload.len(), ..first }, payload);
-            (kind, flags, rest) = (CONTINUATION, 0, after);
+            kind = CONTINUATION;
+            flags = 0;
+            rest = after;
         }
         out.add(Frame { kind, flags: flags | END_HEADERS, length: rest.len(), ..first }, rest);
     }

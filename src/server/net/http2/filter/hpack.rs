@@ -77,13 +77,17 @@ impl<'a> Text<'a> {
         if !self.coded {
             return Some(self.bytes.to_vec());
         }
-        let (mut text, mut code, mut length) = (Vec::new(), 0_u32, 0);
+        let mut text = Vec::new();
+        let mut code = 0_u32;
+        let mut length = 0;
         for bit in self.bytes.iter().flat_map(|byte| (0..8).rev().map(move |at| byte >> at & 1)) {
-            (code, length) = (code << 1 | u32::from(bit), length + 1);
+            code = code << 1 | u32::from(bit);
+            length += 1;
             let Some((_, first, letters)) = CODES.iter().find(|(bits, ..)| *bits == length) else { continue };
             if let Some(letter) = code.checked_sub(*first).and_then(|at| letters.get(at as usize)) {
                 text.push(*letter);
-                (code, length) = (0, 0);
+                code = 0;
+                length = 0;
             }
         }
         // The last byte must be padded with fewer than 8 bits, all ones.
@@ -139,9 +143,11 @@ impl<'a> Field<'a> {
     /// Parses the header field at the start of `block`. Returns `None` if the bytes up to the length of its value have
     /// not all arrived, or are invalid.
     pub fn parse(block: &'a [u8]) -> Option<Self> {
-        let (form, mut at) = (Form::of(*block.first()?), 0);
+        let form = Form::of(*block.first()?);
+        let mut at = 0;
         let index = integer(block, &mut at, form.mask())?;
-        let (index_end, literal) = (at, matches!(form, Form::Indexing | Form::Literal));
+        let index_end = at;
+        let literal = matches!(form, Form::Indexing | Form::Literal);
         let name = if literal && index == 0 { Some(Text::parse(block, &mut at)?) } else { None };
         let value = if literal { Some(Text::parse(block, &mut at)?) } else { None };
         Some(Self { form, index, name, value, length: at, block, index_end })
@@ -222,7 +228,8 @@ mod tests {
         put_integer(0x20, 0x1f, 1337, &mut example);
         assert_eq!(example, [0x3f, 0x9a, 0x0a]);
         for value in [0, 30, 31, 32, 158, 159, 1 << 24] {
-            let (mut bytes, mut at) = (Vec::new(), 0);
+            let mut bytes = Vec::new();
+            let mut at = 0;
             put_integer(0x20, 0x1f, value, &mut bytes);
             assert_eq!((integer(&bytes, &mut at, 0x1f), at), (Some(value), bytes.len()));
         }

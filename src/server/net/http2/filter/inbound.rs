@@ -157,7 +157,8 @@ impl Inbound {
 /// the entry point for the fuzz target in `fuzz/`.
 #[doc(hidden)]
 pub fn repair_authority(bytes: &mut [u8], piece: usize) -> usize {
-    let (mut inbound, mut repaired) = (Inbound::default(), Vec::<u8>::new());
+    let mut inbound = Inbound::default();
+    let mut repaired = Vec::<u8>::new();
     for piece in bytes.chunks(piece) {
         let mut rest = Vec::new();
         let in_place = inbound.pass(piece, &mut rest);
@@ -197,7 +198,8 @@ mod tests {
     fn ordinary_requests_are_not_copied() {
         let headers = frame(HEADERS, END_HEADERS, 1, b"\x83\x86\x44\x02/p\x41\x06host:1");
         let frames = [frame(4, 0, 0, &[]), headers, frame(DATA, 0, 1, b"a"), frame(DATA, END_STREAM, 1, b"")];
-        let (sent, mut rest) = (client(&frames), Vec::new());
+        let sent = client(&frames);
+        let mut rest = Vec::new();
         let mut inbound = Inbound::default();
         assert_eq!((inbound.pass(&sent, &mut rest), rest), (sent.len(), Vec::new()));
         check(&frames, &frames);
@@ -222,7 +224,8 @@ mod tests {
 
     #[test]
     fn an_invalid_block_ends_the_connection() {
-        let (begun, ping) = (frame(HEADERS, 0, 1, b"\x83"), frame(PING, 0, 0, &[0; 8]));
+        let begun = frame(HEADERS, 0, 1, b"\x83");
+        let ping = frame(PING, 0, 0, &[0; 8]);
         for sent in [
             [frame(HEADERS, END_HEADERS, 1, b"\x41"), ping.clone()],
             [frame(HEADERS, END_HEADERS, 1, b"\x41\x7f\xff\x7f"), ping.clone()],

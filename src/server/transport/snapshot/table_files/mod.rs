@@ -120,9 +120,10 @@ impl<E: Environment> Transport<E> {
     /// Sends the snapshot of `message` as table files, and returns the outcome. Returns `None` if no table files were
     /// prepared for it, so that the caller must send it as a single file.
     pub(super) async fn send_table_files(&self, message: &Message) -> Option<io::Result<()>> {
-        let (files, Body::Snapshot(snapshot)) = (self.table_files.get()?, &message.body) else { return None };
-        let (disk, dir) =
-            (self.env.disk(), snapshot_dir::outgoing(&files.home, message.to, snapshot.meta.last.index));
+        let files = self.table_files.get()?;
+        let Body::Snapshot(snapshot) = &message.body else { return None };
+        let disk = self.env.disk();
+        let dir = snapshot_dir::outgoing(&files.home, message.to, snapshot.meta.last.index);
         if let Ok(Some(dir)) = self.blocking(async move { Ok(disk.exists(&dir)?.then_some(dir)) }).await {
             return Some(send::send(self, files, message, dir).await);
         }
@@ -135,7 +136,9 @@ impl<E: Environment> Transport<E> {
     async fn read_parts(&self, mut body: transport::Body) -> Result<Vec<Bytes>, String> {
         // Small parts are joined, so that a body of many takes no more memory than one of few.
         const SMALL: usize = 16 << 10;
-        let (mut parts, mut small, mut length) = (Vec::new(), BytesMut::new(), 0);
+        let mut parts = Vec::new();
+        let mut small = BytesMut::new();
+        let mut length = 0;
         while let Some(part) = self.next_chunk(&mut body).await? {
             length += part.len();
             if length > BODY_BYTES_MAX {

@@ -64,8 +64,8 @@ impl<E: Environment> Transport<E> {
         let permit = Arc::clone(&files.requests).try_acquire_owned();
         let permit = permit.map_err(|_| failed("too many concurrent snapshot transfers"))?;
         let body = self.read_parts(body).await.map_err(bad)?;
-        let (transport, step) =
-            (Arc::clone(self), head.uri.path().strip_prefix(PATH).unwrap_or_default().to_owned());
+        let transport = Arc::clone(self);
+        let step = head.uri.path().strip_prefix(PATH).unwrap_or_default().to_owned();
         // This runs to completion even if the sender disconnects, so a complete snapshot is always reported.
         let serve = async move {
             let _permit = permit;
@@ -175,7 +175,8 @@ impl<D: Disk> Receiver<D> {
             );
             return Err((StatusCode::UNPROCESSABLE_ENTITY, text));
         }
-        let (env, checked) = (&transport.env, transport.env.elapsed());
+        let env = &transport.env;
+        let checked = transport.env.elapsed();
         let body = self.inbox.commit(snapshot.meta.last.index).map_err(not_saved)?;
         transport.note_snapshot_stored();
         env.observe(Observation::Synced(env.elapsed() - checked));

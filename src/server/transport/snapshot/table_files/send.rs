@@ -47,7 +47,8 @@ pub(super) async fn send<E: Environment>(
     dir: PathBuf,
 ) -> io::Result<()> {
     let peer = transport.target(message.to).ok_or_else(|| io::Error::other("unknown peer"))?;
-    let (url, pace) = (peer.url(), Pace::new());
+    let url = peer.url();
+    let pace = Pace::new();
     let mut sender =
         Sender { transport, files, peer: &peer, url, connection: None, pace, spare: Bytes::new() };
     let sent = sender.send(message, &dir).await;
@@ -70,13 +71,15 @@ struct Sender<'s, E: Environment> {
 
 impl<E: Environment> Sender<'_, E> {
     async fn send(&mut self, message: &Message, dir: &Path) -> io::Result<()> {
-        let (disk, listed) = (self.transport.env.disk(), dir.to_owned());
+        let disk = self.transport.env.disk();
+        let listed = dir.to_owned();
         let sizes = self.transport.blocking(async move { snapshot_inbox::list(&disk, &listed) }).await?;
         let bytes: u64 = sizes.values().sum();
         let patience = RESPONSE_TIMEOUT + Duration::from_secs(bytes >> 20);
         let there = self.post("offer", serde_json::to_vec(&sizes)?.into(), patience).await?;
         let there: Checksums = serde_json::from_slice(&there)?;
-        let (mut checksums, mut reused) = (Checksums::new(), 0);
+        let mut checksums = Checksums::new();
+        let mut reused = 0;
         for (name, size) in sizes.iter().filter(|(name, _)| there.contains_key(*name)) {
             // Drop the connection: checksumming may take longer than an idle connection stays open.
             self.connection = None;
@@ -115,7 +118,8 @@ impl<E: Environment> Sender<'_, E> {
         let (mut reader, mut piece) =
             reader.next(self.transport, self.pace.chunk_bytes(), Bytes::new()).await?;
         while !piece.is_empty() {
-            let (started, length) = (self.transport.env.elapsed(), piece.len());
+            let started = self.transport.env.elapsed();
+            let length = piece.len();
             let path = format!("piece/{name}/{}", reader.offset - length as u64);
             let reading =
                 reader.next(self.transport, self.pace.chunk_bytes(), std::mem::take(&mut self.spare));

@@ -261,8 +261,10 @@ impl<H: Host> Socket<H> {
     }
 
     fn put(&self, packet: Option<Packet>) {
-        let (net, mut connection) = (&self.net, lock(&self.connection));
-        let (from, to) = (connection.ends[self.side].address, connection.ends[1 - self.side].address);
+        let net = &self.net;
+        let mut connection = lock(&self.connection);
+        let from = connection.ends[self.side].address;
+        let to = connection.ends[1 - self.side].address;
         let link = net.link(from, to);
         if net.rng.chance((link.loss + link.late + link.twice + link.echoes) / 64 + connection.fragility) {
             self.interrupt(&mut connection);
@@ -280,7 +282,8 @@ impl<H: Host> Socket<H> {
         let sequence = end.read + end.incoming.len();
         end.incoming.push_back((false, packet));
         drop(connection);
-        let (sent, receiver) = (net.host.now(), self.other());
+        let sent = net.host.now();
+        let receiver = self.other();
         let delay = net.delay(link) + if net.rng.chance(link.loss) { RETRANSMIT_AFTER } else { 0 };
         net.arrive(sent, sent + delay, Box::new(move || receiver.advance(Some(sequence))));
     }
@@ -301,7 +304,8 @@ impl<H: Host> Socket<H> {
 
     fn leave_half_open(&self, connection: &mut Connection) {
         connection.half_open = true;
-        let (host, connection) = (&self.net.host, self.connection.clone());
+        let host = &self.net.host;
+        let connection = self.connection.clone();
         host.at(host.now() + KEEPALIVE_AFTER, Box::new(move || lock(&connection).probe()));
     }
 
@@ -358,7 +362,8 @@ impl<H: Host> Socket<H> {
         end.unread_bytes -= bytes - packet.data.len();
         if packet.head.is_none() && packet.data.is_empty() && !packet.last {
             end.incoming.pop_front();
-            (end.read, end.readable) = (end.read + 1, end.readable - 1);
+            end.read += 1;
+            end.readable -= 1;
         }
         let writer = &mut connection.ends[1 - self.side];
         if std::mem::take(&mut writer.blocked) {
@@ -380,7 +385,8 @@ impl<H: Host> Socket<H> {
                 return Poll::Ready(Ok(()));
             }
             self.net.probe.count("writer held back by a full window");
-            (end.blocked, end.waker) = (true, Some(context.waker().clone()));
+            end.blocked = true;
+            end.waker = Some(context.waker().clone());
             Poll::Pending
         })
         .await

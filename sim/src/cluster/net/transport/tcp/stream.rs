@@ -122,7 +122,8 @@ impl<H: Host> AsyncWrite for TcpStream<H> {
         let segment_bytes = net.segment_bytes(self.socket.remote());
         let mut connection = lock(connection);
         let receiver = &connection.ends[1 - side];
-        let (unread, is_broken) = (receiver.unread_bytes, receiver.closed || connection.half_open);
+        let unread = receiver.unread_bytes;
+        let is_broken = receiver.closed || connection.half_open;
         let end = &mut connection.ends[*side];
         let room = window.saturating_sub(unread + end.unsent.iter().flatten().map(Bytes::len).sum::<usize>());
         // As in TCP, a write may succeed after the other end has closed, so the caller can still read what arrived
@@ -132,10 +133,12 @@ impl<H: Host> AsyncWrite for TcpStream<H> {
         }
         if room == 0 {
             net.probe.count("writer held back by a full window");
-            (end.blocked, end.waker) = (true, Some(context.waker().clone()));
+            end.blocked = true;
+            end.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let (taken, was_idle) = (&bytes[..bytes.len().min(room)], end.unsent.is_empty());
+        let taken = &bytes[..bytes.len().min(room)];
+        let was_idle = end.unsent.is_empty();
         // Small writes share a segment, unless that is already being transmitted.
         let is_last_waiting = end.unsent.len() > 1;
         let last =

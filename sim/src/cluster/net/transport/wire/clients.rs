@@ -86,7 +86,8 @@ impl<H: Host> Channels<H> {
     /// Opens an HTTP/2 connection to the member. Returns `None` if that fails or the member has restarted, because the
     /// oracles attribute each response to the process that the call was meant for.
     async fn open(&self, name: Option<String>, window_bytes: u32) -> Option<Http2Connection> {
-        let (dialer, url) = (self.net.dialer_with_certificate(CLIENTS, name), Url::parse(&self.url()).ok()?);
+        let dialer = self.net.dialer_with_certificate(CLIENTS, name);
+        let url = Url::parse(&self.url()).ok()?;
         let connection = Http2Connection::open(&dialer, &url, window_bytes).await.ok()?;
         let process = self.net.lock().endpoints.get(&self.member)?.process;
         (process == self.process).then_some(connection)

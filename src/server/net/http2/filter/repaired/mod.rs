@@ -55,7 +55,8 @@ impl<T: AsyncRead + Unpin> Repaired<T> {
     /// Reads until the first bytes show whether the client speaks HTTP/2. The bytes are not consumed: the next read
     /// returns them.
     pub async fn is_http2(&mut self) -> io::Result<bool> {
-        let (mut seen, mut piece) = (Vec::new(), [0; PREFACE.len()]);
+        let mut seen = Vec::new();
+        let mut piece = [0; PREFACE.len()];
         while self.inbound.may_be_http2()
             && let read @ 1.. = self.read(&mut piece).await?
         {
@@ -70,8 +71,8 @@ impl<T: AsyncRead + Unpin> Repaired<T> {
     pub async fn first_request(&mut self) -> io::Result<()> {
         let mut piece = vec![0; 1024];
         loop {
-            let (mut frames, mut seen) =
-                (Frames::default(), self.ready.get(PREFACE.len()..).unwrap_or_default());
+            let mut frames = Frames::default();
+            let mut seen = self.ready.get(PREFACE.len()..).unwrap_or_default();
             if seen.len() > PAYLOAD_BYTES_MAX
                 || std::iter::from_fn(|| frames.next(&mut seen)).any(|frame| frame.kind == HEADERS)
             {

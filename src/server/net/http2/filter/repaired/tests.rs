@@ -197,7 +197,8 @@ async fn pings_are_counted_wherever_the_bytes_are_cut() {
         for length in 1..=sent.len() {
             let mut repaired = Repaired::new(&sent[..]);
             repaired.count_pings(Duration::from_secs(3600));
-            let (mut passed, mut piece) = (Vec::new(), vec![0; length]);
+            let mut passed = Vec::new();
+            let mut piece = vec![0; length];
             while let Ok(read @ 1..) = repaired.read(&mut piece).await {
                 passed.extend_from_slice(&piece[..read]);
             }
