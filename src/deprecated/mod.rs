@@ -25,6 +25,16 @@ use crate::{
 
 pub mod api;
 
+pub mod interchange {
+    /// An old name of [`crate::interchange::BackupStream`].
+    #[deprecated = "use `interchange::BackupStream`"]
+    pub type Sweep<V> = crate::interchange::BackupStream<V>;
+
+    /// An old name of [`crate::interchange::RestoreRows`].
+    #[deprecated = "use `interchange::RestoreRows`"]
+    pub type Reborn<'t, T> = crate::interchange::RestoreRows<'t, T>;
+}
+
 pub mod wal {
     kontiki_core::aliases! { Options = storage::wal::WalOptions; }
 }

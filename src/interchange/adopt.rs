@@ -4,7 +4,7 @@
 
 use std::{iter, path::Path};
 
-use super::{Reborn, bbolt::Database, check_version, examine};
+use super::{RestoreRows, bbolt::Database, check_version, examine};
 use crate::{
     auth::AuthStore,
     error::Fault,
@@ -45,7 +45,8 @@ pub fn adopt<D: Disk>(disk: &D, database: &Path, snapshot: &Snapshot, body: &Pat
     AuthStore::load(&database)?;
     Alarms::load(&database)?;
     let compacted = mvcc::compaction_revision(&database, SCHEDULED)?;
-    let rows = iter::once(Ok(v2.to_rows())).chain(Reborn::continued(&database, &members, &snapshot.meta)?);
+    let rows =
+        iter::once(Ok(v2.to_rows())).chain(RestoreRows::continued(&database, &members, &snapshot.meta)?);
     snapshot_body::keep_body(disk, body, rows.map(|batch| checked(batch?, compacted, &name)))
 }
 

@@ -27,7 +27,7 @@ const OPENING_BYTES: u64 = 3 * 4096;
 const RESERVED_BYTES_MAX: usize = 4 << 20;
 
 /// A view of the backend, with the precomputed first pages and length of the etcd database file made from it. Any
-/// number of backup streams ([`Sweep`]) can share one `Plan`.
+/// number of backup streams ([`BackupStream`]) can share one `Plan`.
 pub struct Plan<V> {
     view: V,
     opening: Bytes,
@@ -69,13 +69,13 @@ fn measure(tables: &impl Tables) -> Result<(Bytes, u64), Fault> {
 }
 
 /// A stream that produces an etcd database file from a view of the backend, chunk by chunk from start to end.
-pub struct Sweep<V> {
+pub struct BackupStream<V> {
     plan: Arc<Plan<V>>,
     pages: Box<Reader>,
     begun: bool,
 }
 
-impl<V: OneMoment> Sweep<V> {
+impl<V: OneMoment> BackupStream<V> {
     /// Creates a stream positioned at the start of the database file that `plan` describes.
     pub fn new(plan: Arc<Plan<V>>) -> Self {
         Self { plan, pages: Box::new(Reader::new()), begun: false }
@@ -281,7 +281,7 @@ mod tests {
         let plan = Arc::new(Plan::new(backend.snapshot().expect("no fault")).expect("no fault"));
         backend.clear().expect("memory has no faults");
         for bytes_max in [1, 5_000, 1 << 20, usize::MAX] {
-            let mut sweep = Sweep::new(plan.clone());
+            let mut sweep = BackupStream::new(plan.clone());
             let mut pieces = Vec::new();
             while let Some(piece) = sweep.next_piece(bytes_max).expect("no fault") {
                 pieces.extend_from_slice(&piece);

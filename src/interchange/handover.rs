@@ -6,7 +6,7 @@
 
 use std::{fmt, path::Path};
 
-use super::{ForEtcd, Reborn, bbolt::Database, check_version, replay, write_database};
+use super::{ForEtcd, RestoreRows, bbolt::Database, check_version, replay, write_database};
 use crate::{
     error::Fault,
     membership::{Configuration, Roster},
@@ -103,7 +103,7 @@ pub fn take_over<D: Disk, B: Backend>(
     disk.create_dir_all(&to.snap).map_err(fault)?;
     let backend = open(&to.backend)?;
     backend.write(v2.to_rows())?;
-    for batch in Reborn::continued(&database, &roster, &at)? {
+    for batch in RestoreRows::continued(&database, &roster, &at)? {
         backend.write(batch?)?;
     }
     backend.flush()?;

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::Reborn;
+use super::RestoreRows;
 use crate::{
     error::Fault,
     membership::{Configuration, Roster},
@@ -31,7 +31,7 @@ pub struct NewMember {
     pub founders: Roster,
     /// The id of the member being restored.
     pub me: NodeId,
-    /// The amount to add to the latest revision (`--bump-revision`); see [`Reborn::new`].
+    /// The amount to add to the latest revision (`--bump-revision`); see [`RestoreRows::new`].
     pub bump: u64,
 }
 
@@ -104,7 +104,7 @@ fn build<D: Disk, B: Backend>(
     // A backup file has no v2 store; a data directory does.
     let v2 = v2::Store::load(source, true)?.for_new_cluster(member.founders.members().count());
     backend.write(v2.to_rows())?;
-    for batch in Reborn::new(source, &member.founders, &start, member.bump)? {
+    for batch in RestoreRows::new(source, &member.founders, &start, member.bump)? {
         backend.write(batch?)?;
     }
     backend.flush()?;

@@ -6,14 +6,14 @@
 //! ```text
 //!   view of the backend  ── write_database ──▶ file (+ SHA-256) ── bbolt::Database ──▶ backend rows
 //!                                                                       │
-//!                          a new cluster's member ◀── make_member ◀── Reborn: without the old cluster
+//!                          a new cluster's member ◀── make_member ◀── RestoreRows: without the old cluster
 //! ```
 //!
 //! [`take_over`] (etcd to Kontiki) and [`hand_over`] (Kontiki to etcd) convert the whole data directory of a stopped
 //! member, which keeps its identity. [`inspect`] reports in advance what problems a takeover would run into. [`adopt`]
 //! converts the snapshot that an etcd leader sends to a member that is far behind.
 //!
-//! [`bbolt`] implements the file format. [`write_database`] and [`Reborn`] decide which rows to keep. [`make_member`]
+//! [`bbolt`] implements the file format. [`write_database`] and [`RestoreRows`] decide which rows to keep. [`make_member`]
 //! adds the rest of a data directory, a WAL and a `.snap` file, as etcd's `snapshot restore` does.
 //!
 //! Invariants: the keys of a bucket are ascending and unique; an input file may hold arbitrary bytes; a data directory
@@ -38,7 +38,7 @@ pub use adopt::adopt;
 pub(crate) use backup::append_checksum;
 pub use backup::{Checksum, Summary, check_version, checksum, has_checksum, summarize};
 pub(crate) use backup_rows::BackupRows;
-pub use backup_stream::{Plan, Sweep};
+pub use backup_stream::{BackupStream, Plan};
 pub use examine::{Finding, examine};
 pub(crate) use for_etcd::ForEtcd;
 #[allow(deprecated)]
@@ -46,9 +46,11 @@ pub use handover::{Handed, caught_up, hand_over, take_over};
 pub use inspect::{Inspection, inspect};
 pub(crate) use member::make_member_with;
 pub use member::{NewMember, make_member};
-pub use restore_rows::Reborn;
+pub use restore_rows::RestoreRows;
 #[doc(hidden)]
 pub use takeover::Takeover;
+
+pub use crate::deprecated::interchange::*;
 
 use std::io;
 

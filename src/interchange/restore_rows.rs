@@ -17,7 +17,7 @@ use crate::{
 
 /// An iterator over the write batches that restore a backup or an etcd database into an empty backend. Write them in
 /// order; only the last batch sets the applied index.
-pub struct Reborn<'t, T: Tables> {
+pub struct RestoreRows<'t, T: Tables> {
     rows: Rows<'t, T>,
     initial_members: &'t Roster,
     at: &'t SnapshotMeta,
@@ -31,7 +31,7 @@ pub struct Reborn<'t, T: Tables> {
     ended: bool,
 }
 
-impl<'t, T: Tables> Reborn<'t, T> {
+impl<'t, T: Tables> RestoreRows<'t, T> {
     /// Returns the batches that restore the backup `source` for a new cluster of `initial_members`, whose log begins
     /// after `at`. A nonzero `bump` is added to the latest revision, and all earlier revisions are marked compacted, so
     /// that clients notice that data they have seen may be gone.
@@ -109,7 +109,7 @@ impl<'t, T: Tables> Reborn<'t, T> {
     }
 }
 
-impl<T: Tables> Iterator for Reborn<'_, T> {
+impl<T: Tables> Iterator for RestoreRows<'_, T> {
     type Item = Result<Batch, Fault>;
 
     fn next(&mut self) -> Option<Self::Item> {

@@ -13,7 +13,7 @@ use crate::{
     cluster::world::World,
     drivers::host::{Host, Process},
     history::Reply,
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// The numbers that identify the two bank clients in traces and the history.
@@ -26,7 +26,7 @@ pub(crate) struct Bank<H: Host>(World<H>);
 
 impl<H: Host> Workload<H> for Bank<H> {
     fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
-        world.has(Extra::Bank).then_some(())?;
+        world.has(ScenarioOption::Bank).then_some(())?;
         for number in CLIENTS {
             let world = world.clone();
             let until = plan.calm_from;

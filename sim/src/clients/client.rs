@@ -25,7 +25,7 @@ use crate::{
         lock::lock,
         units::{Address, CLIENTS, Micros},
     },
-    check::{Excuse, api::refusals},
+    check::{Exemption, api::refusals},
     cluster::{
         moments::Output,
         net::RETRANSMIT_EVERY,
@@ -499,8 +499,8 @@ impl<H: Host> Client<H> {
     /// Runs the API oracle on a response at the moment it leaves `member`, and fails the run on a violation.
     fn judge(&self, member: Address, visit: Option<Visit<H>>, call: &Call, answer: Result<&Reply, &Status>) {
         let world = &self.world;
-        let Some(visit) = visit else { return Excuse::EndedProcess.count() };
-        let Some(served) = visit.so_far(world, Some(call)) else { return Excuse::EndedProcess.count() };
+        let Some(visit) = visit else { return Exemption::EndedProcess.count() };
+        let Some(served) = visit.so_far(world, Some(call)) else { return Exemption::EndedProcess.count() };
         let is_go_client = self.metadata == GO_CLIENT;
         let redirect = redirects::wrong(call, is_go_client, &served, visit.time_at_member(), answer.err());
         world.fail_if(

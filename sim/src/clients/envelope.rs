@@ -1,5 +1,5 @@
 //! Sends a client's credentials in the alternative forms that a member accepts, such as `authorization: Bearer`, or
-//! beside credentials that it must ignore. Clients use these forms in runs with [`Extra::EveryOption`].
+//! beside credentials that it must ignore. Clients use these forms in runs with [`ScenarioOption::EveryOption`].
 //!
 //! The history records the user whom the request must be attributed to, so the authorization oracles check each form.
 
@@ -9,7 +9,7 @@ use super::client::{Client, ROOT};
 use crate::{
     base::rng::mix,
     drivers::host::{Host, Proof, with_proof},
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 const GATEWAY: (&str, &str) = ("grpcgateway-accept", "*/*");
@@ -18,7 +18,7 @@ impl<H: Host> Client<H> {
     /// Sometimes builds an empty gRPC request with an alternative form of credentials, which the member must treat as
     /// equivalent to `proof`. Returns `None` if the usual form is to be sent.
     pub(super) fn unusual_envelope(&self, proof: Option<&Proof>) -> Option<Request<()>> {
-        if !self.world.has(Extra::EveryOption) || !self.world.knobs.auth {
+        if !self.world.has(ScenarioOption::EveryOption) || !self.world.knobs.auth {
             return None;
         }
         let root = Proof::Certificate(ROOT.to_owned());

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     base::rng::Rng,
     drivers::host::{Host, Process},
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// The client number of root in the prologue. Its other users have the next numbers, and the plan's clients lower ones.
@@ -28,7 +28,7 @@ pub(crate) struct PlannedClients;
 
 impl<H: Host> Workload<H> for PlannedClients {
     fn start(&Setup { world, plan, ref passwords, ref shared, .. }: &Setup<'_, H>) -> Option<Self> {
-        let metadata = if world.has(Extra::GoClients) { GO_CLIENT } else { &[] };
+        let metadata = if world.has(ScenarioOption::GoClients) { GO_CLIENT } else { &[] };
         for (steps, number) in plan.clients.iter().zip(1..) {
             let client = Client::new(world.clone(), number, plan.knobs.patience)
                 .knowing(passwords.clone())

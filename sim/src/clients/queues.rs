@@ -20,7 +20,7 @@ use crate::{
     cluster::world::World,
     drivers::host::Host,
     history::{Outcome, Reply},
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// The request timeout of the lock check. It is shorter than the time that a call may take in the liveness phase, so
@@ -77,7 +77,7 @@ pub(crate) async fn examine<H: Host>(world: &World<H>, seed: u64, serve: &[Addre
             leases.push(granted.id);
         }
     }
-    let second = world.has(Extra::Retries).then(|| *rng.pick(serve));
+    let second = world.has(ScenarioOption::Retries).then(|| *rng.pick(serve));
     // A name that no step of a plan has.
     let queue = Queue { world, name: turn_name(rng.chance(500_000), u8::MAX), client, rng, member, second };
     if let [holder, waiter] = leases[..] {
@@ -94,7 +94,7 @@ struct Queue<'a, H: Host> {
     client: Client<H>,
     rng: Rng,
     member: Address,
-    /// The member on which the cancelling waiter repeats its call, in runs with `Extra::Retries`.
+    /// The member on which the cancelling waiter repeats its call, in runs with `ScenarioOption::Retries`.
     second: Option<Address>,
     name: Bytes,
 }

@@ -9,7 +9,7 @@ use kontiki::error::Refusal;
 use tonic::Status;
 
 use crate::{
-    check::{Excuse, api::answers::Served, kv::request::txn_is_serializable},
+    check::{Exemption, api::answers::Served, kv::request::txn_is_serializable},
     history::{Call, Outcome},
 };
 
@@ -42,7 +42,7 @@ pub(super) fn wrong(
         if !is_go_client {
             return Some(format!("has redirected a {name} of a client that would not retry it"));
         }
-        if needs_no_leader(call) && !Excuse::BehindItsRelay.applies(served.may_be_relayed) {
+        if needs_no_leader(call) && !Exemption::BehindItsRelay.applies(served.may_be_relayed) {
             return Some(format!("has redirected a {name} that needs no leader"));
         }
         return (held < HOLD_MIN).then(|| format!("has held a {name} for only {held:?}"));
@@ -52,6 +52,6 @@ pub(super) fn wrong(
     let has_timed_out =
         [Refusal::Timeout, Refusal::DeadlineExceeded].iter().any(|late| message == late.to_string());
     let is_due = is_redirectable && is_cut_off && has_timed_out;
-    (is_due && !Excuse::RelayedCall.applies(served.may_be_relayed))
+    (is_due && !Exemption::RelayedCall.applies(served.may_be_relayed))
         .then(|| format!("had no leader, and has let a {name} of the Go client time out"))
 }

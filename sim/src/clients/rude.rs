@@ -1,4 +1,4 @@
-//! The misbehaviour of the plan's clients in runs with `Extra::Rude`. They replay old requests, abandon calls at random
+//! The misbehaviour of the plan's clients in runs with `ScenarioOption::Rude`. They replay old requests, abandon calls at random
 //! moments, reuse ids and names that were just in use, and use lock keys and auth tokens that they no longer hold.
 //! [`super::manners`] sets the rates.
 

@@ -34,7 +34,7 @@ use crate::{
     cluster::world::World,
     drivers::host::{Host, Process},
     history::{self, Call, Held, HeldKind, Outcome, Reply},
-    plan::{Extra, SessionsStep, TurnStep},
+    plan::{ScenarioOption, SessionsStep, TurnStep},
 };
 
 /// The probability, per million, of abandoning a call that waits for a lock or an election.
@@ -122,7 +122,7 @@ pub(crate) async fn queue_for<H: Host>(
     let is_noted = |call: &Call| client.world.record(|history| history.ops.iter().any(|op| op.call == *call));
     let create = put_once(&key, value.clone(), lease);
     // A stalled member repeats the call at its relay target.
-    let again = again || is_noted(&create) || client.world.has(Extra::Relay);
+    let again = again || is_noted(&create) || client.world.has(ScenarioOption::Relay);
     client.note_done_for(member, create);
     if again && !is_noted(&rewrite(&key)) {
         client.note_done_for(member, rewrite(&key));

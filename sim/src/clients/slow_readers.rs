@@ -1,4 +1,4 @@
-//! Puts readers where a member least expects them, in runs with [`Extra::SlowReaders`]. The usual oracles check what
+//! Puts readers where a member least expects them, in runs with [`ScenarioOption::SlowReaders`]. The usual oracles check what
 //! they get.
 //!
 //! - Any client may take a response piece by piece, and wait for a compaction or a snapshot in between. A member reads
@@ -29,7 +29,7 @@ use crate::{
     cluster::world::{Occasion, SimHandle, World},
     drivers::host::{Host, Process},
     history::Call,
-    plan::{Extra, Moment},
+    plan::{Moment, ScenarioOption},
 };
 
 const CLIENT: u32 = 860;
@@ -52,7 +52,7 @@ pub(super) fn maybe_slowed<H: Host>(
 ) -> Api<SimHandle<H>> {
     let world = &client.world;
     let may_be_large = matches!(call, Call::Range(_) | Call::Txn(_) | Call::DeleteRange(_));
-    if !may_be_large || !world.has(Extra::SlowReaders) || world.fault_phase_left() == 0 {
+    if !may_be_large || !world.has(ScenarioOption::SlowReaders) || world.fault_phase_left() == 0 {
         return api;
     }
     let rng = Rng::of(world.host.now() ^ u64::from(client.number), "slow reader");
@@ -104,7 +104,7 @@ pub(crate) struct SlowReaders<H: Host> {
 
 impl<H: Host> Workload<H> for SlowReaders<H> {
     fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
-        if !world.has(Extra::SlowReaders) {
+        if !world.has(ScenarioOption::SlowReaders) {
             return None;
         }
         let rng = Rng::of(plan.seed, "slow readers");

@@ -32,7 +32,7 @@ use crate::{
         reach::{Options, Rpc},
     },
     history::v2::{V2Op, V2Response},
-    plan::{Extra, Fault, Plan},
+    plan::{Fault, Plan, ScenarioOption},
 };
 
 /// The v2 directory that contains all nodes of this workload.
@@ -51,15 +51,16 @@ const TIMEOUT: Micros = 3_000_000;
 /// The interval between reads of the v2 store in the liveness phase. After `READ_FOR`, the store is emptied.
 const READ_EVERY: Micros = 500_000;
 const READ_FOR: Micros = 15_000_000;
-/// The factor by which the clients' pauses and `READ_FOR` are shortened in a run with [`Extra::V2`].
+/// The factor by which the clients' pauses and `READ_FOR` are shortened in a run with [`ScenarioOption::V2`].
 const SPEEDUP: Micros = 12;
-/// How long after the fault phase the v2 history is checked in a run with `Extra::V2`, which ends early.
+/// How long after the fault phase the v2 history is checked in a run with `ScenarioOption::V2`, which ends early.
 const CHECKED_AFTER: Micros = 6_000_000;
 
 /// Returns whether the run of `seed` has v2 clients. Runs without them show that an unused v2 store stays idle.
 pub(crate) fn are_in<H: Host>(world: &World<H>, seed: u64) -> bool {
-    world.has(Extra::V2)
-        || !world.has(Extra::EarlyEnd) && (seed % 7 == 3 || world.has(Extra::EveryOption) && seed % 3 == 2)
+    world.has(ScenarioOption::V2)
+        || !world.has(ScenarioOption::EarlyEnd)
+            && (seed % 7 == 3 || world.has(ScenarioOption::EveryOption) && seed % 3 == 2)
 }
 
 /// The workload of the v2 API. The second field is the time until which a run that ends early must wait for the v2
@@ -70,7 +71,7 @@ impl<H: Host> Workload<H> for V2Clients<H> {
     fn start(&Setup { world, plan, settled_at, .. }: &Setup<'_, H>) -> Option<Self> {
         are_in(world, plan.seed).then_some(())?;
         let early = plan.calm_from + CHECKED_AFTER;
-        let end = if world.has(Extra::V2) { early } else { settled_at };
+        let end = if world.has(ScenarioOption::V2) { early } else { settled_at };
         world.host.spawn(Process::WORLD, Box::pin(run(world.clone(), plan.clone(), end)));
         Some(Self(world.clone(), early))
     }
@@ -87,11 +88,11 @@ async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
         Fault::WallJump { by_ms, .. } => by_ms.max(0),
         _ => 0,
     });
-    let speedup = if world.has(Extra::V2) { SPEEDUP } else { 1 };
+    let speedup = if world.has(ScenarioOption::V2) { SPEEDUP } else { 1 };
     let clients = Clients { world, plan: &plan, speedup, ahead_ms: jumps.sum(), ops: Arc::default() };
     let work = async {
         join_all((0..CLIENTS).map(|number| clients.work(number))).await;
-        if clients.world.has(Extra::V2) {
+        if clients.world.has(ScenarioOption::V2) {
             clients.wake_watchers().await;
         }
         clients.read_and_empty().await;
@@ -109,7 +110,7 @@ async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
 struct Clients<'a, H: Host> {
     world: World<H>,
     plan: &'a Plan,
-    /// The divisor for the clients' pauses: [`SPEEDUP`] in a run with `Extra::V2`, otherwise 1.
+    /// The divisor for the clients' pauses: [`SPEEDUP`] in a run with `ScenarioOption::V2`, otherwise 1.
     speedup: Micros,
     /// An upper bound, in milliseconds, on how far the plan's clock jumps can set a member's wall clock ahead.
     ahead_ms: i64,
@@ -126,10 +127,10 @@ impl<H: Host> Clients<'_, H> {
                 return;
             }
             let mut request = self.draw(&rng, format!("{number}.{step}"), last.as_ref());
-            if self.world.has(Extra::EveryOption) && rng.chance(500_000) {
+            if self.world.has(ScenarioOption::EveryOption) && rng.chance(500_000) {
                 self.vary(&rng, &mut request, format!("{number}.{step}"));
             }
-            if self.world.has(Extra::Revisits) && rng.chance(50_000) {
+            if self.world.has(ScenarioOption::Revisits) && rng.chance(50_000) {
                 self.revisit(number, &rng).await;
             }
             last = self.call(number, &rng, request).await.and_then(Result::ok).or(last);
@@ -233,7 +234,7 @@ impl<H: Host> Clients<'_, H> {
     async fn read_stored_events(&self) {
         let world = &self.world;
         let mut since = 1;
-        while world.has(Extra::EveryOption) {
+        while world.has(ScenarioOption::EveryOption) {
             world.host.sleep(READ_EVERY).await;
             let index_of = |member| Some((world.handle(member)?.v2_header().etcd_index, member));
             let newest = world.addresses().into_iter().filter_map(index_of).max();
@@ -305,7 +306,7 @@ impl<H: Host> Clients<'_, H> {
         let rng = Rng::of(self.plan.seed, "v2 reader");
         let mut read = Request::new(Method::Get, TOP);
         read.recursive = true;
-        read.hidden = self.world.has(Extra::EveryOption);
+        read.hidden = self.world.has(ScenarioOption::EveryOption);
         while self.world.host.now() < self.plan.calm_from + READ_FOR / self.speedup {
             for quorum in [true, false] {
                 read.quorum = quorum;

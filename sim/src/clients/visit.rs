@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::{
     base::units::{Address, Micros},
     check::{
-        Excuse,
+        Exemption,
         api::answers::{Served, State, is_linearizable},
     },
     cluster::{
@@ -96,7 +96,8 @@ impl<H: Host> Visit<H> {
         served.may_be_relayed = world.net.has_relayed(self.member, self.arrived);
         // A member that stops closes the channel.
         served.leader_changed = self.leader.has_changed().unwrap_or(true);
-        if Excuse::LostDisk.applies(world.may_fork() && served.committed > served.before.header.revision.0) {
+        if Exemption::LostDisk.applies(world.may_fork() && served.committed > served.before.header.revision.0)
+        {
             served.committed = 0;
         }
         // A restored cluster may have compactions from before the restore, which this simulated cluster has not

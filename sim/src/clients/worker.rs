@@ -31,8 +31,8 @@ use crate::{
     drivers::host::{Host, Process},
     history::{Call, Outcome, Reply},
     plan::{
-        Action, AuthStep, CompareStep, Extra, OpStep, Plan, PutStep, RangeStep, Rev, Span, Step, StreamStep,
-        TxnStep, WatchStep,
+        Action, AuthStep, CompareStep, OpStep, Plan, PutStep, RangeStep, Rev, ScenarioOption, Span, Step,
+        StreamStep, TxnStep, WatchStep,
     },
 };
 
@@ -99,7 +99,8 @@ impl<H: Host> Worker<H> {
     pub fn new(world: World<H>, client: Client<H>, plan: &Plan, shared: Arc<Shared>) -> Self {
         let rng = Rng::of(plan.seed, &format!("client {}", client.number));
         let member = world.anywhere(&rng).expect("a cluster has members when its clients begin");
-        let manners = if world.has(Extra::Rude) { Manners::of(plan.seed) } else { Manners::default() };
+        let manners =
+            if world.has(ScenarioOption::Rude) { Manners::of(plan.seed) } else { Manners::default() };
         let seen = world.first_revision();
         Self { world, client, rng, member, seen, written: 0, shared, manners, until: plan.calm_from }
     }
@@ -203,7 +204,7 @@ impl<H: Host> Worker<H> {
 
     /// With probability `rate` per million, starts `call` in the background, abandons it and switches to another
     /// member, up to `ABANDONED_MAX` times. The caller then sends the same call as the retry. Does nothing without
-    /// [`Extra::Retries`].
+    /// [`ScenarioOption::Retries`].
     ///
     /// The first member does not notice the cancellation at once, as when it is frozen or behind a load balancer. So
     /// the abandoned call may arrive before or after its retry, and may finish long after the retry has returned.
@@ -212,7 +213,7 @@ impl<H: Host> Worker<H> {
         F: Future<Output: Send> + Send + 'static,
     {
         for _ in 0..ABANDONED_MAX {
-            if !self.world.has(Extra::Retries) || !self.rng.chance(rate) {
+            if !self.world.has(ScenarioOption::Retries) || !self.rng.chance(rate) {
                 return;
             }
             self.world.probe.count("call abandoned and repeated");

@@ -18,7 +18,7 @@ pub(crate) struct Setup<'a, H: Host> {
     pub quotas: Option<Arc<Quotas<H>>>,
     /// The end of the grace period after the faults. From then on, each call has to succeed.
     pub settled_at: Micros,
-    /// The earliest time at which the run ends, unless it has `Extra::EarlyEnd`.
+    /// The earliest time at which the run ends, unless it has `ScenarioOption::EarlyEnd`.
     pub ends_at: Micros,
 }
 

@@ -24,7 +24,7 @@ use super::{
 use crate::{
     base::{fiber::atomically, lock::lock, units::Micros},
     check::{
-        Excuse,
+        Exemption,
         promises::{Broken, DurableLog, Kept, Promises, Request, Started},
     },
     history::{self, Call, Configuration, LogFact, Reply},
@@ -177,7 +177,7 @@ impl Observer {
 
     /// Turns off all invariant checks for the rest of the run. From then on, [`Self::broken`] reports `oracle/blind`.
     pub fn disable_checks(&self) {
-        Excuse::UnobservedWorld.count();
+        Exemption::UnobservedWorld.count();
         lock(&self.0).broken = Some("oracle/blind: promises are not judged in this world".into());
     }
 

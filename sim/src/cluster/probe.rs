@@ -19,7 +19,7 @@ use crate::{
         lock::lock,
         units::{Address, Micros},
     },
-    check::Excuse,
+    check::Exemption,
     drivers::holds::Hold,
     history::Outcome,
 };
@@ -208,10 +208,10 @@ impl Probe {
         self.lock().counts.clone()
     }
 
-    /// Returns the event counts at the end of a run, together with how often each oracle exemption (`Excuse`) was used.
+    /// Returns the event counts at the end of a run, together with how often each oracle exemption (`Exemption`) was used.
     /// Resets this thread's exemption counts.
     pub(crate) fn counts_with_excuses(&self) -> BTreeMap<&'static str, u64> {
-        let excuses = Excuse::take_counts().into_iter().map(|(excuse, count)| (excuse.key(), count));
+        let excuses = Exemption::take_counts().into_iter().map(|(excuse, count)| (excuse.key(), count));
         self.counts().into_iter().chain(excuses).collect()
     }
 

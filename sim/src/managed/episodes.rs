@@ -16,7 +16,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, address_of},
     },
-    check::Excuse,
+    check::Exemption,
     cluster::world::End,
     drivers::host::{Host, Process},
 };
@@ -215,7 +215,7 @@ impl Operator {
         let old: Vec<Address> = pods.into_iter().filter(|pod| self.pods.has_file(*pod, "member")).collect();
         for pod in &old {
             self.pods.probe.count("pod forced in error");
-            Excuse::UnreachedPeers.count();
+            Exemption::UnreachedPeers.count();
             self.pods.force_new_cluster(*pod).expect("the disk works between episodes");
         }
         // A pod whose data were moved aside keeps the request until it has joined.
@@ -301,7 +301,7 @@ impl Operator {
             |pod: &Address| (1..=self.pods.listed(*pod).unwrap_or(0)).all(|other| lost.contains(&other));
         if lost.iter().any(all_lost) {
             self.pods.probe.count("all on a list lose their volumes");
-            Excuse::NoFaultsForPods.applies(self.faulty);
+            Exemption::NoFaultsForPods.applies(self.faulty);
             self.faulty = false;
         }
         self.begin("lose a minority of the volumes", format!("{lost:?}"));

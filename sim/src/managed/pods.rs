@@ -35,7 +35,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, PEER_PORT, address_of, peer_url},
     },
-    check::Excuse,
+    check::Exemption,
     cluster::{
         backend::SimBackend,
         clock::{SimClock, TRUE_RATE},
@@ -476,7 +476,7 @@ impl Pods {
                 }
             })
             .await;
-            Excuse::LockedNode.applies(internals::audit_node(&handle).await == Ok(false));
+            Exemption::LockedNode.applies(internals::audit_node(&handle).await == Ok(false));
             self.host.sleep(rng.log_between(SECOND / 10, 30 * SECOND)).await;
         }
     }

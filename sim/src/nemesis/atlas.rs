@@ -4,7 +4,7 @@
 use super::Nemesis;
 use crate::{
     base::{lock::lock, units::Address},
-    check::Excuse,
+    check::Exemption,
     drivers::host::Host,
 };
 
@@ -14,7 +14,7 @@ impl<H: Host> Nemesis<H> {
     pub(super) fn may_lose(&self, member: Address) -> bool {
         let is_spare =
             self.views_without(member).iter().all(|voters| self.has_majority_without(member, voters));
-        !Excuse::KeepMajority.applies(!is_spare)
+        !Exemption::KeepMajority.applies(!is_spare)
     }
 
     /// Returns the voter sets that the intact members other than `member` use now, or will use after replaying their
@@ -49,7 +49,7 @@ impl<H: Host> Nemesis<H> {
             left.retain(|voter| *voter != member);
             left.iter().filter(|voter| self.is_sound(**voter)).count() * 2 > left.len()
         });
-        !Excuse::KeepMajority.applies(!is_spare)
+        !Exemption::KeepMajority.applies(!is_spare)
     }
 
     /// Returns whether `member` counts toward an intact majority: it has been admitted, is running on an undamaged

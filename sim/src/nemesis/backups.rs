@@ -16,14 +16,14 @@ use tokio::sync::oneshot;
 use super::{CALL_TIMEOUT, Nemesis};
 use crate::{
     base::units::{Address, Micros},
-    check::{Excuse, api::alarms::disarm_request, backup},
+    check::{Exemption, api::alarms::disarm_request, backup},
     clients::{
         api::fetch_backup,
         client::{Client, ROOT},
     },
     cluster::{truth::quota_rows, world::World},
     drivers::host::{Host, Process},
-    history::{Call, Op, Outcome, Reply},
+    history::{self, Call, Op, Outcome, Reply},
 };
 
 /// The addresses that are assigned, in rotation, to the members of clusters restored from backups.
@@ -40,7 +40,7 @@ fn everything() -> pb::RangeRequest {
 /// Adds a read to the history of `world` that began at `start`, and has returned the `state` of a backup just now.
 fn record_backup_read<H: Host>(
     world: &World<H>,
-    start: Time,
+    start: history::Micros,
     range: pb::RangeRequest,
     state: pb::RangeResponse,
 ) {
@@ -71,7 +71,7 @@ impl<H: Host> Nemesis<H> {
         let seen = before.header.unwrap_or_default();
         let start = world.time();
         let Some(file) = self.save(member, process, pause).await else {
-            return Excuse::BackupInterrupted.count();
+            return Exemption::BackupInterrupted.count();
         };
         let restored = self.restored.fetch_add(1, Relaxed);
         let address = RESTORED_AT.start + restored % RESTORED_AT.len() as Address;
@@ -106,7 +106,7 @@ impl<H: Host> Nemesis<H> {
         judge::judged!("backup/serves");
         match (leases, state, written) {
             (Some(_), Some(_), Some(_)) if has_lost_keys => {
-                Excuse::BackupLeaseEnded.count();
+                Exemption::BackupLeaseEnded.count();
             }
             (Some(Reply::LeaseLeases(leases)), Some(Reply::Range(mut state)), Some(_)) => {
                 world.probe.count("backup restored");

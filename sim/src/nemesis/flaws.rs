@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::{Nemesis, rot};
 use crate::{
     base::units::{Address, Micros},
-    check::Excuse,
+    check::Exemption,
     cluster::{flaw::Flaw, world::End},
     drivers::host::Host,
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 impl<H: Host> Nemesis<H> {
@@ -23,17 +23,19 @@ impl<H: Host> Nemesis<H> {
         let damage = rot::rot(file, offset, mask);
         let flaw = match (offset >> 16) % 8 {
             3 => return self.lose_state_hash(member, down).await,
-            4 | 5 if is_checked => {
-                Some(Flaw::WrongRow(if world.has(Extra::VariedFaults) { self.rng.bits() } else { 0 }))
-            }
+            4 | 5 if is_checked => Some(Flaw::WrongRow(if world.has(ScenarioOption::VariedFaults) {
+                self.rng.bits()
+            } else {
+                0
+            })),
             6 if is_checked => Some(Flaw::BadBlock),
             7 if is_checked => None,
             kind => {
-                Excuse::RareChecks.applies(kind > 3);
+                Exemption::RareChecks.applies(kind > 3);
                 return self.damage(member, damage, down).await;
             }
         };
-        if Excuse::AlreadyDamaged.applies(world.excused().contains(&member))
+        if Exemption::AlreadyDamaged.applies(world.excused().contains(&member))
             || world.handle(member).is_none()
             || !self.may_lose(member)
         {

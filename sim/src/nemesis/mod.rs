@@ -47,7 +47,7 @@ use crate::{
     },
     drivers::host::{Host, Process},
     history::Op,
-    plan::{Extra, Fault, Moment, Plan, Who, link::Link},
+    plan::{Fault, Moment, Plan, ScenarioOption, Who, link::Link},
 };
 
 /// How long after the end of the fault phase simulated operators keep working on a change that they have begun.
@@ -107,19 +107,19 @@ impl<H: Host> Nemesis<H> {
 
     /// Schedules all faults of `plan`, and those of the run's scenario options, as background tasks.
     pub fn unleash(&self, plan: &Plan) {
-        if self.world.has(Extra::Aftershocks) {
+        if self.world.has(ScenarioOption::Aftershocks) {
             self.world.begin_aftershocks(Rng::of(plan.seed, "aftershocks"), plan.calm_from);
         }
-        if self.world.has(Extra::Takeovers) {
+        if self.world.has(ScenarioOption::Takeovers) {
             self.plan_takeovers(plan);
         }
-        if self.world.has(Extra::LostResponses) {
+        if self.world.has(ScenarioOption::LostResponses) {
             self.plan_lost_responses(plan);
         }
-        if self.world.has(Extra::NameServerFaults) {
+        if self.world.has(ScenarioOption::NameServerFaults) {
             self.plan_name_server_faults(plan);
         }
-        if self.world.has(Extra::EtcdSnapshots) && !self.world.has(Extra::Transport) {
+        if self.world.has(ScenarioOption::EtcdSnapshots) && !self.world.has(ScenarioOption::Transport) {
             self.world.net.send_etcd_snapshots(true);
         }
         for fault in &plan.faults {
@@ -392,7 +392,7 @@ impl<H: Host> Nemesis<H> {
             if world.host.now() >= self.calm_from || !world.living().contains(&member) {
                 return;
             }
-            let loses_power = world.has(Extra::VariedFaults) && self.rng.chance(400_000);
+            let loses_power = world.has(ScenarioOption::VariedFaults) && self.rng.chance(400_000);
             world.crash(member, if loses_power { End::Power } else { End::Kill });
             clock.jump_wall(began as i64 - clock.unix_millis() as i64);
             world.start(member);

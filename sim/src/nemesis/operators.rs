@@ -14,7 +14,7 @@ use crate::{
         lock::lock,
         units::{Address, Micros, peer_url},
     },
-    check::Excuse,
+    check::Exemption,
     cluster::{
         probe::Event,
         world::{End, name},
@@ -59,7 +59,7 @@ impl<H: Host> Nemesis<H> {
         {
             let mut changing = self.changing();
             if self.world.knobs.one_operator && !changing.is_empty() || !changing.insert(member) {
-                return Excuse::OneOperator.count();
+                return Exemption::OneOperator.count();
             }
         }
         change.await;
@@ -207,15 +207,15 @@ impl<H: Host> Nemesis<H> {
         // Two members without disks at once may be a majority, and then nobody is left to object.
         let first = !self.world.lacks_a_disk();
         if up
-            || Excuse::UnknownToPeers.applies(!known || !asks)
-            || Excuse::KeepMajority.applies(!first)
+            || Exemption::UnknownToPeers.applies(!known || !asks)
+            || Exemption::KeepMajority.applies(!first)
             || !self.rng.chance(200_000)
         {
             return;
         }
         // This could not be distinguished from a fresh cluster whose other members start later.
         if self.world.could_found_anew(member) {
-            return Excuse::UnknownToPeers.count();
+            return Exemption::UnknownToPeers.count();
         }
         self.world.probe.count("founder started without its disk");
         self.world.probe.event(|| Event::Fault { member, text: "started without its disk".into() });
@@ -247,7 +247,7 @@ impl<H: Host> Nemesis<H> {
     async fn promote(&self, member: Address, id: NodeId) {
         if self.world.excused().contains(&member) {
             // The learner's disk is damaged, which may not have shown yet.
-            return Excuse::AlreadyDamaged.count();
+            return Exemption::AlreadyDamaged.count();
         }
         self.world.moments.come(Moment::Asked, member);
         lock(&self.promoting).insert(id);
@@ -262,7 +262,7 @@ impl<H: Host> Nemesis<H> {
 
     pub(super) async fn replace(&self, member: Address, learner: bool, down: Micros) {
         let Some(id) = self.world.id(member) else { return };
-        if !self.may_lose(member) || Excuse::KeepMajority.applies(self.world.living().len() < 3) {
+        if !self.may_lose(member) || Exemption::KeepMajority.applies(self.world.living().len() < 3) {
             return;
         }
         self.world.crash(member, End::Power);

@@ -10,7 +10,7 @@ use kontiki::server::api::MemberApi as _;
 use super::Nemesis;
 use crate::{
     base::units::{Address, Micros},
-    check::Excuse,
+    check::Exemption,
     cluster::{probe::Event, world::End},
     drivers::host::Host,
     history::{Fact, LogFact},
@@ -109,7 +109,7 @@ impl<H: Host> Nemesis<H> {
         let world = &self.world;
         world.note_caught_up(member);
         // Only a leader that got the member's acknowledgements can tell it what it has lost.
-        if Excuse::UnnoticedLoss.applies(!leader_knows) {
+        if Exemption::UnnoticedLoss.applies(!leader_knows) {
             return;
         }
         judged!("repair/unnoticed");

@@ -27,7 +27,7 @@ use kontiki::storage::{MemDisk, SECTOR};
 use super::{Nemesis, OPERATOR_MAX};
 use crate::{
     base::units::{Address, Micros},
-    check::Excuse,
+    check::Exemption,
     cluster::world::{End, World},
     drivers::host::Host,
 };
@@ -136,7 +136,7 @@ fn damageable(disk: &MemDisk, files: &[PathBuf]) -> Vec<Place> {
         let bytes = disk.contents(tail).unwrap_or_default();
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1);
         let vouched = disk.vouched(tail).unwrap_or(0);
-        Excuse::KeepWalEnd.applies(vouched < used);
+        Exemption::KeepWalEnd.applies(vouched < used);
         places.push(Place { path: tail.to_path_buf(), bytes: 0..vouched, part: Part::Log });
         let free = used + TRAILING_ZEROS_MAX..bytes.len() as u64;
         places.push(Place { path: tail.to_path_buf(), bytes: free, part: Part::Free });
@@ -221,7 +221,7 @@ impl<H: Host> Nemesis<H> {
     /// recovery. Skipped if the member is already damaged, or the cluster can't do without its data.
     pub(super) async fn damage(&self, member: Address, damage: Damage, down: Micros) {
         let world = &self.world;
-        if Excuse::AlreadyDamaged.applies(world.excused().contains(&member)) || !self.may_lose(member) {
+        if Exemption::AlreadyDamaged.applies(world.excused().contains(&member)) || !self.may_lose(member) {
             return;
         }
         // Lose power first, so that no unsynced data remains which a later power loss could revert.
@@ -266,7 +266,8 @@ impl<H: Host> Nemesis<H> {
                 Some(words) if !OTHER_FAULTS.iter().any(|part| words.contains(part)) => {
                     // With two voters, the other one is no majority. An initial member that was never admitted requests
                     // no repair.
-                    if Excuse::ExitUnrepaired.applies(world.voters().len() < 3 || world.is_unadmitted(member))
+                    if Exemption::ExitUnrepaired
+                        .applies(world.voters().len() < 3 || world.is_unadmitted(member))
                     {
                         break words;
                     }

@@ -26,7 +26,7 @@ use kontiki::{
 use super::Nemesis;
 use crate::{
     base::{rng::Rng, units::Address},
-    check::Excuse,
+    check::Exemption,
     clients::v2,
     cluster::{
         contents::{Contents, demand, same},
@@ -34,7 +34,7 @@ use crate::{
         world::{DATA, End},
     },
     drivers::host::Host,
-    plan::{Extra, Plan},
+    plan::{Plan, ScenarioOption},
 };
 
 /// The maximum number of times that one takeover from etcd is interrupted before it may complete.
@@ -94,7 +94,7 @@ impl<H: Host> Nemesis<H> {
         let stopped = match Stopped::read(disk, tables) {
             Ok(Some(stopped)) if world.has_sound_data(member) => stopped,
             Ok(_) => {
-                Excuse::NoTakeover.count();
+                Exemption::NoTakeover.count();
                 return true;
             }
             Err(fault) => {
@@ -108,15 +108,15 @@ impl<H: Host> Nemesis<H> {
         // The database written for etcd has no lease checkpoints, and a member must not lose any that it got from the
         // log.
         let checkpointed = |leases: Book| leases.iter().any(|(_, lease)| lease.remaining > 0);
-        if !Excuse::NoTakeover.applies(!in_place || Book::load(&stopped.tables).is_ok_and(checkpointed)) {
+        if !Exemption::NoTakeover.applies(!in_place || Book::load(&stopped.tables).is_ok_and(checkpointed)) {
             world.probe.count("takeover");
             judge::judged!("takeover/kept");
             world
                 .probe
                 .event(|| Event::Fault { member, text: "its directory is taken over from etcd".into() });
-            match stopped
-                .take_over(&self.rng, world.has(Extra::EveryPowerLoss), &|what| world.probe.count(what))
-            {
+            match stopped.take_over(&self.rng, world.has(ScenarioOption::EveryPowerLoss), &|what| {
+                world.probe.count(what)
+            }) {
                 Ok(tables) => world.set_tables(member, tables),
                 Err(fault) => judged("kept", fault),
             }

@@ -12,14 +12,14 @@ use crate::{
     clients::{closed_watch, endpoint, lifetimes, lock_waiter},
     cluster::probe::Event,
     drivers::host::Host,
-    plan::{Extra, Peers, Plan, Task, Timed, link::Link},
+    plan::{Peers, Plan, ScenarioOption, Task, Timed, link::Link},
 };
 
 impl<H: Host> Nemesis<H> {
-    /// Schedules `tasks`, and the task of [`Extra::UnsafeRequests`], beside the faults of `plan`.
+    /// Schedules `tasks`, and the task of [`ScenarioOption::UnsafeRequests`], beside the faults of `plan`.
     pub(crate) fn schedule_tasks(&self, plan: &Plan, tasks: &[Timed<Task>]) {
         let mut tasks = tasks.to_vec();
-        if self.world.has(Extra::UnsafeRequests) {
+        if self.world.has(ScenarioOption::UnsafeRequests) {
             tasks.push(Timed {
                 at: self.rng.between(plan.calm_from / 2, plan.calm_from),
                 what: Task::RequestInvalidChanges,

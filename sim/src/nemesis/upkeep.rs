@@ -7,11 +7,11 @@ use kontiki::{server::api::MemberApi as _, state::AlarmKind, types::NodeId, wire
 use super::{Nemesis, OPERATOR_MAX};
 use crate::{
     base::units::{Address, Micros, peer_url_at},
-    check::{Excuse, api::alarms::disarm_request},
+    check::{Exemption, api::alarms::disarm_request},
     cluster::world::End,
     drivers::host::Host,
     history::{Outcome, Reply},
-    plan::{Extra, Flags},
+    plan::{Flags, ScenarioOption},
 };
 
 /// The minimum interval at which an operator checks for NOSPACE alarms.
@@ -27,10 +27,14 @@ const START_MAX: Micros = 1_000_000;
 const SPARE_PORT_OFFSET: u16 = 1_000;
 
 impl<H: Host> Nemesis<H> {
-    /// Returns how long to wait for a graceful shutdown before killing the member. With `Extra::VariedFaults` it is
+    /// Returns how long to wait for a graceful shutdown before killing the member. With `ScenarioOption::VariedFaults` it is
     /// random, so that some members are killed while they shut down.
     fn stop_timeout(&self) -> Micros {
-        if self.world.has(Extra::VariedFaults) { self.rng.log_between(1_000, STOP_MAX) } else { STOP_MAX }
+        if self.world.has(ScenarioOption::VariedFaults) {
+            self.rng.log_between(1_000, STOP_MAX)
+        } else {
+            STOP_MAX
+        }
     }
 
     /// Stops `member` gracefully, and restarts it with `flags` after `down` microseconds.
@@ -48,8 +52,8 @@ impl<H: Host> Nemesis<H> {
         // A member that still awaits admission knows its peers only from its flags, and would miss the move.
         let waits = |other: &Address| self.world.id(*other).is_none() || self.world.waits(*other);
         // A damaged member is not listening, so it would not learn of the move.
-        if Excuse::AlreadyDamaged.applies(!self.world.excused().is_empty())
-            || Excuse::UnknownToPeers
+        if Exemption::AlreadyDamaged.applies(!self.world.excused().is_empty())
+            || Exemption::UnknownToPeers
                 .applies(!self.is_known_to_all(id) || self.world.living().iter().any(waits))
         {
             return;

@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Extra, Scenario};
+use super::{Scenario, ScenarioOption};
 
 /// A check of a healthy cluster. A scenario's checks run in the order in which it lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -57,11 +57,11 @@ pub(crate) enum EndpointCheck {
 }
 
 /// The scenario options that select a run's last check, in the order of their precedence.
-const SELECTED_BY: [(Extra, FinalCheck); 4] = [
-    (Extra::Divergence, FinalCheck::Divergence),
-    (Extra::RoutineRequests, FinalCheck::RoutineRequests),
-    (Extra::DamagedLeader, FinalCheck::DamagedLeader),
-    (Extra::SlowDisks, FinalCheck::SlowDisks),
+const SELECTED_BY: [(ScenarioOption, FinalCheck); 4] = [
+    (ScenarioOption::Divergence, FinalCheck::Divergence),
+    (ScenarioOption::RoutineRequests, FinalCheck::RoutineRequests),
+    (ScenarioOption::DamagedLeader, FinalCheck::DamagedLeader),
+    (ScenarioOption::SlowDisks, FinalCheck::SlowDisks),
 ];
 
 /// What a run has learned by the time of its final checks, which its scenario does not say.
@@ -92,7 +92,7 @@ impl FinalCheck {
     pub(crate) fn fits(self, scenario: &Scenario) -> bool {
         use EndpointCheck::{CatchUp, Flood, FloodOnSlowDisks, FrozenReaders, GracefulStop, LostWrite};
         let settings = &scenario.plan.knobs;
-        let has_shipped_limits = !scenario.extras.contains(&Extra::Knobs);
+        let has_shipped_limits = !scenario.extras.contains(&ScenarioOption::Knobs);
         let has_spare_member = settings.members >= 3;
         let elects_calmly = has_spare_member && settings.pre_vote;
         match self {
@@ -105,7 +105,9 @@ impl FinalCheck {
             | Self::Endpoint(GracefulStop) => true,
             Self::Endpoint(Flood | FloodOnSlowDisks) => has_shipped_limits,
             Self::Endpoint(FrozenReaders) => has_shipped_limits && !settings.auth,
-            Self::Endpoint(LostWrite | CatchUp) => elects_calmly && scenario.extras.contains(&Extra::Relay),
+            Self::Endpoint(LostWrite | CatchUp) => {
+                elects_calmly && scenario.extras.contains(&ScenarioOption::Relay)
+            }
             Self::Failover | Self::Priority => elects_calmly,
             Self::HandOver | Self::DamagedLeader | Self::Divergence => has_spare_member,
             Self::Split => matches!(settings.members, 2 | 3),
@@ -160,8 +162,8 @@ impl Scenario {
         }
         // `WholeApi` is mainly a workload, so its check replaces no other.
         let has_last_check = self.checks.iter().any(|check| check.must_be_last());
-        if self.extras.contains(&Extra::WholeApi)
-            && !self.extras.contains(&Extra::EarlyEnd)
+        if self.extras.contains(&ScenarioOption::WholeApi)
+            && !self.extras.contains(&ScenarioOption::EarlyEnd)
             && !has_last_check
         {
             return Some(FinalCheck::QuietApi);

@@ -20,7 +20,9 @@ use serde::{Deserialize, Serialize};
 
 pub use self::fault::{Fault, Flags, Moment, Who};
 use self::link::Link;
-pub use self::scenario::{Extra, Scenario};
+/// The old name of [`ScenarioOption`].
+pub use self::scenario::ScenarioOption as Extra;
+pub use self::scenario::{Scenario, ScenarioOption};
 pub(crate) use self::{
     check::{Ending, EndpointCheck, FinalCheck},
     prologue::{Age, Counters, Prologue, PrologueStep},
@@ -82,7 +84,7 @@ pub const USUAL_DISK: (Micros, Micros) = (500, 2_000);
 pub type Knobs = ClusterSettings;
 
 /// The settings of a simulated cluster: its size, its members' flags, and the speed of its links and disks. The
-/// server's internal constants are varied by [`Extra::Knobs`] instead.
+/// server's internal constants are varied by [`ScenarioOption::Knobs`] instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub struct ClusterSettings {

@@ -1,4 +1,4 @@
-//! Scenarios: a plan together with its scenario options ([`Extra`]), which switch on further workloads, faults and
+//! Scenarios: a plan together with its scenario options ([`ScenarioOption`]), which switch on further workloads, faults and
 //! checks. A scenario is all that a file must contain to replay a run. This module also has the chances with which a
 //! seed draws each option.
 
@@ -14,7 +14,7 @@ use crate::base::rng::Rng;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 #[non_exhaustive]
-pub enum Extra {
+pub enum ScenarioOption {
     /// The run ends as soon as the cluster has settled after the faults, instead of waiting through the whole liveness
     /// phase.
     EarlyEnd,
@@ -65,11 +65,11 @@ pub enum Extra {
     Knobs,
     /// Each member's in-memory state is repeatedly compared with a fresh load of its backend.
     Audits,
-    /// Snapshots are sent as the backend's table files. Has an effect only together with [`Extra::Transport`].
+    /// Snapshots are sent as the backend's table files. Has an effect only together with [`ScenarioOption::Transport`].
     TableFiles,
     /// The plan is ignored, and its seed is run as a simulation of managed membership instead.
     Managed,
-    /// In a run with [`Extra::Disaster`], the client also overwrites and deletes keys, and all served values and
+    /// In a run with [`ScenarioOption::Disaster`], the client also overwrites and deletes keys, and all served values and
     /// revisions are checked.
     Overwrites,
     /// A degraded member relays its clients' requests to a peer, as it does by default in production.
@@ -88,7 +88,7 @@ pub enum Extra {
     /// Keeps a short, focused run cheap: it does not test power losses on copies of the members' disks, and a disaster
     /// has at most two faults.
     Dense,
-    /// Adds clients of the v2 API to a run with [`Extra::EarlyEnd`].
+    /// Adds clients of the v2 API to a run with [`ScenarioOption::EarlyEnd`].
     V2,
     /// At the end of the run, a member's state is made to diverge from the others', which the
     /// cluster must detect.
@@ -109,52 +109,55 @@ pub enum Extra {
 
 /// A table of scenario options that a seed may draw, each with its chance in a million. Options that are in no such
 /// table select a kind of run, or are set only by one.
-type Options = &'static [(Extra, u32)];
+type Options = &'static [(ScenarioOption, u32)];
 
 /// The scenario options that change how tasks are interleaved, with their chances in a million.
-const SCHEDULERS: Options =
-    &[(Extra::Holds, 500_000), (Extra::Priorities, 400_000), (Extra::SlowReaders, 400_000)];
+const SCHEDULERS: Options = &[
+    (ScenarioOption::Holds, 500_000),
+    (ScenarioOption::Priorities, 400_000),
+    (ScenarioOption::SlowReaders, 400_000),
+];
 
 /// The scenario options that change how members are configured and audited, with their chances in a million.
 const CONFIGURATIONS: Options = &[
-    (Extra::EtcdSnapshots, 200_000),
-    (Extra::Transport, 500_000),
-    (Extra::SmallLimits, 250_000),
-    (Extra::Knobs, 600_000),
-    (Extra::Audits, 800_000),
-    (Extra::TableFiles, 600_000),
-    (Extra::Relay, 750_000),
+    (ScenarioOption::EtcdSnapshots, 200_000),
+    (ScenarioOption::Transport, 500_000),
+    (ScenarioOption::SmallLimits, 250_000),
+    (ScenarioOption::Knobs, 600_000),
+    (ScenarioOption::Audits, 800_000),
+    (ScenarioOption::TableFiles, 600_000),
+    (ScenarioOption::Relay, 750_000),
 ];
 
 /// The scenario options that add activity of clients and operators to the plan's steps, with their chances in a
 /// million.
 const WORKLOADS: Options = &[
-    (Extra::WholeApi, 400_000),
-    (Extra::Rude, 500_000),
-    (Extra::Retries, 400_000),
-    (Extra::ForceNewCluster, 200_000),
-    (Extra::Proxy, 160_000),
-    (Extra::Quotas, 200_000),
-    (Extra::EveryOption, 600_000),
-    (Extra::Revisits, 500_000),
-    (Extra::VariedFaults, 900_000),
-    (Extra::UnsafeRequests, 100_000),
-    (Extra::Bank, 50_000),
-    (Extra::GoClients, 300_000),
+    (ScenarioOption::WholeApi, 400_000),
+    (ScenarioOption::Rude, 500_000),
+    (ScenarioOption::Retries, 400_000),
+    (ScenarioOption::ForceNewCluster, 200_000),
+    (ScenarioOption::Proxy, 160_000),
+    (ScenarioOption::Quotas, 200_000),
+    (ScenarioOption::EveryOption, 600_000),
+    (ScenarioOption::Revisits, 500_000),
+    (ScenarioOption::VariedFaults, 900_000),
+    (ScenarioOption::UnsafeRequests, 100_000),
+    (ScenarioOption::Bank, 50_000),
+    (ScenarioOption::GoClients, 300_000),
 ];
 
 /// The scenario options that add faults to those of the plan, with their chances in a million. A plan without faults
 /// gets none of them.
 const FAULTS: Options = &[
-    (Extra::Aftershocks, 400_000),
-    (Extra::Takeovers, 150_000),
-    (Extra::SlowDisks, 100_000),
-    (Extra::DamagedLeader, 60_000),
-    (Extra::LostResponses, 100_000),
-    (Extra::NameServerFaults, 200_000),
+    (ScenarioOption::Aftershocks, 400_000),
+    (ScenarioOption::Takeovers, 150_000),
+    (ScenarioOption::SlowDisks, 100_000),
+    (ScenarioOption::DamagedLeader, 60_000),
+    (ScenarioOption::LostResponses, 100_000),
+    (ScenarioOption::NameServerFaults, 200_000),
 ];
 
-impl Extra {
+impl ScenarioOption {
     /// Returns all scenario options that a seed may draw, each with its chance in a million.
     pub(crate) fn chances() -> Vec<(Self, u32)> {
         [SCHEDULERS, CONFIGURATIONS, WORKLOADS, FAULTS].concat()
@@ -175,7 +178,7 @@ impl Extra {
 pub struct Scenario {
     /// The scenario options that are enabled in the run.
     #[serde(default)]
-    pub extras: BTreeSet<Extra>,
+    pub extras: BTreeSet<ScenarioOption>,
     /// The cluster's settings, the faults and the clients' steps.
     #[serde(flatten)]
     pub plan: Plan,
@@ -189,7 +192,7 @@ pub struct Scenario {
 
 impl Scenario {
     /// Creates a scenario from `plan` with exactly the given scenario options.
-    pub fn new(plan: Plan, extras: impl IntoIterator<Item = Extra>) -> Self {
+    pub fn new(plan: Plan, extras: impl IntoIterator<Item = ScenarioOption>) -> Self {
         Self {
             extras: extras.into_iter().collect(),
             plan,
@@ -212,7 +215,7 @@ impl Scenario {
 
     /// Creates the scenario of [`Self::drawn`], but without final checks.
     pub(crate) fn with_drawn_options(plan: Plan) -> Self {
-        let mut extras = Extra::drawn(plan.seed);
+        let mut extras = ScenarioOption::drawn(plan.seed);
         extras.retain(|extra| !plan.faults.is_empty() || FAULTS.iter().all(|(fault, _)| fault != extra));
         Self::new(plan, extras)
     }

@@ -14,7 +14,7 @@ use crate::{
     clients::client::asks_who,
     drivers::host::Host,
     history::{Call, Outcome},
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// Runs one client that keeps sending random requests through the proxies. Never returns.
@@ -69,10 +69,10 @@ impl<H: Host> Caller<'_, H> {
         let mut metadata = logins.metadata(self.identity);
         // Most reads stay as they are, so that they hit the cache.
         let rate = if matches!(call, Call::Range(_)) { 150_000 } else { 500_000 };
-        if world.has(Extra::EveryOption) && rng.chance(rate) {
+        if world.has(ScenarioOption::EveryOption) && rng.chance(rate) {
             requests.vary(&mut call);
         }
-        if world.has(Extra::Revisits) && rng.chance(100_000) {
+        if world.has(ScenarioOption::Revisits) && rng.chance(100_000) {
             metadata = logins.old_metadata(rng).unwrap_or(metadata);
         }
         let Some((outcome, _)) = self.instance.call(metadata, call).await else { return false };
@@ -100,7 +100,7 @@ impl<H: Host> Caller<'_, H> {
                 self.call(read.clone()).await;
             }
         };
-        let varies = site.world.has(Extra::VariedFaults);
+        let varies = site.world.has(ScenarioOption::VariedFaults);
         let patience =
             if varies && site.rng.chance(200_000) { site.rng.log_between(100, 20 * MS) } else { 8 * SECOND };
         let write = async {

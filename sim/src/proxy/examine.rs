@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     base::units::{Address, Micros},
-    check::{Excuse, proxy::Served},
+    check::{Exemption, proxy::Served},
     drivers::host::Host,
     history::{Outcome, Reply},
 };
@@ -47,7 +47,7 @@ pub(super) async fn serves<H: Host>(proxies: &Proxies<H>) {
     tokio::select! {
         biased;
         () = rounds => {}
-        () = site.world.until(site.calm_from + TRIED_FOR) => Excuse::UnfinishedCheck.count(),
+        () = site.world.until(site.calm_from + TRIED_FOR) => Exemption::UnfinishedCheck.count(),
     }
 }
 
@@ -132,7 +132,8 @@ async fn watches<H: Host>(proxies: &Proxies<H>, leader: Address) -> Option<()> {
     let delete = |key| Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() });
     let put = write_all(site, leader, put).await?;
     let deleted = write_all(site, leader, delete).await?;
-    let progress = !Excuse::ProxyRareProgress.applies(site.world.knobs.watch_progress_ms > PROGRESS_MS_MAX);
+    let progress =
+        !Exemption::ProxyRareProgress.applies(site.world.knobs.watch_progress_ms > PROGRESS_MS_MAX);
     for (Instance { upstream, .. }, before) in instances.iter().zip(before) {
         let wrong = || {
             let observer = upstream.observer();
@@ -172,7 +173,7 @@ async fn calls<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
     }
     // With authentication, a proxy has no user with which to release its held keys. With slow reads, a member takes
     // long to notify it.
-    if !Excuse::ProxyHeldKey
+    if !Exemption::ProxyHeldKey
         .applies(site.has_leasing() && (site.world.knobs.auth || site.world.knobs.read > 0))
     {
         for key in &site.requests.keys {
@@ -202,12 +203,12 @@ async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
     for key in keys {
         // A user may not be permitted to read.
         let Some((first, _)) = read(instance, key, false).await else {
-            return Excuse::UnfinishedCheck.applies(world.knobs.auth).then_some(());
+            return Exemption::UnfinishedCheck.applies(world.knobs.auth).then_some(());
         };
         let (second, served) = read(instance, key, true).await?;
         // With ordering, a newer response in between makes the cached one stale.
         if served != Served::Cached
-            && !Excuse::ProxyOutdatedCache.applies(first.header != second.header || site.setup.ordering)
+            && !Exemption::ProxyOutdatedCache.applies(first.header != second.header || site.setup.ordering)
         {
             world.fail(format!("proxy/cache: the response for {key:?} was not kept"));
         }

@@ -1,4 +1,4 @@
-//! Simulates the gRPC proxy in front of the cluster, in runs with [`Extra::Proxy`]. The production proxy services run
+//! Simulates the gRPC proxy in front of the cluster, in runs with [`ScenarioOption::Proxy`]. The production proxy services run
 //! in simulated processes and have clients of their own. An `Observer` checks each proxy's responses against what the
 //! cluster sent to it.
 //!
@@ -32,16 +32,16 @@ use crate::{
     cluster::world::World,
     drivers::host::{Host, Process},
     history::History,
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
-/// The workload that runs the gRPC proxies and their clients, in a run with [`Extra::Proxy`]. Its channel closes when
+/// The workload that runs the gRPC proxies and their clients, in a run with [`ScenarioOption::Proxy`]. Its channel closes when
 /// the proxies' liveness checks have finished.
 pub(crate) struct ProxyClients(oneshot::Receiver<()>);
 
 impl<H: Host> Workload<H> for ProxyClients {
     fn start(&Setup { world, plan, ref passwords, .. }: &Setup<'_, H>) -> Option<Self> {
-        world.has(Extra::Proxy).then_some(())?;
+        world.has(ScenarioOption::Proxy).then_some(())?;
         let (running, examined) = oneshot::channel();
         let site = Site::draw(world.clone(), plan, passwords.clone(), Rng::of(plan.seed, "proxy"));
         world.host.spawn(Process::WORLD, Box::pin(run(Arc::new(site), running)));

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     check::proxy::Who,
     drivers::{host::Host, reach::Rpc, storm::run_in},
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// The number of open watches at which a client creates no more on its stream.
@@ -99,7 +99,7 @@ impl<H: Host> Stream<H> {
             observer.cancel(self.number, watch_id, now);
             RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })
         } else {
-            let fragment = site.world.has(Extra::EveryOption) && site.rng.chance(300_000);
+            let fragment = site.world.has(ScenarioOption::EveryOption) && site.rng.chance(300_000);
             let create = pb::WatchCreateRequest { fragment, ..site.requests.watch() };
             observer.create(self.number, self.upstream.client.number, &create, now);
             RequestUnion::CreateRequest(create)

@@ -17,12 +17,12 @@ use super::{
 };
 use crate::{
     base::units::{Address, Micros},
-    check::{Excuse, liveness},
+    check::{Exemption, liveness},
     clients::client::Client,
     cluster::{knobs::is_memory_scarce, threads::Stops, world::World},
     drivers::host::{Host, Process},
     history::{Micros as Time, Outcome, Reply},
-    plan::{ClusterSettings, Extra, Plan},
+    plan::{ClusterSettings, Plan, ScenarioOption},
 };
 
 /// How soon after the faults a healthy majority must accept a write: a number of election timeouts, plus a fixed time.
@@ -65,7 +65,7 @@ pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
 pub(super) fn is_steady(knobs: &ClusterSettings) -> bool {
     let slowest = 2 * knobs.link.delay.1 + knobs.sync.1;
     let is_steady = knobs.link.loss == 0 && slowest * 4 < knobs.election() && knobs.drift_ppm <= 20_000;
-    !Excuse::UnsteadyCluster.applies(!is_steady)
+    !Exemption::UnsteadyCluster.applies(!is_steady)
 }
 
 /// Returns the leader and its term, or `None` unless the cluster is healthy: it passes [`is_steady`], all voters are in
@@ -81,7 +81,7 @@ pub(super) fn leader_of_healthy<H: Host>(world: &World<H>) -> Option<(Address, u
 /// requests, and these would fail with the relay target.
 pub(super) async fn leader_without_relays<H: Host>(world: &World<H>) -> Option<(Address, u64)> {
     let (chance, span_max) = world.knobs.stops;
-    if chance > 0 && world.has(Extra::Relay) {
+    if chance > 0 && world.has(ScenarioOption::Relay) {
         world.probe.count("preemption ended before a check");
         world.stops_ended.get_or_init(|| ());
         world.host.sleep(Stops::longest(span_max)).await;
@@ -146,7 +146,7 @@ async fn check_short_reads<H: Host>(world: &World<H>, client: &Client<H>, member
         client.call_once(member, range.clone().into()).await;
         let took = world.time().since(began);
         // Even when memory is scarce, each long reader is ahead of this read at most once.
-        let is_queued = took > long_read && Excuse::ScarceMemory.applies(is_memory_scarce());
+        let is_queued = took > long_read && Exemption::ScarceMemory.applies(is_memory_scarce());
         let reads = if is_queued { READERS as Micros + 1 } else { 1 };
         world.fail_if(liveness::takes_turns(took, Time(reads * long_read.0)));
     }
@@ -165,7 +165,7 @@ async fn compact_under_a_reader<H: Host>(world: &World<H>, client: &Client<H>, m
     // A compaction reads each row to hash it, and may read it again to learn its size.
     let rows = 2 * rows + ((READERS + 1) * KEYS) as Micros;
     if !matches!(counted, Some(Ok(()))) || rows * world.knobs.read > COMPACTION_MAX {
-        return Excuse::SlowCompaction.count();
+        return Exemption::SlowCompaction.count();
     }
     world.probe.count("compaction under a reader");
     let reading = read_all(world.clone(), client.clone(), member, world.host.now() + world.knobs.election());

@@ -12,7 +12,7 @@ use kontiki::{
 use super::liveness::live_voters;
 use crate::{
     base::units::{Address, Micros, place_of},
-    check::Excuse,
+    check::Exemption,
     cluster::{
         observer::finished_compaction,
         world::{DATA, SimHandle, World},
@@ -104,8 +104,9 @@ fn uncompacted<H: Host>(
     }
     let finished = handle.compaction_finished(compacted).now_or_never().is_some()
         && !has_unfinished_compaction(world, member);
-    (!finished && !Excuse::SlowCompaction.applies(world.knobs.compaction_pause_ms > COMPACTION_PAUSE_MAX_MS))
-        .then(|| format!("has not finished the compaction to {compacted}"))
+    (!finished
+        && !Exemption::SlowCompaction.applies(world.knobs.compaction_pause_ms > COMPACTION_PAUSE_MAX_MS))
+    .then(|| format!("has not finished the compaction to {compacted}"))
 }
 
 /// Whether a member's backend records an unfinished compaction, regardless of what the member reports. For a finished

@@ -1,7 +1,7 @@
 //! A final check: the leader's backend is damaged while so many followers are down
 //! that the remaining ones have no quorum without the leader.
 //!
-//! The fault phase avoids such damage (`Excuse::KeepMajority`). But no data are lost as long as one voter has an intact
+//! The fault phase avoids such damage (`Exemption::KeepMajority`). But no data are lost as long as one voter has an intact
 //! copy. That voter must become the leader, and the followers must catch up when they return, even if they need a
 //! snapshot.
 

@@ -15,7 +15,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::{self, Excuse},
+    check::{self, Exemption},
     clients::client::Client,
     cluster::{
         flaw::Flaw,
@@ -24,7 +24,7 @@ use crate::{
     },
     drivers::host::Host,
     history::{Outcome, Reply},
-    plan::{Extra, Plan},
+    plan::{Plan, ScenarioOption},
 };
 
 /// How long the consistency checks may take to raise or clear an alarm. It allows for the three checks that wait for a
@@ -74,7 +74,7 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
     serve.rotate_left(first);
     serve.drain(2..).for_each(|third| world.crash(third, End::Kill));
     let client = Client::new(world.clone(), 905, CHECK_TIMEOUT).as_root();
-    let row = if world.has(Extra::VariedFaults) { rng.bits() } else { 0 };
+    let row = if world.has(ScenarioOption::VariedFaults) { rng.bits() } else { 0 };
     judge::judged!("state/split");
     for (flaw, demand) in [(Some(Flaw::WrongRow(row)), "raised"), (None, "withdrawn")] {
         world.set_flaw(serve[0], flaw);
@@ -94,7 +94,7 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
 /// step.
 pub(super) async fn one_member_diverges<H: Host>(world: &World<H>, plan: &Plan) {
     let serve = serving(world);
-    if Excuse::KeepMajority.applies(serve.len() - serve.len().min(1) <= world.voters().len() / 2) {
+    if Exemption::KeepMajority.applies(serve.len() - serve.len().min(1) <= world.voters().len() / 2) {
         return;
     }
     let rng = Rng::of(plan.seed, "apart");
@@ -119,6 +119,6 @@ pub(super) async fn one_member_diverges<H: Host>(world: &World<H>, plan: &Plan) 
         return world.fail_if(world.id(apart).and_then(|id| check::state_hash::blame(id.0, &repaired)));
     }
     let alarmed = alarmed(&client, &serve).await;
-    Excuse::UnfinishedCheck.applies(alarmed.is_none());
+    Exemption::UnfinishedCheck.applies(alarmed.is_none());
     world.fail_if(world.id(apart).zip(alarmed).and_then(|(id, all)| check::state_hash::blame(id.0, &all)));
 }

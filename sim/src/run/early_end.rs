@@ -1,4 +1,4 @@
-//! Ends a run with `Extra::EarlyEnd` as soon as its cluster has settled after the faults. That saves CPU time, because
+//! Ends a run with `ScenarioOption::EarlyEnd` as soon as its cluster has settled after the faults. That saves CPU time, because
 //! most of a full liveness phase is idle ticks.
 //!
 //! No check is weakened by this. A run ends early only if it has already done all that the liveness oracles would
@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     base::units::{Address, Micros},
-    check::{self, Excuse},
+    check::{self, Exemption},
     clients::client::Client,
     cluster::world::World,
     drivers::host::Host,
@@ -55,7 +55,7 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
     let ledger = world.ledger();
     let rests = world.record(|history| {
         history.settings = strict;
-        Excuse::uncounted(|| check::with_ledger(history, &ledger)).is_clean()
+        Exemption::uncounted(|| check::with_ledger(history, &ledger)).is_clean()
     });
     if rests {
         // Each voter has accepted a write, and sooner than the full phase would demand.

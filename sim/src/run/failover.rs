@@ -13,7 +13,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::{Excuse, liveness::gets_snapshot},
+    check::{Exemption, liveness::gets_snapshot},
     clients::client::Client,
     cluster::world::{End, World},
     drivers::host::Host,
@@ -48,7 +48,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, cause: Cause
     }
     let Some((leader, _)) = leader_without_relays(world).await else { return };
     if world.net.missing_stream(&followers).is_some() {
-        return Excuse::StreamsDown.count();
+        return Exemption::StreamsDown.count();
     }
     followers.retain(|voter| *voter != leader);
     let client = Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root();
@@ -91,7 +91,7 @@ async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: A
         let ended = world.time();
         if outcome.is_unknown()
             && !world.record(|history| gets_snapshot(history, member, began, ended))
-            && !Excuse::FullQueue.applies(is_put && world.net.has_dropped(member, value.as_bytes()))
+            && !Exemption::FullQueue.applies(is_put && world.net.has_dropped(member, value.as_bytes()))
         {
             world.fail(format!(
                 "liveness/failover: member {member} responds {outcome:?} after {}",

@@ -9,7 +9,7 @@ use crate::{
     clients::queues,
     cluster::world::World,
     drivers::host::Host,
-    plan::{Extra, FinalCheck, Plan},
+    plan::{FinalCheck, Plan, ScenarioOption},
 };
 
 /// Runs `checks` in order, for as long as the run is clean and its members are healthy.
@@ -18,7 +18,7 @@ pub(super) async fn run<H: Host>(world: &World<H>, plan: &Plan, checks: &[FinalC
         if !world.failures().is_empty() {
             return;
         }
-        if world.has(Extra::Relay) && !relays_end(world).await {
+        if world.has(ScenarioOption::Relay) && !relays_end(world).await {
             return;
         }
         if !voters_catch_up(world).await {

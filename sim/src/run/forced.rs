@@ -31,7 +31,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, peer_url},
     },
-    check::Excuse,
+    check::Exemption,
     clients::client::Client,
     cluster::{
         contents::{Contents, demand, same},
@@ -40,7 +40,7 @@ use crate::{
     },
     drivers::host::Host,
     history::{Call, Op, Outcome, Reply},
-    plan::{Extra, Flags, Moment, Plan},
+    plan::{Flags, Moment, Plan, ScenarioOption},
 };
 
 /// The simulated address of the forced copy. `JOINER` is that of a member that joins it, and `ABSENT` that of one that
@@ -67,12 +67,12 @@ const MOMENTS: [Moment; 8] = [
     Moment::Votes,
 ];
 
-/// In a run with `Extra::ForceNewCluster`, copies a member, starts the copy with `--force-new-cluster`, and checks the
+/// In a run with `ScenarioOption::ForceNewCluster`, copies a member, starts the copy with `--force-new-cluster`, and checks the
 /// result. If the fault phase is not over yet, it first waits for a random point in it, so it can run during or after
 /// the main run.
 pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "force-new-cluster");
-    if !world.has(Extra::ForceNewCluster) {
+    if !world.has(ScenarioOption::ForceNewCluster) {
         return;
     }
     let Some(member) = choose(world, plan, &rng).await else { return };
@@ -110,7 +110,7 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
 async fn choose<H: Host>(world: &World<H>, plan: &Plan, rng: &Rng) -> Option<Address> {
     let latest = rng.between(plan.calm_from / 2, plan.calm_from);
     world.until(rng.between(plan.calm_from / 8, latest)).await;
-    let is_any = world.has(Extra::VariedFaults) && rng.chance(400_000);
+    let is_any = world.has(ScenarioOption::VariedFaults) && rng.chance(400_000);
     let moments: &[Moment] = if is_any { &Moment::ALL } else { &MOMENTS };
     let struck = tokio::select! {
         biased;
@@ -174,7 +174,7 @@ impl<H: Host> Forced<'_, H> {
         let new = &self.new;
         let paths = Paths::new(DATA.as_ref(), None);
         // A power loss may bring back the marker of an unfinished bootstrap.
-        if Excuse::NoForcedCopy.applies(new.is_unadmitted(COPY)) {
+        if Exemption::NoForcedCopy.applies(new.is_unadmitted(COPY)) {
             return Ok(());
         }
         let log = self.log(None)?;
@@ -188,13 +188,13 @@ impl<H: Host> Forced<'_, H> {
             // The file may be corrupted if the original member no longer needed it.
             let snapshot = new.disk(COPY).and_then(|disk| snapshot_file::read_snapshot(&disk, &file).ok());
             let Some(snapshot) = snapshot else {
-                Excuse::NoForcedCopy.count();
+                Exemption::NoForcedCopy.count();
                 return Ok(());
             };
             (self.count)("force-new-cluster: before a snapshot was installed");
             Roster::from_snapshot(&snapshot.data).map_err(Fault::corrupt)?
         };
-        if Excuse::NoForcedCopy.applies(roster.is_removed(me)) {
+        if Exemption::NoForcedCopy.applies(roster.is_removed(me)) {
             // The copied disk may or may not record the removal.
             return Ok(());
         }

@@ -10,7 +10,7 @@ use crate::{
     clients::v2,
     cluster::world::World,
     drivers::host::Host,
-    plan::{Extra, Plan},
+    plan::{Plan, ScenarioOption},
 };
 
 /// The prefix of the key under which a rule's judgements are counted.
@@ -57,10 +57,10 @@ pub(super) fn take(needs: &[Need]) -> Vec<(String, u64)> {
 /// Returns the needs that the scenario of `world` meets. Nothing here may depend on what has happened in the run.
 pub(super) fn needs_met<H: Host>(world: &World<H>, plan: &Plan) -> Vec<Need> {
     let settings = &plan.knobs;
-    let is_backup_scenario = world.has(Extra::ArchiveLife);
-    let has_history = !is_backup_scenario && !world.has(Extra::Disaster);
+    let is_backup_scenario = world.has(ScenarioOption::ArchiveLife);
+    let has_history = !is_backup_scenario && !world.has(ScenarioOption::Disaster);
     // The other kinds of runs replace the plan's clients and faults, and ignore the options that add to them.
-    let follows_plan = has_history && !world.has(Extra::FillingDisks);
+    let follows_plan = has_history && !world.has(ScenarioOption::FillingDisks);
     let all = [
         (Need::History, has_history),
         (Need::Peers, settings.members >= 2),
@@ -73,26 +73,26 @@ pub(super) fn needs_met<H: Host>(world: &World<H>, plan: &Plan) -> Vec<Need> {
         (Need::Retention, settings.retention_ms > 0),
         (Need::LeaseCheckpoints, settings.has_frequent_lease_checkpoints()),
         (Need::SlowReads, settings.read > 0),
-        (Need::ShippedLimits, !world.has(Extra::Knobs)),
-        (Need::Relay, world.has(Extra::Relay)),
-        (Need::Transport, world.has(Extra::Transport)),
-        (Need::Audits, world.has(Extra::Audits)),
-        (Need::GoClients, follows_plan && world.has(Extra::GoClients)),
-        (Need::WholeApi, follows_plan && world.has(Extra::WholeApi)),
-        (Need::Proxy, follows_plan && world.has(Extra::Proxy)),
+        (Need::ShippedLimits, !world.has(ScenarioOption::Knobs)),
+        (Need::Relay, world.has(ScenarioOption::Relay)),
+        (Need::Transport, world.has(ScenarioOption::Transport)),
+        (Need::Audits, world.has(ScenarioOption::Audits)),
+        (Need::GoClients, follows_plan && world.has(ScenarioOption::GoClients)),
+        (Need::WholeApi, follows_plan && world.has(ScenarioOption::WholeApi)),
+        (Need::Proxy, follows_plan && world.has(ScenarioOption::Proxy)),
         (Need::V2, follows_plan && v2::are_in(world, plan.seed)),
-        (Need::Quotas, follows_plan && world.has(Extra::Quotas)),
-        (Need::Bank, follows_plan && world.has(Extra::Bank)),
-        (Need::Takeovers, follows_plan && world.has(Extra::Takeovers)),
-        (Need::ForceNewCluster, follows_plan && world.has(Extra::ForceNewCluster)),
-        (Need::PowerLossOnCopies, !world.has(Extra::Dense)),
-        (Need::EveryPowerLoss, world.has(Extra::EveryPowerLoss)),
+        (Need::Quotas, follows_plan && world.has(ScenarioOption::Quotas)),
+        (Need::Bank, follows_plan && world.has(ScenarioOption::Bank)),
+        (Need::Takeovers, follows_plan && world.has(ScenarioOption::Takeovers)),
+        (Need::ForceNewCluster, follows_plan && world.has(ScenarioOption::ForceNewCluster)),
+        (Need::PowerLossOnCopies, !world.has(ScenarioOption::Dense)),
+        (Need::EveryPowerLoss, world.has(ScenarioOption::EveryPowerLoss)),
         (Need::Archive, is_backup_scenario || world.bucket().is_some()),
         (Need::EncryptedArchive, world.bucket().is_some_and(|bucket| bucket.is_encrypted)),
         (Need::BackupScenario, is_backup_scenario),
-        (Need::Disaster, world.has(Extra::Disaster)),
-        (Need::Overwrites, world.has(Extra::Overwrites)),
-        (Need::FillingDisks, world.has(Extra::FillingDisks)),
+        (Need::Disaster, world.has(ScenarioOption::Disaster)),
+        (Need::Overwrites, world.has(ScenarioOption::Overwrites)),
+        (Need::FillingDisks, world.has(ScenarioOption::FillingDisks)),
         (Need::EventLoop, !world.host.has_wire()),
         (Need::Madsim, world.host.has_wire()),
     ];

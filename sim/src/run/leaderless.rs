@@ -20,7 +20,7 @@ use crate::{
         units::{Address, Micros},
     },
     check::{
-        Excuse,
+        Exemption,
         api::{answers::NO_LEADER, refusals, streams},
     },
     clients::{
@@ -114,7 +114,7 @@ pub(super) async fn cut_off<H: Host>(
         let may_be_late =
             !streams::is_early(&outages, ended, max, slack) && world.net.has_relayed(member, began);
         let wrong = streams::cut(&outages, ended, max, slack);
-        stream.fail_if("api/has-leader", wrong.filter(|_| !Excuse::RelayedCall.applies(may_be_late)));
+        stream.fail_if("api/has-leader", wrong.filter(|_| !Exemption::RelayedCall.applies(may_be_late)));
     }
     Some(())
 }
@@ -213,8 +213,8 @@ impl<H: Host> Cut<'_, H> {
             }
             let wrong = if local {
                 outcome.is_unknown()
-                    && !Excuse::BehindItsRelay.applies(has_relayed)
-                    && !Excuse::ScarceMemory.applies(matches!(call, Call::Txn(_)) && is_memory_scarce())
+                    && !Exemption::BehindItsRelay.applies(has_relayed)
+                    && !Exemption::ScarceMemory.applies(matches!(call, Call::Txn(_)) && is_memory_scarce())
             } else {
                 matches!(outcome, Outcome::Ok(_))
             };

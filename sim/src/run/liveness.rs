@@ -15,7 +15,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, PEER_PORT},
     },
-    check::{self, Excuse, api::alarms::disarm_request},
+    check::{self, Exemption, api::alarms::disarm_request},
     clients::client::Client,
     cluster::world::{End, World},
     drivers::host::{Host, Process},
@@ -125,7 +125,7 @@ pub(super) fn stop_removed_members<H: Host>(world: &World<H>) {
         });
         let have_moved = others.any(|other| world.port(other) != PEER_PORT);
         if is_out && (knows_nobody || have_moved || world.has_lost_its_id(member)) {
-            Excuse::LeftBehind.count();
+            Exemption::LeftBehind.count();
             world.give_up(member);
             world.crash(member, End::Kill);
         }
@@ -148,7 +148,7 @@ pub(super) async fn disarm_orphaned_alarms<H: Host>(world: World<H>, until: Micr
 pub(super) async fn disarm_corrupt_except<H: Host>(world: &World<H>, asked: Address, spared: &[NodeId]) {
     for Alarm { member, kind } in world.handle(asked).map(|handle| handle.status().alarms).unwrap_or_default()
     {
-        if Excuse::OrphanedAlarm.applies(kind == AlarmKind::Corrupt && !spared.contains(&member)) {
+        if Exemption::OrphanedAlarm.applies(kind == AlarmKind::Corrupt && !spared.contains(&member)) {
             let client = Client::new(world.clone(), Op::OPERATOR, ALARMS_EVERY).as_root();
             client.call(asked, disarm_request(member.0, pb::AlarmType::Corrupt)).await;
         }
@@ -215,7 +215,7 @@ pub(super) async fn write_and_read<H: Host>(
 /// Whether the cluster has lost its quorum in a run with concurrent membership changes. That is the operators' fault,
 /// so the liveness checks don't apply.
 pub(super) fn has_lost_quorum<H: Host>(world: &World<H>, plan: &Plan) -> bool {
-    Excuse::NoQuorum.applies(!has_quorum(world) && !plan.knobs.one_operator)
+    Exemption::NoQuorum.applies(!has_quorum(world) && !plan.knobs.one_operator)
 }
 
 /// Whether a majority of the voters is running. Concurrent operators may add more voters than ever start, because a
@@ -232,8 +232,9 @@ pub(super) async fn query_final_state<H: Host>(world: &World<H>) {
     let client = Client::new(world.clone(), 901, CHECK_TIMEOUT).as_root();
     let excused = world.excused();
     let mut revision = 0;
-    let answers =
-        |member: &Address| !Excuse::DamagedAtEnd.applies(excused.contains(member)) && !world.learns(*member);
+    let answers = |member: &Address| {
+        !Exemption::DamagedAtEnd.applies(excused.contains(member)) && !world.learns(*member)
+    };
     for member in world.living().into_iter().filter(answers) {
         let asked = client.call(member, pb::LeaseLeasesRequest {}).await;
         let newest = asked.reply().and_then(Reply::header).map_or(0, |header| header.revision);

@@ -5,7 +5,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::Excuse,
+    check::Exemption,
     cluster::world::{Loss, World},
     drivers::host::Host,
     plan::Plan,
@@ -34,7 +34,7 @@ impl Lost {
     /// Whether a lost member may disrupt elections: without pre-vote, one that can send but not receive campaigns
     /// forever in rising terms. Members ignore it while they have a leader, but it may abort a leadership transfer.
     pub fn disturbs_elections(&self, plan: &Plan) -> bool {
-        Excuse::DeafCampaigner.applies(self.any && self.how == Loss::OnlySends && !plan.knobs.pre_vote)
+        Exemption::DeafCampaigner.applies(self.any && self.how == Loss::OnlySends && !plan.knobs.pre_vote)
     }
 
     /// If this run loses members, takes some of the `voters` out permanently, but leaves a healthy majority. Returns
@@ -50,7 +50,7 @@ impl Lost {
         let mut sound: Vec<Address> = world.living().into_iter().filter(sound).collect();
         let spare = sound.len().saturating_sub(voters.len() / 2 + 1);
         let mut gone = Vec::new();
-        if !self.any || Excuse::KeepMajority.applies(spare == 0) {
+        if !self.any || Exemption::KeepMajority.applies(spare == 0) {
             return gone;
         }
         for _ in 0..self.rng.between(1, spare as u64) {

@@ -53,7 +53,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::{self, Excuse, rule_list::Need},
+    check::{self, Exemption, rule_list::Need},
     clients::{
         client::{Client, Passwords},
         quotas::Quotas,
@@ -72,7 +72,7 @@ use crate::{
     history::History,
     managed,
     nemesis::{Nemesis, OPERATOR_MAX},
-    plan::{Ending, Extra, FinalCheck, Plan, PrologueStep, Scenario, link::Link},
+    plan::{Ending, FinalCheck, Plan, PrologueStep, Scenario, ScenarioOption, link::Link},
     proxy,
 };
 
@@ -105,7 +105,7 @@ pub struct Verdict {
     pub simulated: Duration,
     /// The CPU time spent on the simulation, and the CPU time spent on the oracles afterwards.
     pub took: (Duration, Duration),
-    /// How often each counted event happened, by name. The uses of each exemption ([`Excuse`]) are included under its
+    /// How often each counted event happened, by name. The uses of each exemption ([`Exemption`]) are included under its
     /// key. Keys that begin with `judged: ` count the judgements of a rule, and those that begin with `need: ` name the
     /// properties of the scenario on which rules depend.
     pub counts: BTreeMap<String, u64>,
@@ -132,7 +132,7 @@ impl Verdict {
     /// summary of `sim run`.
     #[doc(hidden)]
     pub fn reaches(&self, name: &str) -> bool {
-        let excuse = Excuse::ALL.iter().find(|excuse| format!("{excuse:?}") == name);
+        let excuse = Exemption::ALL.iter().find(|excuse| format!("{excuse:?}") == name);
         let count = self.counts.get(excuse.map_or(name, |excuse| excuse.key())).or(self.outcomes.get(name));
         count.is_some_and(|count| *count > 0) || judged::judgements(self, name) > 0
     }
@@ -156,9 +156,9 @@ pub(crate) fn storm_with_history(scenario: &Scenario) -> Verdict {
 }
 
 fn on_event_loop(scenario: &Scenario, keep_trace: bool, keep_history: bool) -> Verdict {
-    if scenario.extras.contains(&Extra::Managed) {
+    if scenario.extras.contains(&ScenarioOption::Managed) {
         of_managed(scenario.plan.seed)
-    } else if scenario.extras.contains(&Extra::EveryPowerLoss) {
+    } else if scenario.extras.contains(&ScenarioOption::EveryPowerLoss) {
         power_losses::enumerate(scenario, |scenario, loss| {
             once_on_event_loop(scenario, loss, keep_trace, keep_history)
         })
@@ -174,7 +174,7 @@ fn once_on_event_loop(
     keep_history: bool,
 ) -> Verdict {
     let began = cpu_time();
-    Excuse::take_counts();
+    Exemption::take_counts();
     judged::begin();
     let Scenario { plan, extras, .. } = scenario;
     let executor = Executor::new();
@@ -187,7 +187,7 @@ fn once_on_event_loop(
     let scenario = scenario.clone();
     let run = || {
         let main = async move {
-            if running.has(Extra::ArchiveLife) {
+            if running.has(ScenarioOption::ArchiveLife) {
                 return archive::life::run(&running, &scenario.plan).await;
             }
             tokio::select! {
@@ -196,7 +196,7 @@ fn once_on_event_loop(
                 () = limit_messages(&running) => {}
             }
         };
-        let done = match world.has(Extra::Priorities) {
+        let done = match world.has(ScenarioOption::Priorities) {
             true => executor.run_by_priority(&rng, main),
             false => executor.run(&rng, order, main),
         };
@@ -245,7 +245,7 @@ pub fn whole(plan: &Plan, keep_trace: bool) -> Verdict {
 #[cfg(madsim)]
 pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     let began = cpu_time();
-    Excuse::take_counts();
+    Exemption::take_counts();
     judged::begin();
     let Scenario { plan, extras, .. } = scenario.clone();
     let verdict = std::sync::Mutex::new(Verdict::default());
@@ -292,16 +292,16 @@ async fn drive_scenario<H: Host>(world: &World<H>, scenario: &Scenario) {
     if let Err(fault) = world.set_age(scenario.prologue.age) {
         return world.fail(format!("oracle/blind: the cluster's age can't be set: {fault}"));
     }
-    if world.has(Extra::ArchiveLife) {
+    if world.has(ScenarioOption::ArchiveLife) {
         return world.fail("oracle/blind: an archive's clusters share addresses; use --driver storm".into());
     }
-    if world.has(Extra::Knobs) {
+    if world.has(ScenarioOption::Knobs) {
         knobs::begin(plan.seed, world.probe.clone());
     }
-    if world.has(Extra::Disaster) {
+    if world.has(ScenarioOption::Disaster) {
         return disaster::run(world, plan).await;
     }
-    if world.has(Extra::FillingDisks) {
+    if world.has(ScenarioOption::FillingDisks) {
         filling_disks::run(world, plan).await;
     } else {
         futures_util::future::join(phases(world, scenario), forced::force_new_cluster(world, plan)).await;
@@ -313,11 +313,11 @@ async fn drive_scenario<H: Host>(world: &World<H>, scenario: &Scenario) {
 fn begin_faults<H: Host>(world: &World<H>, scenario: &Scenario, nemesis: &Nemesis<H>) -> Vec<Work> {
     let plan = &scenario.plan;
     world.begin_fault_phase(plan.calm_from);
-    if world.has(Extra::Holds) {
+    if world.has(ScenarioOption::Holds) {
         let probe = world.probe.clone();
         holds::begin(world.host.clone(), plan.seed, plan.calm_from, move |hold| probe.held(&hold));
     }
-    if !world.has(Extra::EarlyEnd) {
+    if !world.has(ScenarioOption::EarlyEnd) {
         archive::begin(world, plan);
     }
     for address in world.addresses() {
@@ -326,7 +326,7 @@ fn begin_faults<H: Host>(world: &World<H>, scenario: &Scenario, nemesis: &Nemesi
     nemesis.unleash(plan);
     nemesis.schedule_tasks(plan, &scenario.tasks);
     let steps = &scenario.prologue.steps;
-    let has_quotas = world.has(Extra::Quotas) || steps.contains(&PrologueStep::ChangeQuota);
+    let has_quotas = world.has(ScenarioOption::Quotas) || steps.contains(&PrologueStep::ChangeQuota);
     let setup = Setup {
         world,
         plan,
@@ -347,7 +347,7 @@ async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
     let end = plan.calm_from + SETTLE + CALM;
     let nemesis = Nemesis::new(world.clone(), plan);
     let mut checks = begin_faults(world, scenario, &nemesis);
-    let lost = Lost::draw(plan, !world.has(Extra::EarlyEnd));
+    let lost = Lost::draw(plan, !world.has(ScenarioOption::EarlyEnd));
     let all: Vec<Address> = (1..=plan.knobs.members).collect();
     world.until(lost.from).await;
     let gone = if lost.from < plan.calm_from { lost.inject(world, &all) } else { Vec::new() };
@@ -362,7 +362,7 @@ async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
         lost.inject(world, &all);
     }
     heal(world);
-    if world.has(Extra::EarlyEnd) {
+    if world.has(ScenarioOption::EarlyEnd) {
         for check in checks.drain(..) {
             check.await;
         }
@@ -372,7 +372,7 @@ async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
         can_elect: !lost.disturbs_elections(plan),
         has_archive: world.bucket().is_some(),
     };
-    if world.has(Extra::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
+    if world.has(ScenarioOption::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
         if nemesis.is_done() {
             check_removed_are_rejected(world);
             final_checks::run(world, plan, &scenario.final_checks(ending(true))).await;

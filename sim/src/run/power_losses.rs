@@ -1,4 +1,4 @@
-//! Exhaustive power-loss testing, for runs with `Extra::EveryPowerLoss`. It injects a power loss at every disk
+//! Exhaustive power-loss testing, for runs with `ScenarioOption::EveryPowerLoss`. It injects a power loss at every disk
 //! operation of a repair, a snapshot install or a forced start, instead of relying on random faults to hit each one.
 //!
 //! Each of these procedures begins with a member's restart. A run is deterministic, so repeating it recreates the disk
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::Verdict;
 use crate::{
     cluster::world::PlannedLoss,
-    plan::{Extra, Scenario},
+    plan::{Scenario, ScenarioOption},
 };
 
 /// Calls `run` once without a power loss, and then once for each disk operation of each restart with a power loss in
@@ -25,8 +25,8 @@ pub(super) fn enumerate(
         .extras
         .iter()
         .copied()
-        .filter(|extra| ![Extra::EveryPowerLoss, Extra::Takeovers].contains(extra));
-    let repeated = Scenario::new(scenario.plan.clone(), kept.chain([Extra::Aftershocks]));
+        .filter(|extra| ![ScenarioOption::EveryPowerLoss, ScenarioOption::Takeovers].contains(extra));
+    let repeated = Scenario::new(scenario.plan.clone(), kept.chain([ScenarioOption::Aftershocks]));
     while last.is_clean() {
         let earlier = std::mem::replace(&mut last, run(&repeated, Some(loss.clone())));
         last.hash = last.hash.wrapping_add(earlier.hash.rotate_left(1));

@@ -3,7 +3,7 @@
 use kontiki::server::api::MemberApi as _;
 
 use super::liveness;
-use crate::{base::units::Micros, check::Excuse, cluster::world::World, drivers::host::Host};
+use crate::{base::units::Micros, check::Exemption, cluster::world::World, drivers::host::Host};
 
 /// How long the cluster gets to meet each precondition of a final check.
 const READY_WITHIN: Micros = 10_000_000;
@@ -30,7 +30,7 @@ pub(super) async fn voters_catch_up<H: Host>(world: &World<H>) -> bool {
 async fn wait_while<H: Host>(world: &World<H>, counter: &'static str, condition: impl Fn() -> bool) -> bool {
     let until = world.host.now() + READY_WITHIN;
     while condition() {
-        if Excuse::UnfinishedCheck.applies(world.host.now() >= until) {
+        if Exemption::UnfinishedCheck.applies(world.host.now() >= until) {
             return false;
         }
         world.probe.count(counter);

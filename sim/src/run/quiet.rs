@@ -22,7 +22,7 @@ use crate::{
         units::{Address, Micros},
     },
     check::{
-        Excuse,
+        Exemption,
         api::{alarms::Alarms, refusals::STRANGER},
         kv::types::Kv,
     },
@@ -57,13 +57,13 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     }
     let client = Client::new(world.clone(), CLIENT, CHECK_TIMEOUT).as_root();
     let quiet = Quiet { world, client, rng: Rng::of(plan.seed, "quiet calls"), members };
-    Excuse::UnfinishedCheck.applies(quiet.compare_members().await.is_none());
-    Excuse::UnfinishedCheck.applies(quiet.observe().await.is_none());
+    Exemption::UnfinishedCheck.applies(quiet.compare_members().await.is_none());
+    Exemption::UnfinishedCheck.applies(quiet.observe().await.is_none());
     let finished = match quiet.rng.chance(500_000) {
         true => quiet.raise_alarms().await,
         false => leaderless::cut_off(world, &quiet.client, &quiet.rng, quiet.member()).await,
     };
-    Excuse::UnfinishedCheck.applies(finished.is_none());
+    Exemption::UnfinishedCheck.applies(finished.is_none());
 }
 
 struct Quiet<'a, H: Host> {

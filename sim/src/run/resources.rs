@@ -8,7 +8,7 @@ use kontiki::{internals, server::api::MemberApi as _};
 
 use crate::{
     base::units::{Address, Micros},
-    check::Excuse,
+    check::Exemption,
     cluster::world::World,
     drivers::{host::Host, storm::run_in},
 };
@@ -27,7 +27,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>) {
     world.let_clients_leave();
     for member in world.living() {
         let Some(leaked) = never_released(world, member).await else {
-            Excuse::NotAtRest.count();
+            Exemption::NotAtRest.count();
             continue;
         };
         judge::judged!("resources/held");

@@ -17,7 +17,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros, peer_url},
     },
-    check::{Excuse, liveness::gets_snapshot},
+    check::{Exemption, liveness::gets_snapshot},
     clients::client::Client,
     cluster::world::{World, name},
     drivers::host::Host,
@@ -47,7 +47,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let client = Client::new(world.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();
     let mut operator =
         Operator { world, client, rng: Rng::of(plan.seed, "routine requests"), voters: world.voters() };
-    Excuse::UnfinishedCheck.applies(operator.replace(leader).await.is_none());
+    Exemption::UnfinishedCheck.applies(operator.replace(leader).await.is_none());
 }
 
 /// The simulated operator who replaces the leader. Each of its steps returns `None` if a call failed, which ends the

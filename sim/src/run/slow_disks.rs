@@ -14,7 +14,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::Excuse,
+    check::Exemption,
     clients::client::Client,
     cluster::world::{End, World},
     drivers::host::Host,
@@ -134,7 +134,7 @@ impl<H: Host> SlowCluster<'_, H> {
             if served.contains(&true) {
                 return Ok(());
             }
-            if Excuse::TinyAppends.applies(self.world.knobs.tuning.append_bytes_max < ROUND_BYTES) {
+            if Exemption::TinyAppends.applies(self.world.knobs.tuning.append_bytes_max < ROUND_BYTES) {
                 let pause = served.len() as Micros * self.sync;
                 self.world.host.sleep(pause).await;
                 limit += pause;
@@ -158,7 +158,7 @@ impl<H: Host> SlowCluster<'_, H> {
         let world = self.world;
         // A damaged member may not start again.
         let Some(leader) =
-            world.leader().filter(|_| !Excuse::KeepMajority.applies(!world.excused().is_empty()))
+            world.leader().filter(|_| !Exemption::KeepMajority.applies(!world.excused().is_empty()))
         else {
             return;
         };

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use sim::{
-    check::Excuse,
+    check::Exemption,
     plan::{Fault, Scenario, Timed, Who, swarm::Swarm},
     run,
 };
@@ -72,7 +72,7 @@ fn encrypted_backup_is_restored_after_its_keys_have_rotated() {
 fn single_member_resumes_the_backup_from_its_wal() {
     let all = total(1, &[4, 13, 22, 31, 40, 49], &Fault::CrashAll { power: true, down: 200_000 });
     assert_reached(&all, &["caught up", "archive/restore"]);
-    assert!(!all.contains_key(Excuse::ArchiveLogGone.key()), "{all:?}");
+    assert!(!all.contains_key(Exemption::ArchiveLogGone.key()), "{all:?}");
 }
 
 #[test]
@@ -139,7 +139,7 @@ fn cluster_copy_is_detected_even_if_only_its_election_differs() {
 
 #[test]
 fn backup_age_covers_a_gap_until_the_next_snapshot() {
-    assert!(backup_scenarios([866]).contains_key(Excuse::ArchiveLogGone.key()));
+    assert!(backup_scenarios([866]).contains_key(Exemption::ArchiveLogGone.key()));
 }
 
 #[test]

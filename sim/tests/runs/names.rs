@@ -10,7 +10,7 @@ use sim::{
         host::{Host as _, Process},
         whole::{self, MadsimHost},
     },
-    plan::{ClusterSettings, Extra, USUAL_DISK, link::Link, swarm::Swarm},
+    plan::{ClusterSettings, ScenarioOption, USUAL_DISK, link::Link, swarm::Swarm},
     run,
 };
 
@@ -177,7 +177,7 @@ fn removed_names_are_not_dialled_when_the_name_servers_fail_later() {
 fn seeded_runs_dial_through_name_server_faults_without_violations() {
     for seed in 0..30 {
         let mut scenario = Swarm { members: 3, ..Swarm::default() }.tiny(seed);
-        scenario.extras.insert(Extra::NameServerFaults);
+        scenario.extras.insert(ScenarioOption::NameServerFaults);
         let verdict = run::whole_scenario(&scenario, false);
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
         if verdict.counts.contains_key("names: dial while lookups fail") {

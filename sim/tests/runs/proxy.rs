@@ -4,13 +4,13 @@
 use std::collections::BTreeSet;
 
 use sim::{
-    plan::{Extra, Scenario, swarm::Swarm},
+    plan::{Scenario, ScenarioOption, swarm::Swarm},
     run,
 };
 
 fn scenario(seed: u64) -> Scenario {
     let swarm = Swarm { members: 3, steps_max: 20, stormy: 8_000_000, ..Swarm::default() };
-    Scenario::new(swarm.plan(seed), [Extra::Proxy, Extra::EarlyEnd])
+    Scenario::new(swarm.plan(seed), [ScenarioOption::Proxy, ScenarioOption::EarlyEnd])
 }
 
 #[test]

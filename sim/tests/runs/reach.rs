@@ -6,7 +6,7 @@
 use std::{collections::BTreeSet, process::Command};
 
 use sim::{
-    plan::{Extra, Scenario, swarm::Swarm},
+    plan::{Scenario, ScenarioOption, swarm::Swarm},
     run,
 };
 
@@ -88,7 +88,7 @@ fn streams_alarms_and_the_loss_of_a_leader_are_checked() {
     for seed in 0..SEEDS_MAX {
         let mut plan = swarm.plan(seed);
         plan.knobs.tuning.chunk_keys_max = 1;
-        let verdict = run::storm_scenario(&Scenario::new(plan, [Extra::WholeApi]), false);
+        let verdict = run::storm_scenario(&Scenario::new(plan, [ScenarioOption::WholeApi]), false);
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
         missing.retain(|event| !verdict.counts.contains_key(*event));
         if missing.is_empty() {

@@ -15,7 +15,9 @@ use sim::{
         storm::{Executor, Order},
     },
     history::{Outcome, Reply},
-    plan::{ClusterSettings, Extra, Fault, Scenario, Timed, USUAL_DISK, Who, link::Link, swarm::Swarm},
+    plan::{
+        ClusterSettings, Fault, Scenario, ScenarioOption, Timed, USUAL_DISK, Who, link::Link, swarm::Swarm,
+    },
     run,
 };
 
@@ -144,7 +146,7 @@ fn unnamed_new_member_repairs_itself_after_its_wal_loses_its_id() {
 
 /// Runs `seeds` short three-member plans with the scenario options `extras`, in which a follower is down for a while
 /// and the leader restarts. Asserts that there is no violation, and returns the summed event counts.
-fn counts_with(extras: &[Extra], seeds: u64) -> BTreeMap<String, u64> {
+fn counts_with(extras: &[ScenarioOption], seeds: u64) -> BTreeMap<String, u64> {
     let mut all = BTreeMap::new();
     for seed in 0..seeds {
         let swarm = Swarm { members: 3, fair_weather: true, steps_max: 60, stormy: 6 * SECOND };
@@ -161,7 +163,8 @@ fn counts_with(extras: &[Extra], seeds: u64) -> BTreeMap<String, u64> {
             Timed { at: 2 * SECOND, what: rush },
             Timed { at: 5 * SECOND, what: crash(Who::Leader, 1_000) },
         ];
-        let verdict = run::storm_scenario(&Scenario::new(plan, [extras, &[Extra::EarlyEnd]].concat()), false);
+        let verdict =
+            run::storm_scenario(&Scenario::new(plan, [extras, &[ScenarioOption::EarlyEnd]].concat()), false);
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
         verdict.counts.into_iter().for_each(|(what, count)| *all.entry(what).or_default() += count);
     }
@@ -169,40 +172,62 @@ fn counts_with(extras: &[Extra], seeds: u64) -> BTreeMap<String, u64> {
 }
 
 #[track_caller]
-fn assert_seen(extras: &[Extra], seeds: u64, expected: &[&str]) {
+fn assert_seen(extras: &[ScenarioOption], seeds: u64, expected: &[&str]) {
     let all = counts_with(extras, seeds);
     assert!(expected.iter().all(|what| all.contains_key(*what)), "{expected:?}: {all:?}");
 }
 
 #[test]
 fn members_fail_again_as_they_recover() {
-    assert_seen(&[Extra::Aftershocks], 8, &["aftershock: during a start", "aftershock: after a start"]);
+    assert_seen(
+        &[ScenarioOption::Aftershocks],
+        8,
+        &["aftershock: during a start", "aftershock: after a start"],
+    );
 }
 
 #[test]
 fn members_that_are_taken_over_rejoin() {
-    assert_seen(&[Extra::Takeovers], 5, &["takeover", "takeover interrupted", "takeover of an export"]);
+    assert_seen(
+        &[ScenarioOption::Takeovers],
+        5,
+        &["takeover", "takeover interrupted", "takeover of an export"],
+    );
 }
 
 #[test]
 fn snapshots_of_etcd_are_converted() {
-    assert_seen(&[Extra::EtcdSnapshots], 3, &["snapshot received as etcd's database"]);
+    assert_seen(&[ScenarioOption::EtcdSnapshots], 3, &["snapshot received as etcd's database"]);
 }
 
 #[test]
 fn snapshots_travel_as_table_files() {
-    assert_seen(&[Extra::Transport, Extra::TableFiles], 4, &["snapshot transferred as table files"]);
+    assert_seen(
+        &[ScenarioOption::Transport, ScenarioOption::TableFiles],
+        4,
+        &["snapshot transferred as table files"],
+    );
 }
 
 #[test]
 fn members_with_randomized_constants_are_audited() {
-    assert_seen(&[Extra::Knobs, Extra::Audits], 2, &["knob of the server drawn", "memory audited"]);
+    assert_seen(
+        &[ScenarioOption::Knobs, ScenarioOption::Audits],
+        2,
+        &["knob of the server drawn", "memory audited"],
+    );
 }
 
 #[test]
 fn tiny_runs_have_scenario_options_with_and_without_faults() {
     let worlds: Vec<_> = (0..100).map(|seed| Swarm::default().tiny(seed)).collect();
-    for extra in [Extra::Knobs, Extra::Audits, Extra::TableFiles, Extra::Revisits, Extra::EveryOption] {
+    for extra in [
+        ScenarioOption::Knobs,
+        ScenarioOption::Audits,
+        ScenarioOption::TableFiles,
+        ScenarioOption::Revisits,
+        ScenarioOption::EveryOption,
+    ] {
         let mut with = worlds.iter().filter(|world| world.extras.contains(&extra));
         assert!(with.clone().any(|world| world.plan.faults.is_empty()), "{extra:?}");
         assert!(with.any(|world| !world.plan.faults.is_empty()), "{extra:?}");
@@ -212,7 +237,7 @@ fn tiny_runs_have_scenario_options_with_and_without_faults() {
 #[test]
 fn quotas_reject_writes_and_survive_restarts() {
     assert_seen(
-        &[Extra::Quotas],
+        &[ScenarioOption::Quotas],
         4,
         &["quota set", "quota removed", "quota: write refused", "quota: use compared"],
     );
@@ -221,7 +246,7 @@ fn quotas_reject_writes_and_survive_restarts() {
 #[test]
 fn a_forced_member_serves_alone() {
     assert_seen(
-        &[Extra::ForceNewCluster],
+        &[ScenarioOption::ForceNewCluster],
         6,
         &["force-new-cluster: served alone", "force-new-cluster: forced again"],
     );

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use sim::{
-    plan::{Extra, Scenario, swarm::Swarm},
+    plan::{Scenario, ScenarioOption, swarm::Swarm},
     run,
 };
 
@@ -21,7 +21,7 @@ const REACHED: [&str; 6] = [
 ];
 
 fn scenario(seed: u64) -> Scenario {
-    Scenario::new(Swarm { members: 3, ..Swarm::default() }.plan(seed), [Extra::Transport])
+    Scenario::new(Swarm { members: 3, ..Swarm::default() }.plan(seed), [ScenarioOption::Transport])
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::{path::Path, process::Command};
 use sim::{
     check::{bank, kv::types::Kv},
     history::{Outcome, Reply},
-    plan::{Extra, swarm::Swarm},
+    plan::{ScenarioOption, swarm::Swarm},
     run,
 };
 
@@ -55,7 +55,7 @@ fn the_command_runs_the_fault_and_the_workload() {
 #[test]
 fn the_oracle_reports_a_read_that_shows_half_of_a_transfer() {
     let mut scenario = Swarm { members: 1, fair_weather: true, ..Swarm::default() }.dense(0);
-    scenario.extras = [Extra::Bank, Extra::EarlyEnd].into();
+    scenario.extras = [ScenarioOption::Bank, ScenarioOption::EarlyEnd].into();
     scenario.plan.clients.clear();
     let mut history = run::storm_scenario(&scenario, true).history;
     assert_eq!(bank::check(&history), []);

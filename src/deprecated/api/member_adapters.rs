@@ -20,8 +20,8 @@ use crate::{
     server::{
         Handle,
         api::{
-            Asker, Charge, ChargedChunks, Connection, Header, LeaseInfo, LocalMember, MembersReply,
-            RequestContext, SnapshotBody, Stage, Status, WatchClient, WatchStream, Work, WriteError,
+            Asker, Connection, Header, LeaseInfo, LocalMember, MembersReply, RequestContext, Reservation,
+            ReservedChunks, SnapshotBody, Stage, Status, WatchClient, WatchStream, Work, WriteError,
         },
         settings::{Limits, ReportedVersion},
     },
@@ -131,16 +131,16 @@ adapt! {
             self.0.read_barrier().await
         }
 
-        async fn range(&self, request: &RangeRequest, _: String, charge: &mut Charge) -> Result<RangeResponse, Refusal> {
-            self.0.range(request, charge).await
+        async fn range(&self, request: &RangeRequest, _: String, reservation: &mut Reservation) -> Result<RangeResponse, Refusal> {
+            self.0.range(request, reservation).await
         }
 
-        async fn range_chunks(&self, request: &RangeRequest, _: String, charge: Charge) -> Result<ChargedChunks, Refusal> {
-            self.0.charged_range_chunks(request.clone(), charge).await
+        async fn range_chunks(&self, request: &RangeRequest, _: String, reservation: Reservation) -> Result<ReservedChunks, Refusal> {
+            self.0.charged_range_chunks(request.clone(), reservation).await
         }
 
-        async fn read_txn(&self, request: &TxnRequest, _: String, charge: &mut Charge) -> Result<TxnResponse, Refusal> {
-            self.0.read_txn(request, charge).await
+        async fn read_txn(&self, request: &TxnRequest, _: String, reservation: &mut Reservation) -> Result<TxnResponse, Refusal> {
+            self.0.read_txn(request, reservation).await
         }
 
         async fn write(
@@ -148,10 +148,10 @@ adapt! {
             request: &RequestContext,
             who: Who,
             command: Command,
-            charge: &mut Charge,
+            reservation: &mut Reservation,
         ) -> Result<(Reply, Header), WriteError> {
             let trace = request.usage().trace.clone();
-            let write = self.0.charged_propose(who, command, charge);
+            let write = self.0.charged_propose(who, command, reservation);
             match trace {
                 Some(trace) => traced(trace, write).await,
                 None => write.await,
@@ -185,8 +185,8 @@ adapt! {
             Ok(())
         }
 
-        async fn range(&self, request: &RangeRequest, charge: &mut Charge) -> Result<RangeResponse, Refusal> {
-            LocalMember::range(self, request, String::new(), charge).await
+        async fn range(&self, request: &RangeRequest, reservation: &mut Reservation) -> Result<RangeResponse, Refusal> {
+            LocalMember::range(self, request, String::new(), reservation).await
         }
 
         async fn range_chunks(
@@ -194,26 +194,26 @@ adapt! {
             request: RangeRequest,
             connection: Connection,
         ) -> Result<BoxStream<'static, Result<RangeChunk, Refusal>>, Refusal> {
-            let chunks = self.charged_range_chunks(request, Charge::new(None, connection)).await?;
+            let chunks = self.charged_range_chunks(request, Reservation::new(None, connection)).await?;
             Ok(chunks.map(|chunk| Ok(chunk?.0)).boxed())
         }
 
-        async fn charged_range_chunks(&self, request: RangeRequest, charge: Charge) -> Result<ChargedChunks, Refusal> {
-            LocalMember::range_chunks(self, &request, String::new(), charge).await
+        async fn charged_range_chunks(&self, request: RangeRequest, reservation: Reservation) -> Result<ReservedChunks, Refusal> {
+            LocalMember::range_chunks(self, &request, String::new(), reservation).await
         }
 
-        async fn read_txn(&self, request: &TxnRequest, charge: &mut Charge) -> Result<TxnResponse, Refusal> {
-            LocalMember::read_txn(self, request, String::new(), charge).await
+        async fn read_txn(&self, request: &TxnRequest, reservation: &mut Reservation) -> Result<TxnResponse, Refusal> {
+            LocalMember::read_txn(self, request, String::new(), reservation).await
         }
 
         async fn propose(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
-            self.charged_propose(who, command, &mut Charge::of_little()).await.map_err(|error| error.refusal())
+            self.charged_propose(who, command, &mut Reservation::unmetered()).await.map_err(|error| error.refusal())
         }
 
-        async fn charged_propose(&self, who: Who, command: Command, charge: &mut Charge) -> Result<(Reply, Header), WriteError> {
-            let request = RequestContext::new(charge.connection().clone());
+        async fn charged_propose(&self, who: Who, command: Command, reservation: &mut Reservation) -> Result<(Reply, Header), WriteError> {
+            let request = RequestContext::new(reservation.connection().clone());
             request.usage().trace = current_trace();
-            LocalMember::write(self, &request, who, command, charge).await
+            LocalMember::write(self, &request, who, command, reservation).await
         }
 
         async fn open_watch(&self) -> Result<WatchStream, Refusal> {

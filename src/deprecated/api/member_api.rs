@@ -14,7 +14,7 @@ use crate::{
     mvcc::{self, RangeChunk, RangeRequest, RangeResponse, TxnRequest, TxnResponse},
     server::{
         api::{
-            Asker, Charge, ChargedChunks, Connection, Header, LeaseInfo, LocalMember, MembersReply,
+            Asker, Connection, Header, LeaseInfo, LocalMember, MembersReply, Reservation, ReservedChunks,
             SnapshotBody, Status, WatchStream, Work, WriteError,
         },
         settings::{Limits, ReportedVersion},
@@ -97,12 +97,12 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     /// local read after that is linearizable.
     fn read_barrier(&self) -> impl Future<Output = Result<(), Refusal>> + Send;
 
-    /// Reads a range from this member's applied state. Adds the bytes that it reads to `charge`, the request's
+    /// Reads a range from this member's applied state. Adds the bytes that it reads to `reservation`, the request's
     /// reservation in the memory budget.
     fn range(
         &self,
         request: &RangeRequest,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> impl Future<Output = Result<RangeResponse, Refusal>> + Send;
 
     /// Reads a range from this member's applied state as a stream of chunks, all at the same revision.
@@ -117,20 +117,20 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     fn charged_range_chunks(
         &self,
         request: RangeRequest,
-        charge: Charge,
-    ) -> impl Future<Output = Result<ChargedChunks, Refusal>> + Send {
+        reservation: Reservation,
+    ) -> impl Future<Output = Result<ReservedChunks, Refusal>> + Send {
         async move {
-            let chunks = self.range_chunks(request, charge.connection().clone()).await?;
-            Ok(chunks.map(move |chunk| Ok((chunk?, charge.sibling()))).boxed())
+            let chunks = self.range_chunks(request, reservation.connection().clone()).await?;
+            Ok(chunks.map(move |chunk| Ok((chunk?, reservation.sibling()))).boxed())
         }
     }
 
-    /// Runs a read-only transaction on this member's applied state. Adds the bytes that it reads to `charge`, the
+    /// Runs a read-only transaction on this member's applied state. Adds the bytes that it reads to `reservation`, the
     /// request's reservation in the memory budget.
     fn read_txn(
         &self,
         request: &TxnRequest,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> impl Future<Output = Result<TxnResponse, Refusal>> + Send;
 
     /// Proposes `command` on behalf of the user `who`, and waits until this member has applied it. The returned header
@@ -143,12 +143,12 @@ pub trait MemberApi: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<(Reply, Header), Refusal>> + Send;
 
     /// Proposes a command like [`MemberApi::propose`], but subject to the memory budget and to fair queueing among
-    /// client connections. `_charge` is the request's memory reservation, and identifies its connection.
+    /// client connections. `_reservation` is the request's memory reservation, and identifies its connection.
     fn charged_propose(
         &self,
         who: Who,
         command: Command,
-        _charge: &mut Charge,
+        _reservation: &mut Reservation,
     ) -> impl Future<Output = Result<(Reply, Header), WriteError>> + Send {
         async move { Ok(self.propose(who, command).await?) }
     }

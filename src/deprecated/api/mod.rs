@@ -18,8 +18,19 @@ pub use stages::{passed, traced};
 pub use timer::Timer;
 
 kontiki_core::aliases! {
+    Charge = server::api::Reservation;
+    ChargedChunks = server::api::ReservedChunks;
     KvHash = mvcc::Hash;
     Limits = server::settings::Limits;
 }
+
+impl crate::server::api::Reservation {
+    /// The old name of [`Self::unmetered`].
+    #[deprecated = "use `unmetered`"]
+    pub fn of_little() -> Self {
+        Self::unmetered()
+    }
+}
+
 #[cfg(feature = "internals")]
 pub(crate) use calls::Destination;

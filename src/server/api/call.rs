@@ -10,7 +10,7 @@ use tonic::{Status, body::Body};
 
 use super::{
     Stage, WatchClient,
-    budget::Charged,
+    budget::Reserved,
     client::Client,
     encode::{Encoder, Split},
     error,
@@ -88,7 +88,7 @@ pub(crate) fn responding(
 
 /// Encodes `message` up front, and returns it without a memory reservation. `RawKeyValue` serves as the wrapper for any
 /// message type, because it encodes to exactly the bytes that it holds.
-fn encoded(message: impl Message) -> Charged<RawKeyValue> {
+fn encoded(message: impl Message) -> Reserved<RawKeyValue> {
     (RawKeyValue(message.encode_to_vec().into()), None)
 }
 
@@ -110,7 +110,7 @@ pub(super) fn large<Q: RequestMessage + 'static, A: Split, F>(
     handler: impl FnOnce(Client, Q) -> F + Send + 'static,
 ) -> Responding
 where
-    F: Future<Output = Result<Charged<A>, Status>> + Send + 'static,
+    F: Future<Output = Result<Reserved<A>, Status>> + Send + 'static,
 {
     let (body, encoder) = call.open();
     responding(async move {
@@ -132,16 +132,16 @@ where
     let (body, encoder) = call.open();
     responding(async move {
         let client = &encoder.client;
-        let mut charge = encoder.client.charge();
+        let mut reservation = encoder.client.reservation();
         let (request, _permit) = body.message::<Q>(client).await?;
         let mut response = handler(client.clone(), request.clone()).await?;
         let bytes = response.encoded_len();
-        if !charge.try_reserve(bytes) {
+        if !reservation.try_reserve(bytes) {
             drop(response);
-            client.during(Stage::Read, charge.reserve(&client.who().await?.user, bytes)).await;
+            client.during(Stage::Read, reservation.reserve(&client.who().await?.user, bytes)).await;
             response = handler(client.clone(), request).await?;
         }
-        Ok(encoder.unary(charge.attach(response)))
+        Ok(encoder.unary(reservation.attach(response)))
     })
 }
 
@@ -172,7 +172,7 @@ pub(super) fn responses<Q: RequestMessage + 'static, A: Split, F>(
     handler: fn(Client, Q) -> F,
 ) -> Responding
 where
-    F: Future<Output = Result<Messages<Charged<A>>, Status>> + Send + 'static,
+    F: Future<Output = Result<Messages<Reserved<A>>, Status>> + Send + 'static,
 {
     let (body, encoder) = call.open();
     responding(async move {
@@ -202,7 +202,7 @@ pub(crate) fn watches<F>(
     handler: impl FnOnce(Client, Arc<WatchClient>, Messages<pb::WatchRequest>) -> F,
 ) -> Responding
 where
-    F: Future<Output = Result<Messages<Charged<pb::WatchResponse>>, Status>> + Send + 'static,
+    F: Future<Output = Result<Messages<Reserved<pb::WatchResponse>>, Status>> + Send + 'static,
 {
     let (body, encoder) = call.open();
     let watcher = WatchClient::over(encoder.client.connection());

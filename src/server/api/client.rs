@@ -18,8 +18,8 @@ use std::{
 use tonic::Status;
 
 use super::{
-    Charge, CommonName, Connection, Header, LocalMember, PasswordDigest, RequestContext, Services, Stage,
-    WatchClient, WriteError, observe::usage::RequestUsage,
+    CommonName, Connection, Header, LocalMember, PasswordDigest, RequestContext, Reservation, Services,
+    Stage, WatchClient, WriteError, observe::usage::RequestUsage,
 };
 use crate::{
     auth::{Need, Who},
@@ -104,13 +104,13 @@ impl Client {
 
     /// Creates an empty memory reservation for this request's response. Values that do not fit in the budget are
     /// deferred, and the response encoder reads them later.
-    pub fn charge(&self) -> Charge {
+    pub fn reservation(&self) -> Reservation {
         self.services().budget.open(self.connection().clone())
     }
 
     /// Creates a reservation that bypasses the memory budget, for a response that is known to be small.
-    pub fn unmetered_charge(&self) -> Charge {
-        Charge::new(None, self.connection().clone())
+    pub fn unmetered_reservation(&self) -> Reservation {
+        Reservation::new(None, self.connection().clone())
     }
 
     fn passed(&self, stage: Stage, next: Option<Stage>) {
@@ -265,7 +265,7 @@ impl Client {
 
     /// Proposes a command like [`Self::propose`], but on behalf of `who`, regardless of the request's credentials.
     pub async fn propose_as(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
-        self.write_as(who, command, &mut self.unmetered_charge()).await.map_err(|error| {
+        self.write_as(who, command, &mut self.unmetered_reservation()).await.map_err(|error| {
             if let WriteError::OverQuota(text) = &error {
                 self.0.over_quota.get_or_init(|| text.clone());
             }
@@ -274,20 +274,24 @@ impl Client {
     }
 
     /// Proposes a command whose reply may be large, and waits until it is applied. The caller must send any deferred
-    /// values that end up in `charge`.
-    pub async fn write(&self, command: Command, charge: &mut Charge) -> Result<(Reply, Header), WriteError> {
-        self.write_as(self.who().await?, command, charge).await
+    /// values that end up in `reservation`.
+    pub async fn write(
+        &self,
+        command: Command,
+        reservation: &mut Reservation,
+    ) -> Result<(Reply, Header), WriteError> {
+        self.write_as(self.who().await?, command, reservation).await
     }
 
     async fn write_as(
         &self,
         who: Who,
         command: Command,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<(Reply, Header), WriteError> {
         self.passed(Stage::Authorize, Some(Stage::Propose));
         self.await_leader_or_redirect().await?;
-        let (reply, header) = self.member().write(self.context(), who, command, charge).await?;
+        let (reply, header) = self.member().write(self.context(), who, command, reservation).await?;
         Ok((reply, self.of_endpoint(header)))
     }
 

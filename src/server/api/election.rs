@@ -9,7 +9,7 @@ use tonic::Status;
 
 use super::{
     Header, WatchStream,
-    budget::Charged,
+    budget::Reserved,
     client::{Client, OnLearner},
     convert,
     encode::CHUNK_BYTES,
@@ -75,21 +75,21 @@ pub(super) async fn leader(client: Client, request: pb::LeaderRequest) -> Result
 pub(super) async fn observe(
     client: Client,
     request: pb::LeaderRequest,
-) -> Result<BoxStream<'static, Result<Charged<pb::LeaderResponse>, Status>>, Status> {
+) -> Result<BoxStream<'static, Result<Reserved<pb::LeaderResponse>, Status>>, Status> {
     client.admit(OnLearner::Refuse)?;
     let leaders = leaders(client.clone(), request.name, closing(&client, None));
-    Ok(leaders.map(move |leader| Ok(charge_value(&client, leader?))).boxed())
+    Ok(leaders.map(move |leader| Ok(reserve_value(&client, leader?))).boxed())
 }
 
 /// Counts the value in a `LeaderResponse` against the memory budget, if it is large. Observers that receive the same
 /// value share one buffer.
-fn charge_value(client: &Client, mut leader: pb::LeaderResponse) -> Charged<pb::LeaderResponse> {
-    let mut charge = client.charge();
+fn reserve_value(client: &Client, mut leader: pb::LeaderResponse) -> Reserved<pb::LeaderResponse> {
+    let mut reservation = client.reservation();
     if let Some(kv) = leader.kv.as_mut().filter(|kv| kv.0.len() > CHUNK_BYTES) {
-        charge.held_elsewhere = kv.0.len();
+        reservation.held_elsewhere = kv.0.len();
         kv.0 = client.services().budget.hold(client.connection(), kv.0.clone());
     }
-    (leader, Some(Box::new(charge)))
+    (leader, Some(Box::new(reservation)))
 }
 
 pub(super) async fn resign(client: Client, request: pb::ResignRequest) -> Result<pb::ResignResponse, Status> {

@@ -7,7 +7,7 @@ use futures_util::stream::StreamExt;
 use tonic::Status;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
 
-use super::{budget::Charged, client::Client, receive::Messages, stream_end::until_stopped};
+use super::{budget::Reserved, client::Client, receive::Messages, stream_end::until_stopped};
 
 /// How often a health `Watch` call polls the member for a change in its serving status.
 const WATCH_PERIOD: Duration = Duration::from_millis(250);
@@ -28,7 +28,7 @@ pub(super) async fn check(
 pub(super) async fn watch(
     client: Client,
     request: HealthCheckRequest,
-) -> Result<Messages<Charged<HealthCheckResponse>>, Status> {
+) -> Result<Messages<Reserved<HealthCheckResponse>>, Status> {
     let stopped = until_stopped(&client);
     let is_known = request.service.is_empty();
     let statuses = async_stream::stream! {

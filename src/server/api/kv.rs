@@ -7,7 +7,7 @@ use tonic::Status;
 
 use super::{
     RequestTimer, Stage,
-    budget::{Charge, Charged},
+    budget::{Reservation, Reserved},
     client::{Client, OnLearner},
     convert, error,
     observe::tally::{Counted, Tally},
@@ -46,81 +46,85 @@ async fn confirm(client: &Client, serializable: bool) -> Result<(), Refusal> {
 
 /// Pairs a response with its memory reservation. If debug logging is enabled, also records the response's counts for
 /// the request log.
-fn respond<A: Counted>(client: &Client, charge: Charge, response: A) -> Charged<A> {
+fn respond<A: Counted>(client: &Client, reservation: Reservation, response: A) -> Reserved<A> {
     if tracing::enabled!(tracing::Level::DEBUG) {
         client.usage().tally = Some(Tally::of(&response));
     }
-    charge.attach(response)
+    reservation.attach(response)
 }
 
 pub(super) async fn range(
     client: Client,
     request: pb::RangeRequest,
-) -> Result<Charged<pb::RangeResponse>, Status> {
+) -> Result<Reserved<pb::RangeResponse>, Status> {
     let member = client.member();
     let serializable = request.serializable;
     let request = admit_range(&client, request, mvcc::check_range)?;
     let timer = RequestTimer::request(member, "Range");
     confirm(&client, serializable).await?;
-    let mut charge = client.charge();
-    let found =
-        client.read(|| Need::of_range(&request), |user| member.range(&request, user, &mut charge)).await?;
+    let mut reservation = client.reservation();
+    let found = client
+        .read(|| Need::of_range(&request), |user| member.range(&request, user, &mut reservation))
+        .await?;
     timer.succeeded();
     let header = convert::at(client.header(), found.revision);
-    Ok(respond(&client, charge, convert::range(header, found)))
+    Ok(respond(&client, reservation, convert::range(header, found)))
 }
 
 pub(super) async fn range_stream(
     client: Client,
     request: pb::RangeRequest,
-) -> Result<Messages<Charged<pb::RangeStreamResponse>>, Status> {
+) -> Result<Messages<Reserved<pb::RangeStreamResponse>>, Status> {
     let serializable = request.serializable;
     let request = admit_range(&client, request, mvcc::check_range_stream)?;
     confirm(&client, serializable).await?;
     // All chunks are read at one revision: the one at the time of this call.
-    let read = |user| client.member().range_chunks(&request, user, client.charge());
+    let read = |user| client.member().range_chunks(&request, user, client.reservation());
     let chunks = client.read(|| Need::of_range(&request), read).await?;
     Ok(Box::pin(chunks.map(move |chunk| {
-        let (chunk, charge) = chunk?;
+        let (chunk, reservation) = chunk?;
         let range_response = Some(convert::range_chunk(client.header(), chunk));
-        Ok((pb::RangeStreamResponse { range_response }, Some(Box::new(charge))))
+        Ok((pb::RangeStreamResponse { range_response }, Some(Box::new(reservation))))
     })))
 }
 
-pub(super) async fn put(client: Client, request: pb::PutRequest) -> Result<Charged<pb::PutResponse>, Status> {
+pub(super) async fn put(
+    client: Client,
+    request: pb::PutRequest,
+) -> Result<Reserved<pb::PutResponse>, Status> {
     client.admit(OnLearner::Refuse)?;
     client.usage().put(&request.key);
     quota::check(client.member(), quota::put(&request.key, &request.value)).await?;
     let request = requests::put(request);
-    let mut charge = client.charge();
+    let mut reservation = client.reservation();
     mvcc::check_put(&request)?;
-    let (reply, header) = client.write(Command::Put(request), &mut charge).await?;
+    let (reply, header) = client.write(Command::Put(request), &mut reservation).await?;
     let Reply::Put(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    Ok(respond(&client, charge, convert::put(convert::at(header, done.revision), done)))
+    Ok(respond(&client, reservation, convert::put(convert::at(header, done.revision), done)))
 }
 
 pub(super) async fn delete_range(
     client: Client,
     request: pb::DeleteRangeRequest,
-) -> Result<Charged<pb::DeleteRangeResponse>, Status> {
+) -> Result<Reserved<pb::DeleteRangeResponse>, Status> {
     client.admit(OnLearner::Refuse)?;
     let request = requests::delete(request);
-    let mut charge = client.charge();
+    let mut reservation = client.reservation();
     client.usage().keys(&request.range, true);
     mvcc::check_delete(&request)?;
-    let (reply, header) = client.write(Command::Delete(request), &mut charge).await?;
+    let (reply, header) = client.write(Command::Delete(request), &mut reservation).await?;
     let Reply::Delete(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    Ok(respond(&client, charge, convert::delete(convert::at(header, done.revision), done)))
+    Ok(respond(&client, reservation, convert::delete(convert::at(header, done.revision), done)))
 }
 
 pub(super) async fn txn(
     client: Client,
     Transaction(request): Transaction,
-) -> Result<Charged<pb::TxnResponse>, Status> {
+) -> Result<Reserved<pb::TxnResponse>, Status> {
     client.admit(OnLearner::Refuse)?;
     let member = client.member();
     let kind = kind(&request);
-    let mut charge = client.charge();
+    let mut reservation = client.reservation();
     client.usage().keys(&first_keys(&request).unwrap_or(KeyRange::single(Bytes::new())), kind == Kind::Write);
     // The quota does not apply to a transaction that puts nothing, as in etcd since 3.5.7.
     if let Some(cost) = quota::txn(&request) {
@@ -129,15 +133,15 @@ pub(super) async fn txn(
     let request = requests::txn(request);
     mvcc::check_txn(&request, member.limits().txn_ops_max)?;
     let (reply, header) = if kind == Kind::Write {
-        client.write(Command::Txn(request), &mut charge).await?
+        client.write(Command::Txn(request), &mut reservation).await?
     } else {
         confirm(&client, kind == Kind::SerializableRead).await?;
         let read =
-            client.read(|| Need::of_txn(&request), |user| member.read_txn(&request, user, &mut charge));
+            client.read(|| Need::of_txn(&request), |user| member.read_txn(&request, user, &mut reservation));
         (Reply::Txn(read.await?), client.header())
     };
     let Reply::Txn(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    Ok(respond(&client, charge, convert::txn(convert::at(header, done.revision), done)))
+    Ok(respond(&client, reservation, convert::txn(convert::at(header, done.revision), done)))
 }
 
 pub(super) async fn compact(

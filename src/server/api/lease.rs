@@ -33,7 +33,7 @@ pub(super) async fn lease_grant(
     quota::check(client.member(), quota::LEASE_BYTES).await?;
     let id = if id == 0 { client.member().new_lease_id() } else { LeaseId(id) };
     let ttl = ttl.max(client.member().limits().lease_ttl_min);
-    let (reply, header) = client.write(Command::LeaseGrant { id, ttl }, &mut client.charge()).await?;
+    let (reply, header) = client.write(Command::LeaseGrant { id, ttl }, &mut client.reservation()).await?;
     let Reply::LeaseGrant { id, ttl } = reply else { return Err(error::internal(error::OTHER_REPLY)) };
     client.usage().granted(id);
     let header = Some(convert::full(header));
@@ -47,7 +47,7 @@ pub(super) async fn lease_revoke(
     client.admit(OnLearner::Refuse)?;
     client.need(&[Need::User]).await?;
     let id = LeaseId(request.id);
-    let (reply, header) = client.write(Command::LeaseRevoke { id }, &mut client.charge()).await?;
+    let (reply, header) = client.write(Command::LeaseRevoke { id }, &mut client.reservation()).await?;
     let Reply::LeaseRevoke = reply else { return Err(error::internal(error::OTHER_REPLY)) };
     Ok(pb::LeaseRevokeResponse { header: Some(convert::full(header)) })
 }

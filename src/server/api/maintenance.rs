@@ -13,7 +13,7 @@ use tonic::Status;
 
 use super::{
     SnapshotBody, Stage,
-    budget::Charged,
+    budget::Reserved,
     client::{Client, OnLearner},
     convert, error,
     stream_end::closing,
@@ -126,7 +126,7 @@ pub(super) async fn hash_kv(
 pub(super) async fn snapshot(
     client: Client,
     _: pb::SnapshotRequest,
-) -> Result<BoxStream<'static, Result<Charged<pb::SnapshotResponse>, Status>>, Status> {
+) -> Result<BoxStream<'static, Result<Reserved<pb::SnapshotResponse>, Status>>, Status> {
     client.admit(OnLearner::Serve)?;
     client.need(&[Need::Root]).await?;
     let closing = closing(&client, None);

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::{mpsc, watch};
 
-use super::{Asker, Charge, Connection, Header, LeaseInfo, RequestContext, Status, WatchClient, WatchStream};
+use super::{
+    Asker, Connection, Header, LeaseInfo, RequestContext, Reservation, Status, WatchClient, WatchStream,
+};
 use crate::{
     auth::{AuthStore, Need, Who},
     error::Refusal,
@@ -66,7 +68,7 @@ impl WriteError {
 }
 
 /// The stream of chunks of a streamed range, each with the memory reservation for its response message.
-pub type ChargedChunks = BoxStream<'static, Result<(RangeChunk, Charge), Refusal>>;
+pub type ReservedChunks = BoxStream<'static, Result<(RangeChunk, Reservation), Refusal>>;
 
 /// The interface through which the gRPC handlers use the running member. It is used as a trait object, so the handlers
 /// are compiled only once.
@@ -129,13 +131,13 @@ pub(crate) trait LocalMember: Send + Sync + 'static {
     /// linearizable read requires.
     async fn read_barrier(&self) -> Result<(), Refusal>;
 
-    /// Reads a range from this member's applied state, and reserves the response's memory in `charge`. If it must wait
+    /// Reads a range from this member's applied state, and reserves the response's memory in `reservation`. If it must wait
     /// for memory, it queues fairly under the name `user`.
     async fn range(
         &self,
         request: &RangeRequest,
         user: String,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<RangeResponse, Refusal>;
 
     /// Reads a range like [`Self::range`], but returns it as a stream of chunks, which are all read at the same
@@ -144,16 +146,16 @@ pub(crate) trait LocalMember: Send + Sync + 'static {
         &self,
         request: &RangeRequest,
         user: String,
-        charge: Charge,
-    ) -> Result<ChargedChunks, Refusal>;
+        reservation: Reservation,
+    ) -> Result<ReservedChunks, Refusal>;
 
-    /// Runs a read-only transaction on this member's applied state. Reserves the response's memory in `charge`, as
+    /// Runs a read-only transaction on this member's applied state. Reserves the response's memory in `reservation`, as
     /// [`Self::range`] does.
     async fn read_txn(
         &self,
         request: &TxnRequest,
         user: String,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<TxnResponse, Refusal>;
 
     /// Proposes `command` on behalf of `who`, and waits until this member has applied it. Writes queue fairly by the
@@ -165,15 +167,15 @@ pub(crate) trait LocalMember: Send + Sync + 'static {
         request: &RequestContext,
         who: Who,
         command: Command,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<(Reply, Header), WriteError>;
 
     /// Proposes a command that the member issues itself, outside any client request, and waits for it as
     /// [`Self::write`] does.
     async fn propose(&self, who: Who, command: Command) -> Result<(Reply, Header), Refusal> {
         let request = RequestContext::new(Connection::default());
-        let mut charge = Charge::new(None, request.connection.clone());
-        self.write(&request, who, command, &mut charge).await.map_err(|error| error.refusal())
+        let mut reservation = Reservation::new(None, request.connection.clone());
+        self.write(&request, who, command, &mut reservation).await.map_err(|error| error.refusal())
     }
 
     /// Returns the auth revision that this member has applied, or `None` while auth is disabled. The revision changes

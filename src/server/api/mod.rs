@@ -67,14 +67,14 @@ mod watch_table;
 mod when_woken;
 
 pub use asker::*;
-pub use budget::Charge;
-pub(crate) use budget::{Budget, Charged, DeferredValues, Pace, Permit, Pool, Source, StallTimer};
+pub use budget::Reservation;
+pub(crate) use budget::{Budget, DeferredValues, Pace, Permit, Pool, Reserved, Source, StallTimer};
 pub use context::CommonName;
 pub(crate) use context::{Progress, Relayed, RequestContext, TokenUser, token};
 pub(crate) use encode::CHUNK_BYTES;
 pub(crate) use log_limit::LogLimit;
 pub(crate) use member::LocalMember;
-pub use member::{ChargedChunks, MembersReply, SnapshotBody, Work, WriteError};
+pub use member::{MembersReply, ReservedChunks, SnapshotBody, Work, WriteError};
 pub(crate) use methods::{METHODS, Method, Needs, Relaying};
 pub(crate) use observe::timer::RequestTimer;
 pub use observe::{spans::Spans, stages::*};

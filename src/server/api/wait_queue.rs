@@ -121,9 +121,9 @@ fn oldest(name: &[u8]) -> RangeRequest {
 /// Runs a linearizable read. Returns the first key-value found, and a header with the revision of the read.
 async fn read_one(client: &Client, request: &RangeRequest) -> Result<(Option<KeyValue>, Header), Refusal> {
     client.read_barrier().await?;
-    let mut charge = client.unmetered_charge();
+    let mut reservation = client.unmetered_reservation();
     let found = client
-        .read(|| Need::of_range(request), |user| client.member().range(request, user, &mut charge))
+        .read(|| Need::of_range(request), |user| client.member().range(request, user, &mut reservation))
         .await?;
     let header = Header { revision: found.revision, ..client.header() };
     Ok((found.kvs.first().map(|kv| kv.decode()).transpose().map_err(|_| Refusal::Corrupt)?, header))

@@ -18,7 +18,7 @@ use tonic::Status;
 
 use super::{
     Delivery, WatchClient, WatchInput, WatchStream, Work,
-    budget::Charged,
+    budget::Reserved,
     client::{Client, OnLearner},
     convert, error,
     receive::Messages,
@@ -46,7 +46,7 @@ pub(super) async fn watch(
     client: Client,
     watcher: Arc<WatchClient>,
     requests: Messages<pb::WatchRequest>,
-) -> Result<Messages<Charged<pb::WatchResponse>>, Status> {
+) -> Result<Messages<Reserved<pb::WatchResponse>>, Status> {
     let mut session = WatchSession::open(client, watcher, requests, None, None).await?;
     Ok(Box::pin(try_stream! {
         while let Some(step) = session.next_step().await? {
@@ -62,7 +62,7 @@ pub(crate) enum WatchStep {
     /// A request of the client, for the watch hub.
     Request(CheckedRequest),
     /// A response of the watch hub, for the client.
-    Response(Charged<pb::WatchResponse>),
+    Response(Reserved<pb::WatchResponse>),
 }
 
 /// The frames that a stream has taken from the watch hub at once.
@@ -173,15 +173,15 @@ impl WatchSession {
 
     /// Records `step` in the table. Submits it if it is a request, and returns it if it is a response, which the caller
     /// must send.
-    pub fn pass_on(&mut self, step: WatchStep) -> Option<Charged<pb::WatchResponse>> {
+    pub fn pass_on(&mut self, step: WatchStep) -> Option<Reserved<pb::WatchResponse>> {
         match step {
             WatchStep::Request(request) => {
                 self.submit(request);
                 None
             }
-            WatchStep::Response((mut response, charge)) => {
+            WatchStep::Response((mut response, reservation)) => {
                 self.table.record_response(&mut response);
-                Some((response, charge))
+                Some((response, reservation))
             }
         }
     }
@@ -211,7 +211,7 @@ impl WatchSession {
     }
 
     /// Converts a frame into a response, and starts to time its sending.
-    fn begin_sending(&mut self, delivery: Delivery) -> Result<Charged<pb::WatchResponse>, Status> {
+    fn begin_sending(&mut self, delivery: Delivery) -> Result<Reserved<pb::WatchResponse>, Status> {
         let Delivery { frame, previous_values } = delivery;
         if self.predates_auth && frame.is_revocation() {
             return Err(error::auth_enabled());
@@ -224,12 +224,12 @@ impl WatchSession {
         let work = if frame.created { Work::WatchCreated } else { Work::WatchEvents(frame.events.len()) };
         self.sending = Some((work, self.client.member().micros()));
 
-        let charge = previous_values.map(|source| {
-            let mut charge = self.client.charge();
-            charge.placeholders = Some(source);
-            Box::new(charge)
+        let reservation = previous_values.map(|source| {
+            let mut reservation = self.client.reservation();
+            reservation.placeholders = Some(source);
+            Box::new(reservation)
         });
-        Ok((kv::watch_response(frame, self.batch.header), charge))
+        Ok((kv::watch_response(frame, self.batch.header), reservation))
     }
 
     /// Records how long the previous response took to send. After the last of a batch, lets the hub send more.

@@ -32,7 +32,7 @@ use self::{
 use crate::{
     error::Fault,
     go,
-    interchange::{self, Checksum, Plan, Sweep},
+    interchange::{self, BackupStream, Checksum, Plan},
     membership::Member,
     node::Condition,
     runtime::{Clock as _, Runtime},
@@ -440,7 +440,7 @@ impl<R: Runtime> DbFile<R> {
     fn write(&mut self, plan: Plan<impl OneMoment>, reserve: u64, sleep: Sleep) -> Result<Refresh, Fault> {
         let dir = &self.paths.snap;
         let fault = |error| self.fault(error);
-        let mut sweep = Sweep::new(Arc::new(plan));
+        let mut sweep = BackupStream::new(Arc::new(plan));
         let bytes = sweep.bytes();
         let writer = rand::random::<u32>().into();
         let mut file = StagedFile::create(self.disk.clone(), dir, SnapDb::NAME, writer).map_err(fault)?;

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     error::{Fault, Refusal},
-    interchange::{Plan, Sweep},
+    interchange::{BackupStream, Plan},
     runtime::{Clock, Runtime},
     server::limits::Limit,
     storage::{Backend, snapshot_body},
@@ -52,7 +52,7 @@ impl<R: Runtime> Backups<R> {
             match job {
                 BackupJob::Begin(reply) if reply.is_closed() => {}
                 BackupJob::Begin(reply) => {
-                    let begun = self.begin().map(Sweep::new);
+                    let begun = self.begin().map(BackupStream::new);
                     drop(reply.send(begun.map_err(|fault| refusal_for(&self.shared, &fault))));
                 }
                 BackupJob::Read(mut backup, reply) => {

@@ -130,7 +130,7 @@ pub(super) struct Facts {
     pub awaited_entries_at: AtomicU64,
     pub withdrawn: Mutex<WithdrawnProposals>,
     /// The relay target: the peer to which this member forwards its clients' requests while it is degraded.
-    pub stand_in: watch::Sender<Option<(NodeId, Weak<dyn Probe>)>>,
+    pub relay_target: watch::Sender<Option<(NodeId, Weak<dyn Probe>)>>,
     /// Whether the relay considers this member stalled, so that the requests waiting here are repeated at the relay
     /// target.
     pub is_stalled: AtomicBool,
@@ -168,7 +168,7 @@ impl Facts {
             had_leader_at: AtomicU64::new(0),
             awaited_entries_at: AtomicU64::new(0),
             withdrawn: Mutex::default(),
-            stand_in: watch::Sender::new(None),
+            relay_target: watch::Sender::new(None),
             is_stalled: AtomicBool::new(false),
             removed_by: OnceLock::new(),
             rejected: AtomicU64::new(0),

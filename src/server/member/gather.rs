@@ -17,7 +17,7 @@ use crate::{
     mvcc::{self, CursorMemory, KvBytes, RangeResponse, RowLocators},
     runtime::{Clock as _, Runtime},
     server::{
-        api::{Charge, Connection, DeferredValues, Source},
+        api::{Connection, DeferredValues, Reservation, Source},
         limits::Limit,
     },
     storage::Backend as _,
@@ -53,7 +53,7 @@ pub(super) fn memory_of(kvs: &[KvBytes]) -> usize {
 pub(super) struct Gathering<R: Runtime> {
     handle: Handle<R>,
     pub reads: Reads<R>,
-    pub charge: Charge,
+    pub reservation: Reservation,
     /// The memory needs of the cursors that have been measured so far, in cursor order.
     counted: Vec<CursorMemory>,
     /// The number of bytes of values that were loaded from the backend so far.
@@ -75,17 +75,17 @@ impl<R: Runtime> Gathering<R> {
         handle: &Handle<R>,
         open: impl Fn() -> F,
         user: &str,
-        mut charge: Charge,
+        mut reservation: Reservation,
         form: Form,
     ) -> Result<(T, Box<Self>), Refusal> {
         loop {
             let (opened, reads) = open().await?;
-            let (mut new, bytes) = Self::counted(handle, reads, charge.take(), form).await?;
-            if new.charge.plan.is_some() || new.charge.try_reserve(bytes) {
+            let (mut new, bytes) = Self::counted(handle, reads, reservation.take(), form).await?;
+            if new.reservation.plan.is_some() || new.reservation.try_reserve(bytes) {
                 return Ok((opened, new));
             }
             drop(new);
-            Box::pin(charge.reserve(user, bytes)).await;
+            Box::pin(reservation.reserve(user, bytes)).await;
         }
     }
 
@@ -95,16 +95,16 @@ impl<R: Runtime> Gathering<R> {
         handle: &Handle<R>,
         reads: Reads<R>,
         user: &str,
-        charge: Charge,
+        reservation: Reservation,
     ) -> Result<Box<Self>, Refusal> {
-        let (mut new, bytes) = Self::counted(handle, reads, charge, Form::Response).await?;
-        if new.charge.try_reserve(bytes) {
+        let (mut new, bytes) = Self::counted(handle, reads, reservation, Form::Response).await?;
+        if new.reservation.try_reserve(bytes) {
             return Ok(new);
         }
         let clock = handle.shared.runtime.clock();
         tokio::select! {
             biased;
-            () = Box::pin(new.charge.reserve(user, bytes)) => Ok(new),
+            () = Box::pin(new.reservation.reserve(user, bytes)) => Ok(new),
             () = clock.sleep(WAIT_MAX) => Err(Refusal::TooManyRequests),
         }
     }
@@ -113,21 +113,21 @@ impl<R: Runtime> Gathering<R> {
     async fn counted(
         handle: &Handle<R>,
         reads: Reads<R>,
-        charge: Charge,
+        reservation: Reservation,
         form: Form,
     ) -> Result<(Box<Self>, usize), Refusal> {
         let (counted, loaded_bytes, found, current) = Default::default();
         let new = Box::new(Self {
             handle: handle.clone(),
             reads,
-            charge,
+            reservation,
             counted,
             loaded_bytes,
             found,
             current,
             source: None,
         });
-        let Some(share) = new.charge.budget.as_ref().map(|budget| budget.bytes_max) else {
+        let Some(share) = new.reservation.budget.as_ref().map(|budget| budget.bytes_max) else {
             return Ok((new, 0));
         };
         let new = new.run(Self::count).await?;
@@ -142,17 +142,21 @@ impl<R: Runtime> Gathering<R> {
         Ok((new, bytes))
     }
 
-    /// Reads all ranges to the end, and returns each response with the slot of its operation. `charge` receives the
+    /// Reads all ranges to the end, and returns each response with the slot of its operation. `reservation` receives the
     /// memory reservation and the row locators of the values that are deferred until the response is sent.
     pub async fn finish(
         self: Box<Self>,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<Vec<(usize, RangeResponse)>, Refusal> {
         let done = self.run(Self::read).await?;
-        *charge = done.charge;
-        let places =
-            charge.deferred.iter().flat_map(|remainder| &remainder.chunks).map(RowLocators::memory).sum();
-        charge.plan.take_if(|plan| {
+        *reservation = done.reservation;
+        let places = reservation
+            .deferred
+            .iter()
+            .flat_map(|remainder| &remainder.chunks)
+            .map(RowLocators::memory)
+            .sum();
+        reservation.plan.take_if(|plan| {
             plan.shrink_to(places);
             places == 0
         });
@@ -175,7 +179,7 @@ impl<R: Runtime> Gathering<R> {
         step: fn(&mut Self) -> Result<bool, mvcc::Error>,
     ) -> Result<Box<Self>, Refusal> {
         let handle = self.handle.clone();
-        let asker = self.charge.connection().clone().into();
+        let asker = self.reservation.connection().clone().into();
         let mut job = Some(self);
         let next = move || step(job.as_mut()?).map(|is_done| job.take_if(|_| is_done)).transpose();
         handle.checked(handle.shared.readers.chunked.run(asker, next).await?)
@@ -213,15 +217,16 @@ impl<R: Runtime> Gathering<R> {
         let is_cheap =
             cursor.keys_only() || self.loaded_bytes <= chunk_bytes.saturating_mul(LOADED_CHUNKS_MAX);
         let chunks_max = if is_cheap { KEPT_CHUNKS_MAX.get() } else { LOADED_CHUNKS_MAX };
-        if self.source.is_none() && !self.charge.keep(bytes, chunk_bytes.saturating_mul(chunks_max)) {
+        if self.source.is_none() && !self.reservation.keep(bytes, chunk_bytes.saturating_mul(chunks_max)) {
             // All remaining cursors still pin their revisions, so the view has their rows.
             let view = Arc::new(self.reads.state.tables().snapshot()?);
-            self.source = Some(self.handle.source(view, self.charge.connection()));
+            self.source = Some(self.handle.source(view, self.reservation.connection()));
         }
         match (&self.source, self.source.as_ref().map(|_| cursor.places())) {
-            (Some(source), Some(places)) if places.unread() > 0 => match self.charge.deferred.last_mut() {
+            (Some(source), Some(places)) if places.unread() > 0 => match self.reservation.deferred.last_mut()
+            {
                 Some(last) if last.slot == *slot => last.chunks.push_back(places),
-                _ => self.charge.deferred.push(DeferredValues {
+                _ => self.reservation.deferred.push(DeferredValues {
                     slot: *slot,
                     chunks: [places].into(),
                     source: source.clone(),

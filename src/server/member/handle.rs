@@ -7,8 +7,8 @@ mod audit;
 mod features;
 mod leases;
 mod promotion;
+mod relay_target;
 mod removal;
-mod stand_in;
 mod tokens;
 
 pub(crate) use features::WeakHandle;
@@ -37,8 +37,8 @@ use crate::{
     runtime::{Clock, Entropy, PeerAnswer, PeerNet, Question, Runtime},
     server::{
         api::{
-            self, Asker, Charge, ChargedChunks, Connection, Header, LeaseInfo, MembersReply, RequestContext,
-            RequestTimer, SnapshotBody, Status, WatchClient, WatchStream, Work, WriteError,
+            self, Asker, Connection, Header, LeaseInfo, MembersReply, RequestContext, RequestTimer,
+            Reservation, ReservedChunks, SnapshotBody, Status, WatchClient, WatchStream, Work, WriteError,
         },
         settings::{Limits, ReportedVersion},
     },
@@ -381,13 +381,13 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         &self,
         request: &RangeRequest,
         user: String,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<RangeResponse, Refusal> {
         let stats = &self.shared.stats;
         stats.ranges.add(1);
         let clock = self.shared.runtime.clock();
         let start = clock.micros();
-        let found = self.read_range(request, &user, charge).await;
+        let found = self.read_range(request, &user, reservation).await;
         let took = clock.micros().saturating_sub(start) as f64;
         if found.is_ok() {
             stats.range_time.observe(took)
@@ -401,10 +401,10 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         &self,
         request: &RangeRequest,
         user: String,
-        charge: Charge,
-    ) -> Result<ChargedChunks, Refusal> {
+        reservation: Reservation,
+    ) -> Result<ReservedChunks, Refusal> {
         self.shared.stats.ranges.add(1);
-        self.read_chunks(request, &user, charge).await
+        self.read_chunks(request, &user, reservation).await
     }
 
     async fn open_watch(&self, client: Arc<WatchClient>) -> Result<WatchStream, Refusal> {
@@ -417,10 +417,10 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         &self,
         request: &TxnRequest,
         user: String,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<TxnResponse, Refusal> {
         let timer = RequestTimer::request(self, "ReadonlyTxn");
-        let done = self.read_ops(request, &user, charge).await?;
+        let done = self.read_ops(request, &user, reservation).await?;
         timer.succeeded();
         self.shared.stats.note_txn(&done);
         Ok(done)
@@ -431,9 +431,9 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         request: &RequestContext,
         who: Who,
         command: Command,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<(Reply, Header), WriteError> {
-        self.write_command(request, who, command, charge).await
+        self.write_command(request, who, command, reservation).await
     }
 
     fn auth_revision(&self) -> Option<u64> {

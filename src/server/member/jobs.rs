@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 
 use crate::{
     error::{Fault, Refusal},
-    interchange::Sweep,
+    interchange::BackupStream,
     node::{Answer, Persist},
     raft::{Entry, Snapshot, SnapshotMeta},
     runtime::Runtime,
@@ -135,7 +135,7 @@ pub(crate) enum MaintenanceJob {
 }
 
 /// A backup that is being streamed to a client as an etcd database file.
-pub(crate) type Backup<R> = Sweep<<<R as Runtime>::Backend as Backend>::View>;
+pub(crate) type Backup<R> = BackupStream<<<R as Runtime>::Backend as Backend>::View>;
 
 /// A job for the worker that reads the backend for clients' backups (the `Snapshot` RPC).
 pub(crate) enum BackupJob<R: Runtime> {

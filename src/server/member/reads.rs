@@ -14,7 +14,7 @@ use crate::{
         self, Op, OpResponse, RangeChunk, RangeRequest, RangeResponse, RangeTail, TxnRequest, TxnResponse,
     },
     runtime::Runtime,
-    server::api::{Charge, ChargedChunks, Connection, Permit},
+    server::api::{Connection, Permit, Reservation, ReservedChunks},
     state::{State, hash_tables},
     storage::Backend,
     types::{RangeEnd, Revision},
@@ -26,12 +26,12 @@ impl<R: Runtime> Handle<R> {
         &self,
         request: &RangeRequest,
         user: &str,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<RangeResponse, Refusal> {
         if request.range.end == RangeEnd::Single {
             let state = self.shared.state();
             match self.checked(state.store().range(request)) {
-                Ok(found) if charge.keep(memory_of(&found.kvs), usize::MAX) => return Ok(found),
+                Ok(found) if reservation.keep(memory_of(&found.kvs), usize::MAX) => return Ok(found),
                 Err(refusal) if !state.store().is_retired() => return Err(refusal),
                 // The code below waits: for memory, or for the state from a snapshot.
                 Ok(_) | Err(_) => {}
@@ -39,8 +39,8 @@ impl<R: Runtime> Handle<R> {
         }
         // Boxed, so that the future of a read of one key is small.
         Box::pin(async {
-            let begun = self.begin_range(request, user, charge.take(), Form::Response).await?;
-            Ok(begun.finish(charge).await?.remove(0).1)
+            let begun = self.begin_range(request, user, reservation.take(), Form::Response).await?;
+            Ok(begun.finish(reservation).await?.remove(0).1)
         })
         .await
     }
@@ -49,7 +49,7 @@ impl<R: Runtime> Handle<R> {
         &self,
         request: &RangeRequest,
         user: &str,
-        charge: Charge,
+        reservation: Reservation,
         form: Form,
     ) -> Result<Box<Gathering<R>>, Refusal> {
         let open = || {
@@ -58,7 +58,7 @@ impl<R: Runtime> Handle<R> {
                 Ok(((), Reads { state, cursors }))
             })
         };
-        Ok(Gathering::of_read(self, open, user, charge, form).await?.1)
+        Ok(Gathering::of_read(self, open, user, reservation, form).await?.1)
     }
 
     /// Reads a range as a stream of chunks. The revision is not pinned while the client receives a chunk, so a
@@ -67,9 +67,9 @@ impl<R: Runtime> Handle<R> {
         &self,
         request: &RangeRequest,
         user: &str,
-        charge: Charge,
-    ) -> Result<ChargedChunks, Refusal> {
-        let mut reading = self.begin_range(request, user, charge, Form::Stream).await?;
+        reservation: Reservation,
+    ) -> Result<ReservedChunks, Refusal> {
+        let mut reading = self.begin_range(request, user, reservation, Form::Stream).await?;
         let step = |reading: &mut Gathering<R>| {
             match reading.read_chunk() {
                 // The step ends without a chunk, and the stream continues on the state from the snapshot.
@@ -86,7 +86,7 @@ impl<R: Runtime> Handle<R> {
         };
         let handle = self.clone();
         Ok(Box::pin(async_stream::try_stream! {
-            let plan = reading.charge.plan.take();
+            let plan = reading.reservation.plan.take();
             reading = reading.run(step).await?;
             loop {
                 while !reading.has_results() {
@@ -94,14 +94,14 @@ impl<R: Runtime> Handle<R> {
                     reading.reads.move_to(state);
                     reading = reading.run_on_readers(step).await?;
                 }
-                let mut charge = reading.charge.take();
-                charge.held_elsewhere = plan.as_ref().map_or(0, Permit::pooled_bytes);
+                let mut reservation = reading.reservation.take();
+                reservation.held_elsewhere = plan.as_ref().map_or(0, Permit::pooled_bytes);
                 reading.source = None;
                 if let Some((_, RangeResponse { revision, kvs, more, count })) = reading.found.pop() {
-                    yield (RangeChunk { kvs, tail: Some(RangeTail { revision, more, count }) }, charge);
+                    yield (RangeChunk { kvs, tail: Some(RangeTail { revision, more, count }) }, reservation);
                     return;
                 }
-                yield (RangeChunk { kvs: std::mem::take(&mut reading.current.kvs), tail: None }, charge);
+                yield (RangeChunk { kvs: std::mem::take(&mut reading.current.kvs), tail: None }, reservation);
                 reading = reading.run_on_readers(step).await?;
             }
         }))
@@ -112,7 +112,7 @@ impl<R: Runtime> Handle<R> {
         &self,
         request: &TxnRequest,
         user: &str,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<TxnResponse, Refusal> {
         // Clients' nested transactions go through the log.
         if !request.is_read_only() {
@@ -120,8 +120,8 @@ impl<R: Runtime> Handle<R> {
                 |state: Arc<State<R::Backend>>| ready(self.checked(state.store().txn_readonly(request)));
             return Box::pin(self.read_state(read)).await;
         }
-        let taken = charge.take();
-        let connection = charge.connection();
+        let taken = reservation.take();
+        let connection = reservation.connection();
         let open = || async {
             loop {
                 let opened = self.read_state(|state| self.open_ranges(state, request, connection)).await?;
@@ -131,7 +131,7 @@ impl<R: Runtime> Handle<R> {
             }
         };
         let (mut done, begun) = Gathering::of_read(self, open, user, taken, Form::Response).await?;
-        for (_, found) in begun.finish(charge).await? {
+        for (_, found) in begun.finish(reservation).await? {
             done.responses.push(OpResponse::Range(RangeResponse { revision: done.revision, ..found }));
         }
         Ok(done)

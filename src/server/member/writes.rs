@@ -31,7 +31,8 @@ use crate::{
     runtime::Runtime,
     server::{
         api::{
-            Charge, Connection, Header, LocalMember as _, RequestContext, RequestTimer, Stage, WriteError,
+            Connection, Header, LocalMember as _, RequestContext, RequestTimer, Reservation, Stage,
+            WriteError,
         },
         limits::Limit,
     },
@@ -106,14 +107,14 @@ impl<R: Runtime> Handle<R> {
         request: &RequestContext,
         who: Who,
         command: Command,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<(Reply, Header), WriteError> {
         if self.shared.settings.on_trial && !matches!(command, Command::SetMemberAttributes { .. }) {
             return Err(Refusal::NotSupportedForLearner.into());
         }
         if let Some(id) = request.relayed.as_ref().and_then(|relayed| relayed.proposal) {
             request.usage().awaits(Stage::Commit);
-            return Ok(Box::pin(self.repeat(id, &who.user, command, charge)).await?);
+            return Ok(Box::pin(self.repeat(id, &who.user, command, reservation)).await?);
         }
         let timer = RequestTimer::request(self, command.name());
         // These commands are exempt from the size limit, because a member never becomes ready without them.
@@ -163,7 +164,7 @@ impl<R: Runtime> Handle<R> {
             && let Some(reads) = expected.take()
         {
             request.usage().awaits(Stage::Read);
-            reply = Box::pin(self.complete(reply, reads, &user, charge)).await?;
+            reply = Box::pin(self.complete(reply, reads, &user, reservation)).await?;
         }
         Ok((reply, Header { revision, ..self.shared.header() }))
     }
@@ -175,7 +176,7 @@ impl<R: Runtime> Handle<R> {
         id: u64,
         user: &str,
         command: Command,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<(Reply, Header), Refusal> {
         let find = || lock(&self.shared.receipts).find(id, &command);
         let mut receipt = find();
@@ -191,7 +192,7 @@ impl<R: Runtime> Handle<R> {
             let cursors =
                 reads.iter().map(|read| Some((read.slot, state.store().try_deferred_cursor(read)?)));
             let cursors = cursors.collect::<Option<_>>().ok_or(Refusal::Timeout)?;
-            reply = self.complete(reply, Reads { state, cursors }, user, charge).await?;
+            reply = self.complete(reply, Reads { state, cursors }, user, reservation).await?;
         }
         Ok((reply, Header { revision, ..self.shared.header() }))
     }
@@ -336,13 +337,14 @@ impl<R: Runtime> Handle<R> {
         reply: Reply,
         reads: Reads<R>,
         user: &str,
-        charge: &mut Charge,
+        reservation: &mut Reservation,
     ) -> Result<Reply, Refusal> {
         // The write is already applied, so no error may suggest that it was rejected.
-        let found =
-            async { Gathering::of_write(self, reads, user, charge.take()).await?.finish(charge).await }
-                .await
-                .map_err(|refusal| if refusal == Refusal::Stopped { refusal } else { Refusal::Timeout })?;
+        let found = async {
+            Gathering::of_write(self, reads, user, reservation.take()).await?.finish(reservation).await
+        }
+        .await
+        .map_err(|refusal| if refusal == Refusal::Stopped { refusal } else { Refusal::Timeout })?;
         let mut response = reply.into_operation().ok_or(Refusal::Stopped)?;
         let mut operations = response.operations();
         for (slot, found) in found {

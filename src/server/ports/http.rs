@@ -89,6 +89,13 @@ pub trait HttpService: Send + Sync + 'static {
 
     /// Returns the relay target: the peer that serves this member's clients while this member is too slow to do so.
     /// Returns `None` if no requests are being relayed.
+    fn relay_target(&self) -> Option<NodeId> {
+        #[allow(deprecated, reason = "a released implementation overrides the old name")]
+        self.stand_in()
+    }
+
+    /// The old name of [`Self::relay_target`].
+    #[deprecated = "use `relay_target`"]
     fn stand_in(&self) -> Option<NodeId> {
         None
     }
@@ -520,7 +527,7 @@ impl Endpoints {
                 if corrupt { Err("alarm activated: CORRUPT".into()) } else { Ok(()) }
             }
             Check::SerializableRead => self.service.probe_read(false).await,
-            Check::LinearizableRead if let Some(peer) = self.service.stand_in() => Err(format!(
+            Check::LinearizableRead if let Some(peer) = self.service.relay_target() => Err(format!(
                 "this member lags or is cut off from the leader, and relays requests to member {peer}"
             )),
             Check::LinearizableRead => self.service.probe_read(true).await,

@@ -16,7 +16,7 @@ use crate::{
     node::{Answer, Request},
     runtime::Runtime,
     server::{
-        api::{self, Charge, Connection, LeaseInfo, LocalMember as _},
+        api::{self, Connection, LeaseInfo, LocalMember as _, Reservation},
         member::Handle,
         net::answers::Versions,
         peer::{HashKv, PeerService},
@@ -50,8 +50,12 @@ impl<R: Runtime> HttpService for Handle<R> {
         self.known_leader().is_some()
     }
 
+    fn relay_target(&self) -> Option<NodeId> {
+        Handle::relay_target(self)
+    }
+
     fn stand_in(&self) -> Option<NodeId> {
-        Handle::stand_in(self)
+        Handle::relay_target(self)
     }
 
     fn is_learner(&self) -> bool {
@@ -71,7 +75,7 @@ impl<R: Runtime> HttpService for Handle<R> {
             timeout(limit, self.read_barrier()).await.unwrap_or(Err(Refusal::Timeout)).map_err(text)?;
         }
         let key = KeyRange::single(HEALTH_KEY.into());
-        self.range(&RangeRequest::of(key), String::new(), &mut Charge::of_little())
+        self.range(&RangeRequest::of(key), String::new(), &mut Reservation::unmetered())
             .await
             .map(drop)
             .map_err(text)

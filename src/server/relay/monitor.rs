@@ -254,7 +254,7 @@ impl<R: Runtime> Relay<R> {
             self.wait(1).await;
             waited += 1;
             idle = if self.member.header().revision == revision { idle + 1 } else { 0 };
-            if waited >= BLOCKED && self.member.stand_in().is_some() {
+            if waited >= BLOCKED && self.member.relay_target().is_some() {
                 // Don't mirror while the member is catching up: it needs its link, and mirrors fetch each event once
                 // per watch.
                 self.set_delay(if idle >= BLOCKED { Delay::Stalled } else { Delay::Blocked });
@@ -269,10 +269,10 @@ impl<R: Runtime> Relay<R> {
 
     fn relay_to(&self, target: Option<Arc<Target>>) {
         let id = target.as_ref().map(|peer| peer.id);
-        if id == self.member.stand_in() {
+        if id == self.member.relay_target() {
             return;
         }
-        self.member.set_stand_in(target.as_ref().map(|peer| (peer.id, Arc::downgrade(peer) as _)));
+        self.member.set_relay_target(target.as_ref().map(|peer| (peer.id, Arc::downgrade(peer) as _)));
         self.condition.send_modify(|condition| {
             condition.relays_logins =
                 !self.protects_passwords || target.as_ref().is_some_and(|peer| peer.link.has_tls());

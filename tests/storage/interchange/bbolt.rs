@@ -11,7 +11,7 @@ use std::{
 
 use kontiki::{
     interchange::{
-        Plan, Sweep,
+        BackupStream, Plan,
         bbolt::{Database, Writer},
         examine,
     },
@@ -148,7 +148,7 @@ fn a_streamed_backup_has_the_announced_length() {
         of(Table::Rev).into_iter().for_each(|(key, value)| batch.put(Table::Rev, key, value));
         tables.write(batch).expect("no fault");
         let plan = Plan::new(tables.snapshot().expect("no fault")).expect("no fault");
-        let (mut sweep, mut file) = (Sweep::new(Arc::new(plan)), Vec::new());
+        let (mut sweep, mut file) = (BackupStream::new(Arc::new(plan)), Vec::new());
         while let Some(piece) = sweep.next_piece(10_000).expect("no fault") {
             file.extend(piece);
         }

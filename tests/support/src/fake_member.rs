@@ -24,7 +24,7 @@ use kontiki::{
     },
     server::{
         api::{
-            Asker, Charge, Connection, Grpc, Header, LeaseInfo, MemberApi, MembersReply, SnapshotBody,
+            Asker, Connection, Grpc, Header, LeaseInfo, MemberApi, MembersReply, Reservation, SnapshotBody,
             Status, WatchInput, WatchStream, Work,
         },
         settings::Limits,
@@ -149,7 +149,11 @@ impl MemberApi for Fake {
         Ok(())
     }
 
-    async fn range(&self, request: &RangeRequest, charge: &mut Charge) -> Result<RangeResponse, Refusal> {
+    async fn range(
+        &self,
+        request: &RangeRequest,
+        reservation: &mut Reservation,
+    ) -> Result<RangeResponse, Refusal> {
         if request.revision > Revision(40) {
             return Err(Refusal::FutureRevision);
         }
@@ -158,7 +162,7 @@ impl MemberApi for Fake {
         } else {
             vec![KvBytes((&b"\x0a\x01k"[..]).into())]
         };
-        charge.grow(kvs[0].0.len())?;
+        reservation.grow(kvs[0].0.len())?;
         Ok(RangeResponse { revision: Revision(41), kvs, more: true, count: 9 })
     }
 
@@ -173,7 +177,7 @@ impl MemberApi for Fake {
         Ok(stream::iter(chunks.map(Ok)).boxed())
     }
 
-    async fn read_txn(&self, _: &TxnRequest, _: &mut Charge) -> Result<TxnResponse, Refusal> {
+    async fn read_txn(&self, _: &TxnRequest, _: &mut Reservation) -> Result<TxnResponse, Refusal> {
         let nested = TxnResponse { revision: Revision(5), succeeded: true, responses: vec![] };
         let found = RangeResponse { revision: Revision(40), ..Default::default() };
         let responses = vec![OpResponse::Range(found), OpResponse::Txn(nested)];

@@ -1,4 +1,4 @@
-//! The list of exemptions ([`Excuse`]): places where an oracle skips or relaxes a check, or where the simulator
+//! The list of exemptions ([`Exemption`]): places where an oracle skips or relaxes a check, or where the simulator
 //! withholds a fault. A bug can hide behind each of them, so their uses are counted and reported with each run.
 //!
 //! The counts are thread-local, because a run has one thread and its oracles are plain functions that share no other
@@ -11,11 +11,11 @@ macro_rules! excuses {
         /// An exemption: a case in which an oracle skips or relaxes a check, or the simulator does not inject a fault.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         #[non_exhaustive]
-        pub enum Excuse {
+        pub enum Exemption {
             $(#[doc = $reason] $name,)*
         }
 
-        impl Excuse {
+        impl Exemption {
             /// All exemptions, grouped by subject.
             pub const ALL: &[Self] = &[$(Self::$name,)*];
 
@@ -171,10 +171,10 @@ excuses! {
 }
 
 thread_local! {
-    static COUNTS: RefCell<BTreeMap<Excuse, u64>> = const { RefCell::new(BTreeMap::new()) };
+    static COUNTS: RefCell<BTreeMap<Exemption, u64>> = const { RefCell::new(BTreeMap::new()) };
 }
 
-impl Excuse {
+impl Exemption {
     /// Counts one use of the exemption on this thread.
     pub fn count(self) {
         COUNTS.with_borrow_mut(|counts| *counts.entry(self).or_default() += 1);

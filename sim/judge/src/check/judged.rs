@@ -1,7 +1,7 @@
 //! Counts how often each rule was really judged: how often a run was in a situation in which the rule could fail. A
 //! rule that is seldom judged finds no bugs, however many seeds pass.
 //!
-//! The counts are thread-local, like those of the exemptions ([`Excuse`](super::Excuse)).
+//! The counts are thread-local, like those of the exemptions ([`Exemption`](super::Exemption)).
 
 use std::cell::RefCell;
 

@@ -8,7 +8,7 @@ use super::{
     violation::{LISTED_MAX, Violation, violation},
 };
 use crate::{
-    check::Excuse,
+    check::Exemption,
     history::{Applied, Call, Fact, History, MessageFact, Micros, Op, Outcome},
 };
 use kontiki::error::Refusal;
@@ -78,7 +78,8 @@ pub fn gets_snapshot(history: &History, member: u32, from: Micros, to: Micros) -
     // Such an entry comes after every index that any member had applied before `from`.
     let is_new = |index: u64| history.applied.iter().all(|batch| batch.at >= from || batch.index < index);
     let covers = |sent: &MessageFact| matches!(sent.fact, Fact::Snapshot { last, .. } if is_new(last.index));
-    Excuse::EntryInSnapshot.applies(sent_between(history, from, to).any(|sent| covers(sent) && at(sent.to)))
+    Exemption::EntryInSnapshot
+        .applies(sent_between(history, from, to).any(|sent| covers(sent) && at(sent.to)))
 }
 
 /// Returns true if `member` may have got the entry that wrote `revision` in a snapshot. As in etcd, a lock or campaign
@@ -91,7 +92,7 @@ pub fn skips_revision(history: &History, member: u32, revision: i64) -> bool {
     // The entry is in the first batch that any member has applied with it, so only a snapshot after that can have it.
     let own = history.applied.iter().filter(|batch| batch.node == up.node && batch.at >= first.at);
     let arrival = own.take_while(|batch| !reaches(batch)).any(|batch| batch.snapshot);
-    Excuse::EntryInSnapshot.applies(arrival)
+    Exemption::EntryInSnapshot.applies(arrival)
 }
 
 /// Returns true if `op` is a `MoveLeader` call that timed out while its transferee had to catch up with the log.
@@ -105,7 +106,7 @@ fn has_lagging_target(history: &History, op: &Op) -> bool {
         Fact::Snapshot { .. } => sent.to == transfer.target_id,
         _ => false,
     });
-    Excuse::LaggingTransferee.applies(lags && *text == Refusal::LeaderTransferTimeout.to_string())
+    Exemption::LaggingTransferee.applies(lags && *text == Refusal::LeaderTransferTimeout.to_string())
 }
 
 fn refused_by_learner(outcome: &Outcome) -> bool {
@@ -138,12 +139,14 @@ fn calls(history: &History) -> Vec<Violation> {
             // A learner rightly rejects most calls, and a client that gives up early gets no response.
             Some(_) if refused_by_learner(&op.outcome) => continue,
             Some(took)
-                if Excuse::ImpatientClient.applies(gave_up(&op.outcome) && took < settings.calm_op_max) =>
+                if Exemption::ImpatientClient
+                    .applies(gave_up(&op.outcome) && took < settings.calm_op_max) =>
             {
                 continue;
             }
             Some(_)
-                if op.outcome.is_unknown() && (Excuse::RestartedInCall.applies(ended(op)) || skipped(op)) =>
+                if op.outcome.is_unknown()
+                    && (Exemption::RestartedInCall.applies(ended(op)) || skipped(op)) =>
             {
                 continue;
             }

@@ -59,7 +59,9 @@ pub mod violation;
 
 use std::path::Path;
 
-pub use self::{excuses::Excuse, violation::Violation};
+/// The old name of [`Exemption`].
+pub use self::excuses::Exemption as Excuse;
+pub use self::{excuses::Exemption, violation::Violation};
 pub use crate::deprecated::check::*;
 use crate::history::History;
 
@@ -103,7 +105,7 @@ pub fn with_ledger(history: &History, ledger: &ledger::Ledger) -> Report {
 /// Reconstructs what happened at each revision. The backend rows in `ledger` show what calls with an unknown outcome
 /// did, which saves searching for it.
 pub fn timeline_with_ledger(history: &History, ledger: &ledger::Ledger) -> kv::claims::Timeline {
-    Excuse::uncounted(|| kv::linear::timeline_knowing(history, ledger::written(history, ledger)))
+    Exemption::uncounted(|| kv::linear::timeline_knowing(history, ledger::written(history, ledger)))
 }
 
 fn all_knowing(history: &History, written: Option<kv::order::Written>) -> Report {
@@ -126,14 +128,14 @@ fn all_knowing(history: &History, written: Option<kv::order::Written>) -> Report
     let first = history.settings.first_revision;
     let all = timeline.owners.len() as u64;
     let judged = (((timeline.sound_until - first).max(0) as u64).min(all), all);
-    (judged.0..all).for_each(|_| Excuse::UncertainRevision.count());
+    (judged.0..all).for_each(|_| Exemption::UncertainRevision.count());
     for owner in &timeline.owners {
         if let kv::claims::Owner::Op(op) = *owner
             && let op = &history.ops[op]
             && op.outcome.is_unknown()
-            && !Excuse::LockRewrite.applies(kv::request::is_rewrite(op))
+            && !Exemption::LockRewrite.applies(kv::request::is_rewrite(op))
         {
-            Excuse::UnansweredCause.count();
+            Exemption::UnansweredCause.count();
         }
     }
     Report { violations, undecided: timeline.undecided, judged, looked_at }

@@ -26,7 +26,7 @@ use crate::{
     },
     cluster::world::World,
     drivers::host::{Host, Process},
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// The client number of this workload in traces and the history. The next two numbers are for the clients that log in
@@ -64,12 +64,12 @@ const WEIGHTS: [(Step, u64); 7] = [
     (Step::Idle, 2),
 ];
 
-/// The workload that covers rarely used RPCs and invalid requests, in runs with [`Extra::WholeApi`].
+/// The workload that covers rarely used RPCs and invalid requests, in runs with [`ScenarioOption::WholeApi`].
 pub(crate) struct WholeApi;
 
 impl<H: Host> Workload<H> for WholeApi {
     fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
-        world.has(Extra::WholeApi).then_some(())?;
+        world.has(ScenarioOption::WholeApi).then_some(())?;
         let rng = Rng::of(plan.seed, "api client");
         let requests = Requests::new(rng.clone(), plan.knobs.request_bytes_max);
         let client = Client::new(world.clone(), NUMBER, TIMEOUT).as_root();

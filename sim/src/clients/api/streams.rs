@@ -16,7 +16,7 @@ use super::ApiClient;
 use crate::{
     base::units::{Address, CLIENTS, Micros},
     check::{
-        Excuse,
+        Exemption,
         api::{
             answers::{COMPACTED, NO_LEADER, Served},
             refusals,
@@ -172,7 +172,7 @@ impl<H: Host> ApiClient<H> {
             if parts.len() == 1 && disturbed {
                 self.disturb(stream.member).await;
             }
-            if stalls && Excuse::StalledReader.applies(is_memory_small()) {
+            if stalls && Exemption::StalledReader.applies(is_memory_small()) {
                 self.world.host.sleep(EVICTED_AFTER).await;
                 return None;
             } else if stalls {
@@ -245,7 +245,7 @@ pub(crate) async fn fetch_backup<H: Host>(
     let file = join_backup(&parts);
     // The stream ends early, without an error, if the member stops, or loses its leader while the client requires one.
     if file.is_err()
-        && Excuse::BackupInterrupted.applies(stream.served().is_none_or(|served| served.leader_changed))
+        && Exemption::BackupInterrupted.applies(stream.served().is_none_or(|served| served.leader_changed))
     {
         return None;
     }

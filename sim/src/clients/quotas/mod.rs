@@ -25,7 +25,7 @@ use crate::{
         reach::{Options, Rpc},
     },
     history::Outcome,
-    plan::{Extra, Plan},
+    plan::{Plan, ScenarioOption},
 };
 
 /// The number that identifies the quota workload's client in traces and the history.
@@ -55,14 +55,14 @@ pub(crate) struct Quotas<H: Host> {
     record: Mutex<Record>,
 }
 
-/// The workload that changes and fills prefix quotas, in runs with [`Extra::Quotas`]. Its oracles run periodically
+/// The workload that changes and fills prefix quotas, in runs with [`ScenarioOption::Quotas`]. Its oracles run periodically
 /// throughout the run.
 pub(crate) struct QuotaClients;
 
 impl<H: Host> Workload<H> for QuotaClients {
     fn start(&Setup { world, ends_at, ref quotas, .. }: &Setup<'_, H>) -> Option<Self> {
         let quotas = quotas.clone()?;
-        if world.has(Extra::Quotas) {
+        if world.has(ScenarioOption::Quotas) {
             for _ in 0..quotas.rng.between(4, 20) {
                 let quotas = quotas.clone();
                 let change = async move {
@@ -105,7 +105,7 @@ impl<H: Host> Quotas<H> {
     pub async fn change_any(&self) {
         let rng = &self.rng;
         // Clients of the proxy must be able to write under `k00`.
-        let tight = if self.world.has(Extra::Proxy) { &TIGHT[..2] } else { &TIGHT };
+        let tight = if self.world.has(ScenarioOption::Proxy) { &TIGHT[..2] } else { &TIGHT };
         let (prefix, least) = *rng.pick(&[(*rng.pick(tight), 0), (*rng.pick(&LOOSE), 1 << 40)]);
         let limits = self.limits(least + rng.log_between(1, 100) - 1, least + rng.log_between(50, 200_000));
         // Limits are never reused, so a quota that is equal before and after a backup was in force throughout it.

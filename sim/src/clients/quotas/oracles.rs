@@ -28,7 +28,7 @@ use crate::{
         units::{Address, Micros},
     },
     check::{
-        Excuse,
+        Exemption,
         api::refusals::OVER_QUOTA,
         kv::{request::Writes, types::Kv},
     },
@@ -39,7 +39,7 @@ use crate::{
     },
     drivers::host::{Host, Process},
     history::{Op, Outcome},
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// The maximum quota usage that one put under [`STEADY`] adds, as `[keys, bytes]`.
@@ -221,8 +221,8 @@ impl<H: Host> Quotas<H> {
         }
         // While entries are being applied, the usage counters are ahead of the backend rows.
         let status = handle.status();
-        let may_be_held = world.has(Extra::Holds) && now <= self.calm_from;
-        if !Excuse::ChangingUse
+        let may_be_held = world.has(ScenarioOption::Holds) && now <= self.calm_from;
+        if !Exemption::ChangingUse
             .applies(may_be_held || status.applied.0 != index || status.committed.0 > index)
         {
             let with_use = |(prefix, limits): (&Bytes, &QuotaLimits)| {

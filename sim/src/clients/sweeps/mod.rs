@@ -1,4 +1,4 @@
-//! A workload that uses everything old at a member that has just recovered, in runs with [`Extra::Revisits`].
+//! A workload that uses everything old at a member that has just recovered, in runs with [`ScenarioOption::Revisits`].
 //!
 //! After a start, a repair or a snapshot, a member has rebuilt its state, and what it got wrong shows only when
 //! somebody uses it. So a *sweep* uses each key, token, password, lease, watch, lock key and revision that the clients
@@ -38,7 +38,7 @@ use crate::{
     cluster::world::{Occasion, World},
     drivers::host::{Host, Process},
     history::{Call, Op, Reply},
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// The first client number of the sweeps. Each of the old credentials gets a new client in each sweep.
@@ -69,7 +69,7 @@ pub(crate) struct Sweeps<H: Host> {
 
 impl<H: Host> Workload<H> for Sweeps<H> {
     fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
-        if !world.has(Extra::Revisits) {
+        if !world.has(ScenarioOption::Revisits) {
             return None;
         }
         let sweeps = Self {

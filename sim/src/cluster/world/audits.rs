@@ -1,5 +1,5 @@
 //! Audits a member's in-memory state, such as its key index, leases and users, by comparing it with a fresh load of its
-//! backend. With `Extra::Audits`, this happens after each start and installed snapshot, and at random times.
+//! backend. With `ScenarioOption::Audits`, this happens after each start and installed snapshot, and at random times.
 
 use kontiki::internals;
 
@@ -10,9 +10,9 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::Excuse,
+    check::Exemption,
     drivers::host::Host,
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// The base of the longest pause between two audits of a member. Half of the elapsed run time is added, because
@@ -21,9 +21,11 @@ const PAUSE_MAX: Micros = 200_000;
 
 impl<H: Host> World<H> {
     /// Compares the in-memory state of the member at `address` with its backend at random intervals, until its process
-    /// exits. Does nothing without `Extra::Audits`.
+    /// exits. Does nothing without `ScenarioOption::Audits`.
     pub(super) fn keep_auditing(&self, address: Address) {
-        let Some(process) = self.process(address).filter(|_| self.has(Extra::Audits)) else { return };
+        let Some(process) = self.process(address).filter(|_| self.has(ScenarioOption::Audits)) else {
+            return;
+        };
         let world = self.clone();
         let rng = Rng::of(self.seed ^ self.host.now(), "audits");
         let audits = async move {
@@ -39,7 +41,7 @@ impl<H: Host> World<H> {
     /// finished its current job.
     pub(super) fn audit(&self, address: Address) {
         let running = self.process(address).zip(self.handle(address));
-        let Some((process, handle)) = running.filter(|_| self.has(Extra::Audits)) else { return };
+        let Some((process, handle)) = running.filter(|_| self.has(ScenarioOption::Audits)) else { return };
         let world = self.clone();
         let audit = async move {
             // The audit returns an error only if the member is stopping.
@@ -53,7 +55,7 @@ impl<H: Host> World<H> {
                 }
             })
             .await;
-            Excuse::LockedNode.applies(internals::audit_node(&handle).await == Ok(false));
+            Exemption::LockedNode.applies(internals::audit_node(&handle).await == Ok(false));
         };
         self.host.spawn(process, Box::pin(audit));
     }

@@ -25,7 +25,7 @@ use crate::{
     },
     cluster::{flaw::Flawed, pace::Pace},
     drivers::host::Host,
-    plan::{ClusterSettings, Extra, USUAL_DISK, link::Link},
+    plan::{ClusterSettings, ScenarioOption, USUAL_DISK, link::Link},
 };
 
 /// A member's disk and backend while they are detached by [`World::unmount`]. [`World::mount`] puts them back.
@@ -63,15 +63,20 @@ impl<H: Host> World<H> {
         let calm = (*self.beside().knobs).clone();
         let knobs =
             ClusterSettings { members, tick_ms: 100, election_ticks: 10, auth: false, stops: (0, 0), ..calm };
-        let world = self.with_same_checks(knobs, self.seed, Some(Extra::Transport));
+        let world = self.with_same_checks(knobs, self.seed, Some(ScenarioOption::Transport));
         world.observer.disable_checks();
         Self { probe: self.probe.clone(), ..world }
     }
 
     /// Creates a separate simulated cluster on the same driver, with the scenario option `extra`. It inherits this
     /// cluster's options for audits, table files and enumerated power losses.
-    pub(super) fn with_same_checks(&self, knobs: ClusterSettings, seed: u64, extra: Option<Extra>) -> Self {
-        let kept = [Extra::Audits, Extra::TableFiles, Extra::EveryPowerLoss]
+    pub(super) fn with_same_checks(
+        &self,
+        knobs: ClusterSettings,
+        seed: u64,
+        extra: Option<ScenarioOption>,
+    ) -> Self {
+        let kept = [ScenarioOption::Audits, ScenarioOption::TableFiles, ScenarioOption::EveryPowerLoss]
             .into_iter()
             .filter(|extra| self.has(*extra));
         Self::with_extras(self.host.clone(), knobs, seed, kept.chain(extra).collect(), false)
@@ -123,7 +128,7 @@ impl<H: Host> World<H> {
         let restore =
             |disk: &MemDisk, tables: &MemBackend| make_member(disk, &member, backup, |_| Ok(tables.clone()));
         restore(&disk, &tables)?;
-        if self.has(Extra::EveryPowerLoss) {
+        if self.has(ScenarioOption::EveryPowerLoss) {
             self.lose_power_in_restores(&disk, &tables, restore);
         }
         self.add_slot(address, cluster, false);
@@ -200,7 +205,7 @@ impl<H: Host> World<H> {
             slot.cluster = cluster;
             slot.existing = true;
             slot.ports = BTreeSet::from([PEER_PORT]);
-            slot.flags = slot.flags.filter(|_| self.has(crate::plan::Extra::VariedFaults));
+            slot.flags = slot.flags.filter(|_| self.has(crate::plan::ScenarioOption::VariedFaults));
             slot.id = None;
             slot.incarnation = 0;
             slot.excused = false;

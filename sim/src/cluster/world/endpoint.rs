@@ -1,5 +1,5 @@
 //! Sets up the gRPC services of a simulated member: behind the production listeners with the madsim driver, and
-//! otherwise as a router that clients call directly. With `Extra::Relay`, a degraded member can also forward calls to a
+//! otherwise as a router that clients call directly. With `ScenarioOption::Relay`, a degraded member can also forward calls to a
 //! peer.
 
 use std::sync::Arc;
@@ -11,18 +11,18 @@ use crate::{
     base::units::Address,
     cluster::{net::Serving, seams::SimRuntime},
     drivers::host::Host,
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 impl<H: Host> World<H> {
     /// Creates the gRPC services of a member that has just started.
     pub(super) fn open_endpoint(&self, address: Address, handle: &SimHandle<H>) -> Serving<SimRuntime<H>> {
-        let on_wire = self.net.serve_ports(address, handle, self.has(Extra::Relay));
+        let on_wire = self.net.serve_ports(address, handle, self.has(ScenarioOption::Relay));
         on_wire.unwrap_or_else(|| Serving::without_listeners(self.open_router(address, handle)))
     }
 
     fn open_router(&self, address: Address, handle: &SimHandle<H>) -> Api<SimHandle<H>> {
-        let Some(process) = self.process(address).filter(|_| self.has(Extra::Relay)) else {
+        let Some(process) = self.process(address).filter(|_| self.has(ScenarioOption::Relay)) else {
             return Api::new(handle.clone());
         };
         let election = self.knobs.election();

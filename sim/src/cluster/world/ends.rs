@@ -6,7 +6,7 @@ use kontiki::{server::Running, storage::Backend as _, types::NodeId};
 use super::{Slot, World};
 use crate::{
     base::units::{Address, Micros},
-    check::{self, Excuse},
+    check::{self, Exemption},
     cluster::{net::Serving, probe::Event, seams::SimRuntime},
     drivers::host::Host,
     history,
@@ -80,18 +80,18 @@ impl<H: Host> World<H> {
         let excuse = |slot: &mut Slot<H>| {
             let joins = slot.id.is_none() && slot.existing;
             if slot.disk.is_off() {
-                Some(Excuse::ExitPowerOff)
+                Some(Exemption::ExitPowerOff)
             } else if slot.excused {
-                Some(Excuse::ExitDiskFault)
+                Some(Exemption::ExitDiskFault)
             } else if joins && NOT_ADMITTED.iter().any(|reason| why.contains(reason)) {
-                Some(Excuse::ExitNotAdmitted)
+                Some(Exemption::ExitNotAdmitted)
             } else if joins && mistaken {
-                Some(Excuse::ExitMistaken)
+                Some(Exemption::ExitMistaken)
             } else if has_forked {
-                Some(Excuse::UnnoticedLoss)
+                Some(Exemption::UnnoticedLoss)
             } else if removed {
                 slot.given_up = true;
-                Some(Excuse::ExitRemoved)
+                Some(Exemption::ExitRemoved)
             } else {
                 None
             }

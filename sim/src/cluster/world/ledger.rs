@@ -12,7 +12,7 @@ use crate::{
     cluster::backend::OnWrites,
     drivers::host::Host,
     history::Micros,
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 impl<H: Host> World<H> {
@@ -57,7 +57,7 @@ impl<H: Host> World<H> {
         if self.knobs.strict_reconfig_check {
             circumstances.absence_noticed_within = Some(Micros(self.knobs.absence_noticed_within()));
         }
-        circumstances.pauses_handlers = self.has(Extra::Holds);
+        circumstances.pauses_handlers = self.has(ScenarioOption::Holds);
         circumstances.has_connections = self.host.has_wire();
         circumstances.relayed_until =
             self.net.relayed_until().into_iter().map(|(member, until)| (member, Micros(until))).collect();

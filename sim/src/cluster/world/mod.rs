@@ -76,7 +76,7 @@ use crate::{
     check,
     drivers::host::{Host, Process},
     history::{self, History, MessageFact},
-    plan::{ClusterSettings, Extra, Flags},
+    plan::{ClusterSettings, Flags, ScenarioOption},
 };
 
 /// The server's `Handle` to a running member, instantiated for the simulated runtime.
@@ -112,7 +112,7 @@ pub struct World<H: Host> {
     pub(crate) occasions: Occasions,
     phases: Phases,
     seed: u64,
-    extras: Arc<BTreeSet<Extra>>,
+    extras: Arc<BTreeSet<ScenarioOption>>,
     hasher: Arc<RecordingHasher>,
     ledger: Arc<Mutex<check::ledger::Ledger>>,
     state: Arc<Mutex<State<H>>>,
@@ -194,10 +194,10 @@ impl<H: Host> World<H> {
         host: H,
         knobs: ClusterSettings,
         seed: u64,
-        mut extras: BTreeSet<Extra>,
+        mut extras: BTreeSet<ScenarioOption>,
         keep_trace: bool,
     ) -> Self {
-        extras.extend(host.has_wire().then_some(Extra::Transport));
+        extras.extend(host.has_wire().then_some(ScenarioOption::Transport));
         let rng = Rng::of(seed, "world");
         let clock = host.clone();
         let probe = Probe::new(move || clock.now(), keep_trace);
@@ -275,12 +275,12 @@ impl<H: Host> World<H> {
     }
 
     /// Returns whether the scenario option `extra` is enabled in this run.
-    pub(crate) fn has(&self, extra: Extra) -> bool {
+    pub(crate) fn has(&self, extra: ScenarioOption) -> bool {
         self.extras.contains(&extra)
     }
 
     /// Returns the scenario options that are enabled in this run.
-    pub(crate) fn scenario_options(&self) -> BTreeSet<Extra> {
+    pub(crate) fn scenario_options(&self) -> BTreeSet<ScenarioOption> {
         BTreeSet::clone(&self.extras)
     }
 
@@ -498,8 +498,8 @@ impl<H: Host> World<H> {
             )
             .with_write_log(self.on_rows(address))
             .pausing(self.before_publication(address, Rng::of(bits, "publications")))
-            .with_files_on(self.has(Extra::TableFiles).then(|| slot.disk.clone()))
-            .limited(self.has(Extra::SmallLimits).then_some(self.seed))
+            .with_files_on(self.has(ScenarioOption::TableFiles).then(|| slot.disk.clone()))
+            .limited(self.has(ScenarioOption::SmallLimits).then_some(self.seed))
             .checked(self.integrity(), slot.health.flawed.clone());
             let runtime = SimRuntime {
                 host: self.host.clone(),

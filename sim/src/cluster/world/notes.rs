@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{
     base::{lock::lock, units::Address},
-    check::{self, Excuse},
+    check::{self, Exemption},
     cluster::{
         backend::{Brought, Change, OnBatch},
         probe::Event,
@@ -182,7 +182,7 @@ impl<H: Host> World<H> {
         });
         let Some((disk, tables, incarnation, forgets, is_sound)) = found else { return };
         if disk.is_off() {
-            return Excuse::RecoveryPowerOff.count();
+            return Exemption::RecoveryPowerOff.count();
         }
         // Scheduled disk faults are meant for the member's own start, not for this copy.
         disk.heal();
@@ -200,7 +200,7 @@ impl<H: Host> World<H> {
             Err(fault) if is_sound => {
                 self.fail(format!("disk/restart: the WAL of member {address} can't be read: {fault}"));
             }
-            Err(_) => Excuse::RecoveryDamaged.count(),
+            Err(_) => Exemption::RecoveryDamaged.count(),
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::{
     base::{lock::lock, rng::Rng, units::Address},
     cluster::backend::BeforePublication,
     drivers::host::Host,
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// The chance, in a million, that an apply batch waits for readers before it is published.
@@ -48,9 +48,9 @@ impl Occasions {
 
 impl<H: Host> World<H> {
     /// Returns the callback that sometimes delays the publication of an apply batch of `member`, for long enough that a
-    /// request can arrive. Returns `None` without [`Extra::SlowReaders`].
+    /// request can arrive. Returns `None` without [`ScenarioOption::SlowReaders`].
     pub(super) fn before_publication(&self, member: Address, rng: Rng) -> Option<BeforePublication> {
-        if !self.has(Extra::SlowReaders) {
+        if !self.has(ScenarioOption::SlowReaders) {
             return None;
         }
         let world = self.clone();

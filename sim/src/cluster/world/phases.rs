@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use super::World;
 use crate::{
     base::units::{Address, Micros},
-    check::Excuse,
+    check::Exemption,
     drivers::host::{Host, Process},
 };
 
@@ -61,7 +61,7 @@ impl<H: Host> World<H> {
     /// Returns whether `process` still runs as a member that is expected to serve. No other owes a client anything.
     pub(crate) fn is_in_service(&self, member: Address, process: Process) -> bool {
         let has_ended = self.process(member) != Some(process) || !self.living().contains(&member);
-        !Excuse::EndedProcess.applies(has_ended)
+        !Exemption::EndedProcess.applies(has_ended)
     }
 
     /// Returns whether a task still waits in [`Self::eventually`].

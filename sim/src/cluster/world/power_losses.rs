@@ -11,10 +11,10 @@ use kontiki::{
 use super::{DATA, World};
 use crate::{
     base::{rng::Rng, units::Address},
-    check::Excuse,
+    check::Exemption,
     cluster::contents::{Contents, same},
     drivers::host::Host,
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// The number of disk events of each kind at which a power loss is always simulated. Later ones are sampled with
@@ -73,12 +73,12 @@ impl<H: Host> World<H> {
     /// could read the copy, would find everything that the WAL has made durable, and would find no entry that was never
     /// written.
     pub(super) fn try_power_loss(&self, address: Address, node: u64, occasion: Occasion) {
-        if self.has(Extra::Dense) {
-            return Excuse::PowerLossUntried.count();
+        if self.has(ScenarioOption::Dense) {
+            return Exemption::PowerLossUntried.count();
         }
         let turn = u64::from(self.probe.turn(occasion.kind()));
         let rng = Rng::of(self.seed.wrapping_add(turn << 32), occasion.kind());
-        if Excuse::PowerLossUntried.applies(rng.below(1 + turn / TRIED_AT_FIRST) > 0) {
+        if Exemption::PowerLossUntried.applies(rng.below(1 + turn / TRIED_AT_FIRST) > 0) {
             return;
         }
         let found = self.slot(address, |slot| (slot.disk.fork(), slot.tables.clone(), slot.health.damaged));
@@ -96,7 +96,7 @@ impl<H: Host> World<H> {
         let tables =
             tables.crash(if loses_all { 0 } else { rng.below(tables.unflushed() as u64 + 1) as usize });
         let wrong = match read_as_a_start(&disk, &Paths::new(DATA.as_ref(), None), &tables) {
-            Err(_) if damaged => return Excuse::RecoveryDamaged.count(),
+            Err(_) if damaged => return Exemption::RecoveryDamaged.count(),
             Err(fault) => format!("it could not start: {fault}"),
             Ok(found) => {
                 judge::judged!("disk/power-loss");

@@ -13,7 +13,7 @@ use super::{DATA, SimHandle, World, power_losses::Occasion};
 use crate::{
     base::{fiber::atomically, units::Address},
     check::{
-        Excuse,
+        Exemption,
         promises::{DurableLog, Request, Started},
     },
     cluster::{
@@ -33,7 +33,7 @@ impl<H: Host> World<H> {
             (!slot.unmounted).then(|| (machine, slot.started_with.clone(), founds, slot.forgets))
         });
         let Some(((disk, tables, clock), Some(options), founds, forgets)) = found.flatten() else {
-            return Excuse::WithoutDisk.count();
+            return Exemption::WithoutDisk.count();
         };
         let node = handle.header().member.0;
         let paths = Paths::new(DATA.as_ref(), None);
@@ -41,7 +41,7 @@ impl<H: Host> World<H> {
         let mut log = DurableLog::default();
         wal.dir_synced(&disk).into_iter().for_each(|record| log.take(record));
         if let Some(why) = wal.undecodable()
-            && !Excuse::RecoveryDamaged.applies(self.is_damaged(address))
+            && !Exemption::RecoveryDamaged.applies(self.is_damaged(address))
         {
             self.fail(format!("oracle/blind: member {address} has started on {why}"));
         }

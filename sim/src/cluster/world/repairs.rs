@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     base::{rng::Rng, units::Address},
-    check::Excuse,
+    check::Exemption,
     cluster::{
         flaw::{self, Flaw, Flawed},
         probe::Event,
@@ -143,7 +143,7 @@ impl<H: Host> World<H> {
         if why.contains("had acknowledged index") {
             let voters = self.voters();
             let needs_repair =
-                !Excuse::OneOfTwoVoters.applies(voters.len() == 2 && voters.contains(&address));
+                !Exemption::OneOfTwoVoters.applies(voters.len() == 2 && voters.contains(&address));
             self.slot(address, |slot| {
                 slot.health.noticed_loss = true;
                 slot.health.owes_repair |= needs_repair;
@@ -214,7 +214,7 @@ impl<H: Host> World<H> {
         match flaw {
             _ if flaw::has_spread_to(&tables) => Some("has copied another member's wrong row".into()),
             _ if !has_peers => None,
-            Some(flaw) if !Excuse::UnrepairableFlaw.applies(self.voters().len() < 3) => {
+            Some(flaw) if !Exemption::UnrepairableFlaw.applies(self.voters().len() < 3) => {
                 Some(format!("still has tables with a flaw: {flaw:?}"))
             }
             Some(_) | None => (!has_hash).then(|| "still has no state hash".into()),

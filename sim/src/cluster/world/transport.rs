@@ -1,17 +1,17 @@
-//! Switches a simulated cluster to the production peer transport if the run has `Extra::Transport`, and turns the
+//! Switches a simulated cluster to the production peer transport if the run has `ScenarioOption::Transport`, and turns the
 //! transport oracle's violations into failures of the run.
 
 use super::World;
 use crate::{
     base::{lock::lock, rng::Rng},
-    check::Excuse,
+    check::Exemption,
     drivers::host::Host,
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 impl<H: Host> World<H> {
     pub(super) fn choose_network(&self) {
-        if !self.has(Extra::Transport) {
+        if !self.has(ScenarioOption::Transport) {
             return;
         }
         let state = self.state.clone();
@@ -22,7 +22,7 @@ impl<H: Host> World<H> {
             });
             // Report only the first violation: after it, the transport oracle's state no longer matches the
             // transport's.
-            if !Excuse::StagedSnapshot.applies(excused)
+            if !Exemption::StagedSnapshot.applies(excused)
                 && !state.failures.iter().any(|known| known.starts_with("transport/"))
             {
                 state.failures.push(wrong);

@@ -3,7 +3,7 @@
 
 use crate::{
     base::rng::Rng,
-    plan::{EndpointCheck, Extra, FinalCheck, Scenario},
+    plan::{EndpointCheck, FinalCheck, Scenario, ScenarioOption},
 };
 
 /// Each check in the order of running, with its chance in a million in a scenario that can have it. The chances of the
@@ -35,7 +35,7 @@ const IN_FULL_PHASE: u32 = 500_000;
 
 /// Draws the checks of `scenario` from its seed.
 pub(crate) fn draw(scenario: &Scenario) -> Vec<FinalCheck> {
-    let ends_early = scenario.extras.contains(&Extra::EarlyEnd);
+    let ends_early = scenario.extras.contains(&ScenarioOption::EarlyEnd);
     let has_slow_reads = scenario.plan.knobs.read > 0;
     if ends_early && has_slow_reads {
         // The time limits of the other checks don't allow for slow reads.

@@ -9,7 +9,7 @@ use super::{MS, SECOND, dense, faults, threads, tuning, upkeep};
 use crate::{
     base::{rng::Rng, units::Address},
     plan::{
-        ClusterSettings, Extra, Fault, Plan, Scenario, Timed, Who,
+        ClusterSettings, Fault, Plan, Scenario, ScenarioOption, Timed, Who,
         link::Link,
         workload::{Feature, contending_clients},
     },
@@ -19,21 +19,21 @@ use crate::{
 const STEPS_MAX: u64 = 24;
 
 /// The scenario options that concern consensus and storage, each with its chance in a million.
-const OPTIONS: [(Extra, u32); 14] = [
-    (Extra::Holds, 500_000),
-    (Extra::Priorities, 300_000),
-    (Extra::Knobs, 400_000),
-    (Extra::Audits, 300_000),
-    (Extra::SmallLimits, 250_000),
-    (Extra::Transport, 250_000),
-    (Extra::TableFiles, 500_000),
-    (Extra::EtcdSnapshots, 100_000),
-    (Extra::Relay, 300_000),
-    (Extra::Aftershocks, 300_000),
-    (Extra::VariedFaults, 900_000),
-    (Extra::Revisits, 300_000),
-    (Extra::SlowReaders, 200_000),
-    (Extra::UnsafeRequests, 150_000),
+const OPTIONS: [(ScenarioOption, u32); 14] = [
+    (ScenarioOption::Holds, 500_000),
+    (ScenarioOption::Priorities, 300_000),
+    (ScenarioOption::Knobs, 400_000),
+    (ScenarioOption::Audits, 300_000),
+    (ScenarioOption::SmallLimits, 250_000),
+    (ScenarioOption::Transport, 250_000),
+    (ScenarioOption::TableFiles, 500_000),
+    (ScenarioOption::EtcdSnapshots, 100_000),
+    (ScenarioOption::Relay, 300_000),
+    (ScenarioOption::Aftershocks, 300_000),
+    (ScenarioOption::VariedFaults, 900_000),
+    (ScenarioOption::Revisits, 300_000),
+    (ScenarioOption::SlowReaders, 200_000),
+    (ScenarioOption::UnsafeRequests, 150_000),
 ];
 
 /// Draws a consensus scenario. `usual` supplies the cluster settings that this kind of scenario does not override. If
@@ -55,9 +55,9 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
     let plan = Plan { seed, knobs, faults, clients, calm_from };
     let mut options = dense::draw(rng, if has_faults { &OPTIONS } else { &[] });
     if !has_faults || rng.chance(700_000) {
-        options.push(Extra::Dense);
+        options.push(ScenarioOption::Dense);
     }
-    let scenario = Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]));
+    let scenario = Scenario::new(plan, options.into_iter().chain([ScenarioOption::EarlyEnd]));
     if has_faults { scenario.with_drawn_checks() } else { scenario }
 }
 

@@ -12,7 +12,7 @@ use super::{MS, SECOND, slow_rows, tiny};
 use crate::{
     base::{rng::Rng, units::Micros},
     plan::{
-        ClusterSettings, Extra, Fault, Plan, Scenario, Timed, Who,
+        ClusterSettings, Fault, Plan, Scenario, ScenarioOption, Timed, Who,
         link::Link,
         workload::{Feature, contending_clients, observer},
     },
@@ -22,25 +22,25 @@ use crate::{
 const STEPS_MAX: u64 = 120;
 
 /// The scenario options that concern the state machine and the API, each with its chance in a million.
-const OPTIONS: [(Extra, u32); 18] = [
-    (Extra::Holds, 600_000),
-    (Extra::Priorities, 300_000),
-    (Extra::Knobs, 700_000),
-    (Extra::Audits, 600_000),
-    (Extra::Rude, 400_000),
-    (Extra::Retries, 200_000),
-    (Extra::Revisits, 300_000),
-    (Extra::EveryOption, 400_000),
-    (Extra::WholeApi, 150_000),
-    (Extra::Quotas, 100_000),
-    (Extra::Bank, 50_000),
-    (Extra::EtcdSnapshots, 100_000),
-    (Extra::V2, 50_000),
-    (Extra::SlowReaders, 400_000),
-    (Extra::UnsafeRequests, 50_000),
-    (Extra::Relay, 150_000),
-    (Extra::Proxy, 80_000),
-    (Extra::VariedFaults, 900_000),
+const OPTIONS: [(ScenarioOption, u32); 18] = [
+    (ScenarioOption::Holds, 600_000),
+    (ScenarioOption::Priorities, 300_000),
+    (ScenarioOption::Knobs, 700_000),
+    (ScenarioOption::Audits, 600_000),
+    (ScenarioOption::Rude, 400_000),
+    (ScenarioOption::Retries, 200_000),
+    (ScenarioOption::Revisits, 300_000),
+    (ScenarioOption::EveryOption, 400_000),
+    (ScenarioOption::WholeApi, 150_000),
+    (ScenarioOption::Quotas, 100_000),
+    (ScenarioOption::Bank, 50_000),
+    (ScenarioOption::EtcdSnapshots, 100_000),
+    (ScenarioOption::V2, 50_000),
+    (ScenarioOption::SlowReaders, 400_000),
+    (ScenarioOption::UnsafeRequests, 50_000),
+    (ScenarioOption::Relay, 150_000),
+    (ScenarioOption::Proxy, 80_000),
+    (ScenarioOption::VariedFaults, 900_000),
 ];
 
 const FEATURES: [Feature; 10] = [
@@ -85,7 +85,7 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
     tiny::set_up_users_first(&mut plan, Micros::MAX);
     let mut options = draw(rng, &OPTIONS);
     if !has_faults || rng.chance(850_000) {
-        options.push(Extra::Dense);
+        options.push(ScenarioOption::Dense);
     }
     if has_faults && rng.chance(25_000) {
         slow_rows(rng, &mut plan.knobs);
@@ -99,12 +99,12 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
         plan.faults.sort_by_key(|fault| fault.at);
         plan.knobs.tuning.backup_piece_bytes_max = 4_096;
     }
-    let scenario = Scenario::new(plan, options.into_iter().chain([Extra::EarlyEnd]));
+    let scenario = Scenario::new(plan, options.into_iter().chain([ScenarioOption::EarlyEnd]));
     if has_faults { scenario.with_drawn_checks() } else { scenario }
 }
 
 /// Returns a random subset of `options`, in which each option is included with its chance in a million.
-pub(super) fn draw(rng: &Rng, options: &[(Extra, u32)]) -> Vec<Extra> {
+pub(super) fn draw(rng: &Rng, options: &[(ScenarioOption, u32)]) -> Vec<ScenarioOption> {
     options.iter().filter(|(_, chance)| rng.chance(*chance)).map(|(option, _)| *option).collect()
 }
 

@@ -19,7 +19,7 @@ mod upkeep;
 use kontiki::server::settings::Tuning;
 
 pub(crate) use self::mutate::mutate;
-use super::{ClusterSettings, Extra, Plan, Scenario, USUAL_DISK, link::Link, workload::clients};
+use super::{ClusterSettings, Plan, Scenario, ScenarioOption, USUAL_DISK, link::Link, workload::clients};
 use crate::base::{rng::Rng, units::Micros};
 
 const MS: Micros = 1_000;
@@ -90,11 +90,17 @@ impl Swarm {
     /// Returns the disaster scenario for `seed`, whose faults exceed what the cluster can tolerate. Its plan lists no
     /// faults, because they are drawn during the run.
     pub fn disaster(&self, seed: u64) -> Scenario {
-        let always = [Extra::VariedFaults, Extra::Disaster, Extra::Overwrites, Extra::Knobs, Extra::Audits];
+        let always = [
+            ScenarioOption::VariedFaults,
+            ScenarioOption::Disaster,
+            ScenarioOption::Overwrites,
+            ScenarioOption::Knobs,
+            ScenarioOption::Audits,
+        ];
         let mut scenario = Scenario::new(self.empty(seed), always);
-        scenario.extras.extend(Extra::drawn(seed).take(&Extra::TableFiles));
+        scenario.extras.extend(ScenarioOption::drawn(seed).take(&ScenarioOption::TableFiles));
         if Rng::of(seed, "short disaster").chance(750_000) {
-            scenario.extras.insert(Extra::Dense);
+            scenario.extras.insert(ScenarioOption::Dense);
         }
         scenario
     }
@@ -118,7 +124,7 @@ impl Swarm {
             ..knobs(&rng, members)
         };
         let plan = Plan { seed, knobs, faults: Vec::new(), clients: Vec::new(), calm_from: 0 };
-        Scenario::new(plan, [Extra::ArchiveLife])
+        Scenario::new(plan, [ScenarioOption::ArchiveLife])
     }
 
     /// Returns the scenario for `seed` in which the disks fill up. Its plan lists no faults, because they are drawn
@@ -143,17 +149,17 @@ impl Swarm {
             knobs.stops = (200_000, 20 * MS);
         }
         let kept = [
-            Extra::Priorities,
-            Extra::Transport,
-            Extra::TableFiles,
-            Extra::Knobs,
-            Extra::Audits,
-            Extra::Relay,
-            Extra::VariedFaults,
+            ScenarioOption::Priorities,
+            ScenarioOption::Transport,
+            ScenarioOption::TableFiles,
+            ScenarioOption::Knobs,
+            ScenarioOption::Audits,
+            ScenarioOption::Relay,
+            ScenarioOption::VariedFaults,
         ];
-        let mut extras = Extra::drawn(seed);
+        let mut extras = ScenarioOption::drawn(seed);
         extras.retain(|extra| kept.contains(extra));
-        extras.insert(Extra::FillingDisks);
+        extras.insert(ScenarioOption::FillingDisks);
         Scenario::new(Plan { seed, knobs, faults: Vec::new(), clients: Vec::new(), calm_from: 0 }, extras)
     }
 
@@ -196,7 +202,7 @@ impl Swarm {
             faults::spread(&rng, &plan.knobs, plan.calm_from, &mut plan.faults);
             plan.faults.sort_by_key(|fault| fault.at);
             // The scenario has its other options already; this adds those that inject faults.
-            scenario.extras.extend(Extra::drawn(seed));
+            scenario.extras.extend(ScenarioOption::drawn(seed));
         }
         tiny::set_up_users_first(plan, self.stormy);
         let each = (self.steps_max as usize / plan.clients.len()).max(1);

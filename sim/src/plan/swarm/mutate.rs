@@ -4,7 +4,7 @@
 use super::faults;
 use crate::{
     base::{rng::Rng, units::Micros},
-    plan::{Extra, Plan, Scenario, Step, workload::clients},
+    plan::{Plan, Scenario, ScenarioOption, Step, workload::clients},
 };
 
 /// A mutation adds no fault to a plan that has this many. `STEPS_MAX` limits the steps of a client in the same way, so
@@ -25,7 +25,7 @@ pub(crate) fn mutate(rng: &Rng, mut scenario: Scenario) -> Scenario {
             // The same plan with other delays, task orders and injected pauses.
             0 => scenario.plan.seed = rng.bits() >> 16,
             1 => {
-                let (extra, _) = *rng.pick(&Extra::chances());
+                let (extra, _) = *rng.pick(&ScenarioOption::chances());
                 if !scenario.extras.remove(&extra) {
                     scenario.extras.insert(extra);
                 }

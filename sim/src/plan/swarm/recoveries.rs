@@ -6,7 +6,7 @@ use super::{MS, SECOND, dense};
 use crate::{
     base::rng::Rng,
     plan::{
-        ClusterSettings, Extra, Fault, Plan, Scenario, Timed, Who,
+        ClusterSettings, Fault, Plan, Scenario, ScenarioOption, Timed, Who,
         workload::{Feature, contending_clients},
     },
 };
@@ -35,20 +35,29 @@ pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: ClusterSettings) -> 
     // With these writes, the log outgrows what the leader keeps for a follower, and what the WAL keeps.
     let burst = Fault::Rush { who: Who::Leader, pause: 8 * MS, span: 250 * MS, looks: false, leases: false };
     let at = |at, what| vec![Timed { at: begin, what: burst.clone() }, Timed { at, what }];
-    let (faults, options): (_, &[Extra]) = match turn % 4 {
+    let (faults, options): (_, &[ScenarioOption]) = match turn % 4 {
         0 => {
-            let forms: [&[Extra]; 4] =
-                [&[], &[Extra::EtcdSnapshots], &[Extra::Transport], &[Extra::Transport, Extra::TableFiles]];
+            let forms: [&[ScenarioOption]; 4] = [
+                &[],
+                &[ScenarioOption::EtcdSnapshots],
+                &[ScenarioOption::Transport],
+                &[ScenarioOption::Transport, ScenarioOption::TableFiles],
+            ];
             (at(begin, Fault::Crash { who, power: true, down: written - begin }), *rng.pick(&forms))
         }
         1 if rng.chance(750_000) => (at(written, Fault::LoseTables { who, down: MS }), &[]),
         // An even `file` selects the WAL's last segment.
         1 => (at(written, Fault::Rot { who, file: 0, offset: rng.below(512), mask: 1, down: MS }), &[]),
-        2 => (Vec::new(), &[Extra::ForceNewCluster]),
-        _ => (at(written, Fault::Backup { who, pause: 0 }), &[Extra::Takeovers]),
+        2 => (Vec::new(), &[ScenarioOption::ForceNewCluster]),
+        _ => (at(written, Fault::Backup { who, pause: 0 }), &[ScenarioOption::Takeovers]),
     };
     let clients = contending_clients(rng, &knobs, written, Feature::Keys, STEPS_MAX);
     let plan = Plan { seed, knobs, faults, clients, calm_from: written + 3 * SECOND };
-    let always = [Extra::EveryPowerLoss, Extra::Dense, Extra::EarlyEnd, Extra::Audits];
+    let always = [
+        ScenarioOption::EveryPowerLoss,
+        ScenarioOption::Dense,
+        ScenarioOption::EarlyEnd,
+        ScenarioOption::Audits,
+    ];
     Scenario::new(plan, options.iter().copied().chain(always))
 }

@@ -7,7 +7,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    plan::{Extra, Fault, Peers, Scenario, Task, Timed, Who},
+    plan::{Fault, Peers, Scenario, ScenarioOption, Task, Timed, Who},
 };
 
 /// Adds the tasks that the scenario's seed draws.
@@ -77,7 +77,7 @@ fn can_list_spare_url(scenario: &Scenario) -> bool {
     let plan = &scenario.plan;
     let moves_a_member =
         plan.faults.iter().any(|fault| matches!(fault.what.inner_fault(), Fault::Move { .. }));
-    scenario.extras.contains(&Extra::Transport)
+    scenario.extras.contains(&ScenarioOption::Transport)
         && plan.knobs.members >= 3
         && !plan.changes_members()
         && !moves_a_member
@@ -140,7 +140,7 @@ fn degrade_an_endpoint(rng: &Rng, scenario: &mut Scenario, begin: Micros) {
         schedule(scenario, begin, Task::ResetRelayConnections { who, span: end - begin });
     }
     if rng.chance(900_000) {
-        scenario.extras.insert(Extra::Relay);
+        scenario.extras.insert(ScenarioOption::Relay);
     }
     extend_fault_phase(scenario, end);
 }

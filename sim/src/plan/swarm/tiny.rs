@@ -7,7 +7,7 @@
 use crate::{
     base::{rng::Rng, units::Micros},
     plan::{
-        Action, AuthStep, ClusterSettings, Extra, Plan, Scenario,
+        Action, AuthStep, ClusterSettings, Plan, Scenario, ScenarioOption,
         workload::{Feature, contending_clients},
     },
 };
@@ -31,7 +31,7 @@ pub(super) fn world(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Mi
     let clients = contending_clients(rng, &knobs, calm_from, feature, STEPS_MAX);
     let mut scenario =
         Scenario::with_drawn_options(Plan { seed, knobs, faults: Vec::new(), clients, calm_from });
-    for (extra, share) in [(Extra::Holds, 700_000), (Extra::EarlyEnd, 950_000)] {
+    for (extra, share) in [(ScenarioOption::Holds, 700_000), (ScenarioOption::EarlyEnd, 950_000)] {
         scenario.extras.extend(rng.chance(share).then_some(extra));
     }
     scenario.with_drawn_checks()

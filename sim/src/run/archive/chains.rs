@@ -9,7 +9,7 @@ use kontiki::archive::{Catalog, Chain, DeltaName, Listed, SnapshotName, Timeline
 use super::times::note_clocks;
 use crate::{
     base::units::{Address, Micros},
-    check::Excuse,
+    check::Exemption,
     cluster::{
         bucket::{Bucket, WrongClock},
         world::World,
@@ -68,7 +68,7 @@ pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) 
         removals = bucket.notes().removals;
         harms = bucket.notes().harmed.len();
         if removals == before.0
-            || Excuse::ArchiveHarmed.applies(harms != before.1)
+            || Exemption::ArchiveHarmed.applies(harms != before.1)
             || bucket.notes().has_copies
         {
             continue;
@@ -132,7 +132,7 @@ pub(super) fn judge_continuity<H: Host>(world: &World<H>, bucket: &Bucket<H>) {
 
 fn judge_gaps<H: Host>(world: &World<H>, bucket: &Bucket<H>, timeline: &Timeline, follows_another: bool) {
     for finding in explain_gaps(bucket, timeline, follows_another) {
-        finding.map_or_else(|wrong| world.fail(wrong), Excuse::count);
+        finding.map_or_else(|wrong| world.fail(wrong), Exemption::count);
     }
 }
 
@@ -143,7 +143,7 @@ fn explain_gaps<H: Host>(
     bucket: &Bucket<H>,
     timeline: &Timeline,
     follows_another: bool,
-) -> Vec<Result<Excuse, String>> {
+) -> Vec<Result<Exemption, String>> {
     let notes = bucket.notes();
     let writer = |name: String| {
         let (member, informed) = notes.writers[&name];
@@ -153,7 +153,7 @@ fn explain_gaps<H: Host>(
     if let Some(first) = timeline.deltas.first().filter(|_| follows_another) {
         let (member, _, lost) = writer(first.to_string());
         let text = format!("archive/timeline: member {member} has its whole log, and began {}", timeline.id);
-        findings.push(if lost > 0 { Ok(Excuse::ArchiveTimeline) } else { Err(text) });
+        findings.push(if lost > 0 { Ok(Exemption::ArchiveTimeline) } else { Err(text) });
     }
     if !timeline.deltas.is_empty() {
         judge::judged!("archive/gap");
@@ -172,13 +172,13 @@ fn explain_gaps<H: Host>(
         let rival =
             timeline.deltas.iter().any(|name| name.entries() == 0 && name.end.index == gap.first.prev());
         findings.push(if writers.iter().any(|(_, informed, lost)| !informed || rival && *lost > 0) {
-            Ok(Excuse::ArchiveRivals)
+            Ok(Exemption::ArchiveRivals)
         } else if writers.iter().any(|(.., lost)| *lost >= gap.first.prev().0) {
-            Ok(Excuse::ArchiveLogGone)
+            Ok(Exemption::ArchiveLogGone)
         } else if notes.harmed.contains(&timeline.id) {
-            Ok(Excuse::ArchiveDestroyed)
+            Ok(Exemption::ArchiveDestroyed)
         } else if were_uploaded(notes.writers.keys(), timeline, gap.first.0..=gap.last.0) {
-            Ok(Excuse::ArchiveLateSnapshot)
+            Ok(Exemption::ArchiveLateSnapshot)
         } else {
             Err(format!(
                 "archive/gap: the entries {} to {} of {} are missing",

@@ -28,7 +28,7 @@ use self::{
 use super::liveness::{CHECK_TIMEOUT, live_voters};
 use crate::{
     base::units::Micros,
-    check::Excuse,
+    check::Exemption,
     clients::client::Client,
     cluster::{
         bucket::{self, Bucket},
@@ -37,7 +37,7 @@ use crate::{
     },
     drivers::host::{Host, Process},
     history::Reply,
-    plan::{Extra, Plan},
+    plan::{Plan, ScenarioOption},
 };
 
 const POLL_INTERVAL: Micros = 500_000;
@@ -78,7 +78,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let lags = if leader_uploads { 1 } else { 1 + world.addresses().len() as Micros };
     // An operator kills the members to lift their quota.
     let has_faults = !plan.faults.is_empty() || plan.knobs.quota_bytes > 0;
-    let is_calm = !has_faults && !world.has(Extra::Holds) && world.living() == world.addresses();
+    let is_calm = !has_faults && !world.has(ScenarioOption::Holds) && world.living() == world.addresses();
     let stable_since = if is_calm { 0 } else { world.host.now() };
     world.host.sleep(2 * lag).await;
     // The uploading member may apply the write later than the one that has acknowledged it.
@@ -105,7 +105,7 @@ async fn catches_up<H: Host>(
 ) -> bool {
     let outcome = client.call(member, pb::PutRequest { key: "archived".into(), ..Default::default() }).await;
     let Some(revision) = outcome.reply().and_then(Reply::header).map(|header| header.revision) else {
-        Excuse::UnfinishedCheck.count();
+        Exemption::UnfinishedCheck.count();
         return false;
     };
     judge::judged!("archive/lag");

@@ -17,7 +17,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::Excuse,
+    check::Exemption,
     cluster::{
         bucket::{Bucket, Record, keys},
         clock::true_time,
@@ -108,7 +108,7 @@ pub(super) fn must_succeed<H: Host>(
         }
         _ => to.index == timeline.end().index,
     });
-    !Excuse::RestoreRefused.applies(!must_succeed)
+    !Exemption::RestoreRefused.applies(!must_succeed)
 }
 
 /// The result of a successful restore from the archive: the restored backend, with the timeline and target that it came
@@ -162,7 +162,7 @@ impl Restoration {
             ));
         }
         let rest = MetaState::of(&self.tables).map_err(|fault| fault.to_string())?;
-        Excuse::RestoreInsideBatch.applies(record.truth.rest(at.index.0).is_none());
+        Exemption::RestoreInsideBatch.applies(record.truth.rest(at.index.0).is_none());
         if let Some(had) = record.truth.rest(at.index.0).filter(|had| **had != rest) {
             return Err(format!("at entry {} it has {rest:?}, and the cluster had {had:?}", at.index));
         }

@@ -6,7 +6,7 @@ use kontiki::archive::{Caveat, Restored, UnixMillis};
 
 use crate::{
     base::units::Micros,
-    check::Excuse,
+    check::Exemption,
     cluster::{
         bucket::{Record, WrongClock},
         clock::{TRUE_RATE, true_time},
@@ -65,14 +65,14 @@ pub(super) fn judge(
     restored: &Restored,
     rest: &MetaState,
     drift_ppm: u64,
-) -> Result<Option<Excuse>, String> {
+) -> Result<Option<Exemption>, String> {
     let truth = &record.truth;
     let Restored { at, caveats, .. } = restored;
     if let Some(caveat) = caveats.iter().find(|caveat| matches!(caveat, Caveat::SetBack(..))) {
         if record.wrong_clocks.is_empty() {
             return Err(format!("all clocks were right, and it says: {caveat}"));
         } else if record.wrong_clocks.iter().any(|clock| !clock.end_is_seen) {
-            return Ok(Some(Excuse::RestoreWarnsOfClock));
+            return Ok(Some(Exemption::RestoreWarnsOfClock));
         }
     }
     let applied =
@@ -86,10 +86,10 @@ pub(super) fn judge(
     let next = next.filter(|next| true_time(*next).0 + lag_ms < time.0);
     let Some(missing) = next.filter(|next| true_time(*next).0 + lag_ms + errors(record, *next).1 < time.0)
     else {
-        return Ok((next.is_some() || true_time(applied) > time).then_some(Excuse::UnrecordedClock));
+        return Ok((next.is_some() || true_time(applied) > time).then_some(Exemption::UnrecordedClock));
     };
     if caveats.iter().any(|caveat| matches!(caveat, Caveat::AfterEnd(..) | Caveat::Between(..))) {
-        return Ok(Some(Excuse::RestoreWarnsOfGap));
+        return Ok(Some(Exemption::RestoreWarnsOfGap));
     }
     Err(format!("it ends at entry {}, and lacks a change of {}", at.index, true_time(missing)))
 }

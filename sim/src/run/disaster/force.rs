@@ -9,7 +9,7 @@ use kontiki::{internals::FORCE_REACH_TIMEOUT, wire::etcdserverpb as pb};
 use super::{Disaster, Keys, SECOND, SERVES_WITHIN, contents};
 use crate::{
     base::units::{Address, Micros, peer_url},
-    check::Excuse,
+    check::Exemption,
     cluster::world::{End, name, recovery::allow_second_force},
     drivers::host::Host,
 };
@@ -20,8 +20,8 @@ const ASKS_FOR: Micros = FORCE_REACH_TIMEOUT.as_secs() * SECOND + SECOND;
 impl<H: Host> Disaster<'_, H> {
     pub(super) async fn force(&mut self, survivor: Address) -> Result<(), String> {
         let world = self.world.clone();
-        if Excuse::AlreadyDamaged.applies(self.damaged.contains(&survivor))
-            || Excuse::NoForcedCopy.applies(world.is_unadmitted(survivor))
+        if Exemption::AlreadyDamaged.applies(self.damaged.contains(&survivor))
+            || Exemption::NoForcedCopy.applies(world.is_unadmitted(survivor))
         {
             return Ok(());
         }
@@ -108,7 +108,7 @@ impl<H: Host> Disaster<'_, H> {
     async fn leave_behind(&mut self, survivor: Address) -> Result<Keys, String> {
         let all = self.world.addresses();
         let others_go_on = self.force_rng.chance(500_000)
-            && !Excuse::OthersStopped.applies(self.world.may_fork() || self.read().await? != all);
+            && !Exemption::OthersStopped.applies(self.world.may_fork() || self.read().await? != all);
         if !others_go_on {
             all.into_iter().for_each(|member| self.world.crash(member, End::Kill));
             return Ok(Keys::new());

@@ -1,4 +1,4 @@
-//! Disaster runs (`Extra::Disaster`), whose faults exceed what the cluster can tolerate. Each fault hits a random
+//! Disaster runs (`ScenarioOption::Disaster`), whose faults exceed what the cluster can tolerate. Each fault hits a random
 //! number of members, up to all, and none is withheld to preserve a majority. Such a cluster may stop, so the usual
 //! oracles do not apply. These rules are checked instead:
 //!
@@ -36,7 +36,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::Excuse,
+    check::Exemption,
     clients::client::Client,
     cluster::{
         flaw::Flaw,
@@ -45,7 +45,7 @@ use crate::{
     },
     drivers::host::Host,
     history::{Op, Outcome, Reply},
-    plan::{Extra, Plan},
+    plan::{Plan, ScenarioOption},
 };
 
 const SECOND: Micros = 1_000_000;
@@ -136,7 +136,7 @@ struct Disaster<'w, H: Host> {
 /// in `outer`.
 pub(super) async fn run<H: Host>(outer: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "disaster");
-    let is_any = outer.has(Extra::VariedFaults) && rng.chance(300_000);
+    let is_any = outer.has(ScenarioOption::VariedFaults) && rng.chance(300_000);
     let world =
         outer.unobserved(if is_any { rng.between(2, 7) as u32 } else { *rng.pick(&[1, 3, 3, 3, 3, 5]) });
     let faults: Vec<Fault> = (0..rng.between(1, 3)).map(|_| *rng.pick(&FAULTS)).collect();
@@ -184,8 +184,11 @@ fn durable_offset(disk: &MemDisk, segment: &Path) -> Option<u64> {
 impl<H: Host> Disaster<'_, H> {
     async fn rounds(&mut self, faults: &[Fault]) -> Result<(), String> {
         self.recover().await?;
-        let rounds =
-            if self.outer.has(Extra::Dense) { self.rng.between(0, SHORT_ROUNDS_MAX) } else { ROUNDS };
+        let rounds = if self.outer.has(ScenarioOption::Dense) {
+            self.rng.between(0, SHORT_ROUNDS_MAX)
+        } else {
+            ROUNDS
+        };
         for _ in 0..rounds {
             if let Some(member) =
                 self.read().await?.first().filter(|_| self.backup.is_none() || self.rng.chance(300_000))
@@ -211,9 +214,9 @@ impl<H: Host> Disaster<'_, H> {
     }
 
     /// Decides at random whether a fault should use an unusual variant this time. Always `false` without
-    /// `Extra::VariedFaults`.
+    /// `ScenarioOption::VariedFaults`.
     fn varies(&self) -> bool {
-        self.outer.has(Extra::VariedFaults) && self.rng.chance(400_000)
+        self.outer.has(ScenarioOption::VariedFaults) && self.rng.chance(400_000)
     }
 
     /// Returns a random, non-empty subset of the members, which may be all of them.
@@ -243,7 +246,7 @@ impl<H: Host> Disaster<'_, H> {
             self.note(member, "it restarts with --force-new-cluster".into());
             self.outer.probe.count("disaster: restart with the flag");
             let is_hurt = self.damaged.contains(&member);
-            if Excuse::ForcedAgain.applies(is_hurt || self.world.addresses().len() > 1) {
+            if Exemption::ForcedAgain.applies(is_hurt || self.world.addresses().len() > 1) {
                 self.is_split = true;
                 self.forget_acknowledged();
             }
@@ -440,7 +443,7 @@ impl<H: Host> Disaster<'_, H> {
                 self.damaged
             ));
         }
-        Excuse::NoQuorum.count();
+        Exemption::NoQuorum.count();
         self.read().await.map(|_| false)
     }
 
@@ -473,7 +476,7 @@ impl<H: Host> Disaster<'_, H> {
         self.writes += 1;
         let key = contents::key(self.writes);
         let member = *self.rng.pick(&up);
-        let outcome = if self.outer.has(Extra::Overwrites) {
+        let outcome = if self.outer.has(ScenarioOption::Overwrites) {
             self.client.call(member, contents::write(self.writes)).await
         } else {
             self.client.call(member, pb::PutRequest { key: key.clone(), ..Default::default() }).await
@@ -498,7 +501,7 @@ impl<H: Host> Disaster<'_, H> {
             }
             if !self.world.living().contains(&member)
                 && !self.removed.contains(&member)
-                && !Excuse::LostDisk.applies(self.acknowledged.is_none())
+                && !Exemption::LostDisk.applies(self.acknowledged.is_none())
             {
                 return Err(format!("disaster/removed: member {member} has exited as removed"));
             }
@@ -510,10 +513,10 @@ impl<H: Host> Disaster<'_, H> {
             }
             let Outcome::Ok(Reply::Range(found)) = outcome else { continue };
             let kvs: Vec<_> = found.kvs.iter().filter_map(|kv| kv.decode_kv().ok()).collect();
-            if self.outer.has(Extra::Overwrites) {
+            if self.outer.has(ScenarioOption::Overwrites) {
                 judge::judged!("disaster/contents");
             }
-            if self.outer.has(Extra::Overwrites)
+            if self.outer.has(ScenarioOption::Overwrites)
                 && let Some(wrong) =
                     contents::find_mismatch(&kvs, found.header.unwrap_or_default().revision, self.writes)
             {
@@ -532,9 +535,9 @@ impl<H: Host> Disaster<'_, H> {
                     return Err(format!("disaster/{rule}: member {member} serves without {key:?}"));
                 }
             }
-            if !Excuse::UnnoticedLoss.applies(!is_judged) {
+            if !Exemption::UnnoticedLoss.applies(!is_judged) {
                 self.outer.probe.count("disaster: read judged");
-                Excuse::LostDisk.applies(self.acknowledged.is_none());
+                Exemption::LostDisk.applies(self.acknowledged.is_none());
             }
             self.held.insert(member, keys);
             serving.push(member);

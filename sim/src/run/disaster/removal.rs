@@ -8,7 +8,7 @@ use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 use super::{Disaster, SECOND, SERVES_WITHIN};
 use crate::{
     base::units::{Address, peer_url},
-    check::Excuse,
+    check::Exemption,
     cluster::world::{End, name},
     drivers::host::Host,
     run::liveness::disarm_corrupt_except,
@@ -22,11 +22,11 @@ impl<H: Host> Disaster<'_, H> {
         let all = self.world.addresses();
         let mut kept = self.some();
         self.damaged.retain(|member| world.is_damaged(*member));
-        kept.retain(|member| !Excuse::AlreadyDamaged.applies(self.damaged.contains(member)));
+        kept.retain(|member| !Exemption::AlreadyDamaged.applies(self.damaged.contains(member)));
         // Only a majority of the initial members can bootstrap.
         kept.truncate(if self.rng.chance(800_000) { (all.len() - 1) / 2 } else { all.len() - 1 });
         if kept.is_empty() || self.is_split || self.may_lose_writes || self.read().await? != all {
-            Excuse::NoRevival.count();
+            Exemption::NoRevival.count();
             return Ok(());
         }
         let gone: Vec<Address> = all.iter().copied().filter(|member| !kept.contains(member)).collect();
@@ -35,7 +35,7 @@ impl<H: Host> Disaster<'_, H> {
         self.removed.extend(&gone);
         // Sometimes one member is down during its removal, and is started with `--force-new-cluster` afterwards.
         let forces = self.force_rng.chance(400_000)
-            && !Excuse::KeepMajority.applies(all.len() < 3 || !self.damaged.is_empty());
+            && !Exemption::KeepMajority.applies(all.len() < 3 || !self.damaged.is_empty());
         if forces {
             world.crash(gone[0], End::Kill);
         }
@@ -82,7 +82,7 @@ impl<H: Host> Disaster<'_, H> {
         let world = &self.world;
         self.note(member, "it was removed, and starts with --force-new-cluster".into());
         self.outer.probe.count("disaster: removed member forced");
-        Excuse::UnreachedPeers.count();
+        Exemption::UnreachedPeers.count();
         world.net.heal(world.net.usual());
         world.allow_exits(member);
         world.set_forced(member, true);
@@ -98,7 +98,7 @@ impl<H: Host> Disaster<'_, H> {
         self.note(member, "it is removed".into());
         while world.handle(through).is_none_or(|handle| handle.members().iter().any(|it| it.id == id)) {
             if world.host.now() > until {
-                return match Excuse::NoQuorum.applies(!self.damaged.is_empty()) {
+                return match Exemption::NoQuorum.applies(!self.damaged.is_empty()) {
                     true => Ok(false),
                     false => Err(format!("disaster/available: member {member} can't be removed")),
                 };

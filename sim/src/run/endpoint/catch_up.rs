@@ -7,7 +7,8 @@ use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use super::Check;
 use crate::{
-    base::units::Address, check::kv::types::Span, drivers::host::Host, history::WatchLog, plan::Extra,
+    base::units::Address, check::kv::types::Span, drivers::host::Host, history::WatchLog,
+    plan::ScenarioOption,
 };
 
 const VALUE_BYTES: usize = 2_000;
@@ -41,7 +42,7 @@ impl<H: Host> Check<'_, H> {
     }
 
     pub(super) async fn member_catches_up(&self) -> Option<()> {
-        let has_bandwidth_limits = self.world.host.has_wire() || !self.world.has(Extra::Transport);
+        let has_bandwidth_limits = self.world.host.has_wire() || !self.world.has(ScenarioOption::Transport);
         if !has_bandwidth_limits {
             return None;
         }

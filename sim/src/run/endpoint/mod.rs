@@ -15,7 +15,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::Excuse,
+    check::Exemption,
     clients::client::Client,
     cluster::world::World,
     drivers::host::Host,
@@ -52,7 +52,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, which: Endpo
         EndpointCheck::FloodOnSlowDisks => check.slow_disks_refuse_no_flood(member).await,
         EndpointCheck::FrozenReaders => check.frozen_readers_delay_no_other(member).await,
     };
-    Excuse::UnfinishedCheck.applies(finished.is_none());
+    Exemption::UnfinishedCheck.applies(finished.is_none());
 }
 
 /// The cluster, client and member roles that the endpoint checks use. Each check is a method, and returns `None` if it

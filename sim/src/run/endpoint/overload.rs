@@ -21,11 +21,11 @@ use tonic::codegen::Service as _;
 use super::Check;
 use crate::{
     base::units::{Address, Micros},
-    check::Excuse,
+    check::Exemption,
     cluster::world::SimHandle,
     drivers::{host::Host, storm::run_in},
     history::Outcome,
-    plan::Extra,
+    plan::ScenarioOption,
 };
 
 /// How many keys an expensive write compares. Comparing that many values costs a quarter of the write window, but adds
@@ -61,10 +61,10 @@ const BUFFER_WAIT: Micros = 150_000;
 const FROZEN_MAX: Micros = 35_000_000;
 
 impl<H: Host> Check<'_, H> {
-    /// Returns `Some` if the server runs with its production limits, and `None` under `Extra::Knobs`. In that case the
+    /// Returns `Some` if the server runs with its production limits, and `None` under `ScenarioOption::Knobs`. In that case the
     /// overload checks assert nothing, and only the general oracles check their load.
     fn has_shipped_limits(&self) -> Option<()> {
-        (!self.world.has(Extra::Knobs)).then_some(())
+        (!self.world.has(ScenarioOption::Knobs)).then_some(())
     }
 
     /// Creates the `COMPARED_KEYS` keys that expensive writes compare. Returns the latency of the slowest put, or
@@ -129,12 +129,13 @@ impl<H: Host> Check<'_, H> {
         let outcomes =
             join_all((0..LONG_FLOOD_WRITES).map(|number| self.expensive_write(member, number))).await;
         // Small limits on proposals and uncommitted bytes reject such a flood by design.
-        let backlog_fits = !self.world.has(Extra::SmallLimits)
+        let backlog_fits = !self.world.has(ScenarioOption::SmallLimits)
             && self.world.knobs.tuning.apply_lag_max as usize > LONG_FLOOD_WRITES;
         self.has_shipped_limits().filter(|()| backlog_fits)?;
         let too_many = Refusal::TooManyRequests.to_string();
         let refused = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused { message, .. } | Outcome::Unknown(message) if *message == too_many)).count();
-        if Excuse::FormerRelayTarget.applies(refused > 0 && self.world.net.has_left_target(member, began)) {
+        if Exemption::FormerRelayTarget.applies(refused > 0 && self.world.net.has_left_target(member, began))
+        {
             return Some(());
         }
         self.require("overload/slow-disk", refused == 0, || {

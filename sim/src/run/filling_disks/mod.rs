@@ -1,4 +1,4 @@
-//! Runs in which the members' disks have a size and fill up (`Extra::FillingDisks`). They replace the plan's faults and
+//! Runs in which the members' disks have a size and fill up (`ScenarioOption::FillingDisks`). They replace the plan's faults and
 //! clients with a few episodes, each of which ends with free space and with every member taking writes.
 //!
 //! In `own_data` the clients fill the disks, and in `other_program` something else does. The sizes are real, so the
@@ -30,7 +30,7 @@ use crate::{
     },
     drivers::host::Host,
     history::{Op, Reply},
-    plan::{Extra, Plan},
+    plan::{Plan, ScenarioOption},
 };
 
 const MIB: u64 = 1 << 20;
@@ -89,7 +89,8 @@ pub(super) async fn run<H: Host>(world: &World<H>, plan: &Plan) {
 impl<H: Host> Filling<'_, H> {
     async fn episodes(&mut self) -> Checked {
         // A drawn memory budget may shorten the log, and is known only once the members have started.
-        let is_small = self.keeps_long_log() && !self.world.has(Extra::Knobs) && self.rng.chance(400_000);
+        let is_small =
+            self.keeps_long_log() && !self.world.has(ScenarioOption::Knobs) && self.rng.chance(400_000);
         let size = if is_small { self.rng.between(26 * MIB, 28 * MIB) } else { 1_024 * MIB };
         for member in &self.members {
             self.world.set_disk_size(*member, size);
@@ -120,7 +121,7 @@ impl<H: Host> Filling<'_, H> {
     /// Takes the other program's files off all disks. Sometimes each member but one is down meanwhile, as when an
     /// operator enlarges its disk.
     async fn free_space(&self) {
-        let restarts = self.world.has(Extra::VariedFaults) && self.rng.chance(400_000);
+        let restarts = self.world.has(ScenarioOption::VariedFaults) && self.rng.chance(400_000);
         if restarts {
             self.world.probe.count("space: freed while members are down");
             let running = *self.rng.pick(&self.members);

@@ -29,7 +29,7 @@ use crate::{
         lock::{lock, unlock},
         rng::mix,
     },
-    check::{Excuse, rules},
+    check::{Exemption, rules},
     drivers::reach,
     plan::Scenario,
     run::{
@@ -214,7 +214,7 @@ struct Totals {
     /// For each kind of simulation: the number of seeds run, and their total CPU time.
     kinds: BTreeMap<Worlds, (u64, Duration)>,
     counts: BTreeMap<String, u64>,
-    excuses: BTreeMap<Excuse, u64>,
+    excuses: BTreeMap<Exemption, u64>,
     rules: RuleTotals,
     outcomes: BTreeMap<String, u64>,
     undecided: u64,
@@ -240,7 +240,7 @@ impl Totals {
         self.coverage.merge(&verdict.coverage);
         self.hash = self.hash.wrapping_add(mix(seed ^ verdict.hash));
         self.rules.take_from(&mut verdict);
-        for excuse in Excuse::ALL {
+        for excuse in Exemption::ALL {
             *self.excuses.entry(*excuse).or_default() += verdict.counts.remove(excuse.key()).unwrap_or(0);
         }
         for (what, count) in &verdict.counts {

@@ -12,7 +12,7 @@ use super::{mix::Worlds, trial::Trial};
 use crate::{
     base::rng::Rng,
     plan::{
-        Extra, Scenario,
+        Scenario, ScenarioOption,
         swarm::{Swarm, mutate},
     },
     tools::explore::Corpus,
@@ -54,11 +54,11 @@ pub struct SwarmArguments {
     fair_weather: bool,
     /// Enable these scenario options in every run, in addition to those that its seed selects.
     #[arg(long, value_delimiter = ',', value_parser = extra, value_name = "OPTION")]
-    with: Vec<Extra>,
+    with: Vec<ScenarioOption>,
 }
 
 /// Parses a value of `--with`: the name of a scenario option, as it is written in a plan file.
-fn extra(name: &str) -> serde_json::Result<Extra> {
+fn extra(name: &str) -> serde_json::Result<ScenarioOption> {
     serde_json::from_value(name.into())
 }
 
@@ -145,17 +145,21 @@ impl SwarmArguments {
             (Worlds::Large, _) => swarm.enrich(Scenario::drawn(swarm.plan(seed))),
             (Worlds::Disasters, _) => swarm.disaster(seed),
             (Worlds::FillingDisks, _) => swarm.filling_disks(seed),
-            (Worlds::Managed, _) => Scenario::new(swarm.empty(seed), [Extra::Managed]),
+            (Worlds::Managed, _) => Scenario::new(swarm.empty(seed), [ScenarioOption::Managed]),
             (Worlds::PowerLosses, turn) => swarm.power_losses(seed, turn),
             (Worlds::Lives, _) => {
                 let mut life = swarm.archive_life(seed);
-                life.extras.extend([Extra::Audits, Extra::WholeApi, Extra::VariedFaults]);
-                life.extras.extend(Extra::drawn(seed).take(&Extra::Knobs));
+                life.extras.extend([
+                    ScenarioOption::Audits,
+                    ScenarioOption::WholeApi,
+                    ScenarioOption::VariedFaults,
+                ]);
+                life.extras.extend(ScenarioOption::drawn(seed).take(&ScenarioOption::Knobs));
                 life
             }
         };
         if self.fair_weather {
-            scenario.extras.remove(&Extra::Holds);
+            scenario.extras.remove(&ScenarioOption::Holds);
         }
         scenario.extras.extend(&self.with);
         scenario

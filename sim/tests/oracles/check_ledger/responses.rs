@@ -3,7 +3,7 @@
 
 use kontiki::wire::etcdserverpb::{AlarmType, alarm_request::AlarmAction, request_op::Request};
 use sim::{
-    check::{self, Excuse},
+    check::{self, Exemption},
     history::{Boot, Crash, Held, HeldKind},
 };
 
@@ -230,9 +230,9 @@ fn deletion_without_effect_does_not_allow_a_second_holder() {
 fn exemption_is_counted_when_it_is_used() {
     let mut run = two_keys();
     run.refused(30, put("c", ""), Refusal::NoSpace);
-    Excuse::take_counts();
-    assert!(Excuse::uncounted(|| run.report()).is_clean() && run.report().is_clean());
-    assert_eq!(Excuse::take_counts(), [(Excuse::NoSpace, 1)].into());
+    Exemption::take_counts();
+    assert!(Exemption::uncounted(|| run.report()).is_clean() && run.report().is_clean());
+    assert_eq!(Exemption::take_counts(), [(Exemption::NoSpace, 1)].into());
 }
 
 #[test]

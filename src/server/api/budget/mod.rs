@@ -10,17 +10,17 @@
 //! disconnects them. Each connection also has a small private allowance in each pool, which lets a response of any size
 //! proceed one chunk at a time.
 
-mod charge;
 mod deferred;
 mod interned;
 mod pace;
 mod pool;
 mod queue;
+mod reservation;
 mod shares;
 
-pub use charge::Charge;
-pub(crate) use charge::Charged;
 pub(crate) use deferred::{DeferredValues, Source};
 pub(crate) use pace::{Pace, StallTimer};
 pub(crate) use pool::{Permit, Pool};
+pub use reservation::Reservation;
+pub(crate) use reservation::Reserved;
 pub(crate) use shares::{Budget, LARGE_VALUE_BYTES, Scheduler, UNCOUNTED_BYTES_MAX};

@@ -19,7 +19,7 @@ use crate::{
     mvcc::RowLocators,
     server::api::{
         asker::{ALLOWANCE_BYTES, Connection},
-        budget::{Budget, Charge, LARGE_VALUE_BYTES, Pace, Permit},
+        budget::{Budget, LARGE_VALUE_BYTES, Pace, Permit, Reservation},
         stall::watch_for_stall,
     },
 };
@@ -55,17 +55,17 @@ fn prefix(is_compressed: bool, bytes: usize) -> Result<[u8; 5], Status> {
 pub(super) fn framed(
     mut parts: Parts,
     budget: &Arc<Budget>,
-    charge: Charge,
+    reservation: Reservation,
     compresses: bool,
 ) -> Result<Chunks, Status> {
     // Request more than the connection's allowance, which must stay free for the message's own chunks.
     let bytes =
         if parts.bytes > CHUNK_BYTES / 2 { parts.bytes.max(ALLOWANCE_BYTES + 1) } else { parts.bytes };
-    let Some(mut permit) = compresses.then(|| budget.spare(charge.connection(), bytes)).flatten() else {
+    let Some(mut permit) = compresses.then(|| budget.spare(reservation.connection(), bytes)).flatten() else {
         parts.prepend(Bytes::copy_from_slice(&prefix(false, parts.bytes)?));
-        return Ok(pieces(parts, budget.clone(), charge));
+        return Ok(pieces(parts, budget.clone(), reservation));
     };
-    let mut pieces = pieces(parts, budget.clone(), charge);
+    let mut pieces = pieces(parts, budget.clone(), reservation);
     Ok(Box::pin(try_stream! {
         let mut plain = Vec::with_capacity(bytes);
         while let Some(chunk) = pieces.next().await {
@@ -99,15 +99,15 @@ fn compress(plain: Vec<u8>) -> Result<Bytes, Status> {
     Ok([&prefix(true, zipped.len())?, &zipped[..]].concat().into())
 }
 
-fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Chunks {
-    let pace = Pace::new(charge.connection());
+fn pieces(mut parts: Parts, budget: Arc<Budget>, reservation: Reservation) -> Chunks {
+    let pace = Pace::new(reservation.connection());
     let mut left = parts.bytes;
-    if charge.plan.is_some()
-        || charge.holds_more()
+    if reservation.plan.is_some()
+        || reservation.holds_more()
         || parts.has_unread()
-        || charge.bytes() > LARGE_VALUE_BYTES
+        || reservation.bytes() > LARGE_VALUE_BYTES
     {
-        watch_for_stall(&budget, &pace, &budget.plans, charge.held_elsewhere);
+        watch_for_stall(&budget, &pace, &budget.plans, reservation.held_elsewhere);
     }
     let mut buffers = Buffers {
         budget,
@@ -118,9 +118,9 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, charge: Charge) -> Chunks {
     };
     Box::pin(try_stream! {
         // The key-values that are in memory precede all deferred values.
-        let mut kept = Some(Arc::new(charge.take_kept())).filter(|permits| !permits.is_empty());
+        let mut kept = Some(Arc::new(reservation.take_kept())).filter(|permits| !permits.is_empty());
         while !parts.is_empty() {
-            if let Some(source) = &charge.placeholders {
+            if let Some(source) = &reservation.placeholders {
                 pace.server_work(parts.replace_placeholders(&**source)).await?;
             }
             let Some((number, mut remainder)) = parts.take_unread() else {

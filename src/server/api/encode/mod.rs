@@ -23,7 +23,7 @@ pub(crate) use self::chunks::CHUNK_BYTES;
 pub(crate) use self::parts::Split;
 use self::{chunks::Chunks, parts::Parts};
 use super::{
-    budget::{Charge, Charged, DeferredValues, Pace, Permit},
+    budget::{DeferredValues, Pace, Permit, Reservation, Reserved},
     client::Client,
 };
 use crate::wire::grpc::{COMPRESSION, PREFIX_BYTES};
@@ -40,13 +40,16 @@ pub(crate) struct Encoder {
 
 impl Encoder {
     /// Builds an HTTP response that carries one message, followed by the gRPC status OK.
-    pub fn unary<A: Split>(self, (message, charge): Charged<A>) -> http::Response<Body> {
-        let unread: usize =
-            charge.iter().flat_map(|charge| &charge.deferred).map(DeferredValues::unread).sum();
+    pub fn unary<A: Split>(self, (message, reservation): Reserved<A>) -> http::Response<Body> {
+        let unread: usize = reservation
+            .iter()
+            .flat_map(|reservation| &reservation.deferred)
+            .map(DeferredValues::unread)
+            .sum();
         let bytes = message.encoded_len();
         self.client.usage().sent += (PREFIX_BYTES + bytes + unread) as u64;
-        if bytes > SMALL_BYTES || self.compresses || charge.is_some() {
-            return self.stream(stream::iter([Ok((message, charge))]), None);
+        if bytes > SMALL_BYTES || self.compresses || reservation.is_some() {
+            return self.stream(stream::iter([Ok((message, reservation))]), None);
         }
         let mut out = Vec::with_capacity(PREFIX_BYTES + bytes);
         append(&message, bytes, &mut out);
@@ -57,7 +60,7 @@ impl Encoder {
     /// to the connection.
     pub fn stream<A: Split>(
         self,
-        messages: impl Stream<Item = Result<Charged<A>, Status>> + Send + Unpin + 'static,
+        messages: impl Stream<Item = Result<Reserved<A>, Status>> + Send + Unpin + 'static,
         pace: Option<Arc<Pace>>,
     ) -> http::Response<Body> {
         let compresses = self.compresses;
@@ -119,7 +122,7 @@ struct Encoding<S> {
     pace: Option<Arc<Pace>>,
 }
 
-impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> Encoding<S> {
+impl<A: Split, S: Stream<Item = Result<Reserved<A>, Status>> + Unpin> Encoding<S> {
     fn fail(&mut self, status: Status) {
         self.messages = None;
         self.large = None;
@@ -130,18 +133,22 @@ impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> Encoding<S>
     /// is full.
     fn gather(&mut self, context: &mut Context<'_>) -> Bytes {
         let mut out = Vec::new();
-        let mut charges = Vec::new();
+        let mut permits = Vec::new();
         while let Some(messages) =
             self.messages.as_mut().filter(|_| out.len() < SMALL_BYTES && self.large.is_none())
             && let Poll::Ready(next) = messages.poll_next_unpin(context)
         {
-            match next.map(|next| next.and_then(|(message, charge)| self.add(message, charge, &mut out))) {
-                Some(Ok(charge)) => charges.extend(charge.iter().flat_map(|charge| charge.take_kept())),
+            match next
+                .map(|next| next.and_then(|(message, reservation)| self.add(message, reservation, &mut out)))
+            {
+                Some(Ok(reservation)) => {
+                    permits.extend(reservation.iter().flat_map(|reservation| reservation.take_kept()))
+                }
                 Some(Err(status)) => self.fail(status),
                 None => self.messages = None,
             }
         }
-        if charges.is_empty() { out.into() } else { Permit::tie(charges, out) }
+        if permits.is_empty() { out.into() } else { Permit::tie(permits, out) }
     }
 
     /// Appends a small message to `out`, and returns its memory reservation. For a large message, starts chunked
@@ -149,19 +156,22 @@ impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> Encoding<S>
     fn add(
         &mut self,
         message: A,
-        charge: Option<Box<Charge>>,
+        reservation: Option<Box<Reservation>>,
         out: &mut Vec<u8>,
-    ) -> Result<Option<Box<Charge>>, Status> {
+    ) -> Result<Option<Box<Reservation>>, Status> {
         let bytes = message.encoded_len();
         let Encoder { client, compresses } = &self.encoder;
-        if bytes <= SMALL_BYTES && !compresses && charge.as_ref().is_none_or(|charge| !charge.holds_more()) {
+        if bytes <= SMALL_BYTES
+            && !compresses
+            && reservation.as_ref().is_none_or(|reservation| !reservation.holds_more())
+        {
             out.reserve(PREFIX_BYTES + bytes);
             append(&message, bytes, out);
-            return Ok(charge);
+            return Ok(reservation);
         }
-        let mut charge = charge.map_or_else(|| client.charge(), |charge| *charge);
-        let parts = Parts::of(message, std::mem::take(&mut charge.deferred));
-        self.large = Some(chunks::framed(parts, &client.services().budget, charge, *compresses)?);
+        let mut reservation = reservation.map_or_else(|| client.reservation(), |reservation| *reservation);
+        let parts = Parts::of(message, std::mem::take(&mut reservation.deferred));
+        self.large = Some(chunks::framed(parts, &client.services().budget, reservation, *compresses)?);
         Ok(None)
     }
 
@@ -182,7 +192,7 @@ impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> Encoding<S>
     }
 }
 
-impl<A: Split, S: Stream<Item = Result<Charged<A>, Status>> + Unpin> hyper::body::Body for Encoding<S> {
+impl<A: Split, S: Stream<Item = Result<Reserved<A>, Status>> + Unpin> hyper::body::Body for Encoding<S> {
     type Data = Bytes;
     type Error = Status;
 

@@ -64,12 +64,12 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
     async fn nodes(&self, range: KeyRange, revision: Revision) -> Result<(Vec<Node>, Revision), Refusal> {
         let request = RangeRequest { revision, ..RangeRequest::of(range) };
         let client = self.client(false);
-        let mut charge = client.charge();
+        let mut reservation = client.reservation();
         let found = client
-            .read(|| Need::of_range(&request), |user| self.member.range(&request, user, &mut charge))
+            .read(|| Need::of_range(&request), |user| self.member.range(&request, user, &mut reservation))
             .await?;
         let mut nodes = self.layout.nodes(&found.kvs)?;
-        while let Some(remainder) = charge.deferred.first_mut().filter(|rest| !rest.chunks.is_empty()) {
+        while let Some(remainder) = reservation.deferred.first_mut().filter(|rest| !rest.chunks.is_empty()) {
             nodes.extend(self.layout.nodes(&remainder.read_chunk().await?)?);
         }
         Ok((nodes, found.revision))
@@ -115,7 +115,7 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
         let deletes =
             request.method == Method::Delete && keys.iter().any(|key| self.member.stored_bytes(key) > 0);
         let client = self.client(deletes);
-        let done = client.write(Command::Txn(write.transaction()), &mut client.unmetered_charge()).await;
+        let done = client.write(Command::Txn(write.transaction()), &mut client.unmetered_reservation()).await;
         if let Err(WriteError::OverQuota(cause)) = &done {
             return Err(v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0).into());
         }

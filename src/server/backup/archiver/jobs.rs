@@ -13,7 +13,7 @@ use crate::{
         Upload,
     },
     error::Fault,
-    interchange::{Plan, Sweep},
+    interchange::{BackupStream, Plan},
     runtime::Runtime,
     server::integrity::CheckedMember,
     storage::Sha256,
@@ -175,7 +175,7 @@ impl<R: Runtime> Jobs<R> {
         let remote = &self.remote;
         let bytes_max = self.chunk_bytes_max;
         let plan = remote.blocking(move || Plan::new(view)).await??;
-        let mut reading = Some((Sweep::new(Arc::new(plan)), Sha256::new(), encryptor));
+        let mut reading = Some((BackupStream::new(Arc::new(plan)), Sha256::new(), encryptor));
         let mut bytes = 0;
         while let Some((mut sweep, mut hash, mut encryptor)) = reading {
             let step = move || {

@@ -210,7 +210,7 @@ impl<R: Runtime> Reporter<R> {
             links: self.links(),
             other_peer_urls: self.other_peer_urls(),
             backup_key: self.backup_key(),
-            relay_target_id: member.stand_in().unwrap_or_default().0,
+            relay_target_id: member.relay_target().unwrap_or_default().0,
             election_timeout_millis: member.settings().election_timeout().as_millis() as u64,
             ..MemberReport::default()
         };

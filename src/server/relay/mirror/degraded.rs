@@ -26,7 +26,7 @@ use crate::{
     auth::AuthStore,
     server::{
         api::{
-            Charged, CheckedRequest, CommonName, Messages, PasswordDigest, response_messages,
+            CheckedRequest, CommonName, Messages, PasswordDigest, Reserved, response_messages,
             watch::{WatchSession, WatchStep},
         },
         relay::{
@@ -70,7 +70,7 @@ pub(super) struct DegradedStream<'s> {
     mirror: Messages<pb::WatchResponse>,
     tick: BoxFuture<'static, ()>,
     /// The responses that are merged, and wait to be sent.
-    ready: VecDeque<Charged<pb::WatchResponse>>,
+    ready: VecDeque<Reserved<pb::WatchResponse>>,
 }
 
 impl<'s> DegradedStream<'s> {
@@ -100,7 +100,7 @@ impl<'s> DegradedStream<'s> {
     }
 
     /// Waits for the next response for the client. Returns `None` once the session can go on alone, or is finished.
-    pub async fn next_response(&mut self) -> Result<Option<Charged<pb::WatchResponse>>, Status> {
+    pub async fn next_response(&mut self) -> Result<Option<Reserved<pb::WatchResponse>>, Status> {
         loop {
             let table = &self.session.table;
             self.is_covered.store(self.merge.is_covered(table), Relaxed);
@@ -119,9 +119,9 @@ impl<'s> DegradedStream<'s> {
                 () = &mut self.tick, if needs_ticks => self.run_tick().await,
                 step = self.session.next_step() => match step? {
                     Some(WatchStep::Request(request)) => self.submit(request),
-                    Some(WatchStep::Response((response, charge))) => {
+                    Some(WatchStep::Response((response, reservation))) => {
                         if let Some(response) = self.merge.local(&mut self.session.table, response)? {
-                            self.ready.push_back((response, charge));
+                            self.ready.push_back((response, reservation));
                         }
                     }
                     None => return Ok(None),
@@ -214,8 +214,8 @@ impl<'s> DegradedStream<'s> {
                 return;
             }
         };
-        let charge = self.session.client().charge();
-        if !charge.keep(response.encoded_len(), usize::MAX) {
+        let reservation = self.session.client().reservation();
+        if !reservation.keep(response.encoded_len(), usize::MAX) {
             self.close_mirror();
             return;
         }
@@ -224,7 +224,7 @@ impl<'s> DegradedStream<'s> {
         let mut fragments = self.merge.mirrored(&mut self.session.table, response);
         let Some(last) = fragments.pop() else { return };
         self.ready.extend(fragments.into_iter().map(|fragment| (fragment, None)));
-        self.ready.push_back((last, Some(Box::new(charge))));
+        self.ready.push_back((last, Some(Box::new(reservation))));
     }
 
     /// Opens the mirror at `target`, unless it is open already or there are no watches.

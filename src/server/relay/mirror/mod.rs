@@ -35,7 +35,7 @@ use self::degraded::DegradedStream;
 use super::{condition::Conditions, floor::Floor};
 use crate::{
     server::api::{
-        Charged, Messages, Method, WhenWoken,
+        Messages, Method, Reserved, WhenWoken,
         call::{self, Call, Responding},
         watch::{WatchSession, WatchStep},
     },
@@ -68,7 +68,7 @@ fn responses(
     path: &'static str,
     conditions: Conditions,
     is_covered: Arc<AtomicBool>,
-) -> Messages<Charged<pb::WatchResponse>> {
+) -> Messages<Reserved<pb::WatchResponse>> {
     // All streams of the member wait for the same channel, so each poll of it would take a lock that they share.
     let mut degradations = WhenWoken::new(degradations(conditions.clone()));
     Box::pin(try_stream! {

@@ -19,7 +19,7 @@ use super::{
     refusals::{Error, any_range, is, is_circumstantial},
 };
 use crate::{
-    check::{Excuse, kv::request::txn_is_serializable},
+    check::{Exemption, kv::request::txn_is_serializable},
     history::{Call, Reply},
 };
 
@@ -94,11 +94,11 @@ impl Served {
     pub fn leader(&self, status: Option<&Status>) -> Option<String> {
         const AT_ADMISSION: [Refusal; 3] =
             [Refusal::NotSupportedForLearner, Refusal::InvalidClientApiVersion, Refusal::Stopped];
-        if Excuse::RelayedCall.applies(self.may_be_relayed) {
+        if Exemption::RelayedCall.applies(self.may_be_relayed) {
             return None;
         }
         let steady = !self.leader_changed;
-        Excuse::ChangingLeader.applies(self.wants_leader && !steady);
+        Exemption::ChangingLeader.applies(self.wants_leader && !steady);
         if self.wants_leader && steady {
             crate::judged!("api/has-leader");
         }
@@ -328,7 +328,7 @@ impl Served {
         let same_state = before.applied == after.applied && before.alarms == after.alarms;
         let sizes = |status: &api::Status| (status.db_size as i64, status.db_size_in_use as i64);
         let same_size = same_state && sizes(before) == sizes(after);
-        Excuse::ChangingStatus.applies(!same_size);
+        Exemption::ChangingStatus.applies(!same_size);
         let no_leader = (told.leader == 0).then(|| NO_LEADER.1.to_owned());
         let alarms = before.alarms.iter().map(|alarm| {
             let kind = if alarm.kind == AlarmKind::Corrupt {

@@ -7,7 +7,7 @@ use kontiki::wire::v3electionpb::LeaderResponse;
 
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         kv::{
             claims::Timeline,
             types::{Kv, Span, show_kv},
@@ -54,7 +54,8 @@ pub fn wrong(
                     Some(next) if *next == kv => true,
                     next => {
                         leads(now)
-                            && (next.is_some_and(Kv::is_deletion) || Excuse::CompactedLeader.applies(skips))
+                            && (next.is_some_and(Kv::is_deletion)
+                                || Exemption::CompactedLeader.applies(skips))
                     }
                 }
             }

@@ -18,7 +18,7 @@ use tonic::{Code, Status};
 
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         kv::{
             request::{Validity, Writes, validity},
             types::Span,
@@ -199,7 +199,7 @@ pub fn required_of_stream(range: &pb::RangeRequest) -> Option<Error> {
 /// Errors due to load, health or permissions are tolerated.
 pub fn unmet(required: Error, status: Option<&Status>) -> Option<String> {
     let met = status.is_some_and(|status| {
-        is(status, required) || Excuse::OtherRefusal.applies(is_circumstantial(status))
+        is(status, required) || Exemption::OtherRefusal.applies(is_circumstantial(status))
     });
     if status.is_none_or(|status| is(status, required) || !is_circumstantial(status)) {
         crate::judged!("api/refusal");

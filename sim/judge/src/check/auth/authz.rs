@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         kv::{
             claims::{Owner, Timeline},
             request::describe,
@@ -435,7 +435,8 @@ impl<'a> Judge<'a> {
             }
         }
         if let (true, Some(token)) = (is(Refusal::InvalidAuthToken), token)
-            && !Excuse::ForgottenToken.applies(self.tokens_of(op).any(|token| self.may_be_unknown(token, op)))
+            && !Exemption::ForgottenToken
+                .applies(self.tokens_of(op).any(|token| self.may_be_unknown(token, op)))
         {
             let text = format!(
                 "{} was refused for its token, which {who} had been given at {} and nothing had ended",

@@ -27,7 +27,7 @@ use super::{
 };
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         api::refusals::is_circumstantial,
         kv::claims::{Claims, Owner, Timeline, claim},
         violation::{LISTED_MAX, Violation, violation},
@@ -97,7 +97,7 @@ fn is_other_than(refusal: kontiki::error::Refusal, code: i32, message: &str) -> 
     let status = Status::new(code.into(), message);
     let right = status.code() == Code::InvalidArgument
         && [refusal, kontiki::error::Refusal::InvalidSortOption].iter().any(|one| one.to_string() == message);
-    !right && !Excuse::OtherRefusal.applies(is_circumstantial(&status))
+    !right && !Exemption::OtherRefusal.applies(is_circumstantial(&status))
 }
 
 /// Checks that malformed key-value requests are rejected with the right error, and that no valid request is rejected as
@@ -106,7 +106,7 @@ fn well_formed(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
         let validity = request::validity(&op.call, history.settings.txn_ops_max);
-        Excuse::OpenValidity.applies(
+        Exemption::OpenValidity.applies(
             validity == Validity::Open && matches!(op.call, Call::Txn(_)) && !op.outcome.is_unknown(),
         );
         if matches!(validity, Validity::Wrong(_)) && !op.outcome.is_unknown() {

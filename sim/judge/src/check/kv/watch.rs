@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         violation::{LISTED_MAX, Violation},
     },
     history::{Call, History, Micros, Outcome, Settings, WatchLog},
@@ -189,7 +189,7 @@ impl WatchChecker<'_> {
         let versions = self.timeline.model.versions(&change.key).iter();
         let last = versions.rev().find(|kv| kv.mod_revision == revision);
         last.is_some_and(|last| !std::ptr::eq(last, change))
-            && Excuse::CompactedEvent
+            && Exemption::CompactedEvent
                 .applies(self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at))
     }
 
@@ -327,7 +327,7 @@ impl WatchChecker<'_> {
             if due.is_some() && (seen.is_some() || !compacted) {
                 crate::judged!("watch/prev-kv");
             }
-            if seen != due && !Excuse::CompactedEvent.applies(seen.is_none() && compacted) {
+            if seen != due && !Exemption::CompactedEvent.applies(seen.is_none() && compacted) {
                 let or_nothing = |kv: &Option<Kv>| kv.as_ref().map_or("nothing".to_owned(), show_kv);
                 let key = show(&kv.key);
                 let seen = or_nothing(&seen);
@@ -385,7 +385,7 @@ impl WatchChecker<'_> {
         // A request from before `calm` may have been dropped because another watch of the stream was behind.
         let asked = self.log.asked.iter().find(|asked| **asked >= calm && **asked > last && due(**asked));
         if let Some(asked) = asked
-            && !Excuse::WatchAhead.applies(ahead.contains(&self.log.stream))
+            && !Exemption::WatchAhead.applies(ahead.contains(&self.log.stream))
         {
             let text = format!("asked for its progress at {asked}, and got none to the end");
             self.report("watch/progress", text);

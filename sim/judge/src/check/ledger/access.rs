@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         auth::{
             authz::index_of,
             needed::{By, judged_by},
@@ -86,7 +86,7 @@ impl<'a> Judge<'a> {
         match store.users.get(&request.name).filter(|user| store.enabled && !user.no_password) {
             Some(user) => {
                 let is_right = is_hash_of(self.states, &user.hash, &request.password);
-                Excuse::UnknownPassword.applies(is_right.is_none());
+                Exemption::UnknownPassword.applies(is_right.is_none());
                 is_right
             }
             None => Some(false),
@@ -263,7 +263,7 @@ impl<'a> Judge<'a> {
                 self.found.push(violation("authz/permitted", text, &[op]));
             } else if by == By::Applied && self.states.stores_in(&shown).nth(1).is_some() {
                 let current = self.states.window(op);
-                Excuse::StalePermission.applies(!self.may_serve(
+                Exemption::StalePermission.applies(!self.may_serve(
                     &caller,
                     &needs,
                     &current,

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         kv::{
             claims::claim,
             request::{describe, txn_is_serializable},
@@ -183,7 +183,7 @@ fn rule_against_overtaking(
     if older.op.outcome == Outcome::Unknown(Outcome::NO_ANSWER.into()) {
         let may_miss_cancellation =
             circumstances.pauses_handlers || circumstances.has_connections && !is_same_endpoint;
-        if Excuse::UnseenCancellation.applies(may_miss_cancellation) {
+        if Exemption::UnseenCancellation.applies(may_miss_cancellation) {
             return None;
         }
     }
@@ -193,7 +193,8 @@ fn rule_against_overtaking(
         return Some("endpoint/write-order");
     }
     // Another endpoint knows nothing of a write that is on its way to a relay target.
-    if Excuse::RelayedCall.applies(!is_same_endpoint && circumstances.has_relayed(up.member, older.op.start))
+    if Exemption::RelayedCall
+        .applies(!is_same_endpoint && circumstances.has_relayed(up.member, older.op.start))
     {
         return None;
     }

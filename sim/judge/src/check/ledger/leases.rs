@@ -11,7 +11,7 @@ use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 use super::states::{Generation, States, Window, end_of, failed_with, revision_of};
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         kv::request::describe,
         lease::{CHECKPOINT_LATE_MAX, EXTENDED_MAX, led_since, seconds},
         matching::Matching,
@@ -204,7 +204,7 @@ impl<'a> Judge<'a> {
         match present[..] {
             [] => self.report("lease/ttl", op, &format!("got {} s, which the lease did not have", reply.ttl)),
             [only] => self.promises.entry(only.granted).or_default().push((until, op)),
-            _ if Excuse::RenewalOfEither.applies(present.iter().any(lasts)) => {}
+            _ if Exemption::RenewalOfEither.applies(present.iter().any(lasts)) => {}
             _ => {
                 self.report("lease/early", op, &format!("gave it time until {until}, and it expired before"))
             }
@@ -244,7 +244,7 @@ impl<'a> Judge<'a> {
             self.keeps_counting(op, reply, only);
         }
 
-        Excuse::ExtendedTtl.applies(reply.ttl > reply.granted_ttl);
+        Exemption::ExtendedTtl.applies(reply.ttl > reply.granted_ttl);
 
         let listed: BTreeSet<_> = reply.keys.iter().collect();
 
@@ -304,7 +304,7 @@ impl<'a> Judge<'a> {
                 && Some(self.states.all[state].revision) >= revision_of(op)
                 && listed.iter().all(|id| self.states.has_lease(*id, state))
         };
-        Excuse::StaleLeaseList.applies(!self.states.window(op).any(fits));
+        Exemption::StaleLeaseList.applies(!self.states.window(op).any(fits));
         let shown = self.states.shown(op.member, op.start, end_of(op));
         crate::judged!("lease/list");
         if listed.len() < reply.leases.len() || !shown.rev().any(fits) {

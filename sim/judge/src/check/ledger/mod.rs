@@ -52,7 +52,7 @@ use super::{
     kv::{model::Model, order::Written},
     violation::LISTED_MAX,
 };
-use crate::{check::Excuse, history::History};
+use crate::{check::Exemption, history::History};
 
 /// Checks `history` against the backend rows in `ledger`, and adds the findings to `report`. Returns the key-value
 /// store at all revisions, or `None` if the rows are incomplete or contradict each other.
@@ -65,7 +65,7 @@ pub fn check(history: &History, ledger: &Ledger, report: &mut Report) -> Option<
 pub(super) fn judge(history: &History, ledger: &Ledger, report: &mut Report) -> Option<Written> {
     report.violations.extend(ledger.conflict.clone());
     if let Some(why) = &ledger.gap {
-        Excuse::NoLedger.count();
+        Exemption::NoLedger.count();
         report.undecided.push(format!("the ledger has a gap: {why}"));
         return None;
     }

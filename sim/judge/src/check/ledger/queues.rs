@@ -12,7 +12,7 @@ use kontiki::{
 use super::states::{States, failed_with, revision_of};
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         kv::{
             request::{Writes, describe},
             types::{Kv, Span, show},
@@ -183,7 +183,7 @@ fn relies_on(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
     // Above version 2, both the call that created the key and the one that released it have written it.
     let written = states.all[states.first_with(kv.mod_revision)].at;
     let unclaimed = kv.version > 2 && written.after(CLAIM_WITHIN) <= states.all[state].at;
-    lost && deletions.eq([state]) && !Excuse::LockUnclaimed.applies(unclaimed)
+    lost && deletions.eq([state]) && !Exemption::LockUnclaimed.applies(unclaimed)
 }
 
 /// Checks that a key leaves a lock's or election's queue only with its lease, or through a call that may delete it. An
@@ -203,7 +203,8 @@ fn departures(states: &States<'_>, found: &mut Vec<Violation>) {
             crate::judged!("locks/taken");
             if expired || causes.iter().any(|op| claim(&op.call).is_none()) {
                 let is_open = !expired && causes.iter().all(|op| op.outcome.is_unknown());
-                Excuse::LockKeyDeleted.applies(is_open && causes.iter().any(|op| claim(&op.call).is_some()));
+                Exemption::LockKeyDeleted
+                    .applies(is_open && causes.iter().any(|op| claim(&op.call).is_some()));
                 continue;
             }
             if !causes.is_empty() {

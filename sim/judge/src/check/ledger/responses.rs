@@ -15,7 +15,7 @@ use kontiki::{
 use super::states::{States, Window, end_of, failed_with};
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         api::alarms,
         kv::{
             claims::claim,
@@ -106,7 +106,8 @@ impl Point<'_> {
             ) => !cluster.members.contains_key(id),
             (Call::MemberAdd(add), Refusal::MemberNotFound) => {
                 let has_url = |state| self.states.cluster(state).has_url(&add.peer_ur_ls, 0);
-                Excuse::RemovedId.applies((1..=self.state).any(|state| has_url(state - 1) && !has_url(state)))
+                Exemption::RemovedId
+                    .applies((1..=self.state).any(|state| has_url(state - 1) && !has_url(state)))
             }
             (Call::MemberAdd(add), Refusal::PeerUrlExists) => cluster.has_url(&add.peer_ur_ls, 0),
             (Call::MemberUpdate(update), Refusal::PeerUrlExists) => {
@@ -186,7 +187,8 @@ impl Point<'_> {
         let cluster = states.cluster(state);
         if let Some(members) = listed(op) {
             return cluster.members.values().eq(members)
-                || Excuse::ForeseenStart.applies(removes_itself(op) && self.lacks_only_published(members));
+                || Exemption::ForeseenStart
+                    .applies(removes_itself(op) && self.lacks_only_published(members));
         }
         let fits = match (claim(0, op), &op.call, reply) {
             (Some(claim), ..) if claim.wrote => {
@@ -259,7 +261,7 @@ fn broken(states: &States<'_>, op: &Op, window: &Window) -> Option<&'static str>
     }
     let is_right = validity(&op.call, states.history.settings.txn_ops_max) == Validity::Wrong(refusal)
         || points.any(|point| point.explains(&op.call, refusal))
-        || Excuse::NoSpace.applies(refusal == Refusal::NoSpace);
+        || Exemption::NoSpace.applies(refusal == Refusal::NoSpace);
     (!is_right).then_some("ledger/refusal")
 }
 

@@ -4,7 +4,7 @@
 use super::states::{State, States};
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         auth::rights::Need,
         kv::types::{Kv, Span},
         violation::Violation,
@@ -22,7 +22,7 @@ fn loss_of_permission(states: &States<'_>, log: &WatchLog, created: Micros) -> O
     let permits = |position: usize| later[position].1.permits(log.user.as_deref(), &need);
     let lost = (0..later.len()).find(|position| !permits(*position))?;
     let is_regained = (lost..later.len()).any(permits);
-    if Excuse::BriefLoss.applies(is_regained && may_skip_states(states, log)) {
+    if Exemption::BriefLoss.applies(is_regained && may_skip_states(states, log)) {
         return None;
     }
     Some(states.all[later[lost].0])

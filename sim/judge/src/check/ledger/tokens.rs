@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         auth::authz::index_of,
         kv::request::{Writes, describe},
         locks::key_of,
@@ -78,7 +78,7 @@ impl Token<'_> {
         if !is_rejected && probe.outcome.reply().is_none() {
             return None;
         }
-        if Excuse::ForgottenToken.applies(!self.is_undisturbed(states, probe)) {
+        if Exemption::ForgottenToken.applies(!self.is_undisturbed(states, probe)) {
             return None;
         }
         let error = self.clock_error(states, ttl);

@@ -41,7 +41,7 @@ pub use self::{
     responses::Request,
 };
 use crate::{
-    check::Excuse,
+    check::Exemption,
     history::{Configuration, Micros},
 };
 
@@ -147,7 +147,7 @@ impl Promises {
         if options.force_new_cluster {
             *self = Self { step: self.step, ..Self::new(self.leases.drift_ppm) };
         }
-        Excuse::ForgetfulMember.applies(forgets);
+        Exemption::ForgetfulMember.applies(forgets);
         let commit = log.commit().max(applied);
         // Term 1 contains only the entries of a bootstrap, or the snapshot of a restore.
         if founds || options.force_new_cluster || log.term_at(commit) == Some(1) {

@@ -10,7 +10,7 @@ use super::{
     reads::Arrival,
 };
 use crate::{
-    check::Excuse,
+    check::Exemption,
     history::{Call, Micros, Reply},
 };
 
@@ -207,7 +207,7 @@ impl Promises {
             Basis::Leader(id) => {
                 let leads_later = self.leaderships.range(term + 1..).any(|(_, it)| it.leader == id);
                 let is_fresh =
-                    |step: &_| *step > arrival.step || Excuse::QueuedHeartbeat.applies(leads_later);
+                    |step: &_| *step > arrival.step || Exemption::QueuedHeartbeat.applies(leads_later);
                 demand!(
                     id == node || member.leaders.get(&id).is_some_and(is_fresh),
                     "response/leader",

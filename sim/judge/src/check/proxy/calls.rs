@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         kv::{
             request::Writes,
             types::{Span, show},
@@ -193,7 +193,7 @@ impl Observer {
             let is_invalid = spans(call).iter().any(|span| span.key.is_empty()) && !outcome.is_unknown();
             let has_cause = is_invalid
                 || (is_shared && self.got_error(who, text, number))
-                || Excuse::ProxyBehind.applies(is_behind);
+                || Exemption::ProxyBehind.applies(is_behind);
             return if has_cause { Ok(Served::Failed) } else { Err(unexplained()) };
         }
         let may_be_held = self.leases_keys() && who.token().is_none();

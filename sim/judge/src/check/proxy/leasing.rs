@@ -9,7 +9,7 @@ use kontiki::wire::etcdserverpb::{self as pb, request_op::Request, response_op::
 use super::observer::{HeldRead, Observer};
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         kv::{
             claims::{Owner, Timeline},
             model::Model,
@@ -87,7 +87,7 @@ impl Observer {
                 crate::judged!("proxy/leasing");
             }
             let expected = differs(&mut model, read)
-                .filter(|_| !Excuse::BypassedProxy.applies(is_bypassed(read, at)))?;
+                .filter(|_| !Exemption::BypassedProxy.applies(is_bypassed(read, at)))?;
             let HeldRead { call, outcome, start, .. } = read;
             Some(format!(
                 "proxy/leasing at {start}: {call:?} got {outcome:?}, and revision {at} has {expected}"

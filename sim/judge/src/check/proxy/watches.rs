@@ -17,7 +17,7 @@ use super::{
 };
 use crate::{
     check::{
-        Excuse,
+        Exemption,
         kv::{
             claims::Timeline,
             types::{Kv, Span},
@@ -227,7 +227,7 @@ impl Observer {
                 // Upper bound: each upstream response may have gone to every watch of the stream.
                 let each = (self.deliveries - stream.drained + 1) as usize;
                 let unread = each * (stream.ids.len() + stream.asked.len()) + stream.progress_requests;
-                return Excuse::ProxyBacklog.applies(unread > self.setup.unread_max);
+                return Exemption::ProxyBacklog.applies(unread > self.setup.unread_max);
             }
             let lasting =
                 [Refusal::NoLeader, Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
@@ -249,7 +249,7 @@ impl Observer {
         let number = self.tick();
         let topic = (who.clone(), Span::new(&create.key, &create.range_end));
         if self.leases_keys() && create.key.starts_with(&self.leasing_key(b"")) {
-            Excuse::ProxyLeasingWatch.count();
+            Exemption::ProxyLeasingWatch.count();
             return Ok(number);
         }
         if !self.upstream_revisions.contains_key(&topic) {
@@ -375,7 +375,7 @@ impl Observer {
             let is_refused = violation.watches.iter().any(is_refused);
             match violation.rule {
                 "watch/canceled" => !is_refused,
-                "watch/after-cancel" => !Excuse::ProxyRefusedWatch.applies(is_refused),
+                "watch/after-cancel" => !Exemption::ProxyRefusedWatch.applies(is_refused),
                 _ => true,
             }
         });

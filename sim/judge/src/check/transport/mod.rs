@@ -23,7 +23,7 @@ use kontiki::{
 };
 pub use snapshots::Snapshots;
 
-use super::Excuse;
+use super::Exemption;
 
 /// The maximum number of concurrent HTTP POSTs of Raft messages to one peer.
 const POSTS_MAX: usize = 4;
@@ -224,7 +224,7 @@ impl Ledger {
         if must_be_full || !may_be_full {
             crate::judged!("transport/queue");
         }
-        match must_be_full || Excuse::EstimatedQueue.applies(may_be_full) {
+        match must_be_full || Exemption::EstimatedQueue.applies(may_be_full) {
             true => Ok(number),
             false => Err(format!("transport/queue: {message:?} is dropped by a queue that has room")),
         }
@@ -310,7 +310,7 @@ impl Ledger {
             return Ok(());
         }
         let peer = self.peer(process, id);
-        let causes = if Excuse::ReportedGone.applies(peer.posts == 0) {
+        let causes = if Exemption::ReportedGone.applies(peer.posts == 0) {
             &mut peer.departures
         } else {
             &mut peer.posts
@@ -364,7 +364,7 @@ impl Ledger {
             return Err(format!("transport/lost: {message:?} is left in the queue of a closed stream"));
         }
         // Closing drops the stream's last chunk, so its messages count as unwritten.
-        Excuse::ClosedStream.applies(stream.unwritten > 0 || !stream.queue.is_empty());
+        Exemption::ClosedStream.applies(stream.unwritten > 0 || !stream.queue.is_empty());
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use kontiki::{raft::Message, types::NodeId};
 
-use super::{Excuse, Judged};
+use super::{Exemption, Judged};
 
 /// A record of all snapshot transfers in a run. Senders are identified by their process numbers, and snapshot bodies by
 /// their checksums.
@@ -90,7 +90,7 @@ impl Snapshots {
         if open.confirmed > open.unreported {
             return Err(wrong("was confirmed, and is reported as failed"));
         }
-        if !Excuse::OverlappingTransfers.applies(open.unreported > 0) {
+        if !Exemption::OverlappingTransfers.applies(open.unreported > 0) {
             self.open.remove(&(sender, to));
         }
         Ok(())

@@ -15,7 +15,7 @@ use kontiki::v2::{Action, ErrorCode, Event, KEYS, Method, Node};
 use self::model::{Entry, Model, is_below, is_deletion, is_hidden, refreshes};
 use super::{Violation, violation::LISTED_MAX};
 use crate::{
-    check::Excuse,
+    check::Exemption,
     history::v2::{V2Op, V2Response},
 };
 
@@ -78,7 +78,7 @@ pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
     answered.retain(|call| !call.op.is_stored);
     let compared: Vec<_> = answered.iter().filter_map(|call| compare(*call, &timeline)).collect();
     let judged = compared.len();
-    (judged..answered.len()).for_each(|_| Excuse::UnwitnessedV2.count());
+    (judged..answered.len()).for_each(|_| Exemption::UnwitnessedV2.count());
     violations.extend(compared.into_iter().filter_map(Result::err));
     violations.extend(real_time(&answered));
     violations.extend(overdue(&answered));

@@ -1,4 +1,4 @@
-//! Runs the production peer transport over simulated connections, in the runs that have `Extra::Transport`. The
+//! Runs the production peer transport over simulated connections, in the runs that have `ScenarioOption::Transport`. The
 //! transport oracle (`Ledger`) follows each message from its sender to its receiver.
 //!
 //! ```text

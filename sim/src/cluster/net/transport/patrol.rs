@@ -14,7 +14,7 @@ use crate::{
         lock::lock,
         units::{Micros, place_of},
     },
-    check::Excuse,
+    check::Exemption,
     drivers::host::Host,
 };
 
@@ -52,7 +52,7 @@ pub(super) async fn run<H: Host>(links: Links<H>) {
         }
         let eager = failures
             .into_iter()
-            .find(|(_, count)| *count > FAILURES_A_ROUND_MAX && !Excuse::PausedDialer.applies(paused));
+            .find(|(_, count)| *count > FAILURES_A_ROUND_MAX && !Exemption::PausedDialer.applies(paused));
         site.fail_if(
             eager.map(|(id, count)| format!("transport/dial: {id} is dialled {count} times in a second")),
         );
@@ -97,7 +97,7 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
         return Some(format!("transport/version: {id} is taken for etcd or an older release"));
     }
     let Some((peer, since)) = undisturbed(site, id) else {
-        Excuse::DisturbedLink.applies(site.net.is_calm());
+        Exemption::DisturbedLink.applies(site.net.is_calm());
         return None;
     };
     let now = site.net.host.now();

@@ -29,7 +29,7 @@ use crate::{
         units::{Address, Micros, PEER_PORT, place_of},
     },
     check::{
-        Excuse,
+        Exemption,
         transport::{Judged, Ledger},
     },
     cluster::{
@@ -211,7 +211,7 @@ impl<H: Host> Site<H> {
         let mut snapshots = lock(&self.net.shared().snapshots);
         let number = snapshots.arrived(message)?;
         // The member may just have discarded an earlier body of the same name.
-        if !Excuse::DiscardedSnapshot.applies(self.disk.is_off() || checksum(&self.disk, body).is_err()) {
+        if !Exemption::DiscardedSnapshot.applies(self.disk.is_off() || checksum(&self.disk, body).is_err()) {
             let disk = self.disk.fork();
             disk.crash(|_| 0);
             let like = |sent: &Message| index(sent) == index(message);

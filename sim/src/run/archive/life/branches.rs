@@ -7,7 +7,7 @@ use kontiki::archive::Target;
 use super::{BackupScenario, Checked, site::Site};
 use crate::{
     base::units::Address,
-    check::Excuse,
+    check::Exemption,
     cluster::{observer::applied_index, truth, world::End},
     run::archive::{
         chains::{catalog, intact},
@@ -59,7 +59,7 @@ impl BackupScenario {
         self.production.stop_members().await;
         let archived = self.production.archived();
         let has_lost = self.production.bucket.record(|record| !record.lost.is_empty());
-        if archived < revision && !Excuse::ArchiveLogGone.applies(has_lost) {
+        if archived < revision && !Exemption::ArchiveLogGone.applies(has_lost) {
             return Err(format!(
                 "archive/lag: after a clean stop at revision {revision} the archive ends at {archived}"
             ));

@@ -10,9 +10,9 @@ use kontiki::{
 use super::{BackupScenario, Checked, SECOND, site::Site};
 use crate::{
     base::units::Micros,
-    check::Excuse,
+    check::Exemption,
     cluster::clock::true_time,
-    plan::Extra,
+    plan::ScenarioOption,
     run::archive::{
         chains::{catalog, intact_chains},
         restores::{Restoration, must_succeed, restore_despite_damage},
@@ -54,7 +54,7 @@ impl BackupScenario {
         // This is the restore that an operator needs after a disaster.
         if let Some(newest) = catalog.timelines.last() {
             self.restore(&catalog, &Goal { named: newest, home: newest, target: Target::End })?;
-            if self.world.has(Extra::VariedFaults) {
+            if self.world.has(ScenarioOption::VariedFaults) {
                 restore_despite_damage(&self.world, &self.bucket, newest)?;
             }
         }
@@ -118,7 +118,7 @@ impl BackupScenario {
             self.owner(home).world.record(|history| history.ups.iter().map(|up| up.at.0).collect());
         restarts.retain(|at| (started + SECOND..last_time).contains(at));
         let target = match rng.below(6) {
-            1 if self.world.has(Extra::VariedFaults) && !restarts.is_empty() => {
+            1 if self.world.has(ScenarioOption::VariedFaults) && !restarts.is_empty() => {
                 Target::Time(true_time(rng.pick(&restarts) - rng.below(SECOND)))
             }
             0 => return Goal { named, home: named, target: Target::End },
@@ -179,7 +179,7 @@ impl BackupScenario {
         let is_home = self.owner(chosen).bucket.cluster == self.owner(home).bucket.cluster;
         let is_the_point = match target {
             Target::Revision(revision) => at.revision == revision,
-            Target::Time(_) => is_home || Excuse::UnrecordedClock.applies(has_wrong_clocks(chosen)),
+            Target::Time(_) => is_home || Exemption::UnrecordedClock.applies(has_wrong_clocks(chosen)),
             _ => is_home,
         };
         judge::judged!("archive/choice");

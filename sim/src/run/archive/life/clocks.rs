@@ -4,7 +4,7 @@
 use super::{BackupScenario, Checked, SECOND};
 use crate::{
     base::units::{Address, Micros},
-    check::Excuse,
+    check::Exemption,
     cluster::{
         bucket::{OutageKind, WrongClock},
         world::End,
@@ -46,7 +46,7 @@ impl BackupScenario {
             self.pause(2, 4).await;
             self.extend_wrong_clock(self.now());
         }
-        if !Excuse::UnrecordedClock.applies(!start_is_seen) {
+        if !Exemption::UnrecordedClock.applies(!start_is_seen) {
             self.audit()?;
         }
         self.correct_clocks(&members, -by_ms).await

@@ -11,7 +11,7 @@ use kontiki::{
 
 use super::{BackupScenario, Checked, SECOND, health, site::Site};
 use crate::{
-    check::Excuse,
+    check::Exemption,
     cluster::bucket::OutageKind,
     run::archive::{chains::catalog, restores::Restoration},
 };
@@ -21,7 +21,7 @@ impl BackupScenario {
         self.note("life: copy runs beside the original");
         self.others().for_each(|other| other.world.end());
         self.bucket.notes().has_copies = true;
-        Excuse::ArchiveCopies.count();
+        Exemption::ArchiveCopies.count();
         let shared = self.production.revision();
         let copy = self.copy(&self.production.world.addresses())?;
         let slow_until = self.now() + self.rng.pick(&[0, 10, 30]) * SECOND;
@@ -91,7 +91,7 @@ impl BackupScenario {
                     format!("archive/copies: {target} of {}: {wrong}", restored.timeline.id)
                 })?;
             } else {
-                Excuse::RestoreRefused.count();
+                Exemption::RestoreRefused.count();
             }
         }
         let is_mixed = |timeline| {

@@ -7,7 +7,7 @@ use super::{BackupScenario, Checked, SECOND, health, site::Site};
 use crate::{
     base::units::Address,
     cluster::{bucket::OutageKind, world::End},
-    plan::Extra,
+    plan::ScenarioOption,
     run::archive::chains::intact,
 };
 
@@ -64,7 +64,7 @@ impl BackupScenario {
             Some(end) => self.some_members().into_iter().for_each(|member| site.world.crash(member, end)),
             None => site.stop_members().await,
         }
-        self.pause(0, if self.world.has(Extra::VariedFaults) { 8 } else { 4 }).await;
+        self.pause(0, if self.world.has(ScenarioOption::VariedFaults) { 8 } else { 4 }).await;
         site.start_members();
     }
 

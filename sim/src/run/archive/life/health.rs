@@ -6,7 +6,7 @@ use kontiki::{archive::TimelineId, internals::Backup, runtime::Clock as _, types
 use super::{Checked, SECOND, site::Site};
 use crate::{
     base::units::{Address, Micros},
-    check::Excuse,
+    check::Exemption,
     drivers::host::Host as _,
     run::archive::chains::catalog,
 };
@@ -60,7 +60,7 @@ fn judge_ages(site: &Site) -> Checked {
     let archived = site.archived();
     let now = site.world.host.now();
     let missing = site.bucket.record(|record| record.truth.written_after(archived));
-    let is_excused = || Excuse::ArchiveHarmed.applies(site.state().is_harmed);
+    let is_excused = || Exemption::ArchiveHarmed.applies(site.state().is_harmed);
     let Some(since) = missing.filter(|since| since + AGE_SLACK < now && !is_excused()) else {
         return Ok(());
     };

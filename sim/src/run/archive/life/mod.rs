@@ -1,5 +1,5 @@
 //! The backup scenario: clusters with the same member names are started, lost and restored, and all back up to the same
-//! store. It replaces the plan's faults and clients in a run with `Extra::ArchiveLife`.
+//! store. It replaces the plan's faults and clients in a run with `ScenarioOption::ArchiveLife`.
 //!
 //! At any time, one cluster is *production*. The seed draws episodes, in which another cluster branches from
 //! production's history ([`branches`]) or something fails ([`faults`]). After each episode the backup must recover by
@@ -37,7 +37,7 @@ use crate::{
         AnyHost,
         host::{Host as _, Process},
     },
-    plan::{ClusterSettings, Extra, Plan},
+    plan::{ClusterSettings, Plan, ScenarioOption},
 };
 
 const SECOND: Micros = 1_000_000;
@@ -57,7 +57,7 @@ struct BackupScenario {
 
 /// Runs the backup scenario that the plan's seed draws, and records any violations in `world`.
 pub(in crate::run) async fn run(world: &World<AnyHost>, plan: &Plan) {
-    if world.has(Extra::Knobs) {
+    if world.has(ScenarioOption::Knobs) {
         knobs::begin(plan.seed, world.probe.clone());
     }
     let rng = Rng::of(plan.seed, "life");
@@ -125,7 +125,7 @@ impl BackupScenario {
             site.catch_up().await?;
             health::is_reported(site).await?;
             site.set_busy(self.rng.chance(700_000));
-            if self.world.has(Extra::WholeApi) && self.rng.chance(300_000) {
+            if self.world.has(ScenarioOption::WholeApi) && self.rng.chance(300_000) {
                 site.archive_change_without_revision().await?;
             }
             site.state().stable_since.get_or_insert(self.now());

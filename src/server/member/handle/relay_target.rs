@@ -17,19 +17,19 @@ use crate::{
 
 impl<R: Runtime> Handle<R> {
     /// Returns the relay target: the peer to which this member forwards its clients' requests while it is degraded.
-    pub(crate) fn stand_in(&self) -> Option<NodeId> {
-        self.shared.facts.stand_in.borrow().as_ref().map(|(id, _)| *id)
+    pub(crate) fn relay_target(&self) -> Option<NodeId> {
+        self.shared.facts.relay_target.borrow().as_ref().map(|(id, _)| *id)
     }
 
-    pub(crate) fn set_stand_in(&self, peer: Option<(NodeId, Weak<dyn Probe>)>) {
-        self.shared.facts.stand_in.send_replace(peer);
+    pub(crate) fn set_relay_target(&self, peer: Option<(NodeId, Weak<dyn Probe>)>) {
+        self.shared.facts.relay_target.send_replace(peer);
     }
 
     /// Waits until this member has a relay target, and then asks that peer which user a simple token belongs to.
     pub(super) async fn token_at_relay_target(&self, token: &str) -> Option<Who> {
-        let mut stand_ins = self.shared.facts.stand_in.subscribe();
-        let stand_in = stand_ins.wait_for(Option::is_some).await.ok()?.as_ref()?.1.upgrade()?;
-        stand_in.probe(Some(token)).await?.user?.at(self.auth_revision())
+        let mut relay_targets = self.shared.facts.relay_target.subscribe();
+        let relay_target = relay_targets.wait_for(Option::is_some).await.ok()?.as_ref()?.1.upgrade()?;
+        relay_target.probe(Some(token)).await?.user?.at(self.auth_revision())
     }
 
     /// Makes this member drop forwarded proposals with the given request ids, if they still arrive. Returns false if it

@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The memory that one response has reserved from the memory budget. Dropping it releases the memory.
-pub struct Charge {
+pub struct Reservation {
     /// The budget to reserve from. `None` means that the response is unmetered, and all its key-values are read at
     /// once.
     pub(crate) budget: Option<Arc<Budget>>,
@@ -35,21 +35,21 @@ pub struct Charge {
     pub(crate) placeholders: Option<Arc<dyn Source>>,
 }
 
-impl fmt::Debug for Charge {
+impl fmt::Debug for Reservation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Charge").field("bytes", &self.bytes()).finish_non_exhaustive()
+        f.debug_struct("Reservation").field("bytes", &self.bytes()).finish_non_exhaustive()
     }
 }
 
 impl Budget {
     /// Creates an empty memory reservation for a response to `connection`. The caller must send or read any deferred
     /// values that end up in its `deferred`.
-    pub fn open(self: &Arc<Self>, connection: Connection) -> Charge {
-        Charge::new(Some(self.clone()), connection)
+    pub fn open(self: &Arc<Self>, connection: Connection) -> Reservation {
+        Reservation::new(Some(self.clone()), connection)
     }
 }
 
-impl Charge {
+impl Reservation {
     pub(crate) fn new(budget: Option<Arc<Budget>>, connection: Connection) -> Self {
         Self {
             budget,
@@ -65,7 +65,7 @@ impl Charge {
 
     /// Creates an unmetered reservation, outside the memory budget, for a response that is known to contain a single
     /// key.
-    pub fn of_little() -> Self {
+    pub fn unmetered() -> Self {
         Self::new(None, Connection::default())
     }
 
@@ -125,7 +125,7 @@ impl Charge {
     /// Releases the memory reserved for key-values, and reserves `bytes` instead.
     ///
     /// # Errors
-    /// Fails like [`Charge::grow`] if the memory budget is exhausted.
+    /// Fails like [`Reservation::grow`] if the memory budget is exhausted.
     pub fn set(&self, bytes: usize) -> Result<(), Refusal> {
         drop(self.take_kept());
         self.grow(bytes)
@@ -161,7 +161,7 @@ impl Charge {
 
     /// Pairs `message` with this reservation. A reservation that holds nothing of the budget is dropped, and becomes
     /// `None`.
-    pub(in crate::server::api) fn attach<T>(self, message: T) -> Charged<T> {
+    pub(in crate::server::api) fn attach<T>(self, message: T) -> Reserved<T> {
         let holds =
             self.bytes() > UNCOUNTED_BYTES_MAX.get() || self.plan.is_some() || !self.deferred.is_empty();
         (message, holds.then(|| Box::new(self)))
@@ -169,4 +169,4 @@ impl Charge {
 }
 
 /// A response message, paired with the memory reservation (if any) that it holds until it is sent.
-pub(crate) type Charged<T> = (T, Option<Box<Charge>>);
+pub(crate) type Reserved<T> = (T, Option<Box<Reservation>>);
