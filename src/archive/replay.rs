@@ -66,7 +66,9 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
     pub fn apply(&mut self, name: &DeltaName, delta: &Delta) -> Result<bool, Fault> {
         let target = self.target;
         let whole = delta.runs_after(self.at.index).take_while(|(end, _)| target.includes(*end)).last();
-        if let Some((end, run)) = whole.filter(|_| self.observer.is_none()) {
+        if let Some((end, run)) = whole
+            && self.observer.is_none()
+        {
             for entries in delta.between(self.at.index, end.index).chunks(BATCH_ENTRIES) {
                 self.step(Run { entries, ..run }, Target::End)?;
             }

@@ -277,7 +277,9 @@ pub(crate) async fn verify_with(
         };
         damaged.extend(read.and(reader.check_history(timeline, name).await?).err());
     }
-    if let Some(fault) = reader.denied.filter(|_| damaged.len() == timeline.snapshots.len()) {
+    if let Some(fault) = reader.denied
+        && damaged.len() == timeline.snapshots.len()
+    {
         return Err(fault);
     }
     let mut deltas = ReadAhead::deltas(store, &timeline.deltas);

@@ -176,7 +176,9 @@ where
         let time = rfc3339(now());
         let caller = event.metadata().target();
         let Fields { message, mut others, .. } = fields;
-        if let Some(file) = self.config_file.as_ref().filter(|_| *event.metadata().level() <= Level::WARN) {
+        if let Some(file) = self.config_file.as_ref()
+            && *event.metadata().level() <= Level::WARN
+        {
             let hint = overridden::hint(file, &format!("{message} {}", object(&others)));
             others.extend(hint.map(|hint| ("hint".into(), json!(hint))));
         }

@@ -18,7 +18,9 @@ pub fn parse(flag: &str, text: &str) -> Result<UnixMillis, Failure> {
     let logged = (upper.find('.') == Some(10)).then_some(&*upper);
     let since_1970 = if let Some(seconds) = upper.strip_prefix('@').or(logged) {
         seconds.parse::<f64>().ok().and_then(|_| duration(&format!("{seconds}S")))
-    } else if let Some(span) = upper.strip_suffix(" AGO").filter(|_| !text.contains("M ")) {
+    } else if let Some(span) = upper.strip_suffix(" AGO")
+        && !text.contains("M ")
+    {
         // A capital M is rejected, because other tools use it for months.
         duration(span).and_then(|span| clock::now().checked_sub(span))
     } else {

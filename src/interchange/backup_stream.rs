@@ -97,8 +97,8 @@ impl<V: OneMoment> BackupStream<V> {
         let piece = self.pages.read(&self.plan.view, bytes_max)?;
         // A client treats the file as complete once it has the announced length, so check before sending the last
         // chunk.
-        let is_last = self.pages.ended() || self.pages.sum().1 >= self.plan.bytes;
-        if is_last && self.pages.sum() != (self.plan.opening.clone(), self.plan.bytes) {
+        let is_last = self.pages.ended() || self.pages.bytes() >= self.plan.bytes;
+        if is_last && (self.pages.bytes() != self.plan.bytes || self.pages.opening() != self.plan.opening) {
             return Err(Fault::corrupt(
                 "the backend's rows have other lengths than the key index or an earlier read has found: this machine's \
                  disk or memory is faulty",
@@ -142,9 +142,14 @@ impl Reader {
         Ok(std::mem::take(&mut self.out.lock().pages).into())
     }
 
-    fn sum(&self) -> (Bytes, u64) {
-        let out = self.out.lock();
-        (Bytes::copy_from_slice(&out.opening), OPENING_BYTES + out.body_bytes)
+    /// Returns the length of the file so far.
+    fn bytes(&self) -> u64 {
+        OPENING_BYTES + self.out.lock().body_bytes
+    }
+
+    /// Returns the first three pages of the file, which are written last.
+    fn opening(&self) -> Bytes {
+        Bytes::copy_from_slice(&self.out.lock().opening)
     }
 }
 
@@ -281,12 +286,12 @@ mod tests {
         let plan = Arc::new(Plan::new(backend.snapshot().expect("no fault")).expect("no fault"));
         backend.clear().expect("memory has no faults");
         for bytes_max in [1, 5_000, 1 << 20, usize::MAX] {
-            let mut sweep = BackupStream::new(plan.clone());
+            let mut stream = BackupStream::new(plan.clone());
             let mut pieces = Vec::new();
-            while let Some(piece) = sweep.next_piece(bytes_max).expect("no fault") {
+            while let Some(piece) = stream.next_piece(bytes_max).expect("no fault") {
                 pieces.extend_from_slice(&piece);
             }
-            assert_eq!((sweep.bytes(), pieces.len() as u64), (bytes, bytes));
+            assert_eq!((stream.bytes(), pieces.len() as u64), (bytes, bytes));
             assert!(pieces == whole, "{bytes_max}");
         }
     }

@@ -26,7 +26,9 @@ pub(crate) struct Bank<H: Host>(World<H>);
 
 impl<H: Host> Workload<H> for Bank<H> {
     fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
-        world.has(ScenarioOption::Bank).then_some(())?;
+        if !world.has(ScenarioOption::Bank) {
+            return None;
+        }
         for number in CLIENTS {
             let world = world.clone();
             let until = plan.calm_from;

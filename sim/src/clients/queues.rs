@@ -141,7 +141,9 @@ impl<H: Host> Queue<'_, H> {
         };
         let (first, second) = join(self.wait(waiter, self.rng.below(3 * commit)), repeat).await;
         let gave_up = |outcome: &Outcome| *outcome == Outcome::Unknown(Outcome::NO_ANSWER.into());
-        (gave_up(&first) && second.iter().all(gave_up)).then_some(())?;
+        if !gave_up(&first) || !second.iter().all(gave_up) {
+            return None;
+        }
         judged!("locks/abandoned");
         let due = host.now() + MOVES_WITHIN + second.map_or(0, |_| SHARED_STAYS);
         loop {

@@ -69,7 +69,9 @@ pub(crate) struct V2Clients<H: Host>(World<H>, Micros);
 
 impl<H: Host> Workload<H> for V2Clients<H> {
     fn start(&Setup { world, plan, settled_at, .. }: &Setup<'_, H>) -> Option<Self> {
-        are_in(world, plan.seed).then_some(())?;
+        if !are_in(world, plan.seed) {
+            return None;
+        }
         let early = plan.calm_from + CHECKED_AFTER;
         let end = if world.has(ScenarioOption::V2) { early } else { settled_at };
         world.host.spawn(Process::WORLD, Box::pin(run(world.clone(), plan.clone(), end)));

@@ -251,15 +251,17 @@ impl Stopped {
                 return self.contents.are_in(&tables).map(|()| tables);
             }
         };
-        for operation in (0..operations).filter(|_| enumerates) {
-            count("power lost in a takeover");
-            let copy = disk.fork();
-            finish(&copy, 1, &|tables| {
-                copy.crash_at(copy.operations() + operation);
-                let _ = attempt(&copy, paths, tables);
-                copy.crash(|choices| rng.below(choices));
-                Ok(())
-            })?;
+        if enumerates {
+            for operation in 0..operations {
+                count("power lost in a takeover");
+                let copy = disk.fork();
+                finish(&copy, 1, &|tables| {
+                    copy.crash_at(copy.operations() + operation);
+                    let _ = attempt(&copy, paths, tables);
+                    copy.crash(|choices| rng.below(choices));
+                    Ok(())
+                })?;
+            }
         }
         finish(disk, rng.below(INTERRUPTIONS_MAX + 1), &|tables| {
             count("takeover interrupted");

@@ -41,7 +41,9 @@ pub(crate) struct ProxyClients(oneshot::Receiver<()>);
 
 impl<H: Host> Workload<H> for ProxyClients {
     fn start(&Setup { world, plan, ref passwords, .. }: &Setup<'_, H>) -> Option<Self> {
-        world.has(ScenarioOption::Proxy).then_some(())?;
+        if !world.has(ScenarioOption::Proxy) {
+            return None;
+        }
         let (running, examined) = oneshot::channel();
         let site = Site::draw(world.clone(), plan, passwords.clone(), Rng::of(plan.seed, "proxy"));
         world.host.spawn(Process::WORLD, Box::pin(run(Arc::new(site), running)));

@@ -138,7 +138,9 @@ impl<H: Host> Upstream<H> {
             }
             site.traffic().in_flight -= 1;
             site.traffic().failures += u64::from(outcome.is_unknown());
-            if let Some(reply) = reply.filter(|_| !late) {
+            if let Some(reply) = reply
+                && !late
+            {
                 drop(reply.send(outcome));
             }
         };
@@ -264,7 +266,9 @@ impl<H: Host> Watch<H> {
             } else {
                 self.numbers.insert(response.watch_id, number);
             }
-        } else if let Some(number) = self.numbers.get(&response.watch_id).filter(|_| !response.fragment) {
+        } else if let Some(number) = self.numbers.get(&response.watch_id)
+            && !response.fragment
+        {
             self.upstream.observer().delivered(*number, response);
         }
     }

@@ -85,7 +85,9 @@ pub(super) async fn leader_without_relays<H: Host>(world: &World<H>) -> Option<(
         world.probe.count("preemption ended before a check");
         world.stops_ended.get_or_init(|| ());
         world.host.sleep(Stops::longest(span_max)).await;
-        relays_end(world).await.then_some(())?;
+        if !relays_end(world).await {
+            return None;
+        }
     }
     leader_of_healthy(world)
 }

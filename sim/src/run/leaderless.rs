@@ -64,7 +64,9 @@ pub(super) async fn cut_off<H: Host>(
     let range = pb::RangeRequest { key: "alone".into(), ..Default::default() };
     // This also gets a token, if one is needed.
     client.call(member, range.clone()).await.reply()?;
-    (voters.len() > 1 && voters.contains(&member) && handle.leader().borrow().is_some()).then_some(())?;
+    if voters.len() <= 1 || !voters.contains(&member) || handle.leader().borrow().is_none() {
+        return None;
+    }
     world.probe.count("member cut off from its peers alone");
     let slack = SLACK + 2 * (world.knobs.stops.1 + world.knobs.lag.1);
     let leaderless_max = handle.limits().leaderless_max.as_micros() as Micros;

@@ -193,7 +193,9 @@ impl<H: Host> Quiet<'_, H> {
         else {
             return None;
         };
-        found.alarms.is_empty().then_some(())?;
+        if !found.alarms.is_empty() {
+            return None;
+        }
         self.world.probe.count("alarms raised by an operator");
         let mut alarms = Alarms::default();
         let restart_at = self.rng.below(3 * ALARM_STEPS);

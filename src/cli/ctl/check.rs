@@ -213,21 +213,25 @@ impl Check {
 
     /// Compacts up to `revision` if `--auto-compact` is set, then defragments each endpoint if `--auto-defrag` is set.
     async fn compact_and_defrag(&self, revision: Option<i64>) -> Outcome {
-        if let Some(revision) = revision.filter(|_| self.compact) {
+        if let Some(revision) = revision
+            && self.compact
+        {
             emit(format!("Compacting with revision {revision}\n").into())?;
             let request = pb::CompactionRequest { revision, physical: true };
             let compacted = self.session.client.call(Some(CLEANUP_MAX), Retry::Once, request);
             compacted.await?;
             emit(format!("Compacted with revision {revision}\n").into())?;
         }
-        for endpoint in self.session.settings.endpoints.iter().filter(|_| self.defrag) {
-            let shown = go::quote(endpoint.as_bytes());
-            emit(format!("Defragmenting {shown}\n").into())?;
-            let client = self.session.client.only(endpoint);
-            let request = pb::DefragmentRequest {};
-            let done = client.call(Some(CLEANUP_MAX), Retry::Once, request);
-            done.await?;
-            emit(format!("Defragmented {shown}\n").into())?;
+        if self.defrag {
+            for endpoint in self.session.settings.endpoints.iter() {
+                let shown = go::quote(endpoint.as_bytes());
+                emit(format!("Defragmenting {shown}\n").into())?;
+                let client = self.session.client.only(endpoint);
+                let request = pb::DefragmentRequest {};
+                let done = client.call(Some(CLEANUP_MAX), Retry::Once, request);
+                done.await?;
+                emit(format!("Defragmented {shown}\n").into())?;
+            }
         }
         Ok(())
     }

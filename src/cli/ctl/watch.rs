@@ -374,8 +374,10 @@ impl Hub {
             request.start_revision = request.start_revision.max(revision + 1);
         }
         let command = &self.watchers[at].spec.command;
-        for event in response.events.iter().filter(|_| !command.is_empty()) {
-            run(command, revision, event).await?;
+        if !command.is_empty() {
+            for event in response.events.iter() {
+                run(command, revision, event).await?;
+            }
         }
         Ok(())
     }

@@ -54,7 +54,9 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
     for Target { host, port: theirs, .. } in &targets {
         let found = addresses(host).await;
         let found = found.ok_or_else(|| failure(format!("failed to resolve endpoint host: {host}")))?;
-        if let Some(same) = found.intersection(&own).next().filter(|_| *theirs == port) {
+        if let Some(same) = found.intersection(&own).next()
+            && *theirs == port
+        {
             return Err(failure(format!(
                 "SRV or endpoint ({host}:{theirs}->{same}:{theirs}) should not resolve to the gateway listen addr ({listen})"
             )));

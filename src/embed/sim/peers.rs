@@ -265,7 +265,9 @@ impl PeerNet for Peers {
     }
 
     fn add_peer(&self, id: NodeId, urls: Vec<String>) {
-        if let Some(address) = urls.iter().find_map(|url| address(url)).filter(|_| id != self.local.id) {
+        if let Some(address) = urls.iter().find_map(|url| address(url))
+            && id != self.local.id
+        {
             let mut table = self.table();
             table.removed.remove(&id);
             table.addresses.insert(id, address);

@@ -144,8 +144,8 @@ impl Metered {
         }
         if self.messages.is_in_message() || !self.ended && self.admission_mode != AdmissionMode::Messages {
             upload.expect_more();
-        } else if let Some(permit) =
-            upload.finish().filter(|_| self.admission_mode != AdmissionMode::Messages)
+        } else if let Some(permit) = upload.finish()
+            && self.admission_mode != AdmissionMode::Messages
         {
             self.client.context().hold_memory(permit);
         }

@@ -162,7 +162,8 @@ impl GrpcRouter {
         let upload =
             (memory == BodyMemory::Unreserved).then(|| Upload::new(budget.clone(), self.connection.clone()));
         let metered = Box::new(Metered::new(body, client.clone(), method.admission_mode, upload, counting));
-        let own = self.own.as_ref().filter(|_| method.is_own()).cloned();
+        // Only Kontiki's own services run behind tonic's generated servers.
+        let own = if method.is_own() { self.own.clone() } else { None };
         let call = Call { client, head, body: RequestBody { metered, is_compressed }, own };
         Ok(match &self.interceptor {
             Some(interceptor) => Arc::clone(interceptor).serve(method, call),

@@ -440,12 +440,12 @@ impl<R: Runtime> DbFile<R> {
     fn write(&mut self, plan: Plan<impl OneMoment>, reserve: u64, sleep: Sleep) -> Result<Refresh, Fault> {
         let dir = &self.paths.snap;
         let fault = |error| self.fault(error);
-        let mut sweep = BackupStream::new(Arc::new(plan));
-        let bytes = sweep.bytes();
+        let mut stream = BackupStream::new(Arc::new(plan));
+        let bytes = stream.bytes();
         let writer = rand::random::<u32>().into();
         let mut file = StagedFile::create(self.disk.clone(), dir, SnapDb::NAME, writer).map_err(fault)?;
         let mut hash = Sha256::new();
-        let mut opening = Vec::from(sweep.next_piece(CHUNK_BYTES)?.unwrap_or_default());
+        let mut opening = Vec::from(stream.next_piece(CHUNK_BYTES)?.unwrap_or_default());
         SnapDb::mark(&mut opening, self.clock.unix_millis() / 1000);
         let mut next = Some(Bytes::from(opening));
         let mut left = bytes;
@@ -470,7 +470,7 @@ impl<R: Runtime> DbFile<R> {
                 file.sync().map_err(fault)?;
             }
             left = left.saturating_sub(chunk.len() as u64);
-            next = sweep.next_piece(CHUNK_BYTES)?;
+            next = stream.next_piece(CHUNK_BYTES)?;
         }
         file.write(&hash.finalize()).and_then(|()| file.sync()).map_err(fault)?;
         self.move_etcds_aside().and_then(|()| file.keep()).map_err(fault)?;

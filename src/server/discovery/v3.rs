@@ -74,7 +74,9 @@ impl Cluster {
         let limit = self.pool.reach().dial_timeout;
         let picked = timeout(limit, self.pool.pick()).await;
         let picked = picked.map_err(|_| Failure::Transient(self.pool.last_error()))?;
-        if let Some(user) = self.user.clone().filter(|_| self.token.is_none()) {
+        if let Some(user) = self.user.clone()
+            && self.token.is_none()
+        {
             self.token = self.authenticate(&picked, user).await?;
         }
         let answer = timeout(self.request_timeout, call(picked.channel.clone(), &*self)).await;

@@ -135,21 +135,23 @@ mod tests {
     /// Builds a message of the given type with every field set, down to a fixed nesting depth.
     fn filled(message: &MessageDescriptor, depth: usize) -> DynamicMessage {
         let mut filled_in = DynamicMessage::new(message.clone());
-        for field in message.fields().filter(|_| depth < 5) {
-            let value = match field.kind() {
-                Kind::Message(inner) => Value::Message(filled(&inner, depth + 1)),
-                Kind::Bytes => Value::Bytes(vec![0xfb; 130 + field.number() as usize].into()),
-                Kind::String => Value::String("<ü\"\n".into()),
-                Kind::Enum(_) => Value::EnumNumber(1),
-                Kind::Bool => Value::Bool(true),
-                Kind::Int64 => Value::I64(-5),
-                Kind::Uint64 => Value::U64(u64::MAX),
-                Kind::Uint32 => Value::U32(u32::MAX),
-                other => panic!("{} is a {other:?}", field.full_name()),
-            };
-            let list =
-                || Value::List(vec![value.clone(), Value::default_value(&field.kind()), value.clone()]);
-            filled_in.set_field(&field, if field.is_list() { list() } else { value.clone() });
+        if depth < 5 {
+            for field in message.fields() {
+                let value = match field.kind() {
+                    Kind::Message(inner) => Value::Message(filled(&inner, depth + 1)),
+                    Kind::Bytes => Value::Bytes(vec![0xfb; 130 + field.number() as usize].into()),
+                    Kind::String => Value::String("<ü\"\n".into()),
+                    Kind::Enum(_) => Value::EnumNumber(1),
+                    Kind::Bool => Value::Bool(true),
+                    Kind::Int64 => Value::I64(-5),
+                    Kind::Uint64 => Value::U64(u64::MAX),
+                    Kind::Uint32 => Value::U32(u32::MAX),
+                    other => panic!("{} is a {other:?}", field.full_name()),
+                };
+                let list =
+                    || Value::List(vec![value.clone(), Value::default_value(&field.kind()), value.clone()]);
+                filled_in.set_field(&field, if field.is_list() { list() } else { value.clone() });
+            }
         }
         filled_in
     }

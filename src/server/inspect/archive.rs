@@ -76,7 +76,9 @@ impl<R: Runtime> Archive for Inspection<R> {
                     name: name.to_string(),
                     size_bytes: name.bytes,
                 }));
-            } else if let Some(key) = summary.key.filter(|_| summary.lacks_key) {
+            } else if let Some(key) = summary.key
+                && summary.lacks_key
+            {
                 let text = format!("this member lacks the archive's key, {key}, so it uploads nothing");
                 return Err(Status::failed_precondition(text));
             } else if self.member.has_corrupt_alarm() {

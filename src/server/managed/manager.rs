@@ -402,7 +402,9 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 continue;
             }
             let change = change_for(handle, step).or_else(|| self.move_sole_member(handle, &local));
-            if let Some(change) = change.filter(|_| !self.state().leaving) {
+            if let Some(change) = change
+                && !self.state().leaving
+            {
                 if !self.propose(handle, change).await {
                     self.sleep(SHORT_PAUSE_MS).await;
                 }

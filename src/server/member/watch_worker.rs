@@ -352,8 +352,10 @@ impl<R: Runtime> HubWorker<R> {
 
     /// Cancels the watches whose clients lack read permission according to `users`.
     fn revoke(&mut self, users: &AuthStore) {
-        for (stream, sender) in self.streams.iter().filter(|_| users.enabled()) {
-            self.hub.revoke(*stream, |range| sender.may_read(users, range));
+        if users.enabled() {
+            for (stream, sender) in self.streams.iter() {
+                self.hub.revoke(*stream, |range| sender.may_read(users, range));
+            }
         }
     }
 

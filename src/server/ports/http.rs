@@ -382,7 +382,9 @@ impl Endpoints {
             }
             _ => {}
         }
-        if let Some(name) = path.strip_prefix(profiles::PATH).filter(|_| self.profiles && !self.metrics_only)
+        if let Some(name) = path.strip_prefix(profiles::PATH)
+            && self.profiles
+            && !self.metrics_only
         {
             return profiles::serve(name, request.uri().query()).await;
         }

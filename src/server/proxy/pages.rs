@@ -50,7 +50,9 @@ pub(super) struct Pages {
 impl Pages {
     pub(super) async fn answer(&self, method: Method, uri: &Uri) -> Response<Body> {
         let path = uri.path();
-        if let Some(name) = path.strip_prefix(profiles::PATH).filter(|_| self.profiles) {
+        if let Some(name) = path.strip_prefix(profiles::PATH)
+            && self.profiles
+        {
             return profiles::serve(name, uri.query()).await;
         }
         self.monitoring(method, path).await

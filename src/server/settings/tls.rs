@@ -268,7 +268,9 @@ pub(super) fn check(asked: &TlsConfig<'_>) -> Result<(), TlsError> {
     // The key pairs are checked even without a TLS listener, because outgoing peer connections use them, too.
     if peer_tls.is_given() { peer_tls.check() } else { peer_tls.check_key_pairs() }?;
     let secure = |urls: &'_ [Url]| urls.iter().find(|url| url.scheme().is_tls()).cloned();
-    if let Some(url) = secure(asked.listen_peer).filter(|_| !peer_tls.is_given()) {
+    if let Some(url) = secure(asked.listen_peer)
+        && !peer_tls.is_given()
+    {
         return Err(TlsError::PeerCertificate(url.address().into()));
     }
     let clients = secure(asked.listen_client).or_else(|| secure(asked.listen_client_http));

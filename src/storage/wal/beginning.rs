@@ -45,12 +45,16 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
     let mut chain = Some(0);
     let mut is_restored = false;
     for (name, seq) in names.iter().zip(0..) {
-        (name.seq == seq && !is_torn).then_some(())?;
+        if name.seq != seq || is_torn {
+            return None;
+        }
         let mut reader = SegmentReader::open(disk, &name.path(dir), seq, chain).ok()?;
         while let Ok(Some(record)) = reader.next().ok()? {
             let commit = match Content::of(record)? {
                 Content::Entry(entry) => {
-                    (entry.index.0 <= terms.len() as u64).then_some(())?;
+                    if entry.index.0 > terms.len() as u64 {
+                        return None;
+                    }
                     terms.truncate(entry.index.0 as usize);
                     terms.push(entry.term);
                     first.take_if(|(index, _)| *index >= entry.index);

@@ -78,7 +78,9 @@ impl Suffix {
     /// Reads the part of a damaged WAL after `applied`, the backend's last applied entry. Returns `None` if the WAL is
     /// not damaged, or if the damage may have destroyed anything other than applied entries.
     pub fn read(disk: &impl Disk, paths: &Paths, applied: LogId) -> Option<Self> {
-        missing_end(disk, paths).ok()?.is_none().then_some(())?;
+        if missing_end(disk, paths).ok()?.is_some() {
+            return None;
+        }
         let names = segment::list(disk, &paths.wal).ok()?;
         let mut run = IntactRecords::default();
         let mut is_damaged = false;

@@ -37,7 +37,9 @@ pub fn check(history: &History) -> Vec<Violation> {
         let (Call::Range(request), Some(Reply::Range(response))) = (&op.call, op.outcome.reply()) else {
             return None;
         };
-        (*request == read_all(request.serializable)).then_some(())?;
+        if *request != read_all(request.serializable) {
+            return None;
+        }
         crate::judged!("bank/total");
         let total = accounts(response).map(|all| all.iter().map(|(_, balance)| balance).sum::<i64>());
         (total != Some(0)).then(|| violation("bank/total", format!("the balances sum to {total:?}"), &[op]))

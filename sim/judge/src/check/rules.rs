@@ -4,7 +4,9 @@
 /// Returns the name of the rule in a violation's text: the words before its time or first colon, without numbers. For a
 /// panic, the name includes the source location, since a member can panic in many places.
 pub fn of(violation: &str) -> String {
-    if let Some(place) = violation.split("panicked at ").nth(1).filter(|_| violation.starts_with("panic")) {
+    if let Some(place) = violation.split("panicked at ").nth(1)
+        && violation.starts_with("panic")
+    {
         let place = place.split_whitespace().next().unwrap_or(place);
         return format!("panic {}", place.trim_end_matches(':'));
     }

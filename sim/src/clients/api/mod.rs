@@ -69,7 +69,9 @@ pub(crate) struct WholeApi;
 
 impl<H: Host> Workload<H> for WholeApi {
     fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
-        world.has(ScenarioOption::WholeApi).then_some(())?;
+        if !world.has(ScenarioOption::WholeApi) {
+            return None;
+        }
         let rng = Rng::of(plan.seed, "api client");
         let requests = Requests::new(rng.clone(), plan.knobs.request_bytes_max);
         let client = Client::new(world.clone(), NUMBER, TIMEOUT).as_root();

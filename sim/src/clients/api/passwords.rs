@@ -113,7 +113,9 @@ impl<H: Host> ApiClient<H> {
         let client = Client::new(self.world.clone(), NUMBER + 1, TIMEOUT);
         let member = self.member()?;
         client.become_user(Some(HASHED.to_owned()));
-        client.log_in(member).await.then_some(())?;
+        if !client.log_in(member).await {
+            return None;
+        }
         let alarm =
             |action: AlarmAction| pb::AlarmRequest { action: action.into(), member_id: STRANGER, alarm: 0 };
         let calls: [Call; 7] = [

@@ -78,7 +78,9 @@ impl<H: Host> Incoming<H> {
         probe.fold(part.as_ref().err().map_or("", Status::message).as_bytes());
         let status = part.as_ref().err();
         let cut = status.is_some_and(|status| refusals::is(status, NO_LEADER));
-        if let Some(served) = self.served().filter(|_| !self.admitted || cut) {
+        if let Some(served) = self.served()
+            && (!self.admitted || cut)
+        {
             self.fail_if("api/has-leader", served.leader(status));
         }
         if let (Some(served), Ok(Part::Reply(reply))) = (self.served(), &part) {

@@ -172,7 +172,9 @@ impl<H: Host> Quotas<H> {
             bound.extend(knows_quota.then_some(id));
             bound.contains(&id)
         };
-        if let Some(process) = process.filter(|_| has_quota) {
+        if let Some(process) = process
+            && has_quota
+        {
             lock(&self.record).in_flight.insert(key(number), (member, process));
         }
         let value = format!("quota {number:012}").into();

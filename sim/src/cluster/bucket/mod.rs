@@ -195,7 +195,9 @@ impl<H: Host> Bucket<H> {
         let mut notes = self.notes();
         let mut objects = self.objects.objects();
         notes.harmed.extend(timeline_of(name));
-        if let Some(bytes) = objects.remove(name).filter(|_| !deletes) {
+        if let Some(bytes) = objects.remove(name)
+            && !deletes
+        {
             objects.insert(name.to_owned(), self.damage(&bytes));
             notes.damaged.insert(name.to_owned());
         }

@@ -457,7 +457,9 @@ impl<H: Host> Net<H> {
             inner.died.insert(address, self.host.now());
         }
         drop(inner);
-        if let Some(ended) = endpoint.filter(|_| !vanished) {
+        if let Some(ended) = endpoint
+            && !vanished
+        {
             self.refuse_at(address, ended.id);
         }
         self.close_links(address, vanished);

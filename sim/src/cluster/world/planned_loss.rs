@@ -47,7 +47,9 @@ impl<H: Host> World<H> {
     pub(super) fn arm_planned_loss(&self, address: Address, loss: &Arc<PlannedLoss>, until: Micros) {
         let armed = self.slot(address, |slot| {
             let is_restart = self.host.now() < until && (slot.id.is_some() || slot.existing || slot.forced);
-            (is_restart && loss.restarts.fetch_add(1, Relaxed) == loss.restart).then_some(())?;
+            if !is_restart || loss.restarts.fetch_add(1, Relaxed) != loss.restart {
+                return None;
+            }
             let operation = slot.disk.operations() + loss.operation;
             slot.disk.crash_at(operation);
             slot.armed = Some(Armed { operation, planned: Some(loss.clone()) });

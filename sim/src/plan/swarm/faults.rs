@@ -147,7 +147,9 @@ fn draw(
             break;
         }
         let mut drawn = fault(rng, knobs, &mix, *rng.pick(&mix.kinds));
-        if let Some(first) = drawn.last().filter(|_| rng.chance(mix.follow_ups)) {
+        if let Some(first) = drawn.last()
+            && rng.chance(mix.follow_ups)
+        {
             drawn.extend(follow_ups(rng, knobs, &mix, first));
         }
         for Timed { at: after, what } in drawn.into_iter().filter(|fault| at + fault.at < calm_from) {

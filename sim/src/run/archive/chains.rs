@@ -150,7 +150,9 @@ fn explain_gaps<H: Host>(
         (member, informed, notes.owner(timeline.id).lost.get(&member).copied().unwrap_or(0))
     };
     let mut findings = Vec::new();
-    if let Some(first) = timeline.deltas.first().filter(|_| follows_another) {
+    if let Some(first) = timeline.deltas.first()
+        && follows_another
+    {
         let (member, _, lost) = writer(first.to_string());
         let text = format!("archive/timeline: member {member} has its whole log, and began {}", timeline.id);
         findings.push(if lost > 0 { Ok(Exemption::ArchiveTimeline) } else { Err(text) });

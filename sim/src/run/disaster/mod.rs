@@ -190,8 +190,8 @@ impl<H: Host> Disaster<'_, H> {
             ROUNDS
         };
         for _ in 0..rounds {
-            if let Some(member) =
-                self.read().await?.first().filter(|_| self.backup.is_none() || self.rng.chance(300_000))
+            if let Some(member) = self.read().await?.first()
+                && (self.backup.is_none() || self.rng.chance(300_000))
             {
                 self.backup = self.world.backup(*member);
                 self.work(SECOND).await?;
@@ -315,7 +315,9 @@ impl<H: Host> Disaster<'_, H> {
                 Fault::TablesRot => world.set_flaw(member, Some(Flaw::Unreadable)),
                 Fault::DiskIsLost | Fault::Forced | Fault::Restored => {
                     world.lose_disk(member);
-                    if let Some(backup) = self.backup.as_ref().filter(|_| fault == Fault::Restored) {
+                    if let Some(backup) = self.backup.as_ref()
+                        && fault == Fault::Restored
+                    {
                         judge::judged!("disaster/restore");
                         let restored = world.restore_member(member, 1..=world.knobs.members, backup, 0);
                         restored.map_err(|fault| format!("disaster/restore: {fault}"))?;
@@ -482,7 +484,9 @@ impl<H: Host> Disaster<'_, H> {
             self.client.call(member, pb::PutRequest { key: key.clone(), ..Default::default() }).await
         };
         let done = matches!(outcome, Outcome::Ok(_));
-        if let Some(acknowledged) = self.acknowledged.as_mut().filter(|_| done) {
+        if let Some(acknowledged) = self.acknowledged.as_mut()
+            && done
+        {
             acknowledged.insert(key);
         }
         done

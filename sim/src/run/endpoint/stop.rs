@@ -45,7 +45,9 @@ impl<H: Host> Check<'_, H> {
         };
         let (listed, ()) = join(self.client.call_once(member, list.into()), stop).await;
         let was_cut = listed == Outcome::Unknown(connection_reset().message().into());
-        (was_cut || listed.reply().is_some()).then_some(())?;
+        if !was_cut && listed.reply().is_none() {
+            return None;
+        }
         self.require("endpoint/graceful-stop", !was_cut, || {
             format!("member {member} has cut a response short")
         });

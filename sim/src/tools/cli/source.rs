@@ -123,14 +123,16 @@ impl SwarmArguments {
         let mut cpu = Duration::ZERO;
         let mut corpus = Corpus::default();
         let rng = Rng::of(seed, "explore");
-        for _ in (0..EXPLORED_RUNS).filter(|_| self.kind(seed).0 == Worlds::Explored) {
-            let trial = Trial::of(&scenario)?;
-            cpu += trial.cpu();
-            if !trial.verdict.is_clean() {
-                break;
+        if self.kind(seed).0 == Worlds::Explored {
+            for _ in 0..EXPLORED_RUNS {
+                let trial = Trial::of(&scenario)?;
+                cpu += trial.cpu();
+                if !trial.verdict.is_clean() {
+                    break;
+                }
+                trial.add_to(&mut corpus);
+                scenario = mutate(&rng, corpus.pick(&rng).unwrap_or(scenario));
             }
-            trial.add_to(&mut corpus);
-            scenario = mutate(&rng, corpus.pick(&rng).unwrap_or(scenario));
         }
         Ok((scenario, cpu))
     }

@@ -144,8 +144,10 @@ impl Table {
             let row = &self.rows[at];
             let name = indent(depth) + &name;
             lines.push(line(row.tone, row.cells.iter().map(|cell| cell.text.as_str()).collect(), &name));
-            for detail in row.details.iter().filter(|_| layout.details) {
-                lines.extend(Line::wrapped(Tone::Faint, 4, detail, layout.width));
+            if layout.details {
+                for detail in row.details.iter() {
+                    lines.extend(Line::wrapped(Tone::Faint, 4, detail, layout.width));
+                }
             }
         }
         lines

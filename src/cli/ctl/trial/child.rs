@@ -78,7 +78,9 @@ pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
     if !job.orphaned {
         let ended = serve(&job, options, &session).await.transpose();
         // The parent may also have died while the learner was leaving, which can take seconds.
-        if let Some(outcome) = ended.filter(|_| parent_id() == job.parent) {
+        if let Some(outcome) = ended
+            && parent_id() == job.parent
+        {
             return outcome;
         }
         job.orphaned = true;

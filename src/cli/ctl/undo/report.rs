@@ -131,9 +131,11 @@ impl Report {
         }
         let verb = name(step.fate).split('_').next().unwrap_or_default();
         let mut text = format!("  {verb:<7}  {}  {}\n", self.quote(step.pair.key()), difference(step));
-        for (side, kv) in sides.into_iter().filter(|_| self.values) {
-            if let Some(kv) = kv {
-                let _ = writeln!(text, "    {side:>11}: {}", self.quote(&kv.value));
+        if self.values {
+            for (side, kv) in sides {
+                if let Some(kv) = kv {
+                    let _ = writeln!(text, "    {side:>11}: {}", self.quote(&kv.value));
+                }
             }
         }
         emit(text.into())
@@ -279,7 +281,9 @@ fn difference(step: &Step) -> String {
         }
         Pair::Both { now, .. } => format!("deleted, and written anew at revision {}", now.modified),
     };
-    if let Some(LeaseId(id)) = step.pair.former_lease().filter(|_| step.fate != Fate::KeepChanged) {
+    if let Some(LeaseId(id)) = step.pair.former_lease()
+        && step.fate != Fate::KeepChanged
+    {
         let _ = write!(text, "; lease {id:016x} is {}", if step.lease_lost { "gone" } else { "alive" });
     }
     text

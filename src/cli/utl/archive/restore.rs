@@ -67,7 +67,9 @@ pub fn restore(flags: &Flags) -> Outcome {
             );
             return Err(Failure::new(Exit::Error, text));
         }
-        if let Some(mixture) = mixture(&caveats).filter(|_| !flags.given("index")) {
+        if let Some(mixture) = mixture(&caveats)
+            && !flags.given("index")
+        {
             let again = flags_to_repeat(timeline.id, at, 0);
             let text = format!(
                 "{mixture}. Restore an earlier moment, or check this one with `utl log` and give {again}"

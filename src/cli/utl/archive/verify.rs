@@ -56,11 +56,13 @@ pub fn verify(flags: &Flags) -> Outcome {
             findings.extend(timeline.lost_snapshots().map(|name| Finding::Bad(format!("{name} is missing"))));
             let fork = archive::find_fork(&*archive.store, &archive.keys, &sound, sound.end().index).await;
             findings.extend(fork.map(|fork| Finding::Bad(Caveat::TwoHistories(fork).to_string())));
-            for chain in sound.chains().into_iter().filter(|_| flags.on("replay")) {
-                findings.push(match replay(&archive, &sound, chain, &temp_dir).await {
-                    Err(Failure { exit: Exit::Error, text: Some(why), .. }) => Finding::Bad(why),
-                    replayed => replayed?,
-                });
+            if flags.on("replay") {
+                for chain in sound.chains() {
+                    findings.push(match replay(&archive, &sound, chain, &temp_dir).await {
+                        Err(Failure { exit: Exit::Error, text: Some(why), .. }) => Finding::Bad(why),
+                        replayed => replayed?,
+                    });
+                }
             }
             for finding in findings.into_iter().chain(age.take()) {
                 bad += usize::from(matches!(finding, Finding::Bad(_)));

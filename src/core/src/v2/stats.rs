@@ -44,8 +44,12 @@ impl Stats {
             Action::CompareAndDelete => {
                 (&mut self.compare_and_delete_success, &mut self.compare_and_delete_fail)
             }
-            Action::Expire => return self.expire_count += 1,
+            Action::Expire => {
+                self.expire_count += 1;
+                return;
+            }
         };
-        *(if succeeded { success } else { fail }) += 1;
+        let counter = if succeeded { success } else { fail };
+        *counter += 1;
     }
 }

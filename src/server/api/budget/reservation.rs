@@ -92,8 +92,9 @@ impl Reservation {
 
     fn add(&self, bytes: usize, acquire: impl FnOnce(&Budget, usize) -> Option<Permit>) -> bool {
         let (total, permits) = &mut *lock(&self.kept);
-        if let Some(budget) =
-            self.budget.as_ref().filter(|_| bytes > 0 && *total + bytes > UNCOUNTED_BYTES_MAX.get())
+        if let Some(budget) = self.budget.as_ref()
+            && bytes > 0
+            && *total + bytes > UNCOUNTED_BYTES_MAX.get()
         {
             let Some(permit) = acquire(budget, *total) else { return false };
             permits.push(permit);

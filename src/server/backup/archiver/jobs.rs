@@ -177,10 +177,10 @@ impl<R: Runtime> Jobs<R> {
         let plan = remote.blocking(move || Plan::new(view)).await??;
         let mut reading = Some((BackupStream::new(Arc::new(plan)), Sha256::new(), encryptor));
         let mut bytes = 0;
-        while let Some((mut sweep, mut hash, mut encryptor)) = reading {
+        while let Some((mut stream, mut hash, mut encryptor)) = reading {
             let step = move || {
                 let cannot_encrypt = |error| Fault::io("encrypt a snapshot", error);
-                let Some(chunk) = sweep.next_piece(bytes_max)? else {
+                let Some(chunk) = stream.next_piece(bytes_max)? else {
                     encryptor.push(Bytes::from(hash.finalize()));
                     encryptor.end();
                     return Ok((None, encryptor.pull_all().map_err(cannot_encrypt)?));
@@ -188,7 +188,7 @@ impl<R: Runtime> Jobs<R> {
                 hash.update(&chunk);
                 encryptor.push(chunk);
                 let chunk = encryptor.pull_all().map_err(cannot_encrypt)?;
-                Ok::<_, Fault>((Some((sweep, hash, encryptor)), chunk))
+                Ok::<_, Fault>((Some((stream, hash, encryptor)), chunk))
             };
             let (rest, chunk) = remote.blocking(step).await??;
             let length = chunk.len() as u64;

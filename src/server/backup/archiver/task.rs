@@ -423,7 +423,10 @@ impl<R: Runtime> Uploader<R> {
             summary.unrestorable_since = summary.unrestorable_since.into_iter().chain([missing_since]).min();
             // The damage may be old, and known to the process that ran before the restart.
             let may_be_old = summary.revision == Revision(0) || cursor.damaged == cursor.base();
-            if let Some(base) = cursor.base().filter(|_| may_be_old && summary.age_at_start == 0) {
+            if let Some(base) = cursor.base()
+                && may_be_old
+                && summary.age_at_start == 0
+            {
                 summary.age_at_start = self.time().0.saturating_sub(base.at.time.0);
             }
             drop(summary);

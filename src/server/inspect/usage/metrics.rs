@@ -79,14 +79,16 @@ fn show_quotas<R: Runtime>(handle: &Handle<R>, shown: &PrefixMetrics, names_pref
         .inc_by(handle.stats().quota_refusals.get().saturating_sub(shown.quota_refusals.get()));
     shown.quota_limits.reset();
     shown.quota_used.reset();
-    for quota in quotas.iter().filter(|_| names_prefixes) {
-        for (resource, used, limit) in
-            [("bytes", quota.used_bytes, quota.max_bytes), ("keys", quota.used_keys, quota.max_keys)]
-        {
-            let Some(limit) = limit else { continue };
-            let labels = [&label(&quota.prefix), resource];
-            shown.quota_limits.with_label_values(&labels).set(limit as i64);
-            shown.quota_used.with_label_values(&labels).set(used as i64);
+    if names_prefixes {
+        for quota in quotas.iter() {
+            for (resource, used, limit) in
+                [("bytes", quota.used_bytes, quota.max_bytes), ("keys", quota.used_keys, quota.max_keys)]
+            {
+                let Some(limit) = limit else { continue };
+                let labels = [&label(&quota.prefix), resource];
+                shown.quota_limits.with_label_values(&labels).set(limit as i64);
+                shown.quota_used.with_label_values(&labels).set(used as i64);
+            }
         }
     }
 }

@@ -19,13 +19,17 @@ pub(super) fn check(chain: &[&Certificate]) -> Result<(), String> {
     let mut comparisons = 0_usize;
     for (at, ca) in chain.iter().enumerate() {
         let constraints = ca.extensions.permitted.count() + ca.extensions.excluded.count();
-        for below in chain[..at].iter().filter(|_| constraints > 0) {
-            comparisons =
-                comparisons.saturating_add(constraints.saturating_mul(below.extensions.names.count()));
-            if comparisons > COMPARISONS_MAX {
-                return Err(format!("names and constraints need more than {COMPARISONS_MAX} comparisons"));
+        if constraints > 0 {
+            for below in chain[..at].iter() {
+                comparisons =
+                    comparisons.saturating_add(constraints.saturating_mul(below.extensions.names.count()));
+                if comparisons > COMPARISONS_MAX {
+                    return Err(format!(
+                        "names and constraints need more than {COMPARISONS_MAX} comparisons"
+                    ));
+                }
+                check_names(&below.extensions.names, &ca.extensions)?;
             }
-            check_names(&below.extensions.names, &ca.extensions)?;
         }
     }
     Ok(())

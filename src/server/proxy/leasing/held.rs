@@ -235,7 +235,9 @@ impl Held {
     /// Queues the deletion of this proxy's leasing key for `key` that has the create revision `created`, even if no
     /// cache entry refers to it. Also removes any cache entry for `key`.
     pub fn give_up(&mut self, key: &Bytes, created: Revision) {
-        if let Some(session) = self.session().filter(|_| self.created(key) != Some(created)) {
+        if let Some(session) = self.session()
+            && self.created(key) != Some(created)
+        {
             self.releases.push(Release { key: key.clone(), created, session });
         }
         self.remove(key);
@@ -290,7 +292,9 @@ impl Held {
     /// Unregisters the in-flight write with the id `write`. If `keep` is false, the proxy also releases all keys that
     /// it holds in the write's ranges.
     pub fn end_write(&mut self, write: u64, keep: bool) {
-        if let Some(ranges) = self.writes.remove(&write).filter(|_| !keep) {
+        if let Some(ranges) = self.writes.remove(&write)
+            && !keep
+        {
             self.keys_in(&ranges).iter().for_each(|key| self.remove(key));
         }
     }

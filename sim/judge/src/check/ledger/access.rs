@@ -385,9 +385,11 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let any = states.stores.len() > 1;
     history.ops.iter().filter(|op| any || op.outcome.reply().is_none()).for_each(|op| judge.call(op));
     let mut opened: BTreeMap<u64, Micros> = BTreeMap::new();
-    for log in history.watches.iter().filter(|_| any) {
-        let first = *opened.entry(log.stream).or_insert(log.start);
-        judge.watch(log, first);
+    if any {
+        for log in history.watches.iter() {
+            let first = *opened.entry(log.stream).or_insert(log.start);
+            judge.watch(log, first);
+        }
     }
     let is_revoked = |log: &WatchLog| log.responses.iter().any(|(_, response)| is_revocation(response));
     history.watches.iter().filter(|log| any || is_revoked(log)).for_each(|log| judge.revocation(log));

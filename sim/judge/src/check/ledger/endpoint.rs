@@ -216,7 +216,9 @@ fn order(states: &States<'_>) -> Vec<Violation> {
         let Some(newer) = writes.iter().find(follows) else { continue };
         let rule = rule_against_overtaking(states, older, newer);
         let acknowledged = newer.op.outcome.reply().and_then(Reply::header).map(|header| header.revision);
-        if let Some(rule) = rule.filter(|_| older.revision > acknowledged) {
+        if let Some(rule) = rule
+            && older.revision > acknowledged
+        {
             let text =
                 format!("{} had failed, and took effect after {}", describe(older.op), describe(newer.op));
             found.push(violation(rule, text, &[older.op, newer.op]));

@@ -289,7 +289,9 @@ impl Promises {
             last.term
         );
         self.member(node).applied = last.index;
-        if let Some(term) = self.member(node).leads.filter(|_| config.is_some()) {
+        if let Some(term) = self.member(node).leads
+            && config.is_some()
+        {
             self.leadership(term).reset_last_heard();
         }
         self.committed.note_applied(last.index, revision, config);

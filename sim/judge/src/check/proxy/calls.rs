@@ -127,10 +127,12 @@ impl Observer {
 
     fn note_acquisition(&mut self, Exchange { call, outcome, .. }: &Exchange) {
         let (Call::Txn(txn), Some(Reply::Txn(reply))) = (call, outcome.reply()) else { return };
-        for op in txn.success.iter().filter(|_| reply.succeeded) {
-            if let Some(Request::RequestPut(put)) = &op.request {
-                let acquired = self.acquired.entry(put.key.clone()).or_default();
-                *acquired = revision(outcome).unwrap_or(0).max(*acquired);
+        if reply.succeeded {
+            for op in txn.success.iter() {
+                if let Some(Request::RequestPut(put)) = &op.request {
+                    let acquired = self.acquired.entry(put.key.clone()).or_default();
+                    *acquired = revision(outcome).unwrap_or(0).max(*acquired);
+                }
             }
         }
     }

@@ -98,7 +98,9 @@ impl Prefix<'_> {
 
     /// Adds the prefix back to a key-value that a client received, so that it can be compared with the cluster's.
     pub fn restore(self, raw: &mut RawKeyValue) {
-        if let Some(kv) = Kv::from_raw(raw).filter(|_| !self.0.is_empty()) {
+        if let Some(kv) = Kv::from_raw(raw)
+            && !self.0.is_empty()
+        {
             *raw = Kv { key: self.key(&kv.key), ..kv }.to_raw();
         }
     }

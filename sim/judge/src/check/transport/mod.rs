@@ -360,7 +360,9 @@ impl Ledger {
     pub fn closes(&mut self, process: u32, to: NodeId, stream: u64) -> Judged {
         let is_newest = self.peer(process, to).writing.values().any(|newest| *newest == stream);
         let stream = self.streams.entry(stream).or_default();
-        if let Some((_, message)) = stream.queue.front().filter(|_| !is_newest) {
+        if let Some((_, message)) = stream.queue.front()
+            && !is_newest
+        {
             return Err(format!("transport/lost: {message:?} is left in the queue of a closed stream"));
         }
         // Closing drops the stream's last chunk, so its messages count as unwritten.

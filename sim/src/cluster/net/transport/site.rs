@@ -142,7 +142,9 @@ impl<H: Host> Site<H> {
     }
 
     pub(super) fn fail_if(&self, wrong: Option<String>) {
-        if let Some(wrong) = wrong.filter(|_| self.is_alive()) {
+        if let Some(wrong) = wrong
+            && self.is_alive()
+        {
             (self.net.shared().on_violation)(format!("{wrong}, at member {}", self.address), None);
         }
     }

@@ -172,7 +172,10 @@ impl Quotas {
                 account.reserve_until = Revision(new.main);
             }
             account.add(new);
-            if let Some(entry) = live.filter(|_| new.tombstone && !account.is_within_limit()) {
+            if let Some(entry) = live
+                && new.tombstone
+                && !account.is_within_limit()
+            {
                 let values = entry.revisions().rev().take_while(|one| !one.tombstone);
                 account.deleted_bytes += values.chain([new]).map(|one| one.stored_bytes()).sum::<u64>();
             }

@@ -231,9 +231,11 @@ impl Runner {
                 let all = std::mem::take(&mut members.net);
                 let (chosen, rest): (Vec<_>, Vec<_>) = all.into_iter().partition(takes);
                 members.net = rest;
-                for message in chosen.into_iter().filter(|_| name == "deliver") {
-                    members.net.insert(0, message);
-                    members.deliver(0);
+                if name == "deliver" {
+                    for message in chosen {
+                        members.net.insert(0, message);
+                        members.deliver(0);
+                    }
                 }
             }
         }

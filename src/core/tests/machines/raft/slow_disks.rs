@@ -54,7 +54,9 @@ impl TimedCluster {
     /// Advances each member by one tick and delivers all messages. On every fifth tick, the leader gets a proposal.
     fn tick(&mut self) {
         self.now += 1;
-        if let Some((_, leader)) = self.leader().filter(|_| self.now.is_multiple_of(5)) {
+        if let Some((_, leader)) = self.leader()
+            && self.now.is_multiple_of(5)
+        {
             self.cluster.input(leader, Input::Propose(vec![Payload::Empty])).expect("it leads");
         }
         for id in (1..=self.shape.len() as u64).map(NodeId) {

@@ -26,7 +26,9 @@ impl Holders {
     /// Records that `caller` has renewed `lease`, or has been granted it if `granted` is set. A grant resets the entry,
     /// because an id can be reused after its lease expires or is revoked.
     pub fn note(&mut self, lease: LeaseId, caller: &Arc<Caller>, granted: bool, now: Instant) {
-        if let Some(holder) = self.0.get_mut(&lease).filter(|_| !granted) {
+        if let Some(holder) = self.0.get_mut(&lease)
+            && !granted
+        {
             holder.seen = now;
             if holder.caller.id != caller.id {
                 holder.caller = Arc::clone(caller);

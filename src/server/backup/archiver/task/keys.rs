@@ -31,7 +31,10 @@ impl<R: Runtime> Uploader<R> {
             summary.key = key;
             std::mem::replace(&mut summary.lacks_key, lacks_key)
         };
-        if let Some(key) = key.filter(|_| lacks_key && !lacked_key) {
+        if let Some(key) = key
+            && lacks_key
+            && !lacked_key
+        {
             tracing::warn!(%key, "this member lacks the key of the continuous backup, and uploads nothing");
         }
         lacks_key

@@ -241,7 +241,9 @@ impl<R: Runtime> Uploader<R> {
     /// the cluster has v2 keys.
     pub(super) async fn record(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         self.timelines.mark(cursor.id).await?;
-        if let Some(history) = self.timelines.history().filter(|_| cursor.about.history.is_none()) {
+        if let Some(history) = self.timelines.history()
+            && cursor.about.history.is_none()
+        {
             self.timelines.record(cursor, Fact::History(history)).await?;
         }
         if !cursor.about.has_v2_keys && self.handle.has_v2_keys() {
