@@ -2,9 +2,46 @@
 //!
 //! # The API for users
 //!
-//! Library users need only [`embed`]: start a member from a [`Config`](embed::Config), wait until it is ready, get a
-//! [`Client`](embed::Client), and stop it. Under `--cfg madsim`, `embed` provides a simulated cluster to test an
-//! application against. `examples/` has a program for each use.
+//! Library users need only [`embed`]. `examples/` has a whole program for each of the two uses.
+//!
+//! ## Embed a member
+//!
+//! Start a member from a [`Config`](embed::Config), wait until it is ready, and call it through a
+//! [`Client`](embed::Client):
+//!
+//! ```
+//! use kontiki::embed::{self, Config};
+//!
+//! # #[tokio::main]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let dir = tempfile::tempdir()?;
+//! # let data_dir = dir.path().join("data");
+//! let member = embed::start(Config::loopback(data_dir)).await?;
+//! member.ready().await?;
+//! member.client().put("greeting", "hello").await?;
+//! member.stop().await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! ## Test an application in the simulator
+//!
+//! With `RUSTFLAGS="--cfg madsim"`, `embed::sim::Cluster` runs the real server on a simulated network and disks. Your
+//! application uses the same `Client`, and the same seed gives the same run. This is the outline of
+//! `examples/simulate.rs`:
+//!
+//! ```text
+//! let cluster = Cluster::start(3);
+//! let old_leader = cluster.leader().await;
+//! // Start your application on madsim's nodes, with `cluster.client(0)` and so on.
+//! cluster.partition(&[old_leader]);
+//! sleep(Duration::from_secs(5)).await;
+//! assert_ne!(cluster.leader().await, old_leader);
+//! cluster.heal();
+//! // Check what your application has promised.
+//! ```
+//!
+//! # The other modules
 //!
 //! The state machines, from [`types`] to [`node`], are re-exported from the crate `kontiki-core`, which does no I/O. All
 //! other modules are the server's internals, which are public for the simulator, the fuzzer and the tests. Items that

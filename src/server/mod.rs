@@ -10,11 +10,11 @@
 //! | `startup` | the current startup phase, for probes, systemd and the log; all folders below may import it | |
 //! | `net` | what both ends of a connection need, TLS included | `settings` |
 //! | `discovery` | finding the initial members by DNS or a discovery service | `settings`, `net` |
-//! | `api` | the gRPC router, the table of methods, and their handlers | `settings` |
+//! | `api` | the gRPC router, the table of methods, and their handlers | `settings`, `net` |
 //! | `metrics` | Prometheus metrics | `api` |
 //! | `gateway` | the gRPC API as JSON over HTTP | `api`, `net`, `metrics` |
 //! | `console` | the web console: its files, and who may use it | `gateway`, `api`, `net`, `settings` |
-//! | `member` | one running member | `api`, `settings` |
+//! | `member` | one running member | `api`, `settings`, `net` |
 //! | `transport` | streams, queues and snapshots between members, without sockets | |
 //! | `peer` | the peer port, and `transport` on real sockets | `transport`, `api`, `net`, `metrics` |
 //! | `relay` | forwards a degraded member's requests to a healthy peer | `member`, `peer`, `transport`, `api`, `net`, `metrics` |
