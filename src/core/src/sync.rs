@@ -227,10 +227,10 @@ mod tests {
             let line = if let LockEvent::Locking(at) = event { Some(at.line()) } else { None };
             EVENTS.with_borrow_mut(|told| told.push((line, LOCK.0.try_lock().is_ok())));
         }));
-        let line = line!();
-        let () = drop(lock(&LOCK));
+        let next_line = line!() + 1;
+        drop(lock(&LOCK));
         observe_locks(None);
-        assert_eq!(EVENTS.take(), [(Some(line), true), (None, true)]);
+        assert_eq!(EVENTS.take(), [(Some(next_line), true), (None, true)]);
     }
 
     #[test]
