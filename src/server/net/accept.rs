@@ -108,15 +108,22 @@ impl Secure {
         if let Some(HeldUntilServing(startup)) = &self.held_until_serving {
             held_handshake::hold(&socket, startup).await?;
         }
-        let source = socket.remote_ip().filter(|_| self.check_source);
-        let late = |_| io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out after 10 s");
+        let source = socket.remote_ip();
         let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(socket, plain_too));
-        let stream = handshake.await.map_err(late)??;
-        let shown = presented(&stream).first();
-        if let Some((shown, source)) = shown.zip(source) {
-            source::check(shown, source).await.map_err(io::Error::other)?;
+        let stream = match handshake.await {
+            Ok(result) => result?,
+            Err(_) => {
+                return Err(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out after 10 s"));
+            }
+        };
+
+        let Some(certificate) = presented(&stream).first() else { return Ok((stream, None)) };
+        if self.check_source
+            && let Some(source) = source
+        {
+            source::check(certificate, source).await.map_err(io::Error::other)?;
         }
-        let name = shown.and_then(common_name);
+        let name = common_name(certificate);
         Ok((stream, name))
     }
 
@@ -129,6 +136,7 @@ impl Secure {
             if first[0] != HANDSHAKE && plain_too {
                 return Ok(Stream::Plain(socket));
             }
+            // An HTTP request begins with its method, in capitals.
             if first[0].is_ascii_uppercase() {
                 return Err(refuse_plain(socket).await);
             }
@@ -140,7 +148,10 @@ impl Secure {
 /// Returns the certificates that the remote end of `stream` has presented, its own first.
 fn presented(stream: &Stream) -> &[CertificateDer<'static>] {
     match stream {
-        Stream::Tls(stream) => stream.get_ref().1.peer_certificates().unwrap_or_default(),
+        Stream::Tls(stream) => {
+            let (_, connection) = stream.get_ref();
+            connection.peer_certificates().unwrap_or_default()
+        }
         Stream::Plain(_) => &[],
     }
 }
@@ -148,7 +159,7 @@ fn presented(stream: &Stream) -> &[CertificateDer<'static>] {
 /// Sends a 400 response to a client that speaks plain HTTP on a TLS port, so that its user sees what is wrong. Returns
 /// the error to log.
 async fn refuse_plain(mut socket: Socket) -> io::Error {
-    // It does not matter whether the client reads the answer.
+    // It does not matter whether the client reads the response.
     let _ = socket.write_all(PLAIN_HTTP).await;
     socket.see_off().await;
     io::Error::other("tls: first record does not look like a TLS handshake, but like plain HTTP")

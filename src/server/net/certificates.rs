@@ -56,27 +56,33 @@ fn read(path: &str) -> Result<Vec<u8>, FileError> {
 /// block.
 fn certificate_blocks(path: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Vec<u8>>, FileError> {
     let file = read(path)?;
-    let blocks = pem::blocks(&file).into_iter().filter(|block| is_wanted(&block.label));
-    let found: Vec<_> = blocks.map(|block| block.der).collect();
+    let found: Vec<_> = pem::blocks(&file)
+        .into_iter()
+        .filter(|block| is_wanted(&block.label))
+        .map(|block| block.der)
+        .collect();
     // etcd starts with such a file, so it is no error.
     let skipped = pem::count_begun(&file, is_wanted).saturating_sub(found.len());
     if skipped > 0 {
         tracing::warn!(path, skipped, "ignoring certificates whose PEM block is cut off or malformed");
     }
-    match found.is_empty() {
-        true => Err(FileError::content(path, "no certificate found (PEM, BEGIN CERTIFICATE)")),
-        false => Ok(found),
+    if found.is_empty() {
+        return Err(FileError::content(path, "no certificate found (PEM, BEGIN CERTIFICATE)"));
     }
+    Ok(found)
 }
 
 /// Reads a PEM file of trusted CA certificates. Like etcd, it also accepts older labels such as `X509 CERTIFICATE`.
 pub(super) fn trusted(path: &str) -> Result<Vec<Certificate>, FileError> {
     let blocks = certificate_blocks(path, |label| label.ends_with("CERTIFICATE"))?;
-    let parse = |(at, der): (usize, &Vec<u8>)| {
-        Certificate::parse(der)
-            .map_err(|why| FileError::content(path, format!("certificate {}: {why}", at + 1)))
-    };
-    blocks.iter().enumerate().map(parse).collect()
+    let mut certificates = Vec::new();
+    for (index, der) in blocks.iter().enumerate() {
+        match Certificate::parse(der) {
+            Ok(certificate) => certificates.push(certificate),
+            Err(why) => return Err(FileError::content(path, format!("certificate {}: {why}", index + 1))),
+        }
+    }
+    Ok(certificates)
 }
 
 /// Reads a certificate chain from a PEM file. Returns the parsed leaf, and the DER of all certificates including the
@@ -101,8 +107,10 @@ pub(super) fn identity(
         return Err(FileError::content(key, why));
     }
     let der = private.to_pkcs8().map_err(|why| FileError::content(key, why))?;
-    let signer = provider.key_provider.load_private_key(PrivateKeyDer::Pkcs8(der.into()));
-    let signer = signer.map_err(|error| FileError::content(key, error))?;
+    let signer = provider
+        .key_provider
+        .load_private_key(PrivateKeyDer::Pkcs8(der.into()))
+        .map_err(|error| FileError::content(key, error))?;
     Ok((leaf, Arc::new(CertifiedKey::new(chain, signer))))
 }
 
@@ -119,6 +127,8 @@ pub(super) fn revoked(path: &str) -> Result<BTreeSet<Vec<u8>>, FileError> {
     if begun != blocks.len() {
         return Err(FileError::content(path, "malformed PEM block in certificate revocation list"));
     }
+
+    // A file without PEM blocks is a single list in DER.
     let lists: Vec<&[u8]> =
         if blocks.is_empty() { vec![&bytes] } else { blocks.iter().map(|block| &block.der[..]).collect() };
     let mut serials = BTreeSet::new();
@@ -126,9 +136,9 @@ pub(super) fn revoked(path: &str) -> Result<BTreeSet<Vec<u8>>, FileError> {
         let (_, list) = CertificateRevocationList::from_der(list).map_err(|error| {
             FileError::content(path, format!("failed to parse certificate revocation list: {error}"))
         })?;
-        serials.extend(
-            list.iter_revoked_certificates().map(|revoked| without_leading_zeros(revoked.raw_serial())),
-        );
+        for revoked in list.iter_revoked_certificates() {
+            serials.insert(without_leading_zeros(revoked.raw_serial()));
+        }
     }
     Ok(serials)
 }
@@ -150,8 +160,10 @@ pub fn without_name(path: &str) -> Result<(), String> {
 
 /// Returns the IP addresses and DNS names that a certificate is valid for. Both are empty if it can't be parsed.
 pub(super) fn hosts(certificate: &CertificateDer<'_>) -> (Vec<IpAddr>, Vec<String>) {
-    let parsed = Certificate::parse(certificate);
-    parsed.map(|parsed| (parsed.addresses().collect(), parsed.dns_names().to_vec())).unwrap_or_default()
+    match Certificate::parse(certificate) {
+        Ok(parsed) => (parsed.addresses().collect(), parsed.dns_names().to_vec()),
+        Err(_) => (Vec::new(), Vec::new()),
+    }
 }
 
 pub(super) fn unix_seconds(time: UnixTime) -> i64 {
@@ -168,7 +180,8 @@ pub(super) fn log_loaded(path: &str, certificate: &Certificate) {
     } else if now < certificate.not_before {
         format!("not valid yet: it is valid from {}", rfc3339(certificate.not_before))
     } else {
-        return tracing::info!(file = path, subject, until, "loaded a certificate");
+        tracing::info!(file = path, subject, until, "loaded a certificate");
+        return;
     };
     tracing::warn!(file = path, subject, "the certificate is {why}; clients and peers will reject it");
 }

@@ -22,7 +22,7 @@ pub(crate) struct Validity {
 }
 
 impl Validity {
-    pub(super) fn of(certificate: &Certificate) -> Self {
+    pub(super) fn new(certificate: &Certificate) -> Self {
         Self {
             subject: certificate.subject_text.clone(),
             not_before: certificate.not_before,
@@ -36,10 +36,11 @@ impl Validity {
         intermediates: impl Iterator<Item = &'c Certificate>,
     ) -> Self {
         match intermediates.min_by_key(|intermediate| intermediate.not_after) {
-            Some(first) if first.not_after < leaf.not_after => {
-                Self { subject: format!("{} (by its intermediate CA)", leaf.subject_text), ..Self::of(first) }
-            }
-            _ => Self::of(leaf),
+            Some(first) if first.not_after < leaf.not_after => Self {
+                subject: format!("{} (by its intermediate CA)", leaf.subject_text),
+                ..Self::new(first)
+            },
+            _ => Self::new(leaf),
         }
     }
 }
@@ -79,8 +80,11 @@ impl ClientCertificates {
             let is_connected = Arc::strong_count(&used.connections.0) > 1;
             is_connected || (now - used.presented_at).abs() < UNUSED_SECONDS
         });
-        let wanted = known.iter().filter(|(validity, used)| is_wanted(validity, used.presented_at));
-        wanted.map(|(validity, _)| validity.clone()).collect()
+        known
+            .iter()
+            .filter(|(validity, used)| is_wanted(validity, used.presented_at))
+            .map(|(validity, _)| validity.clone())
+            .collect()
     }
 }
 
@@ -95,12 +99,12 @@ mod tests {
         let known = ClientCertificates::default();
         let count = |now| known.list(now, |_, _| true).len();
 
-        let connection = known.note(Validity::of(&certificate), 0);
+        let connection = known.note(Validity::new(&certificate), 0);
         assert_eq!(count(1_000_000), 1);
         drop(connection);
         assert_eq!(count(1_000_000), 0);
 
-        drop(known.note(Validity::of(&certificate), 2_000_000));
+        drop(known.note(Validity::new(&certificate), 2_000_000));
         assert_eq!(count(2_000_000 + UNUSED_SECONDS - 1), 1);
         assert_eq!(count(2_000_000 + UNUSED_SECONDS), 0);
     }

@@ -44,7 +44,7 @@ pub(crate) struct DialFailure {
 
 impl DialFailure {
     /// Describes `error`. Unless TLS has caused it, it belongs to the step `otherwise`.
-    fn of(error: io::Error, otherwise: FailedStep) -> Self {
+    fn new(error: io::Error, otherwise: FailedStep) -> Self {
         let error = explained(error);
         let step = match TlsFailure::cause_of(&error) {
             Some(TlsCause::RemoteCertificate) => FailedStep::ServerCertificate,
@@ -63,7 +63,7 @@ async fn attempt<T>(
     work: impl Future<Output = io::Result<T>>,
 ) -> Result<T, DialFailure> {
     match timeout(limit, work).await {
-        Ok(result) => result.map_err(|error| DialFailure::of(error, step)),
+        Ok(result) => result.map_err(|error| DialFailure::new(error, step)),
         Err(_) => {
             Err(DialFailure { step, error: format!("no response within {}", go::format_duration(limit)) })
         }
@@ -74,12 +74,15 @@ impl Security {
     /// Opens a connection to `endpoint` and closes it again. `limit` is the timeout of each step.
     pub(crate) async fn diagnose(&self, endpoint: &str, limit: Duration) -> Result<(), DialFailure> {
         let (scheme, address) = self.target(endpoint);
-        let proxy = Proxy::for_grpc(scheme, &address);
-        let proxy = proxy.map_err(|error| DialFailure::of(error, FailedStep::Connection))?;
+        let proxy = Proxy::for_grpc(scheme, &address)
+            .map_err(|error| DialFailure::new(error, FailedStep::Connection))?;
         if proxy.is_some() {
+            // The proxy resolves the name, so the lookup is no step of its own.
             let dial = self.clone().for_inspection().dial_grpc(endpoint.to_owned());
-            return exchange_prefaces(attempt(FailedStep::Connection, limit, dial).await?, limit).await;
+            let stream = attempt(FailedStep::Connection, limit, dial).await?;
+            return exchange_prefaces(stream, limit).await;
         }
+
         if !scheme.is_unix() {
             let lookup = async { resolver::addresses(&address).await.map_err(io::Error::other) };
             attempt(FailedStep::Name, limit, lookup).await?;
@@ -90,7 +93,8 @@ impl Security {
             return exchange_prefaces(Stream::Plain(socket), limit).await;
         }
         let handshake = self.tls.greet(socket, &address, Some(INSPECTION_PROTOCOL));
-        exchange_prefaces(attempt(FailedStep::Connection, limit, handshake).await?, limit).await
+        let stream = attempt(FailedStep::Connection, limit, handshake).await?;
+        exchange_prefaces(stream, limit).await
     }
 }
 
@@ -104,7 +108,7 @@ async fn exchange_prefaces(mut stream: Stream, limit: Duration) -> Result<(), Di
         stream.read(&mut first_bytes).await
     };
     let Ok(read) = timeout(limit, exchange).await else { return Ok(()) };
-    let length = read.map_err(|error| DialFailure::of(error, FailedStep::Connection))?;
+    let length = read.map_err(|error| DialFailure::new(error, FailedStep::Connection))?;
     match &first_bytes[..length] {
         [] => Err(DialFailure { step: FailedStep::Connection, error: "the server closed it at once".into() }),
         b"HTTP/" => Err(DialFailure {

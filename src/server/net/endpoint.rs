@@ -79,15 +79,17 @@ impl Security {
             Ok(url) if url.scheme == "http" && !url.host.is_empty() => (Scheme::Http, url.host),
             Ok(url) if url.scheme == "https" && !url.host.is_empty() => (Scheme::Https, url.host),
             _ => {
-                let rest = endpoint.split_once("://").map_or(endpoint, |(_, rest)| rest);
-                let host = rest.split('/').next().filter(|host| !host.is_empty()).unwrap_or(endpoint);
-                (if self.preferred { Scheme::Https } else { Scheme::Http }, host.into())
+                let scheme = if self.preferred { Scheme::Https } else { Scheme::Http };
+                (scheme, without_scheme_and_path(endpoint).into())
             }
         };
-        let has_no_port = address.ends_with(']') || !(address.is_empty() || address.contains(':'));
+
+        let is_bare_name = !address.is_empty() && !address.contains(':');
+        let has_no_port = address.ends_with(']') || is_bare_name;
+        let default_port = if scheme.is_tls() { 443 } else { 80 };
         let address = match split_host_port(&address) {
             Ok(("", _)) => format!("localhost{address}"),
-            _ if has_no_port => format!("{address}:{}", if scheme.is_tls() { 443 } else { 80 }),
+            _ if has_no_port => format!("{address}:{default_port}"),
             _ => address,
         };
         (scheme, address)
@@ -103,7 +105,8 @@ impl Security {
 
     /// Returns the `host:port` or Unix socket path of `endpoint`.
     pub(super) fn address(&self, endpoint: &str) -> String {
-        self.target(endpoint).1
+        let (_, address) = self.target(endpoint);
+        address
     }
 
     /// Connects to an endpoint without a proxy, for HTTP/1.1.
@@ -123,7 +126,8 @@ impl Security {
     pub async fn get(&self, endpoint: &str, path: &str) -> io::Result<String> {
         let request = Request::get(path).body(Body::empty()).map_err(io::Error::other)?;
         let mut connection = HttpConnection::open(self.route(endpoint)?, None).await?;
-        let body = connection.send(request).await?.into_body().collect().await.map_err(io::Error::other)?;
+        let response = connection.send(request).await?;
+        let body = response.into_body().collect().await.map_err(io::Error::other)?;
         Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
     }
 
@@ -145,16 +149,22 @@ impl Security {
         if let Ok(origin) = origin {
             target = target.origin(origin);
         }
+
         let security = self.clone();
         let endpoint = endpoint.to_owned();
-        let (report, greeted) = oneshot::channel();
+        let (report, preface) = oneshot::channel();
+        // The channel calls the connector again to reconnect. Only its first connection reports the preface.
         let mut report = Some(report);
         let connector = tower::service_fn(move |_: Uri| {
             let dialling = security.clone().dial_grpc(endpoint.clone());
             let report = report.take();
-            async move { Ok::<_, io::Error>(TokioIo::new(PrefaceChecked::new(dialling.await?, report))) }
+            async move {
+                let stream = dialling.await?;
+                Ok::<_, io::Error>(TokioIo::new(PrefaceChecked::new(stream, report)))
+            }
         });
-        Ok((configure(target).connect_with_connector(connector).await?, greeted))
+        let channel = configure(target).connect_with_connector(connector).await?;
+        Ok((channel, preface))
     }
 
     /// Dials `endpoint` for gRPC, through the proxy from the environment variables if one applies.
@@ -163,6 +173,18 @@ impl Security {
         let proxy = Proxy::for_grpc(scheme, &address)?;
         let protocol = if self.inspects { INSPECTION_PROTOCOL } else { "h2" };
         self.tls.dial_through(proxy.as_ref(), scheme, &address, Some(protocol)).await
+    }
+}
+
+/// Returns the part of `endpoint` between its scheme and its path, or all of `endpoint` if that part is empty.
+fn without_scheme_and_path(endpoint: &str) -> &str {
+    let after_scheme = match endpoint.split_once("://") {
+        Some((_, rest)) => rest,
+        None => endpoint,
+    };
+    match after_scheme.split('/').next() {
+        Some("") | None => endpoint,
+        Some(host) => host,
     }
 }
 

@@ -39,7 +39,7 @@ impl TlsFailure {
         Some(error.get_ref()?.downcast_ref::<Self>()?.cause)
     }
 
-    fn of(error: &TlsError) -> Self {
+    fn new(error: &TlsError) -> Self {
         let cause = match error {
             TlsError::InvalidCertificate(_) | TlsError::NoCertificatesPresented => {
                 TlsCause::RemoteCertificate
@@ -62,7 +62,7 @@ impl TlsFailure {
 /// If a TLS error caused `error`, replaces its message by the one that Go's `crypto/tls` would give. Other errors are
 /// returned unchanged.
 pub fn explained(error: io::Error) -> io::Error {
-    match tls_error(&error).map(TlsFailure::of) {
+    match tls_error(&error).map(TlsFailure::new) {
         Some(failure) => io::Error::new(error.kind(), failure),
         None => error,
     }
@@ -71,7 +71,7 @@ pub fn explained(error: io::Error) -> io::Error {
 /// Converts the error of a failed HTTP request, using Go's message if TLS caused it. With TLS 1.3, a server may reject
 /// the client's certificate after the handshake, and its alert then arrives in place of the first response.
 pub(crate) fn request_error(error: hyper::Error) -> io::Error {
-    match tls_error(&error).map(TlsFailure::of) {
+    match tls_error(&error).map(TlsFailure::new) {
         Some(failure) => io::Error::other(failure),
         None => io::Error::other(error),
     }

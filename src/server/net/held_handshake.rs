@@ -17,14 +17,14 @@ pub(super) const INSPECTION_PROTOCOL: &str = "kontiki-inspect";
 /// How many of a connection's first bytes are searched for [`INSPECTION_PROTOCOL`]. `ctl`'s ClientHello is shorter.
 const HELLO_BYTES_MAX: usize = 4096;
 
-/// The pause between two looks at a held connection. A peek can't wait for more bytes than have arrived.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+/// The pause between two peeks at a held connection. A peek can't wait for more bytes than have arrived.
+const PEEK_EVERY: Duration = Duration::from_millis(250);
 
 /// Waits until the member serves clients, or `socket` turns out to come from an inspecting client. Fails if the client
 /// closes the connection first.
 pub(super) async fn hold(socket: &Socket, startup: &Startup) -> io::Result<()> {
     while !startup.is_serving() {
-        let look = async {
+        let peek = async {
             if let Socket::Tcp(stream) = socket
                 && is_inspecting(stream).await?
             {
@@ -35,7 +35,11 @@ pub(super) async fn hold(socket: &Socket, startup: &Startup) -> io::Result<()> {
         tokio::select! {
             biased;
             () = startup.until(Phase::Serving) => {}
-            looked = timeout(LOOK_EVERY, look) => if let Ok(result) = looked { return result },
+            peeked = timeout(PEEK_EVERY, peek) => {
+                if let Ok(result) = peeked {
+                    return result;
+                }
+            }
         }
     }
     Ok(())

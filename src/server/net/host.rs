@@ -10,8 +10,15 @@ pub struct OverTls;
 /// Returns the request's `Host` header, or else the authority of its URI, including any port. Returns an empty string
 /// if it has neither.
 pub(crate) fn authority_of<B>(request: &Request<B>) -> &str {
-    let header = request.headers().get(header::HOST).and_then(|host| host.to_str().ok());
-    header.or(request.uri().authority().map(|authority| authority.as_str())).unwrap_or_default()
+    if let Some(header) = request.headers().get(header::HOST)
+        && let Ok(host) = header.to_str()
+    {
+        return host;
+    }
+    match request.uri().authority() {
+        Some(authority) => authority.as_str(),
+        None => "",
+    }
 }
 
 /// Returns the host that the request is addressed to, without the port or IPv6 brackets.

@@ -112,10 +112,25 @@ async fn driving<T>(
 ) -> hyper::Result<T> {
     let mut work = pin!(work);
     let round = |context: &mut std::task::Context<'_>| {
-        driver.take_if(|driver| driver.poll_unpin(context).is_ready());
+        // A future that has completed must not be polled again.
+        if let Some(running) = driver.as_mut()
+            && running.poll_unpin(context).is_ready()
+        {
+            *driver = None;
+        }
         work.as_mut().poll(context)
     };
     Turns::run(round, |_| Poll::Pending).await
+}
+
+/// Returns the chunks of `body` as a stream that also polls the connection's I/O future, `driver`.
+fn driven_chunks(driver: Option<Driver>, body: Incoming) -> BoxStream<'static, io::Result<Bytes>> {
+    let state = (driver, body.into_data_stream());
+    let chunks = stream::try_unfold(state, |(mut driver, mut body)| async move {
+        let chunk = driving(&mut driver, body.try_next()).await.map_err(io::Error::other)?;
+        Ok(chunk.map(|chunk| (chunk, (driver, body))))
+    });
+    chunks.boxed()
 }
 
 /// An HTTP/1.1 client connection that carries one request at a time. Dropping it closes the connection, so it must
@@ -130,7 +145,9 @@ pub(crate) struct HttpConnection {
 
 impl Drop for HttpConnection {
     fn drop(&mut self) {
-        self.task.iter().for_each(AbortHandle::abort);
+        if let Some(task) = &self.task {
+            task.abort();
+        }
     }
 }
 
@@ -138,8 +155,8 @@ impl HttpConnection {
     /// Opens an HTTP/1.1 connection along `route`. Later writes on it fail if they block for longer than
     /// `write_timeout`.
     pub(crate) async fn open(route: Route, write_timeout: Option<Duration>) -> io::Result<Self> {
-        let (sender, driver) =
-            handshake(route.dial().await?, write_timeout).await.map_err(io::Error::other)?;
+        let stream = route.dial().await?;
+        let (sender, driver) = handshake(stream, write_timeout).await.map_err(io::Error::other)?;
         Ok(Self { sender, route, driver: Some(driver), task: None })
     }
 
@@ -162,14 +179,7 @@ impl HttpConnection {
         self.route.prepare(&mut request)?;
         let mut driver = self.driver.take();
         let response = driving(&mut driver, self.exchange(request)).await.map_err(request_error)?;
-        Ok(response.map(|body| {
-            let chunks =
-                stream::try_unfold((driver, body.into_data_stream()), |(mut driver, mut body)| async move {
-                    let chunk = driving(&mut driver, body.try_next()).await.map_err(io::Error::other)?;
-                    Ok(chunk.map(|chunk| (chunk, (driver, body))))
-                });
-            chunks.boxed()
-        }))
+        Ok(response.map(|body| driven_chunks(driver, body)))
     }
 
     async fn exchange(&mut self, request: Request<Body>) -> hyper::Result<Response<Incoming>> {

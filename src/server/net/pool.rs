@@ -20,8 +20,12 @@ use crate::{
     sync::{Mutex, MutexGuard, lock},
 };
 
-/// The initial and the maximum backoff between attempts to connect to an endpoint.
-const CONNECT_PAUSE: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(2));
+/// The initial backoff between attempts to connect to an endpoint.
+const CONNECT_PAUSE_MIN: Duration = Duration::from_millis(100);
+
+/// The maximum backoff between attempts to connect to an endpoint.
+const CONNECT_PAUSE_MAX: Duration = Duration::from_secs(2);
+
 /// The minimum interval between keepalive pings. As in grpc-go, a shorter setting is raised to this.
 const KEEPALIVE_MIN: Duration = Duration::from_secs(10);
 
@@ -105,7 +109,9 @@ impl Pool {
         let count = reach.endpoints.len();
         let state = State { channels: vec![None; count], next: 0, connections: 0, error: String::new() };
         let pool = Arc::new(Self { reach, is_eager, state: Mutex::new(state), ready: Notify::new() });
-        (0..count).for_each(|index| pool.connect(index));
+        for index in 0..count {
+            pool.connect(index);
+        }
         pool
     }
 
@@ -127,6 +133,7 @@ impl Pool {
     /// Picks a connected endpoint like [`Self::pick`], but never one whose index is in `skipped`.
     pub(crate) async fn pick_except(&self, skipped: &[usize]) -> Picked {
         loop {
+            // Subscribe before the check, so that a connection which opens in between is not missed.
             let ready = self.ready.notified();
             if let Some(picked) = self.next(skipped) {
                 return picked;
@@ -139,8 +146,10 @@ impl Pool {
     /// about the same connection are ignored.
     pub fn broken(self: &Arc<Self>, picked: &Picked) {
         let mut state = self.lock();
-        let current = &mut state.channels[picked.index];
-        if current.take_if(|current| current.connection == picked.connection).is_some() {
+        let slot = &mut state.channels[picked.index];
+        let is_current = slot.as_ref().is_some_and(|current| current.connection == picked.connection);
+        if is_current {
+            *slot = None;
             self.connect(picked.index);
         }
     }
@@ -173,7 +182,7 @@ impl Pool {
 }
 
 async fn connect(pool: Weak<Pool>, reach: Reach, index: usize, is_eager: bool) {
-    let mut pause = CONNECT_PAUSE.0;
+    let mut pause = CONNECT_PAUSE_MIN;
     loop {
         let dialled = reach.connect(&reach.endpoints[index], is_eager).await;
         let Some(pool) = pool.upgrade() else { return };
@@ -188,9 +197,10 @@ async fn connect(pool: Weak<Pool>, reach: Reach, index: usize, is_eager: bool) {
             }
             Err(text) => pool.lock().error = text,
         }
+        // This task must not keep the pool alive while it sleeps.
         drop(pool);
         tokio::time::sleep(pause).await;
-        pause = (pause * 2).min(CONNECT_PAUSE.1);
+        pause = (pause * 2).min(CONNECT_PAUSE_MAX);
     }
 }
 
@@ -214,25 +224,12 @@ impl Reach {
             url::parse(endpoint.trim())
                 .map_err(|why| format!("parse {}: {why}", quote(endpoint.as_bytes())))?;
         }
-        let limited = |target: Endpoint| {
-            // Use the largest connection window, so that one stream's unread data can't block the others.
-            let target = target.connect_timeout(self.dial_timeout).initial_connection_window_size(WINDOW_MAX);
-            if self.keepalive_time.is_zero() {
-                return target;
-            }
-            let timeout = Some(self.keepalive_timeout).filter(|timeout| !timeout.is_zero());
-            target
-                .http2_keep_alive_interval(self.keepalive_time.max(KEEPALIVE_MIN))
-                .keep_alive_timeout(timeout.unwrap_or(KEEPALIVE_TIMEOUT_DEFAULT))
-                .keep_alive_while_idle(self.keepalive_idle)
-        };
-        let connected = self.security.connect(endpoint, limited).await;
-        let (channel, greeted) =
+        let connected = self.security.connect(endpoint, |target| self.configure(target)).await;
+        let (channel, preface) =
             connected.map_err(|error| dial_failed(&self.security.address(endpoint), &error))?;
-        let greeting =
-            tokio::time::timeout(if is_eager { PREFACE_TIMEOUT_EAGER } else { PREFACE_TIMEOUT }, greeted)
-                .await;
-        let why = match greeting {
+
+        let preface_timeout = if is_eager { PREFACE_TIMEOUT_EAGER } else { PREFACE_TIMEOUT };
+        let why = match tokio::time::timeout(preface_timeout, preface).await {
             Ok(Ok(Ok(()))) => return Ok(channel),
             Ok(Ok(Err(error))) => error.to_string(),
             Ok(Err(_)) => "the connection was closed".into(),
@@ -240,6 +237,21 @@ impl Reach {
             Err(_) => "the server did not respond".into(),
         };
         Err(format!("error reading server preface: {why}"))
+    }
+
+    /// Applies the dial timeout and the keepalive settings to `target`.
+    fn configure(&self, target: Endpoint) -> Endpoint {
+        // Use the largest connection window, so that one stream's unread data can't block the others.
+        let target = target.connect_timeout(self.dial_timeout).initial_connection_window_size(WINDOW_MAX);
+        if self.keepalive_time.is_zero() {
+            return target;
+        }
+        let timeout =
+            if self.keepalive_timeout.is_zero() { KEEPALIVE_TIMEOUT_DEFAULT } else { self.keepalive_timeout };
+        target
+            .http2_keep_alive_interval(self.keepalive_time.max(KEEPALIVE_MIN))
+            .keep_alive_timeout(timeout)
+            .keep_alive_while_idle(self.keepalive_idle)
     }
 }
 
@@ -273,14 +285,15 @@ pub fn is_transport(status: &Status) -> bool {
 /// This relies on h2 reporting a GOAWAY only to streams above the frame's last stream id, and on hyper cancelling only
 /// requests that are still queued.
 pub fn is_unsent(status: &Status) -> bool {
-    let is_retired = |error: &h2::Error| {
-        error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
-    };
     std::iter::successors(status.source(), |&error| error.source()).any(|error| {
         error.downcast_ref::<io::Error>().is_some_and(|e| e.kind() == io::ErrorKind::ConnectionRefused)
-            || error.downcast_ref().is_some_and(is_retired)
+            || error.downcast_ref().is_some_and(is_graceful_goaway)
             || error.downcast_ref().is_some_and(hyper::Error::is_canceled)
     })
+}
+
+fn is_graceful_goaway(error: &h2::Error) -> bool {
+    error.is_go_away() && error.is_remote() && error.reason() == Some(h2::Reason::NO_ERROR)
 }
 
 #[cfg(test)]

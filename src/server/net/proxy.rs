@@ -68,7 +68,8 @@ impl Proxy {
     /// Returns the proxy for gRPC connections to `address`, or `None` for a direct connection. As in grpc-go,
     /// `HTTPS_PROXY` applies with or without TLS, and the proxy itself is always reached by plain HTTP.
     pub(crate) fn for_grpc(scheme: Scheme, address: &str) -> io::Result<Option<Self>> {
-        let proxy = Self::for_http(if scheme.is_unix() { scheme } else { Scheme::Https }, address)?;
+        let scheme = if scheme.is_unix() { scheme } else { Scheme::Https };
+        let proxy = Self::for_http(scheme, address)?;
         Ok(proxy.map(|proxy| Self { protocol: Protocol::Http, default_port: 443, ..proxy }))
     }
 
@@ -81,10 +82,15 @@ impl Proxy {
     pub(crate) fn parse(text: &str) -> Result<Self, Malformed> {
         let url = match url::parse(text) {
             Ok(url) if !url.scheme.is_empty() && !url.host.is_empty() => url,
-            as_given => url::parse(&format!("http://{text}"))
-                .map_err(|_| if as_given.is_ok() { Malformed::Host } else { Malformed::Syntax })?,
+            as_given => match url::parse(&format!("http://{text}")) {
+                Ok(url) => url,
+                Err(_) if as_given.is_ok() => return Err(Malformed::Host),
+                Err(_) => return Err(Malformed::Syntax),
+            },
         };
-        if url.path.starts_with("//") || url.text.matches('@').count() > usize::from(url.user.is_some()) {
+        // An `@` that does not end the user's part means that part of the password may be parsed as the host.
+        let has_stray_at = url.text.matches('@').count() > usize::from(url.user.is_some());
+        if url.path.starts_with("//") || has_stray_at {
             return Err(Malformed::Host);
         }
         let (protocol, default_port) = match url.scheme.as_str() {
@@ -128,24 +134,15 @@ impl Variables {
     }
 
     fn read(variable: impl Fn(&str) -> Option<String>) -> Self {
-        let set = |name: &str| variable(name).filter(|value| !value.is_empty());
-        let in_any_case = |name: &str| set(name).or_else(|| set(&name.to_lowercase()));
-        let proxy = |name: &str| match Proxy::parse(&in_any_case(name)?) {
-            Ok(proxy) => Some(Ok(proxy)),
-            Err(Malformed::Host) => Some(Err(Malformed::describe(name))),
-            Err(Malformed::Syntax) => {
-                tracing::warn!("{}; ignoring it", Malformed::describe(name));
-                None
-            }
-        };
-        let mut http = proxy("HTTP_PROXY");
+        let mut http = proxy_from_variable(&variable, "HTTP_PROXY");
         // Under CGI, the web server sets this variable from the request's `Proxy` header.
-        if http.is_some() && set("REQUEST_METHOD").is_some() {
+        if http.is_some() && variable("REQUEST_METHOD").is_some_and(|method| !method.is_empty()) {
             http = Some(Err("refusing to use HTTP_PROXY value in CGI environment".into()));
         }
-        let exempt = in_any_case("NO_PROXY").unwrap_or_default().to_lowercase();
-        let exempt = exempt.split(',').filter_map(|entry| Exemption::parse(entry.trim())).collect();
-        Self { http, https: proxy("HTTPS_PROXY"), exempt }
+        let no_proxy = variable_in_any_case(&variable, "NO_PROXY").unwrap_or_default().to_lowercase();
+        let exempt = no_proxy.split(',').filter_map(|entry| Exemption::parse(entry.trim())).collect();
+        let https = proxy_from_variable(&variable, "HTTPS_PROXY");
+        Self { http, https, exempt }
     }
 
     fn choose(&self, scheme: Scheme, address: &str) -> Result<Option<Proxy>, String> {
@@ -162,6 +159,32 @@ impl Variables {
             return Ok(None);
         }
         proxy.clone().transpose()
+    }
+}
+
+/// Returns the value of the variable `name`, or else that of its lower-case form. An empty value counts as unset.
+fn variable_in_any_case(variable: &impl Fn(&str) -> Option<String>, name: &str) -> Option<String> {
+    if let Some(value) = variable(name)
+        && !value.is_empty()
+    {
+        return Some(value);
+    }
+    variable(&name.to_lowercase()).filter(|value| !value.is_empty())
+}
+
+/// Parses the proxy in the variable `name`. Returns `None` if the variable is unset, or is ignored as in Go.
+fn proxy_from_variable(
+    variable: &impl Fn(&str) -> Option<String>,
+    name: &str,
+) -> Option<Result<Proxy, String>> {
+    let value = variable_in_any_case(variable, name)?;
+    match Proxy::parse(&value) {
+        Ok(proxy) => Some(Ok(proxy)),
+        Err(Malformed::Host) => Some(Err(Malformed::describe(name))),
+        Err(Malformed::Syntax) => {
+            tracing::warn!("{}; ignoring it", Malformed::describe(name));
+            None
+        }
     }
 }
 
@@ -194,8 +217,10 @@ impl Exemption {
             Hosts::Network(ip.into())
         } else if let Some(domain) = host.strip_prefix("*.").or_else(|| host.strip_prefix('.')) {
             Hosts::Below(domain.into())
+        } else if host.is_empty() {
+            return None;
         } else {
-            Hosts::Domain(Some(host).filter(|host| !host.is_empty())?.into())
+            Hosts::Domain(host.into())
         };
         Some(Self { hosts, port: port.into() })
     }
@@ -203,16 +228,19 @@ impl Exemption {
     /// Returns whether this `NO_PROXY` entry matches `host` and `port`. `ip` is set if `host` is an IP address; host
     /// names are never resolved.
     fn covers(&self, host: &str, ip: Option<IpAddr>, port: &str) -> bool {
-        let is_below = |domain: &str| host.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'));
         let has_host = match (&self.hosts, ip) {
             (Hosts::All, _) => true,
             (Hosts::Network(network), Some(ip)) => network.contains(&ip),
-            (Hosts::Domain(domain), None) => host == domain || is_below(domain),
-            (Hosts::Below(domain), None) => is_below(domain),
+            (Hosts::Domain(domain), None) => host == domain || is_subdomain(host, domain),
+            (Hosts::Below(domain), None) => is_subdomain(host, domain),
             _ => false,
         };
         has_host && (self.port.is_empty() || self.port == port)
     }
+}
+
+fn is_subdomain(host: &str, domain: &str) -> bool {
+    host.strip_suffix(domain).is_some_and(|rest| rest.ends_with('.'))
 }
 
 #[cfg(test)]

@@ -45,11 +45,14 @@ impl LogWindow {
             self.second = second;
             self.lines = BTreeSet::new();
         }
-        if self.lines.len() >= Self::LINES_MAX || !self.lines.insert((source, error.to_owned())) {
-            self.suppressed += 1;
-            return None;
+        if self.lines.len() < Self::LINES_MAX {
+            let is_new = self.lines.insert((source, error.to_owned()));
+            if is_new {
+                return Some(std::mem::take(&mut self.suppressed));
+            }
         }
-        Some(std::mem::take(&mut self.suppressed))
+        self.suppressed += 1;
+        None
     }
 }
 

@@ -13,14 +13,27 @@ use std::{
 use super::certificates::FileError;
 use crate::sync::{Mutex, lock};
 
-/// Identifies the version of a file by its inode number, size and ctime (seconds and nanoseconds), or is `None` if the
-/// file can't be found. Unlike the mtime, the ctime can't be preserved by a copy.
-type Stamp = Option<(u64, u64, i64, i64)>;
+/// Identifies the version of a file. Unlike the mtime, the ctime can't be preserved by a copy.
+#[derive(Debug, PartialEq, Eq)]
+struct Stamp {
+    inode: u64,
+    size: u64,
+    ctime_seconds: i64,
+    ctime_nanos: i64,
+}
+
+/// A value, and the versions of the files that it was loaded from.
+#[derive(Debug)]
+struct Stamped<T> {
+    /// The stamp of each file, or `None` if the file could not be found.
+    stamps: Vec<Option<Stamp>>,
+    value: T,
+}
 
 /// A value loaded from TLS files, with the versions of those files, so that it can be reloaded when they change.
 #[derive(Debug)]
 pub(super) struct Reloaded<T> {
-    loaded: Mutex<Option<(Vec<Stamp>, T)>>,
+    loaded: Mutex<Option<Stamped<T>>>,
     /// The lock that a thread holds while it reads the files. It stores the error of the last load, if that failed.
     reading: Mutex<Option<FileError>>,
     /// How often a value has been loaded.
@@ -33,19 +46,26 @@ impl<T> Default for Reloaded<T> {
     }
 }
 
-fn stamp(path: &str) -> Stamp {
-    let found = std::fs::metadata(path).ok()?;
-    Some((found.ino(), found.len(), found.ctime(), found.ctime_nsec()))
+fn stamp(path: &str) -> Option<Stamp> {
+    let metadata = std::fs::metadata(path).ok()?;
+    Some(Stamp {
+        inode: metadata.ino(),
+        size: metadata.len(),
+        ctime_seconds: metadata.ctime(),
+        ctime_nanos: metadata.ctime_nsec(),
+    })
 }
 
 impl<T: Clone> Reloaded<T> {
     /// Returns the most recently loaded value, or an error that says why none has been loaded yet.
     pub fn get(&self) -> io::Result<T> {
-        let value = lock(&self.loaded).as_ref().map(|(_, value)| value.clone());
-        value.ok_or_else(|| match self.reading.try_lock().as_deref() {
-            Ok(Some(error)) => io::Error::other(error.to_string()),
-            Ok(None) | Err(_) => io::Error::other("TLS files are still being loaded"),
-        })
+        if let Some(loaded) = lock(&self.loaded).as_ref() {
+            return Ok(loaded.value.clone());
+        }
+        match self.reading.try_lock().as_deref() {
+            Ok(Some(error)) => Err(io::Error::other(error.to_string())),
+            Ok(None) | Err(_) => Err(io::Error::other("TLS files are still being loaded")),
+        }
     }
 
     /// Returns why the files could not be loaded at the last attempt, unless another attempt is running.
@@ -70,24 +90,31 @@ impl<T: Clone> Reloaded<T> {
         let has_value = lock(&self.loaded).is_some();
         let reading = if has_value { self.reading.try_lock().ok() } else { Some(lock(&self.reading)) };
         let Some(mut last_error) = reading else { return Ok(()) };
+
         // Take the stamps before reading the files, so that a change during the read is noticed next time.
-        let stamps: Vec<Stamp> = paths.iter().copied().map(stamp).collect();
-        if lock(&self.loaded).as_ref().is_some_and(|(known, _)| *known == stamps) {
+        let stamps: Vec<Option<Stamp>> = paths.iter().copied().map(stamp).collect();
+        let is_unchanged = lock(&self.loaded).as_ref().is_some_and(|loaded| loaded.stamps == stamps);
+        if is_unchanged {
             // A link may have been switched back to the files that are loaded.
             *last_error = None;
             return Ok(());
         }
-        let outcome = read().map(|value| {
-            *lock(&self.loaded) = Some((stamps, value));
-            self.loads.fetch_add(1, SeqCst);
-        });
-        if let Err(error) = &outcome
-            && has_value
-            && last_error.as_ref() != Some(error)
-        {
-            tracing::error!(%error, "failed to load TLS files; keeping the previous ones");
+
+        match read() {
+            Ok(value) => {
+                *lock(&self.loaded) = Some(Stamped { stamps, value });
+                self.loads.fetch_add(1, SeqCst);
+                *last_error = None;
+                Ok(())
+            }
+            Err(error) => {
+                // Each handshake tries again, so the same error is logged only once.
+                if has_value && last_error.as_ref() != Some(&error) {
+                    tracing::error!(%error, "failed to load TLS files; keeping the previous ones");
+                }
+                *last_error = Some(error.clone());
+                Err(error)
+            }
         }
-        *last_error = outcome.clone().err();
-        outcome
     }
 }

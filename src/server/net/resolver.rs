@@ -118,12 +118,16 @@ async fn query_system(host: String) -> Result<Vec<SocketAddr>, LookupError> {
 
 fn system_lookup(host: &str) -> Result<Vec<SocketAddr>, LookupError> {
     // The C library does not find a name with a final dot in the hosts file.
-    if let Some(name) = Name::from_ascii(host).ok().filter(Name::is_fqdn) {
+    if let Ok(name) = Name::from_ascii(host)
+        && name.is_fqdn()
+    {
         let listed = [RecordType::A, RecordType::AAAA].map(|kind| in_hosts_file(name.clone(), kind)).concat();
         if !listed.is_empty() {
-            return Ok(listed.iter().filter_map(|record| Some((record.data.ip_addr()?, 0).into())).collect());
+            let addresses = listed.iter().filter_map(|record| record.data.ip_addr());
+            return Ok(addresses.map(|address| SocketAddr::new(address, 0)).collect());
         }
     }
+
     // Without a socket type, each address would be listed once for each type.
     let hints = AddrInfoHints { socktype: SockType::Stream.into(), ..AddrInfoHints::default() };
     let mut found: Vec<SocketAddr> = match getaddrinfo(Some(host), None, Some(hints)) {
@@ -139,7 +143,9 @@ fn system_lookup(host: &str) -> Result<Vec<SocketAddr>, LookupError> {
             return Err(LookupError::Failed(why.into()));
         }
     };
-    found.iter_mut().for_each(|address| address.set_ip(address.ip().to_canonical()));
+    for address in &mut found {
+        address.set_ip(address.ip().to_canonical());
+    }
     Ok(found)
 }
 
@@ -169,20 +175,25 @@ async fn query_pointers(name: String) -> Result<Vec<String>, LookupError> {
 }
 
 fn pointers(records: Vec<Record>) -> Vec<String> {
-    let name = |record: Record| match record.data {
-        RData::PTR(name) => Some(host_name(&name.0)),
-        _ => None,
-    };
-    records.into_iter().filter_map(name).collect()
+    let mut names = Vec::new();
+    for record in records {
+        if let RData::PTR(pointer) = record.data {
+            names.push(host_name(&pointer.0));
+        }
+    }
+    names
 }
 
 /// Looks up the SRV records of `name` in DNS. Fails if there are none.
 pub(crate) async fn services(name: &str) -> Result<Vec<SRV>, String> {
-    let service = |record: Record| match record.data {
-        RData::SRV(service) => Some(service),
-        _ => None,
-    };
-    Ok(Dns::of_system()?.lookup(name, RecordType::SRV).await?.into_iter().filter_map(service).collect())
+    let records = Dns::of_system()?.lookup(name, RecordType::SRV).await?;
+    let mut services = Vec::new();
+    for record in records {
+        if let RData::SRV(service) = record.data {
+            services.push(service);
+        }
+    }
+    Ok(services)
 }
 
 /// Returns a DNS name as a string without its trailing dot.
@@ -206,8 +217,12 @@ impl Dns {
         let file = std::fs::read("/etc/resolv.conf").unwrap_or_default();
         let mut dns = Self::parse(&String::from_utf8_lossy(&file))?;
         if let Ok(server) = std::env::var(SERVER) {
-            let wrong = |_| format!("invalid {SERVER}={server:?}: expected the ADDRESS:PORT of a DNS server");
-            dns.servers = VecDeque::from([server.parse::<SocketAddr>().map_err(wrong)?]);
+            let Ok(address) = server.parse::<SocketAddr>() else {
+                return Err(format!(
+                    "invalid {SERVER}={server:?}: expected the ADDRESS:PORT of a DNS server"
+                ));
+            };
+            dns.servers = VecDeque::from([address]);
         }
         Ok(dns)
     }
@@ -237,9 +252,13 @@ impl Dns {
         }
         let mut names: Vec<Name> =
             self.search.iter().filter_map(|domain| name.clone().append_domain(domain).ok()).collect();
-        let at = if usize::from(name.num_labels()) > self.options.ndots { 0 } else { names.len() };
+        let has_enough_dots = usize::from(name.num_labels()) > self.options.ndots;
         name.set_fqdn(true);
-        names.insert(at, name);
+        if has_enough_dots {
+            names.insert(0, name);
+        } else {
+            names.push(name);
+        }
         names
     }
 
@@ -251,8 +270,8 @@ impl Dns {
         for candidate in self.candidates(parsed) {
             for _ in 0..self.options.attempts * self.servers.len() {
                 let server = self.servers[0];
-                let answer = self.query_server(server, Query::query(candidate.clone(), kind)).await;
-                let why = match &answer {
+                let response = self.query_server(server, Query::query(candidate.clone(), kind)).await;
+                let why = match &response {
                     Ok(records) if !records.is_empty() => return Ok(records.clone()),
                     Ok(_) => NO_SUCH_HOST.into(),
                     Err(NetError::Timeout) => "i/o timeout".into(),
@@ -260,7 +279,7 @@ impl Dns {
                     Err(error) => error.to_string(),
                 };
                 failure = format!("lookup {name} on {server}: {why}");
-                if answer.is_ok() {
+                if response.is_ok() {
                     break;
                 }
                 // Try the next server. The next candidate then starts with the one that responded.
@@ -274,7 +293,9 @@ impl Dns {
     /// the name does not exist.
     async fn query_server(&self, server: SocketAddr, query: Query) -> Result<Vec<Record>, NetError> {
         let mut config = NameServerConfig::udp_and_tcp(server.ip());
-        config.connections.iter_mut().for_each(|connection| connection.port = server.port());
+        for connection in &mut config.connections {
+            connection.port = server.port();
+        }
         let context = Arc::new(PoolContext::new(self.options.clone(), TlsConfig::new()?));
         let pool = NameServerPool::from_config([config], context, TokioRuntimeProvider::new());
         let kind = query.query_type();

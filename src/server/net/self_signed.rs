@@ -37,7 +37,7 @@ const FILES: [&str; 2] = ["cert.pem", "key.pem"];
 /// files, it is moved to `replaced-N` in `folder`, and a new one is created. No file is ever overwritten.
 pub fn self_signed(folder: &Path, hosts: Vec<String>, years: u64) -> Result<TlsFiles, FileError> {
     let [cert, key] = FILES.map(|name| folder.join(name).display().to_string());
-    let failed = |error: io::Error| FileError::content(&folder.display().to_string(), error);
+    let folder_error = |error: io::Error| FileError::content(&folder.display().to_string(), error);
     let unusable = match certificates::identity(&cert, &key, &aws_lc_rs::default_provider()) {
         Ok((leaf, _)) if leaf.not_after >= certificates::unix_seconds(UnixTime::now()) => None,
         Ok(_) => Some("the certificate has expired".to_owned()),
@@ -49,13 +49,13 @@ pub fn self_signed(folder: &Path, hosts: Vec<String>, years: u64) -> Result<TlsF
     };
     if let Some(reason) = unusable {
         // This may also create the data directory. etcd uses the same mode for all these directories.
-        OsDisk.create_dir_all(folder).map_err(failed)?;
-        if let Some(kept) = move_aside(folder).map_err(failed)? {
-            let to = kept.display().to_string();
+        OsDisk.create_dir_all(folder).map_err(folder_error)?;
+        if let Some(destination) = move_aside(folder).map_err(folder_error)? {
+            let to = destination.display().to_string();
             tracing::warn!(reason, to, "moved aside an unusable self-signed certificate");
         }
         make(&cert, &key, hosts, years)?;
-        fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(failed)?;
+        fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(folder_error)?;
     }
     Ok(TlsFiles { cert, key, auto: true, trust_any: true, ..TlsFiles::default() })
 }
@@ -67,45 +67,49 @@ fn move_aside(folder: &Path) -> io::Result<Option<PathBuf>> {
     if found.is_empty() {
         return Ok(None);
     }
+
     let mut number = 1_u64;
-    let kept = loop {
-        let kept = folder.join(format!("replaced-{number}"));
-        match fs::DirBuilder::new().mode(0o700).create(&kept) {
+    let destination = loop {
+        let candidate = folder.join(format!("replaced-{number}"));
+        match fs::DirBuilder::new().mode(0o700).create(&candidate) {
+            Ok(()) => break candidate,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => number += 1,
-            created => break created.map(|()| kept)?,
+            Err(error) => return Err(error),
         }
     };
     for name in found {
-        fs::rename(folder.join(name), kept.join(name))?;
+        fs::rename(folder.join(name), destination.join(name))?;
     }
-    fs::File::open(&kept)?.sync_all()?;
-    Ok(Some(kept))
+    fs::File::open(&destination)?.sync_all()?;
+    Ok(Some(destination))
 }
 
 fn make(cert: &str, key: &str, hosts: Vec<String>, years: u64) -> Result<(), FileError> {
-    let wrong =
+    let generation_error =
         |error: rcgen::Error| FileError::content(cert, format!("failed to generate a certificate: {error}"));
     let hosts: Vec<String> = hosts.iter().map(|host| host.trim_matches(['[', ']']).to_owned()).collect();
-    let mut params = CertificateParams::new(hosts).map_err(wrong)?;
+    let mut params = CertificateParams::new(hosts).map_err(generation_error)?;
     params.distinguished_name = DistinguishedName::new();
     params.distinguished_name.push(DnType::OrganizationName, "etcd");
     let now = std::time::SystemTime::now();
+    let valid_years = years.min(1_000) as u32;
     params.not_before = now.into();
-    params.not_after = (now + YEAR * u32::try_from(years).unwrap_or(u32::MAX).min(1_000)).into();
+    params.not_after = (now + YEAR * valid_years).into();
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages =
         vec![KeyUsagePurpose::KeyEncipherment, KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::CrlSign];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];
-    let pair = KeyPair::generate().map_err(wrong)?;
-    let made = params.self_signed(&pair).map_err(wrong)?;
-    write(key, &pair.serialize_pem(), 0o600)?;
-    write(cert, &made.pem(), 0o644)?;
+
+    let pair = KeyPair::generate().map_err(generation_error)?;
+    let certificate = params.self_signed(&pair).map_err(generation_error)?;
+    write(key, &pair.serialize_pem(), 0o600).map_err(|error| FileError::content(key, error))?;
+    write(cert, &certificate.pem(), 0o644).map_err(|error| FileError::content(cert, error))?;
     tracing::warn!(file = cert, years, "generated a self-signed certificate");
     Ok(())
 }
 
-fn write(path: &str, text: &str, mode: u32) -> Result<(), FileError> {
-    let file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-    let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
-    written.map_err(|error| FileError::content(path, error))
+fn write(path: &str, text: &str, mode: u32) -> io::Result<()> {
+    let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
 }

@@ -204,8 +204,8 @@ async fn send_pending(
 /// If `messages` begins with a ClientHello, exchanges the extension types [`SERVER_NAME`] and [`HIDDEN_NAME`] in it.
 /// Nothing else changes, so a second call restores any input.
 pub(super) fn swap_name_extension(messages: &mut [u8]) {
-    for at in extension_offsets(messages).unwrap_or_default() {
-        let extension_type = &mut messages[at..at + 2];
+    for offset in extension_offsets(messages).unwrap_or_default() {
+        let extension_type = &mut messages[offset..offset + 2];
         if extension_type == SERVER_NAME {
             extension_type.copy_from_slice(&HIDDEN_NAME);
         } else if extension_type == HIDDEN_NAME {
@@ -228,20 +228,21 @@ fn extension_offsets(messages: &[u8]) -> Option<Vec<usize>> {
     let extensions = end_of_vector(hello, compression_methods, 1)?;
 
     let mut offsets = Vec::new();
-    let mut at = extensions + 2;
-    while at < hello.len() {
-        offsets.push(at);
-        at = end_of_vector(hello, at + 2, 2)?;
+    // The list begins with two bytes of length, and each extension with two bytes of type.
+    let mut offset = extensions + 2;
+    while offset < hello.len() {
+        offsets.push(offset);
+        offset = end_of_vector(hello, offset + 2, 2)?;
     }
     Some(offsets)
 }
 
-/// Returns the offset after the vector whose length field of `length_bytes` is at `at`. Returns `None` if `bytes` ends
-/// before that.
-fn end_of_vector(bytes: &[u8], at: usize, length_bytes: usize) -> Option<usize> {
-    let field = bytes.get(at..at + length_bytes)?;
+/// Returns the offset after the vector whose length field of `length_bytes` is at `start`. Returns `None` if `bytes`
+/// ends before that.
+fn end_of_vector(bytes: &[u8], start: usize, length_bytes: usize) -> Option<usize> {
+    let field = bytes.get(start..start + length_bytes)?;
     let length = field.iter().fold(0, |length, byte| (length << 8) | usize::from(*byte));
-    let end = at + length_bytes + length;
+    let end = start + length_bytes + length;
     if end <= bytes.len() { Some(end) } else { None }
 }
 

@@ -14,12 +14,13 @@ use crate::go::quote_list;
 /// How many names of one certificate are looked up at the same time.
 const LOOKUPS_MAX: usize = 16;
 
-/// Checks that the certificate `shown` is valid for `source`, the IP address of the peer that presented it. The
+/// Checks that `certificate` is valid for `source`, the IP address of the peer that presented it. The
 /// certificate must list that address, a name that the address resolves back to, or a name that resolves to the
 /// address. A certificate without any addresses or names is always accepted.
-pub(super) async fn check(shown: &CertificateDer<'_>, source: IpAddr) -> Result<(), String> {
-    let (addresses, names) = hosts(shown);
-    if addresses.contains(&source) || addresses.is_empty() && names.is_empty() {
+pub(super) async fn check(certificate: &CertificateDer<'_>, source: IpAddr) -> Result<(), String> {
+    let (addresses, names) = hosts(certificate);
+    let names_no_host = addresses.is_empty() && names.is_empty();
+    if addresses.contains(&source) || names_no_host {
         return Ok(());
     }
     if names.is_empty() {
@@ -31,10 +32,12 @@ pub(super) async fn check(shown: &CertificateDer<'_>, source: IpAddr) -> Result<
     }
     // Both at once, because many name servers are slow to answer reverse lookups, or never do.
     let found = select_ok([forward(&names, source).boxed(), reverse(&names, source).boxed()]).await;
-    found.map(drop).map_err(|failure| {
-        let failure = failure.map(|why| format!(" ({why})")).unwrap_or_default();
-        format!("tls: \"{source}\" does not match any of DNSNames {}{failure}", quote_list(&names))
-    })
+    let failure = match found {
+        Ok(_) => return Ok(()),
+        Err(Some(why)) => format!(" ({why})"),
+        Err(None) => String::new(),
+    };
+    Err(format!("tls: \"{source}\" does not match any of DNSNames {}{failure}", quote_list(&names)))
 }
 
 /// Succeeds if one of a certificate's DNS `names` resolves to `source`. The error holds the message of the last failed
@@ -67,11 +70,15 @@ async fn reverse(names: &[String], source: IpAddr) -> Result<(), Option<String>>
 /// Returns whether any of a certificate's DNS `names` matches any of `hosts`. A leading `*` stands for any number of
 /// labels here, unlike in the verification of a server's name.
 fn covers_any(names: &[String], hosts: &[String]) -> bool {
-    let covers = |name: &str, host: &str| match name.strip_prefix('*') {
+    names.iter().any(|name| hosts.iter().any(|host| covers(&name.to_lowercase(), &host.to_lowercase())))
+}
+
+/// Returns whether the DNS `name` matches `host`. Both must be in lower case.
+fn covers(name: &str, host: &str) -> bool {
+    match name.strip_prefix('*') {
         Some(suffix) if suffix.starts_with('.') => host.ends_with(suffix),
         _ => name == host,
-    };
-    names.iter().any(|name| hosts.iter().any(|host| covers(&name.to_lowercase(), &host.to_lowercase())))
+    }
 }
 
 #[cfg(test)]

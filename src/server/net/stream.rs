@@ -54,8 +54,10 @@ fn listen(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
 /// Listens on `host:port` as Go does. A host name is bound at its IPv4 address if it has one, and both `0.0.0.0` and
 /// `[::]` mean all IPv4 and IPv6 addresses.
 pub(crate) async fn listen_at(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
-    let address =
-        address.strip_prefix("localhost:").map_or(address.into(), |port| format!("127.0.0.1:{port}"));
+    let address = match address.strip_prefix("localhost:") {
+        Some(port) => format!("127.0.0.1:{port}"),
+        None => address.to_owned(),
+    };
     let found = resolver::addresses(&address).await.map_err(io::Error::other)?;
     let address = found.into_iter().min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
     if !address.ip().is_unspecified() {
@@ -117,13 +119,14 @@ impl Socket {
         }
         let found = resolver::addresses_to_dial(address).await.map_err(DialError::address)?;
         let port = found.first().map_or(0, SocketAddr::port);
-        let to = Uri::try_from(format!("http://resolved:{port}"));
+        // The connector's resolver ignores the host of this URI, and returns the addresses that were found.
+        let uri = Uri::try_from(format!("http://resolved:{port}")).map_err(io::Error::other)?;
         // The connector races IPv4 and IPv6, since a name may have both kinds and one may be unreachable.
         let resolver = service_fn(move |_: Name| ready(io::Result::Ok(found.clone().into_iter())));
         let mut connector = HttpConnector::new_with_resolver(resolver);
         connector.set_local_address(from.map(|address| address.to_canonical()));
-        let connected = connector.call(to.map_err(io::Error::other)?).await;
-        connected.map(|stream| Self::of_tcp(stream.into_inner())).map_err(cause)
+        let stream = connector.call(uri).await.map_err(cause)?;
+        Ok(Self::of_tcp(stream.into_inner()))
     }
 
     /// Wraps a TCP connection and sets its options: `TCP_NODELAY`, so that small writes are sent at once, and

@@ -26,9 +26,9 @@ use super::{
 pub(crate) struct TimedIo {
     io: TokioIo<Repaired<Stream>>,
     /// The write buffer. The bytes before offset `written` have already been passed to the socket.
-    held: Vec<u8>,
+    buffer: Vec<u8>,
     written: usize,
-    held_max: usize,
+    buffer_bytes_max: usize,
     timeout: Option<Duration>,
     deadline: Option<Pin<Box<Sleep>>>,
     waiting: bool,
@@ -38,7 +38,7 @@ pub(crate) struct TimedIo {
 
 /// The default size of a connection's write buffer, in bytes. A write that would overflow it goes to the socket at
 /// once, without waiting for a flush.
-const HELD_BYTES_MAX: usize = 16 * 1024;
+const BUFFER_BYTES_MAX: usize = 16 * 1024;
 const CORKED_BYTES_MAX: usize = 128 * 1024;
 
 impl TimedIo {
@@ -46,9 +46,9 @@ impl TimedIo {
         let io = TokioIo::new(Repaired::new(stream));
         Self {
             io,
-            held: Vec::new(),
+            buffer: Vec::new(),
             written: 0,
-            held_max: HELD_BYTES_MAX,
+            buffer_bytes_max: BUFFER_BYTES_MAX,
             timeout,
             deadline: None,
             waiting: false,
@@ -64,12 +64,12 @@ impl TimedIo {
 
     /// Enlarges the write buffer, for a caller that flushes only after it has written everything that is ready.
     pub(super) fn corked(self) -> Self {
-        Self { held_max: CORKED_BYTES_MAX, ..self }
+        Self { buffer_bytes_max: CORKED_BYTES_MAX, ..self }
     }
 
     /// Returns the contents of the write buffer, which wait for a flush.
-    pub(super) fn held(&self) -> &[u8] {
-        &self.held
+    pub(super) fn buffered(&self) -> &[u8] {
+        &self.buffer
     }
 
     /// Waits until the first bytes show whether the client speaks HTTP/2.
@@ -84,33 +84,37 @@ impl TimedIo {
 
     /// Writes the buffered bytes to the socket, followed by `more`. Returns how many bytes of `more` were written,
     /// which is 0 only if `more` is empty.
-    fn write_on(&mut self, context: &mut Context<'_>, more: &[u8]) -> Poll<io::Result<usize>> {
+    fn write_buffered(&mut self, context: &mut Context<'_>, more: &[u8]) -> Poll<io::Result<usize>> {
         loop {
-            let held = self.held.len() - self.written;
-            if held + more.len() == 0 {
+            let buffered = self.buffer.len() - self.written;
+            if buffered + more.len() == 0 {
                 return Poll::Ready(Ok(0));
             }
-            let slices = [io::IoSlice::new(&self.held[self.written..]), io::IoSlice::new(more)];
+            let slices = [io::IoSlice::new(&self.buffer[self.written..]), io::IoSlice::new(more)];
             let polled = Pin::new(&mut self.io).poll_write_vectored(context, &slices);
-            let taken = ready!(self.watch(context, polled))?;
-            if taken == 0 {
+            let accepted = ready!(self.apply_timeout(context, polled))?;
+            if accepted == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
-            if taken < held {
-                self.written += taken;
+            if accepted < buffered {
+                self.written += accepted;
                 continue;
             }
-            self.held.clear();
+            self.buffer.clear();
             self.written = 0;
-            if taken > held || more.is_empty() {
-                return Poll::Ready(Ok(taken - held));
+            if accepted > buffered || more.is_empty() {
+                return Poll::Ready(Ok(accepted - buffered));
             }
         }
     }
 
     /// Applies the write timeout to `polled`, the result of polling a write or flush. The timer starts at the first
     /// `Pending` and stops when the socket makes progress; on expiry this returns `TimedOut`.
-    fn watch<T>(&mut self, context: &mut Context<'_>, polled: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+    fn apply_timeout<T>(
+        &mut self,
+        context: &mut Context<'_>,
+        polled: Poll<io::Result<T>>,
+    ) -> Poll<io::Result<T>> {
         let Some(timeout) = self.timeout else { return polled };
         if polled.is_ready() {
             self.waiting = false;
@@ -144,40 +148,42 @@ impl Write for TimedIo {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let held = self.held.len();
-        let held_max = self.held_max;
-        if held + bytes.len() > held_max {
-            return self.write_on(context, bytes);
+        let buffered = self.buffer.len();
+        let buffer_bytes_max = self.buffer_bytes_max;
+        if buffered + bytes.len() > buffer_bytes_max {
+            return self.write_buffered(context, bytes);
         }
-        if held + bytes.len() > HELD_BYTES_MAX {
-            self.held.reserve_exact(held_max - held);
+        if buffered + bytes.len() > BUFFER_BYTES_MAX {
+            self.buffer.reserve_exact(buffer_bytes_max - buffered);
         }
-        self.held.extend_from_slice(bytes);
+        self.buffer.extend_from_slice(bytes);
         Poll::Ready(Ok(bytes.len()))
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.write_on(context, &[]))?;
+        ready!(self.write_buffered(context, &[]))?;
         // Free a large buffer, because there may be many idle connections.
-        if self.held.capacity() > HELD_BYTES_MAX {
-            self.held = Vec::new();
+        if self.buffer.capacity() > BUFFER_BYTES_MAX {
+            self.buffer = Vec::new();
         }
         if self.io.inner().too_many_pings() {
-            if !std::mem::replace(&mut self.goaway_sent, true) {
-                self.held.extend_from_slice(TOO_MANY_PINGS_GOAWAY);
+            // A flush that is pending is polled again, and must not queue a second GOAWAY.
+            if !self.goaway_sent {
+                self.goaway_sent = true;
+                self.buffer.extend_from_slice(TOO_MANY_PINGS_GOAWAY);
             }
-            ready!(self.write_on(context, &[]))?;
+            ready!(self.write_buffered(context, &[]))?;
             let polled = Pin::new(&mut self.io).poll_flush(context);
-            ready!(self.watch(context, polled))?;
+            ready!(self.apply_timeout(context, polled))?;
             return Poll::Ready(Err(io::ErrorKind::ConnectionAborted.into()));
         }
         // TLS accepts bytes before they are sent, and sends the last of them here.
         let polled = Pin::new(&mut self.io).poll_flush(context);
-        self.watch(context, polled)
+        self.apply_timeout(context, polled)
     }
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        ready!(self.write_on(context, &[]))?;
+        ready!(self.write_buffered(context, &[]))?;
         Pin::new(&mut self.io).poll_shutdown(context)
     }
 }

@@ -71,8 +71,8 @@ pub struct Tls {
     rules: TlsRules,
     /// The local IP address that outgoing connections are bound to. With `None` the system chooses it.
     from: Option<IpAddr>,
-    own: Reloaded<Arc<CertifiedKey>>,
-    shown: Reloaded<Arc<CertifiedKey>>,
+    server_cert: Reloaded<Arc<CertifiedKey>>,
+    client_cert: Reloaded<Arc<CertifiedKey>>,
     roots: Reloaded<Arc<Roots>>,
     revoked: Reloaded<Arc<BTreeSet<Vec<u8>>>>,
     pub(super) clients: Arc<ClientCertificates>,
@@ -82,10 +82,9 @@ pub struct Tls {
 #[derive(Debug, Default)]
 pub(super) struct Loaded {
     /// The certificate and key that a listener presents to its clients.
-    pub own: Option<Arc<CertifiedKey>>,
-    /// The client certificate and key to present on outgoing connections. With `None`, the server certificate `own` is
-    /// used.
-    pub shown: Option<Arc<CertifiedKey>>,
+    pub server_cert: Option<Arc<CertifiedKey>>,
+    /// The client certificate and key to present on outgoing connections. With `None`, `server_cert` is used.
+    pub client_cert: Option<Arc<CertifiedKey>>,
     /// The trusted CAs from the CA file. `None` means that the system's CAs are trusted.
     pub roots: Option<Arc<Roots>>,
     /// The serial numbers of the certificates in the revocation list.
@@ -120,7 +119,9 @@ impl Tls {
     /// Loads and validates the TLS files immediately, for callers that must fail early if they are unusable. It writes
     /// no files.
     pub fn load(&self) -> Result<(), FileError> {
-        self.parts().try_for_each(|part| self.refresh(part))?;
+        for part in self.parts() {
+            self.refresh(part)?;
+        }
         if self.files.cert.is_empty() {
             return Ok(());
         }
@@ -137,25 +138,29 @@ impl Tls {
             (Part::Roots, trusted_ca),
             (Part::Revoked, crl),
         ];
-        all.map(|(part, path)| (!path.is_empty()).then_some(part)).into_iter().flatten()
+        // The iterator must not borrow the paths.
+        let configured = all.map(|(part, path)| if path.is_empty() { None } else { Some(part) });
+        configured.into_iter().flatten()
     }
 
     /// Reloads one part of the TLS configuration if its files have changed.
     fn refresh(&self, part: Part) -> Result<(), FileError> {
         let TlsFiles { cert, key, client_cert, client_key, trusted_ca, crl, .. } = &self.files;
-        let identity = |certificate: &str, key: &str| {
-            let (leaf, found) = certificates::identity(certificate, key, &self.provider(Hello::Original))?;
-            certificates::log_loaded(certificate, &leaf);
-            Ok(found)
-        };
         match part {
-            Part::ServerCert => self.own.refresh(&[cert, key], || identity(cert, key)),
-            Part::ClientCert => {
-                self.shown.refresh(&[client_cert, client_key], || identity(client_cert, client_key))
-            }
+            Part::ServerCert => self.server_cert.refresh(&[cert, key], || self.load_identity(cert, key)),
+            Part::ClientCert => self
+                .client_cert
+                .refresh(&[client_cert, client_key], || self.load_identity(client_cert, client_key)),
             Part::Roots => self.roots.refresh(&[trusted_ca], || Roots::of_file(trusted_ca).map(Arc::new)),
             Part::Revoked => self.revoked.refresh(&[crl], || certificates::revoked(crl).map(Arc::new)),
         }
+    }
+
+    /// Loads a certificate chain and its private key from their files, and logs the certificate.
+    fn load_identity(&self, certificate: &str, key: &str) -> Result<Arc<CertifiedKey>, FileError> {
+        let (leaf, identity) = certificates::identity(certificate, key, &self.provider(Hello::Original))?;
+        certificates::log_loaded(certificate, &leaf);
+        Ok(identity)
     }
 
     /// Returns the last valid content of each configured TLS file. Fails if one of them has never been loaded
@@ -164,8 +169,8 @@ impl Tls {
         let mut loaded = Loaded::default();
         for part in self.parts() {
             match part {
-                Part::ServerCert => loaded.own = Some(self.own.get()?),
-                Part::ClientCert => loaded.shown = Some(self.shown.get()?),
+                Part::ServerCert => loaded.server_cert = Some(self.server_cert.get()?),
+                Part::ClientCert => loaded.client_cert = Some(self.client_cert.get()?),
                 Part::Roots => loaded.roots = Some(self.roots.get()?),
                 Part::Revoked => loaded.revoked = self.revoked.get()?,
             }
@@ -199,23 +204,28 @@ impl Tls {
     }
 
     fn server_config(&self, loaded: &Loaded, hello: Hello) -> io::Result<Arc<ServerConfig>> {
-        let own = loaded.own.clone().ok_or_else(|| io::Error::other("no server certificate configured"))?;
-        let guard = self.files.asks_for_certificates().then(|| CertVerifier {
-            roots: Some(loaded.roots.clone().unwrap_or_else(system_roots)),
-            revoked: Arc::clone(&loaded.revoked),
-            names: self.files.allowed_names.clone(),
-            hosts: self.files.allowed_hosts.clone(),
-            server: String::new(),
-            hello,
-            clients: Some(Arc::clone(&self.clients)),
-        });
-        let builder = ServerConfig::builder_with_provider(Arc::new(self.provider(hello)));
-        let builder = builder.with_protocol_versions(&self.versions()).map_err(io::Error::other)?;
-        let builder = match guard {
-            Some(guard) => builder.with_client_cert_verifier(Arc::new(guard)),
-            None => builder.with_no_client_auth(),
+        let Some(identity) = loaded.server_cert.clone() else {
+            return Err(io::Error::other("no server certificate configured"));
         };
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(own)));
+        let builder = ServerConfig::builder_with_provider(Arc::new(self.provider(hello)))
+            .with_protocol_versions(&self.versions())
+            .map_err(io::Error::other)?;
+        let builder = if self.files.asks_for_certificates() {
+            let verifier = CertVerifier {
+                roots: Some(loaded.roots.clone().unwrap_or_else(system_roots)),
+                revoked: Arc::clone(&loaded.revoked),
+                names: self.files.allowed_names.clone(),
+                hosts: self.files.allowed_hosts.clone(),
+                server: String::new(),
+                hello,
+                clients: Some(Arc::clone(&self.clients)),
+            };
+            builder.with_client_cert_verifier(Arc::new(verifier))
+        } else {
+            builder.with_no_client_auth()
+        };
+
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(identity)));
         config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         // Disable session resumption: a resuming client presents no certificate, and its certificate may have been
         // revoked since.
@@ -239,13 +249,14 @@ impl Tls {
     /// Returns a number that rises whenever one of the files is loaded anew. It is 0 without any files.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub(super) fn version(&self) -> u64 {
-        self.own.loads() + self.shown.loads() + self.roots.loads() + self.revoked.loads()
+        self.server_cert.loads() + self.client_cert.loads() + self.roots.loads() + self.revoked.loads()
     }
 
     /// Returns why files could not be loaded when they were last checked for changes.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub(crate) fn file_errors(&self) -> Vec<FileError> {
-        let errors = [self.own.error(), self.shown.error(), self.roots.error(), self.revoked.error()];
+        let errors =
+            [self.server_cert.error(), self.client_cert.error(), self.roots.error(), self.revoked.error()];
         errors.into_iter().flatten().collect()
     }
 
@@ -289,10 +300,10 @@ impl Tls {
         protocol: Option<&str>,
     ) -> io::Result<Stream> {
         let socket = Socket::connect(address, scheme.is_unix(), self.from).await?;
-        match scheme.is_tls() {
-            true => self.greet(socket, address, protocol).await,
-            false => Ok(Stream::Plain(socket)),
+        if !scheme.is_tls() {
+            return Ok(Stream::Plain(socket));
         }
+        self.greet(socket, address, protocol).await
     }
 
     /// Performs the client side of the TLS handshake on `socket`, and verifies the server's certificate for the host in
@@ -334,7 +345,7 @@ impl Tls {
             Some(roots) => Some(Arc::clone(roots)),
             None => Some(tokio::task::spawn_blocking(system_roots).await?),
         };
-        let guard = CertVerifier {
+        let verifier = CertVerifier {
             roots,
             revoked: Arc::default(),
             names: self.files.allowed_names.clone(),
@@ -343,17 +354,23 @@ impl Tls {
             hello: Hello::Original,
             clients: None,
         };
-        let builder = ClientConfig::builder_with_provider(Arc::new(self.provider(Hello::Original)));
-        let builder = builder.with_protocol_versions(&self.versions()).map_err(io::Error::other)?;
-        let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(guard));
-        let mut config = match loaded.shown.as_ref().or(loaded.own.as_ref()) {
-            Some(shown) => {
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(shown))))
+
+        let builder = ClientConfig::builder_with_provider(Arc::new(self.provider(Hello::Original)))
+            .with_protocol_versions(&self.versions())
+            .map_err(io::Error::other)?
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier));
+        let mut config = match loaded.client_cert.as_ref().or(loaded.server_cert.as_ref()) {
+            Some(identity) => {
+                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(Arc::clone(identity))))
             }
             None => builder.with_no_client_auth(),
         };
         config.resumption = Resumption::disabled();
-        config.alpn_protocols = protocol.map(|name| name.as_bytes().to_vec()).into_iter().collect();
+        if let Some(protocol) = protocol {
+            config.alpn_protocols = vec![protocol.as_bytes().to_vec()];
+        }
+        // No server selects the inspection protocol, so a real one is offered with it.
         if protocol == Some(INSPECTION_PROTOCOL) {
             config.alpn_protocols.push(b"h2".to_vec());
         }

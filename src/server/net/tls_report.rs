@@ -35,8 +35,8 @@ fn key_bytes(key: &PublicKey) -> Vec<u8> {
 }
 
 fn chain(identity: Option<&Arc<CertifiedKey>>) -> Vec<Certificate> {
-    let encoded = identity.iter().flat_map(|identity| &identity.cert);
-    encoded.filter_map(|der| Certificate::parse(der).ok()).collect()
+    let Some(identity) = identity else { return Vec::new() };
+    identity.cert.iter().filter_map(|der| Certificate::parse(der).ok()).collect()
 }
 
 impl Tls {
@@ -50,24 +50,23 @@ impl Tls {
         if version == known {
             return None;
         }
-        let Loaded { own, shown, roots, .. } = self.loaded().ok()?;
-        let own = chain(own.as_ref());
-        let shown = chain(shown.as_ref());
-        let own_flag = if self.files.auto { "auto-tls" } else { "cert-file" };
+
+        let Loaded { server_cert, client_cert, roots, .. } = self.loaded().ok()?;
+        let server_chain = chain(server_cert.as_ref());
+        let client_chain = chain(client_cert.as_ref());
+        let server_flag = if self.files.auto { "auto-tls" } else { "cert-file" };
         let mut found = LoadedCertificates { version, ..LoadedCertificates::default() };
-        for (flag, chain) in [(own_flag, &own), ("client-cert-file", &shown)] {
+        for (flag, chain) in [(server_flag, &server_chain), ("client-cert-file", &client_chain)] {
             if let Some(first_to_expire) = chain.iter().min_by_key(|certificate| certificate.not_after) {
-                found.essential.push((flag, Validity::of(first_to_expire)));
+                found.essential.push((flag, Validity::new(first_to_expire)));
             }
         }
-        if let Some(roots) = &roots {
-            found.trusted_keys = roots.pool.iter().map(|ca| key_bytes(&ca.key)).collect();
-        }
-        if let Some(roots) = &roots
-            && let Some(issuer) = roots.longest_valid_issuer(&own).map(Validity::of)
-        {
+
+        let Some(roots) = &roots else { return Some(found) };
+        found.trusted_keys = roots.pool.iter().map(|ca| key_bytes(&ca.key)).collect();
+        if let Some(issuer) = roots.longest_valid_issuer(&server_chain).map(Validity::new) {
             found.other_authorities =
-                roots.not_renewed().map(Validity::of).filter(|ca| *ca != issuer).collect();
+                roots.not_renewed().map(Validity::new).filter(|ca| *ca != issuer).collect();
             found.essential.push(("trusted-ca-file", issuer));
         }
         Some(found)
@@ -87,13 +86,13 @@ impl Tls {
             return Ok(());
         }
         let loaded = self.loaded().map_err(|error| error.to_string())?;
-        let chain = chain(loaded.own.as_ref());
+        let chain = chain(loaded.server_cert.as_ref());
         let (leaf, intermediates) = chain.split_first().ok_or("there is no certificate")?;
         let now = unix_seconds(UnixTime::now());
         // Others may trust more CAs than this side does. So its own CAs are asked only about a certificate that it does
         // not present as a client, and whose issuer no connection of its own can prove to be trusted.
         let itself = Pool::from_iter([leaf.clone()]);
-        let trusted = match (&loaded.shown, &loaded.roots) {
+        let trusted = match (&loaded.client_cert, &loaded.roots) {
             (Some(_), Some(roots)) => &roots.pool,
             _ => &itself,
         };

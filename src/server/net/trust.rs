@@ -65,17 +65,24 @@ impl Roots {
     /// all trusted CAs if none is an issuer. Other CAs may be leftovers from a rotation.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub(super) fn longest_valid_issuer(&self, chain: &[Certificate]) -> Option<&Certificate> {
-        let is_issuer = |ca: &Certificate| chain.iter().any(|issued| issued.issuer == ca.subject);
-        self.pool.iter().max_by_key(|ca| (is_issuer(ca), ca.not_after))
+        self.pool.iter().max_by_key(|ca| {
+            let is_issuer = chain.iter().any(|issued| issued.issuer == ca.subject);
+            (is_issuer, ca.not_after)
+        })
     }
 
     /// Returns the trusted CAs, except those that are also trusted with the same key and a later expiry.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub(super) fn not_renewed(&self) -> impl Iterator<Item = &Certificate> {
-        let renews = |new: &Certificate, old: &Certificate| {
-            new.subject == old.subject && new.key == old.key && new.not_after > old.not_after
-        };
-        self.pool.iter().filter(move |old| !self.pool.iter().any(|new| renews(new, old)))
+        self.pool.iter().filter(|ca| !self.is_renewed(ca))
+    }
+
+    /// Returns whether a CA with the subject and key of `old` and a later expiry is trusted.
+    #[cfg_attr(fuzzing, allow(dead_code))]
+    fn is_renewed(&self, old: &Certificate) -> bool {
+        self.pool
+            .iter()
+            .any(|new| new.subject == old.subject && new.key == old.key && new.not_after > old.not_after)
     }
 
     fn new(pool: Pool) -> Self {
@@ -93,7 +100,12 @@ tokio::task_local! {
 /// Awaits a TLS handshake and returns its result, together with the reason if a [`CertVerifier`] rejected the remote end's
 /// certificate.
 pub(super) async fn with_rejection<T>(handshake: impl Future<Output = T>) -> (T, Option<String>) {
-    REJECTION.scope(RefCell::default(), async { (handshake.await, REJECTION.with(RefCell::take)) }).await
+    let scoped = async {
+        let result = handshake.await;
+        let rejection = REJECTION.with(RefCell::take);
+        (result, rejection)
+    };
+    REJECTION.scope(RefCell::default(), scoped).await
 }
 
 fn reject(alert: CertificateError, reason: String) -> Error {
@@ -139,8 +151,11 @@ impl CertVerifier {
         let leaf = parse(leaf)?;
         let intermediates = intermediates.iter().map(parse).collect::<Result<Vec<_>, _>>()?;
         let now = certificates::unix_seconds(now);
-        roots.pool.verify(&leaf, &intermediates, role, now).map_err(|error| {
-            if let (Some(clients), VerifyError::Expired(_)) = (&self.clients, &error) {
+
+        if let Err(error) = roots.pool.verify(&leaf, &intermediates, role, now) {
+            if let Some(clients) = &self.clients
+                && matches!(error, VerifyError::Expired(_))
+            {
                 // Anybody can present an expired certificate, so only one that was valid on its last day is recorded.
                 let validity = Validity::of_chain(&leaf, intermediates.iter());
                 if roots.pool.verify(&leaf, &intermediates, role, validity.not_after).is_ok() {
@@ -152,8 +167,9 @@ impl CertVerifier {
                 VerifyError::Expired(_) => CertificateError::Expired,
                 VerifyError::Invalid(_) => BAD_CERTIFICATE,
             };
-            reject(alert, error.to_string())
-        })?;
+            return Err(reject(alert, error.to_string()));
+        }
+
         let mut sent = std::iter::once(&leaf).chain(&intermediates);
         if let Some(revoked) = sent.find(|certificate| self.revoked.contains(&certificate.serial)) {
             let serial: String = revoked.serial.iter().map(|byte| format!("{byte:02x}")).collect();
@@ -162,6 +178,7 @@ impl CertVerifier {
                 format!("transport: certificate serial {serial} revoked"),
             ));
         }
+
         let name = leaf.common_name.clone().unwrap_or_default();
         let has_name = self.names.is_empty() || self.names.contains(&name);
         let has_host = self.hosts.is_empty() || self.hosts.iter().any(|host| leaf.check_host(host).is_ok());
@@ -182,26 +199,30 @@ fn check_signature(
     let key = parse(leaf)?.key;
     key.check_supported()
         .map_err(|why| reject(BAD_CERTIFICATE, format!("tls: invalid certificate public key: {why}")))?;
-    // TLS 1.3 has no PKCS #1 signatures, and only one hash for each curve.
-    let is_allowed = |algorithm: &Algorithm| match (algorithm, &key) {
-        (Algorithm::RsaPkcs1(_), _) => !is_tls_13,
-        (Algorithm::Ecdsa(hash), PublicKey::Ecdsa(curve, _)) if is_tls_13 => matches!(
-            (curve, hash),
-            (Curve::P256, Hash::Sha256) | (Curve::P384, Hash::Sha384) | (Curve::P521, Hash::Sha512)
-        ),
-        _ => true,
-    };
-    let algorithm =
-        SCHEMES.iter().find(|(scheme, _)| *scheme == signed.scheme).map(|(_, algorithm)| *algorithm);
-    let verified = match algorithm.filter(is_allowed) {
-        Some(algorithm) => key.verify(algorithm, message, signed.signature()),
-        None => Err(format!("signature scheme {:?} is not allowed", signed.scheme)),
+    let verified = match SCHEMES.iter().find(|(scheme, _)| *scheme == signed.scheme) {
+        Some(&(_, algorithm)) if !is_tls_13 || is_allowed_in_tls_13(algorithm, &key) => {
+            key.verify(algorithm, message, signed.signature())
+        }
+        _ => Err(format!("signature scheme {:?} is not allowed", signed.scheme)),
     };
     match verified {
         Ok(()) => Ok(HandshakeSignatureValid::assertion()),
         Err(why) => {
             Err(reject(CertificateError::BadSignature, format!("tls: invalid handshake signature: {why}")))
         }
+    }
+}
+
+/// Returns whether TLS 1.3 lets `key` sign with `algorithm`. It has no PKCS #1 signatures, and only one hash for each
+/// curve.
+fn is_allowed_in_tls_13(algorithm: Algorithm, key: &PublicKey) -> bool {
+    match (algorithm, key) {
+        (Algorithm::RsaPkcs1(_), _) => false,
+        (Algorithm::Ecdsa(hash), PublicKey::Ecdsa(curve, _)) => matches!(
+            (curve, hash),
+            (Curve::P256, Hash::Sha256) | (Curve::P384, Hash::Sha384) | (Curve::P521, Hash::Sha512)
+        ),
+        _ => true,
     }
 }
 
@@ -216,7 +237,8 @@ impl ClientCertVerifier for CertVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        self.check(leaf, intermediates, Role::Client, now).map(|()| ClientCertVerified::assertion())
+        self.check(leaf, intermediates, Role::Client, now)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(

@@ -33,10 +33,10 @@ impl Tls {
     ) -> io::Result<Stream> {
         let Some(proxy) = proxy else { return self.dial(scheme, address, protocol).await };
         let stream = self.tunnel(proxy, address).await?;
-        match scheme.is_tls() {
-            true => self.greet(into_socket(stream)?, address, protocol).await,
-            false => Ok(stream),
+        if !scheme.is_tls() {
+            return Ok(stream);
         }
+        self.greet(into_socket(stream)?, address, protocol).await
     }
 
     /// Connects to the proxy server itself, without requesting a tunnel.
@@ -47,9 +47,10 @@ impl Tls {
 
     async fn tunnel(self: &Arc<Self>, proxy: &Proxy, address: &str) -> io::Result<Stream> {
         // This also keeps line breaks out of the request.
-        let target = Authority::try_from(address).ok().filter(|target| target.port().is_some());
-        let target =
-            target.ok_or_else(|| DialError::address(format!("address {address}: invalid host or port")))?;
+        let target = match Authority::try_from(address) {
+            Ok(target) if target.port().is_some() => target,
+            _ => return Err(DialError::address(format!("address {address}: invalid host or port"))),
+        };
         let stream = self.dial_proxy(proxy).await?;
         let opened = match proxy.protocol {
             Protocol::Http | Protocol::Https => connect(stream, proxy, &target).await,
@@ -73,6 +74,8 @@ async fn connect(mut stream: Stream, proxy: &Proxy, target: &Authority) -> io::R
     request.extend(b"\r\n");
     stream.write_all(&request).await?;
     stream.flush().await?;
+
+    // Read one byte at a time, so that nothing after the response is consumed.
     let mut head = Vec::new();
     while !head.ends_with(b"\n\r\n") && !head.ends_with(b"\n\n") {
         if head.len() == HEAD_BYTES_MAX {
@@ -89,6 +92,7 @@ async fn connect(mut stream: Stream, proxy: &Proxy, target: &Authority) -> io::R
 }
 
 async fn socks(stream: Stream, proxy: &Proxy, target: Authority) -> io::Result<Stream> {
+    // hyper's SOCKS client dials through a connector. This one returns the open connection, and ignores the URI.
     let mut stream = Some(TokioIo::new(stream));
     let connected = service_fn(move |_: Uri| ready(stream.take().ok_or(io::ErrorKind::NotConnected)));
     let mut client = SocksV5::new(Uri::default(), connected);

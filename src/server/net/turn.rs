@@ -53,7 +53,7 @@ impl Turns {
     ) -> Result<T, E> {
         let turns = Arc::new(Self::default());
         let waker = Waker::from(Arc::clone(&turns));
-        let turn = |task: &mut Context<'_>| {
+        poll_fn(|task| {
             turns.task.register(task.waker());
             let context = &mut Context::from_waker(&waker);
             for _ in 0..ROUNDS_MAX {
@@ -61,17 +61,21 @@ impl Turns {
                 if let Poll::Ready(result) = round(context) {
                     return Poll::Ready(result);
                 }
-                if turns.state.load(SeqCst) == RUNNING {
+                let was_woken = turns.state.load(SeqCst) != RUNNING;
+                if !was_woken {
                     break;
                 }
             }
+
             let _ = finish(context)?;
-            if turns.state.compare_exchange(RUNNING, IDLE, SeqCst, SeqCst).is_err() {
+            // A wake-up during the last round or during `finish` was intercepted, and must still reach tokio.
+            let was_woken = turns.state.compare_exchange(RUNNING, IDLE, SeqCst, SeqCst).is_err();
+            if was_woken {
                 task.waker().wake_by_ref();
             }
             Poll::Pending
-        };
-        poll_fn(turn).await
+        })
+        .await
     }
 }
 

@@ -91,8 +91,10 @@ impl Client {
         let (head, body) = request.into_parts();
         let (response, stream) =
             self.sender.ready().await?.send_request(Request::from_parts(head, ()), false)?;
+        // Dropping the set aborts the upload, so it lives as long as the response body.
         let mut upload = JoinSet::new();
         upload.spawn(send_body(body, stream, false));
+
         let (head, mut body) = response.await?.into_parts();
         let has_body = !body.is_end_stream();
         let frames = try_stream! {
@@ -106,10 +108,13 @@ impl Client {
                 yield Frame::trailers(trailers);
             }
         };
-        Ok(Response::from_parts(head, has_body.then_some(frames)))
+        let frames = if has_body { Some(frames) } else { None };
+        Ok(Response::from_parts(head, frames))
     }
 }
 
+/// Runs the client's keepalive. Completes if a ping fails, or if neither its pong nor response data arrives within
+/// `timeout`.
 async fn silence(mut pings: PingPong, timeout: Duration, has_advanced: Arc<AtomicBool>) {
     loop {
         let mut pong = pin!(pings.ping(Ping::opaque()));

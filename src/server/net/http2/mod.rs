@@ -107,13 +107,17 @@ pub(crate) async fn serve(
     let mut connection = builder(&options).handshake(socket.clone()).await?;
     let mut signals: FuturesUnordered<BoxFuture<'static, Signal>> = FuturesUnordered::new();
     signals.push(stop.map(|()| Signal::Stopped).boxed());
-    if let Some((keepalive, pings)) = options.keepalive.zip(connection.ping_pong()) {
+    if let Some(pings) = connection.ping_pong()
+        && let Some(keepalive) = options.keepalive
+    {
         signals.push(silence(socket.clone(), pings, keepalive).map(|()| Signal::Silent).boxed());
     }
     signals.extend(options.parked.map(changed));
+
     let mut bodies = FuturesUnordered::new();
     let mut streams = FuturesUnordered::new();
     let mut is_stopped = false;
+    // Each spawned stream holds a clone, so the reference count tells how many of them are running.
     let tasks = Arc::new(());
     let round = |context: &mut Context<'_>| {
         while let Poll::Ready(Some(signal)) = signals.poll_next_unpin(context) {
@@ -128,25 +132,25 @@ pub(crate) async fn serve(
                     return Poll::Ready(Ok(()));
                 }
                 Signal::Parked(parked) => {
-                    let parked_bytes = (*parked.borrow()).min(1 << 30) as u32;
-                    connection.set_target_window_size(CONNECTION_WINDOW_BYTES + parked_bytes);
+                    connection.set_target_window_size(connection_window(&parked));
                     signals.push(changed(parked));
                 }
             }
         }
+
         socket.begin_round();
         while let Poll::Ready(next) = connection.poll_accept(context) {
             let Some((request, reply)) = next.transpose()? else { return Poll::Ready(Ok(())) };
-            let quick =
+            let is_inline =
                 (options.is_inline)(request.uri().path()) && !request.headers().contains_key(&COMPRESSION);
             let (head, body) = request.into_parts();
-            let (body, rest) = request::receive(body, context);
+            let (body, feeder) = request::receive(body, context);
             let call =
-                response::Call { deadline: response::deadline(&head.headers), is_sending: rest.is_some() };
-            bodies.extend(rest);
-            let answer = service.respond(Request::from_parts(head, Either::Right(body)));
-            let stream = response::send(answer, reply, call);
-            if quick {
+                response::Call { deadline: response::deadline(&head.headers), is_sending: feeder.is_some() };
+            bodies.extend(feeder);
+            let handler = service.respond(Request::from_parts(head, Either::Right(body)));
+            let stream = response::send(handler, reply, call);
+            if is_inline {
                 streams.push(stream);
             } else {
                 let task = tasks.clone();
@@ -160,6 +164,7 @@ pub(crate) async fn serve(
         poll_all(&mut streams, context);
         Poll::Pending
     };
+
     let flush = |context: &mut Context<'_>| socket.flush(context).map_err(|_| Reason::INTERNAL_ERROR.into());
     Turns::run::<_, h2::Error>(round, flush).await.inspect_err(count_excess)?;
     if is_stopped {
@@ -191,10 +196,20 @@ fn builder(options: &Options) -> h2::server::Builder {
     builder
 }
 
+/// Returns the size of the connection's receive window, given the bytes that its streams leave unread.
+fn connection_window(parked: &watch::Receiver<usize>) -> u32 {
+    // HTTP/2 allows no window of 2 GiB or more.
+    let parked_bytes = (*parked.borrow()).min(1 << 30) as u32;
+    CONNECTION_WINDOW_BYTES + parked_bytes
+}
+
 fn changed(mut parked: watch::Receiver<usize>) -> BoxFuture<'static, Signal> {
-    Box::pin(
-        async move { if parked.changed().await.is_ok() { Signal::Parked(parked) } else { Signal::Stopped } },
-    )
+    Box::pin(async move {
+        match parked.changed().await {
+            Ok(()) => Signal::Parked(parked),
+            Err(_) => Signal::Stopped,
+        }
+    })
 }
 
 /// Polls every woken future in `futures`, outside tokio's cooperative budget, under which all but the first hundred or
@@ -212,10 +227,9 @@ fn poll_all<F: Future<Output = ()>>(futures: &mut FuturesUnordered<F>, context: 
 /// response.
 async fn silence(socket: Socket, mut pings: PingPong, (interval, timeout): (Duration, Duration)) {
     loop {
-        if let left = interval.saturating_sub(socket.silent_for())
-            && !left.is_zero()
-        {
-            tokio::time::sleep(left).await;
+        let until_ping = interval.saturating_sub(socket.silent_for());
+        if !until_ping.is_zero() {
+            tokio::time::sleep(until_ping).await;
             continue;
         }
         // This fails while the previous ping is unanswered; then keep waiting for that ping's pong.

@@ -27,8 +27,13 @@ pub(super) fn receive(mut stream: RecvStream, context: &mut Context<'_>) -> (Bod
     let mut inbox = Inbox::default();
     if let Poll::Ready(Some(Ok(first))) = stream.poll_data(context) {
         // Some clients end the body with an empty frame.
-        let second = if stream.is_end_stream() { Poll::Ready(None) } else { stream.poll_data(context) };
-        let second = if let Poll::Ready(Some(Ok(second))) = second { second } else { Bytes::new() };
+        let second = if !stream.is_end_stream()
+            && let Poll::Ready(Some(Ok(data))) = stream.poll_data(context)
+        {
+            data
+        } else {
+            Bytes::new()
+        };
         if second.is_empty() && stream.is_end_stream() {
             release(stream.flow_control(), first.len());
             return (first.into(), None);
@@ -78,7 +83,9 @@ impl Shared {
 }
 
 fn wake(waker: &mut Option<Waker>) {
-    waker.take().into_iter().for_each(Waker::wake);
+    if let Some(waker) = waker.take() {
+        waker.wake();
+    }
 }
 
 /// A future that moves a request's data from h2 into its `Inbox`, until the stream ends or the handler drops the body.
@@ -139,11 +146,14 @@ impl hyper::body::Body for BufferedBody {
             release(window, chunk.len());
             return Poll::Ready(Some(Ok(Frame::data(chunk.into()))));
         }
-        let Some(end) = inbox.end else {
-            inbox.reader = Some(context.waker().clone());
-            return Poll::Pending;
-        };
-        Poll::Ready(end.err().map(|reason| Err(reason.into())))
+        match inbox.end {
+            Some(Ok(())) => Poll::Ready(None),
+            Some(Err(reason)) => Poll::Ready(Some(Err(reason.into()))),
+            None => {
+                inbox.reader = Some(context.waker().clone());
+                Poll::Pending
+            }
+        }
     }
 
     fn is_end_stream(&self) -> bool {
@@ -155,7 +165,8 @@ impl hyper::body::Body for BufferedBody {
 impl Drop for BufferedBody {
     fn drop(&mut self) {
         let mut inbox = self.inbox.lock();
-        release(&mut self.window, inbox.chunks.drain(..).map(|chunk| chunk.len()).sum());
+        let unread_bytes = inbox.chunks.drain(..).map(|chunk| chunk.len()).sum();
+        release(&mut self.window, unread_bytes);
         inbox.end.get_or_insert(Ok(()));
         wake(&mut inbox.filler);
     }

@@ -41,13 +41,14 @@ pub(super) fn deadline(headers: &HeaderMap) -> Option<Instant> {
     static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
     let timeout = parse_timeout(headers.get(&TIMEOUT)?.to_str().ok()?)?;
     let is_grpc = headers.get(header::CONTENT_TYPE)?.as_bytes().starts_with(b"application/grpc");
-    Instant::now().checked_add(timeout).filter(|_| is_grpc)
+    let deadline = Instant::now().checked_add(timeout);
+    if is_grpc { deadline } else { None }
 }
 
-/// Awaits the response from `answer` and sends it. If the client resets the stream or the deadline passes, the handler
+/// Awaits the response from `handler` and sends it. If the client resets the stream or the deadline passes, the handler
 /// is cancelled by dropping it.
 pub(super) async fn send<B: Body<Data = Bytes> + Unpin>(
-    answer: impl Future<Output = Response<B>> + Unpin,
+    handler: impl Future<Output = Response<B>> + Unpin,
     mut reply: SendResponse<Bytes>,
     Call { deadline, is_sending }: Call,
 ) {
@@ -55,7 +56,7 @@ pub(super) async fn send<B: Body<Data = Bytes> + Unpin>(
     let is_in_time = deadline.is_none_or(|deadline| Instant::now() < deadline);
     tokio::select! {
         biased;
-        () = respond(answer, &mut reply, is_sending), if is_in_time => return,
+        () = respond(handler, &mut reply, is_sending), if is_in_time => return,
         Some(()) = OptionFuture::from(deadline.map(tokio::time::sleep_until)) => {}
     }
     // If the response has already begun, reset the stream: a status could follow half a message.
@@ -66,25 +67,28 @@ pub(super) async fn send<B: Body<Data = Bytes> + Unpin>(
 }
 
 async fn respond<B: Body<Data = Bytes> + Unpin>(
-    mut answer: impl Future<Output = Response<B>> + Unpin,
+    mut handler: impl Future<Output = Response<B>> + Unpin,
     reply: &mut SendResponse<Bytes>,
     is_sending: bool,
 ) {
     let (stream, body) = {
-        let answered = unless_reset(
+        let responded = unless_reset(
             is_sending,
             |context| reply.poll_reset(context),
-            |context| Pin::new(&mut answer).poll(context),
+            |context| Pin::new(&mut handler).poll(context),
         );
-        let Some((mut head, body)) = answered.await.map(Response::into_parts) else { return };
+        let Some((mut head, body)) = responded.await.map(Response::into_parts) else { return };
         complete_headers(&mut head.headers, body.size_hint().exact());
         match reply.send_response(Response::from_parts(head, ()), body.is_end_stream()) {
             Ok(_) if body.is_end_stream() => return,
             Ok(stream) => (stream, body),
-            Err(_) => return reply.send_reset(Reason::INTERNAL_ERROR),
+            Err(_) => {
+                reply.send_reset(Reason::INTERNAL_ERROR);
+                return;
+            }
         }
     };
-    drop(answer);
+    drop(handler);
     // Sending fails if the client has gone or the body has failed. The stream is over either way.
     let _ = send_body(body, stream, is_sending).await;
 }
@@ -122,10 +126,10 @@ fn complete_headers(headers: &mut HeaderMap, length: Option<u64>) {
     let format = format_description!(
         "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
     );
-    if let Some(now) =
-        OffsetDateTime::now_utc().format(format).ok().and_then(|now| HeaderValue::try_from(now).ok())
+    if let Ok(now) = OffsetDateTime::now_utc().format(format)
+        && let Ok(date) = HeaderValue::try_from(now)
     {
-        headers.entry(header::DATE).or_insert(now);
+        headers.entry(header::DATE).or_insert(date);
     }
 }
 
@@ -138,21 +142,26 @@ pub(super) async fn send_body<B: Body<Data = Bytes> + Unpin>(
 ) -> Option<()> {
     let mut unchecked = 0;
     loop {
-        let frame = |context: &mut Context<'_>| {
-            Pin::new(&mut body).poll_frame(context).map(|frame| frame.map(Result::ok))
-        };
-        let next = unless_reset(reset_first, |context| stream.poll_reset(context), frame);
+        let next = unless_reset(
+            reset_first,
+            |context| stream.poll_reset(context),
+            |context| Pin::new(&mut body).poll_frame(context).map_err(drop),
+        );
         let data = match next.await? {
             None => return stream.send_data(Bytes::new(), true).ok(),
-            Some(None) => {
+            Some(Err(())) => {
                 stream.send_reset(Reason::INTERNAL_ERROR);
                 return None;
             }
-            Some(Some(frame)) => match frame.into_data() {
+            Some(Ok(frame)) => match frame.into_data() {
                 Ok(data) => data,
-                Err(frame) => return stream.send_trailers(frame.into_trailers().ok()?).ok(),
+                Err(frame) => {
+                    let trailers = frame.into_trailers().ok()?;
+                    return stream.send_trailers(trailers).ok();
+                }
             },
         };
+
         unchecked += FRAME_BYTES + data.len();
         stream.send_data(data, body.is_end_stream()).ok()?;
         if body.is_end_stream() {

@@ -80,8 +80,10 @@ impl Socket {
     /// the next response.
     pub fn flush(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let state = &mut *self.state();
-        let is_lone_ack = state.io.inner().held().strip_prefix(&PING_ACK).is_some_and(|rest| rest.len() == 8);
-        if is_lone_ack && state.read_since_flush > PROBE_BYTES {
+        let is_lone_ack =
+            state.io.inner().buffered().strip_prefix(&PING_ACK).is_some_and(|rest| rest.len() == 8);
+        let came_with_request = state.read_since_flush > PROBE_BYTES;
+        if is_lone_ack && came_with_request {
             let timer =
                 state.ack_timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(PING_ACK_DELAY_MAX)));
             ready!(timer.as_mut().poll(context));

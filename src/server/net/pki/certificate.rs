@@ -6,13 +6,21 @@ use std::net::IpAddr;
 use x509_parser::{prelude::FromDer, x509::X509Name};
 
 use super::{
-    der::{BIT_STRING, CONSTRUCTED, INTEGER, PRIMITIVE, Reader, SET},
+    der::{AlgorithmId, BIT_STRING, CONSTRUCTED, INTEGER, PRIMITIVE, Reader, SET},
     extensions::Extensions,
     names::matches_host,
     public_key::{Algorithm, PublicKey},
 };
 
 const COMMON_NAME: &[u8] = b"\x55\x04\x03";
+
+// The DER tags of the string types in a distinguished name.
+const UTF8_STRING: u8 = 0x0c;
+const NUMERIC_STRING: u8 = 0x12;
+const PRINTABLE_STRING: u8 = 0x13;
+const T61_STRING: u8 = 0x14;
+const IA5_STRING: u8 = 0x16;
+const BMP_STRING: u8 = 0x1e;
 
 /// A host name mismatch error lists the certificate's names only if there are fewer than this many. Otherwise it gives
 /// their count.
@@ -49,25 +57,28 @@ struct Fields<'a> {
     /// The X.509 version as encoded, which counts from 0: the value 2 means version 3.
     version: i64,
     serial: &'a [u8],
-    algorithm: (&'a [u8], &'a [u8]),
+    algorithm: AlgorithmId<'a>,
     issuer: &'a [u8],
     validity: Reader<'a>,
     subject: &'a [u8],
     key: &'a [u8],
     extensions: Option<&'a [u8]>,
-    /// The OID and parameters of the signature algorithm, as repeated after the signed part of the certificate.
-    outer_algorithm: (&'a [u8], &'a [u8]),
+    /// The signature algorithm, as repeated after the signed part of the certificate.
+    outer_algorithm: AlgorithmId<'a>,
     signature: &'a [u8],
 }
 
 impl<'a> Fields<'a> {
     fn read(der: &'a [u8]) -> Option<Self> {
         let mut whole = Reader(der);
-        let mut outer = whole.sequence().filter(|_| whole.0.is_empty())?;
+        let mut outer = whole.sequence()?;
+        if !whole.is_empty() {
+            return None;
+        }
         let signed = outer.raw_sequence()?;
         let mut inner = Reader(signed).sequence()?;
-        let version =
-            inner.optional(CONSTRUCTED)?.map_or(Some(0), |version| Reader(version).integer(INTEGER))?;
+        let version = inner.wrapped_integer_or(CONSTRUCTED, 0)?;
+        // The fields are read in the order in which they are listed here.
         Some(Self {
             signed,
             version,
@@ -79,9 +90,9 @@ impl<'a> Fields<'a> {
             key: inner.raw_sequence()?,
             extensions: if version == 2 {
                 // The unique identifiers of issuer and subject.
-                inner.optional(PRIMITIVE + 1)?;
-                inner.optional(PRIMITIVE + 2)?;
-                inner.optional(CONSTRUCTED + 3)?
+                inner.read_or_empty(PRIMITIVE + 1)?;
+                inner.read_or_empty(PRIMITIVE + 2)?;
+                if inner.next_is(CONSTRUCTED + 3) { Some(inner.read(CONSTRUCTED + 3)?) } else { None }
             } else {
                 None
             },
@@ -107,15 +118,15 @@ impl Certificate {
         if fields.algorithm != fields.outer_algorithm {
             return Err("x509: inner and outer signature algorithm identifiers don't match".into());
         }
-        let name = |der| common_name(der).ok_or("x509: invalid RDNSequence: a malformed issuer or subject");
+
         // The issuer's name is not needed, but it must be well-formed.
-        name(fields.issuer)?;
-        let common_name = name(fields.subject)?;
+        common_name(fields.issuer)?;
+        let common_name = common_name(fields.subject)?;
         Ok(Self {
             der: der.into(),
             signed: fields.signed.into(),
             signature: fields.signature.strip_prefix(&[0]).ok_or("x509: malformed signature")?.into(),
-            algorithm: Algorithm::of_identifier(fields.algorithm.0, fields.algorithm.1),
+            algorithm: Algorithm::of_identifier(fields.algorithm),
             is_version_3: fields.version == 2,
             serial: without_leading_zeros(fields.serial),
             issuer: fields.issuer.into(),
@@ -127,7 +138,10 @@ impl Certificate {
             not_before: fields.validity.time().ok_or("x509: malformed validity")?,
             not_after: fields.validity.time().ok_or("x509: malformed validity")?,
             key: PublicKey::from_spki(fields.key)?,
-            extensions: fields.extensions.map(Extensions::parse).transpose()?.unwrap_or_default(),
+            extensions: match fields.extensions {
+                Some(der) => Extensions::parse(der)?,
+                None => Extensions::default(),
+            },
         })
     }
 
@@ -142,20 +156,28 @@ impl Certificate {
 
     /// Checks that `issuer` is allowed to sign certificates, and that its key verifies this certificate's signature.
     pub(super) fn check_signed_by(&self, issuer: &Self) -> Result<(), String> {
-        let refused = |why| {
-            Err(format!(
+        if let Err(why) = issuer.check_may_sign() {
+            return Err(format!(
                 "x509: invalid signature: parent certificate cannot sign this kind of certificate: {why}"
-            ))
-        };
-        // Before version 3 a certificate can't say whether it is a CA.
-        if !issuer.extensions.basic_constraints.map_or(!issuer.is_version_3, |constraints| constraints.is_ca)
-        {
-            return refused("it lacks basicConstraints=CA:TRUE");
-        }
-        if issuer.extensions.lacks_cert_sign {
-            return refused("its keyUsage lacks keyCertSign");
+            ));
         }
         issuer.key.verify(self.algorithm?, &self.signed, &self.signature)
+    }
+
+    /// Checks that this certificate is allowed to sign other certificates.
+    fn check_may_sign(&self) -> Result<(), &'static str> {
+        let is_ca = match self.extensions.basic_constraints {
+            Some(constraints) => constraints.is_ca,
+            // Before version 3 a certificate can't say whether it is a CA.
+            None => !self.is_version_3,
+        };
+        if !is_ca {
+            return Err("it lacks basicConstraints=CA:TRUE");
+        }
+        if self.extensions.lacks_cert_sign {
+            return Err("its keyUsage lacks keyCertSign");
+        }
+        Ok(())
     }
 
     /// Checks that the certificate is valid for `host`, a DNS name or an IP address. Only subject alternative names
@@ -170,15 +192,16 @@ impl Certificate {
         if matches {
             return Ok(());
         }
+
+        let is_common_name = self.common_name.as_ref().is_some_and(|name| matches_host(name, host));
+        if is_common_name && self.extensions.raw_names.is_none() {
+            return Err("x509: certificate relies on legacy Common Name field, use SANs instead".into());
+        }
         let valid: Vec<String> = match address {
             Some(_) => self.addresses().map(|address| address.to_string()).collect(),
             None => self.dns_names().iter().map(|name| name.escape_debug().to_string()).collect(),
         };
-        let is_common_name = self.common_name.as_ref().is_some_and(|name| matches_host(name, host));
         Err(match valid.len() {
-            _ if is_common_name && self.extensions.raw_names.is_none() => {
-                "x509: certificate relies on legacy Common Name field, use SANs instead".into()
-            }
             0 if address.is_some() => {
                 format!("x509: cannot validate certificate for {host} because it doesn't contain any IP SANs")
             }
@@ -189,42 +212,68 @@ impl Certificate {
     }
 }
 
-/// Extracts the last common name from a DER-encoded distinguished name. Returns `Some(None)` if it has no common name,
-/// and `None` if an attribute is malformed.
-fn common_name(name: &[u8]) -> Option<Option<String>> {
-    let attribute = |set: &mut Reader<'_>| {
-        let mut fields = set.sequence()?;
-        let kind = fields.oid()?;
-        let (tag, value) = fields.any()?;
-        Some(Some(text(tag, value)?).filter(|_| kind == COMMON_NAME))
-    };
-    let sets = Reader(name).sequence()?.list(|sets| Reader(sets.read(SET)?).list(attribute))?;
-    Some(sets.into_iter().flatten().flatten().next_back())
+/// Extracts the last common name from a DER-encoded distinguished name. Fails if any attribute is malformed.
+fn common_name(name: &[u8]) -> Result<Option<String>, &'static str> {
+    let mut names = common_names(name).ok_or("x509: invalid RDNSequence: a malformed issuer or subject")?;
+    Ok(names.pop())
+}
+
+/// Extracts all common names from a DER-encoded distinguished name. Returns `None` if any attribute is malformed.
+fn common_names(name: &[u8]) -> Option<Vec<String>> {
+    let mut names = Vec::new();
+    let mut sets = Reader(name).sequence()?;
+    while !sets.is_empty() {
+        let mut attributes = Reader(sets.read(SET)?);
+        while !attributes.is_empty() {
+            let mut fields = attributes.sequence()?;
+            let kind = fields.oid()?;
+            let (tag, bytes) = fields.any()?;
+            let value = text(tag, bytes)?;
+            if kind == COMMON_NAME {
+                names.push(value);
+            }
+        }
+    }
+    Some(names)
 }
 
 /// Decodes an ASN.1 string with the given `tag` from a distinguished name. Returns `None` for an unsupported type or
 /// invalid characters.
 fn text(tag: u8, bytes: &[u8]) -> Option<String> {
-    let latin_1 = || bytes.iter().copied().map(char::from).collect();
-    let printable = |byte: &u8| byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte);
     match tag {
-        // UTF8String, NumericString, PrintableString, T61String, IA5String.
-        0x0c => String::from_utf8(bytes.into()).ok(),
-        0x12 => bytes.iter().all(|byte| byte.is_ascii_digit() || *byte == b' ').then(latin_1),
-        0x13 => bytes.iter().all(printable).then(latin_1),
-        0x14 => Some(latin_1()),
-        0x16 => bytes.is_ascii().then(latin_1),
-        // BMPString, which may end with a zero.
-        0x1e => {
-            let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else { return None };
-            let character = |unit: &[u8; 2]| match u16::from_be_bytes(*unit) {
-                0xfdd0..=0xfdef | 0xfffe.. => None,
-                point => char::from_u32(point.into()),
-            };
-            units.iter().map(character).collect()
+        UTF8_STRING => String::from_utf8(bytes.into()).ok(),
+        NUMERIC_STRING if bytes.iter().all(|byte| byte.is_ascii_digit() || *byte == b' ') => {
+            Some(latin_1(bytes))
         }
+        PRINTABLE_STRING if bytes.iter().all(is_printable) => Some(latin_1(bytes)),
+        T61_STRING => Some(latin_1(bytes)),
+        IA5_STRING if bytes.is_ascii() => Some(latin_1(bytes)),
+        BMP_STRING => bmp_text(bytes),
         _ => None,
     }
+}
+
+fn is_printable(byte: &u8) -> bool {
+    byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)
+}
+
+fn latin_1(bytes: &[u8]) -> String {
+    bytes.iter().copied().map(char::from).collect()
+}
+
+/// Decodes a `BMPString`, which has two bytes for each character and may end with a zero.
+fn bmp_text(bytes: &[u8]) -> Option<String> {
+    let unterminated = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes);
+    let (units, []) = unterminated.as_chunks::<2>() else { return None };
+    let mut text = String::new();
+    for unit in units {
+        match u16::from_be_bytes(*unit) {
+            // These code points are Unicode's noncharacters.
+            0xfdd0..=0xfdef | 0xfffe.. => return None,
+            point => text.push(char::from_u32(point.into())?),
+        }
+    }
+    Some(text)
 }
 
 pub(crate) fn without_leading_zeros(serial: &[u8]) -> Vec<u8> {

@@ -44,6 +44,17 @@ pub enum VerifyError {
     Invalid(String),
 }
 
+impl VerifyError {
+    /// Ranks how far the verification of a chain got before this error.
+    fn progress(&self) -> u8 {
+        match self {
+            Self::UnknownAuthority(None) => 0,
+            Self::UnknownAuthority(Some(_)) => 1,
+            Self::Expired(_) | Self::Invalid(_) => 2,
+        }
+    }
+}
+
 /// A set of trusted or intermediate certificates, indexed by their DER-encoded subject.
 #[derive(Clone, Debug, Default)]
 pub struct Pool(BTreeMap<Vec<u8>, Vec<Certificate>>);
@@ -71,16 +82,21 @@ impl Pool {
     }
 
     fn contains(&self, certificate: &Certificate) -> bool {
-        self.0.get(&certificate.subject).into_iter().flatten().any(|found| found.der == certificate.der)
+        self.with_subject(&certificate.subject).iter().any(|found| found.der == certificate.der)
+    }
+
+    fn with_subject(&self, subject: &[u8]) -> &[Certificate] {
+        self.0.get(subject).map(Vec::as_slice).unwrap_or_default()
     }
 
     /// Returns the certificates whose subject is `child`'s issuer. Those whose key identifier matches `child`'s
     /// authority key identifier come first.
     fn issuers_of(&self, child: &Certificate) -> Vec<&Certificate> {
         let wanted = &child.extensions.authority_key_id;
-        let mut issuers: Vec<_> = self.0.get(&child.issuer).into_iter().flatten().collect();
+        let mut issuers: Vec<_> = self.with_subject(&child.issuer).iter().collect();
         issuers.sort_by_key(|issuer| {
             let id = &issuer.extensions.subject_key_id;
+            // Among the others, those come first for which only one of the two identifiers is known.
             (id != wanted, id.is_empty() == wanted.is_empty())
         });
         issuers
@@ -95,9 +111,7 @@ impl Pool {
         role: Role<'_>,
         now: i64,
     ) -> Result<(), VerifyError> {
-        let is_oversized =
-            |sent: &Certificate| matches!(sent.key, PublicKey::Rsa { bits, .. } if bits > RSA_BITS_MAX);
-        if intermediates.iter().chain([leaf]).any(is_oversized) {
+        if intermediates.iter().chain([leaf]).any(has_oversized_key) {
             let why = format!("tls: certificate contains an RSA key larger than {RSA_BITS_MAX} bits");
             return Err(VerifyError::Invalid(why));
         }
@@ -112,6 +126,10 @@ impl Pool {
         let mut search = Search { roots: self, intermediates: &intermediates, role, now, checks: 0 };
         search.extend(&mut vec![leaf])
     }
+}
+
+fn has_oversized_key(certificate: &Certificate) -> bool {
+    matches!(certificate.key, PublicKey::Rsa { bits, .. } if bits > RSA_BITS_MAX)
 }
 
 /// The state of a depth-first search for a valid chain from a leaf to a trusted certificate.
@@ -143,11 +161,7 @@ impl<'a> Search<'a> {
             }
             let Err(error) = self.try_issuer(chain, issuer, is_root) else { return Ok(()) };
             // Report the first of the attempts that got furthest.
-            let progress = |error: &VerifyError| match error {
-                VerifyError::UnknownAuthority(hint) => u8::from(hint.is_some()),
-                VerifyError::Expired(_) | VerifyError::Invalid(_) => 2,
-            };
-            if progress(&error) > progress(&failure) {
+            if error.progress() > failure.progress() {
                 failure = error;
             }
         }
@@ -160,26 +174,29 @@ impl<'a> Search<'a> {
         issuer: &'a Certificate,
         is_root: bool,
     ) -> Result<(), VerifyError> {
-        chain[chain.len() - 1].check_signed_by(issuer).map_err(|why| {
+        let child = chain[chain.len() - 1];
+        if let Err(why) = child.check_signed_by(issuer) {
             let name = issuer.common_name.as_ref().unwrap_or(&issuer.subject_text);
-            VerifyError::UnknownAuthority(Some(format!(
+            let hint = format!(
                 " (possibly because of {why:?} while trying to verify candidate authority certificate {name:?})"
-            )))
-        })?;
+            );
+            return Err(VerifyError::UnknownAuthority(Some(hint)));
+        }
         check_alone(issuer, self.now)?;
+
         let constraints = issuer.extensions.basic_constraints;
         if !is_root && constraints.is_none() {
             let why = "x509: certificate is not authorized to sign other certificates";
             return Err(VerifyError::Invalid(why.into()));
         }
-        if constraints
-            .and_then(|constraints| constraints.path_length)
-            .is_some_and(|max| chain.len() - 1 > max)
-        {
+        let intermediates_below = chain.len() - 1;
+        let path_length = constraints.and_then(|constraints| constraints.path_length);
+        if path_length.is_some_and(|max| intermediates_below > max) {
             return Err(VerifyError::Invalid(
                 "x509: too many intermediates for path length constraint".into(),
             ));
         }
+
         chain.push(issuer);
         let result = if is_root { check_chain(chain, self.role) } else { self.extend(chain) };
         chain.pop();
@@ -200,10 +217,12 @@ fn check_alone(certificate: &Certificate, now: i64) -> Result<(), VerifyError> {
     if let Some(oid) = &certificate.extensions.unhandled {
         return Err(VerifyError::Invalid(format!("x509: unhandled critical extension {oid} in {subject:?}")));
     }
-    let (relation, limit) = match now {
-        _ if now < certificate.not_before => ("before", certificate.not_before),
-        _ if now > certificate.not_after => ("after", certificate.not_after),
-        _ => return Ok(()),
+    let (relation, limit) = if now < certificate.not_before {
+        ("before", certificate.not_before)
+    } else if now > certificate.not_after {
+        ("after", certificate.not_after)
+    } else {
+        return Ok(());
     };
     let now = rfc3339(now);
     let limit = rfc3339(limit);

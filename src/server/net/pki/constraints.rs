@@ -17,19 +17,18 @@ const COMPARISONS_MAX: usize = 250_000;
 /// `chain` starts with the leaf.
 pub(super) fn check(chain: &[&Certificate]) -> Result<(), String> {
     let mut comparisons = 0_usize;
-    for (at, ca) in chain.iter().enumerate() {
+    for (position, ca) in chain.iter().enumerate() {
         let constraints = ca.extensions.permitted.count() + ca.extensions.excluded.count();
-        if constraints > 0 {
-            for below in chain[..at].iter() {
-                comparisons =
-                    comparisons.saturating_add(constraints.saturating_mul(below.extensions.names.count()));
-                if comparisons > COMPARISONS_MAX {
-                    return Err(format!(
-                        "names and constraints need more than {COMPARISONS_MAX} comparisons"
-                    ));
-                }
-                check_names(&below.extensions.names, &ca.extensions)?;
+        if constraints == 0 {
+            continue;
+        }
+        for below in &chain[..position] {
+            let names = &below.extensions.names;
+            comparisons = comparisons.saturating_add(constraints.saturating_mul(names.count()));
+            if comparisons > COMPARISONS_MAX {
+                return Err(format!("names and constraints need more than {COMPARISONS_MAX} comparisons"));
             }
+            check_names(names, &ca.extensions)?;
         }
     }
     Ok(())
@@ -49,27 +48,30 @@ fn check_names(names: &Names<IpAddr>, ca: &Extensions) -> Result<(), String> {
         check_name("DNS name", name, &permitted.dns, &excluded.dns, covers)?;
     }
     for uri in &names.uris {
-        let is_name = |host: &String| {
-            !host.is_empty()
-                && !host.contains([':', '['])
-                && host.parse::<IpAddr>().is_err()
-                && is_domain(host)
+        let host = match uri_host(uri) {
+            Some(host) if is_dns_host(&host) => host,
+            _ => return Err(format!("URI {uri:?} has no host name to match against constraints")),
         };
-        let host = uri_host(uri).filter(is_name);
-        let host =
-            host.ok_or_else(|| format!("URI {uri:?} has no host name to match against constraints"))?;
         let covers = |subtree: &String, excludes| covers_domain(subtree, &host, excludes);
         check_name("URI", uri, &permitted.uris, &excluded.uris, covers)?;
     }
     for email in &names.emails {
         let (local, domain) = mailbox(email).ok_or_else(|| format!("cannot parse rfc822Name {email:?}"))?;
         let covers = |constraint: &String, excludes| match mailbox(constraint) {
-            Some(only) => only.0 == local && only.1.eq_ignore_ascii_case(domain),
+            Some((only_local, only_domain)) => {
+                only_local == local && only_domain.eq_ignore_ascii_case(domain)
+            }
             None => covers_domain(constraint, domain, excludes),
         };
         check_name("email address", email, &permitted.emails, &excluded.emails, covers)?;
     }
     Ok(())
+}
+
+/// Returns whether the host of a URI is a DNS name, and not empty or an IP address.
+fn is_dns_host(host: &str) -> bool {
+    let is_address = host.contains([':', '[']) || host.parse::<IpAddr>().is_ok();
+    !host.is_empty() && !is_address && is_domain(host)
 }
 
 /// Checks one name against a CA's permitted and excluded subtrees. `covers` reports whether a constraint matches the
@@ -93,22 +95,32 @@ fn check_name<C>(
 /// Returns whether the DNS name constraint `subtree` matches `name`. `a.b` matches itself and its subdomains, and
 /// `.a.b` only its subdomains. If `excludes` is set, a wildcard name matches if any name that it stands for does.
 fn covers_domain(subtree: &str, name: &str, excludes: bool) -> bool {
-    let is_below =
-        name.len().checked_sub(subtree.len()).and_then(|at| name.split_at_checked(at)).is_some_and(
-            |(head, tail)| {
-                let at_label = head.is_empty() || head.ends_with('.') || subtree.starts_with('.');
-                at_label && tail.eq_ignore_ascii_case(subtree)
-            },
-        );
-    let parents = subtree.split_once('.').zip(name.split_once('.'));
-    let is_sibling = parents.is_some_and(|((_, a), (_, b))| a.eq_ignore_ascii_case(b));
-    subtree.is_empty() || is_below || excludes && name.starts_with('*') && is_sibling
+    if subtree.is_empty() || is_in_subtree(subtree, name) {
+        return true;
+    }
+    excludes && name.starts_with('*') && have_same_parent(subtree, name)
+}
+
+/// Returns whether `name` ends with `subtree` at the start of a label, ignoring case.
+fn is_in_subtree(subtree: &str, name: &str) -> bool {
+    let Some(head_bytes) = name.len().checked_sub(subtree.len()) else { return false };
+    let Some((head, tail)) = name.split_at_checked(head_bytes) else { return false };
+    let at_label = head.is_empty() || head.ends_with('.') || subtree.starts_with('.');
+    at_label && tail.eq_ignore_ascii_case(subtree)
+}
+
+/// Returns whether two DNS names are equal after their first labels, ignoring case.
+fn have_same_parent(one: &str, other: &str) -> bool {
+    let Some((_, one_parent)) = one.split_once('.') else { return false };
+    let Some((_, other_parent)) = other.split_once('.') else { return false };
+    one_parent.eq_ignore_ascii_case(other_parent)
 }
 
 /// Returns whether `address` lies in `network`. IPv4, IPv6 and IPv4-mapped IPv6 addresses are three separate families
 /// that never match each other.
 fn contains(network: &Network, address: IpAddr) -> bool {
-    let family = |address: IpAddr| (address.is_ipv4(), address.to_canonical().is_ipv4());
+    let is_same_family = network.address.is_ipv4() == address.is_ipv4()
+        && network.address.to_canonical().is_ipv4() == address.to_canonical().is_ipv4();
     let common_prefix = (left_aligned(network.address) ^ left_aligned(address)).leading_zeros();
-    family(network.address) == family(address) && common_prefix >= network.prefix
+    is_same_family && common_prefix >= network.prefix
 }

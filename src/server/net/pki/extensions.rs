@@ -16,6 +16,19 @@ const DNS: u8 = PRIMITIVE + 2;
 const URI: u8 = PRIMITIVE + 6;
 const IP: u8 = PRIMITIVE + 7;
 
+// The OIDs of the extensions that are understood.
+const SUBJECT_KEY_ID: &[u8] = &[0x55, 0x1d, 14];
+const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
+const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
+const BASIC_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 19];
+const NAME_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 30];
+const CRL_DISTRIBUTION_POINTS: &[u8] = &[0x55, 0x1d, 31];
+const CERTIFICATE_POLICIES: &[u8] = &[0x55, 0x1d, 32];
+const POLICY_MAPPINGS: &[u8] = &[0x55, 0x1d, 33];
+const AUTHORITY_KEY_ID: &[u8] = &[0x55, 0x1d, 35];
+const POLICY_CONSTRAINTS: &[u8] = &[0x55, 0x1d, 36];
+const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
+const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 54];
 const AUTHORITY_INFO_ACCESS: &[u8] = b"\x2b\x06\x01\x05\x05\x07\x01\x01";
 
 /// The content bytes of a DER object identifier, without the tag and length.
@@ -80,23 +93,36 @@ pub(super) struct Extensions {
     pub(super) unhandled: Option<String>,
 }
 
+/// One extension of a certificate, with its value still encoded.
+struct RawExtension<'a> {
+    oid: &'a [u8],
+    critical: bool,
+    value: &'a [u8],
+}
+
+/// Splits the DER sequence of a certificate's extensions. Returns `None` if it is malformed.
+fn raw_extensions(der: &[u8]) -> Option<Vec<RawExtension<'_>>> {
+    Reader(der).sequence()?.list(|extensions| {
+        let mut fields = extensions.sequence()?;
+        let oid = fields.oid()?;
+        let critical = fields.flag()?;
+        let value = fields.read(OCTET_STRING)?;
+        Some(RawExtension { oid, critical, value })
+    })
+}
+
 impl Extensions {
     /// Parses the DER sequence of a certificate's extensions.
     pub(super) fn parse(der: &[u8]) -> Result<Self, String> {
-        let extensions = Reader(der).sequence().and_then(|extensions| {
-            extensions.list(|extensions| {
-                let mut fields = extensions.sequence()?;
-                Some((fields.oid()?, fields.flag()?, fields.read(OCTET_STRING)?))
-            })
-        });
+        let extensions = raw_extensions(der).ok_or("x509: malformed extensions")?;
         let mut all = Self::default();
         let mut seen = BTreeSet::new();
-        for (oid, critical, value) in extensions.ok_or("x509: malformed extensions")? {
+        for RawExtension { oid, critical, value } in extensions {
             let name = asn1_rs::Oid::new(oid.into());
             if !seen.insert(oid) {
                 return Err(format!("x509: certificate contains duplicate extension with OID \"{name}\""));
             }
-            if critical && matches!(oid, [0x55, 0x1d, 14 | 35] | AUTHORITY_INFO_ACCESS) {
+            if critical && matches!(oid, SUBJECT_KEY_ID | AUTHORITY_KEY_ID | AUTHORITY_INFO_ACCESS) {
                 return Err(format!("x509: extension {name} incorrectly marked critical"));
             }
             let handled =
@@ -112,31 +138,34 @@ impl Extensions {
     /// it is malformed.
     fn read(&mut self, oid: &[u8], mut value: Reader<'_>) -> Option<bool> {
         match oid {
-            [0x55, 0x1d, 14] => self.subject_key_id = value.read(OCTET_STRING)?.into(),
-            [0x55, 0x1d, 15] => self.lacks_cert_sign = lacks_cert_sign(value)?,
-            [0x55, 0x1d, 17] => {
+            SUBJECT_KEY_ID => self.subject_key_id = value.read(OCTET_STRING)?.into(),
+            KEY_USAGE => self.lacks_cert_sign = lacks_cert_sign(value)?,
+            SUBJECT_ALT_NAME => {
                 self.names = alternative_names(value)?;
                 self.raw_names = Some(value.0.into());
                 return Some(self.names.count() > 0);
             }
-            [0x55, 0x1d, 19] => self.basic_constraints = Some(basic_constraints(value)?),
-            [0x55, 0x1d, 30] => return self.read_name_constraints(value),
-            [0x55, 0x1d, 31] => drop(value.sequence()?.list(distribution_point)?),
-            [0x55, 0x1d, 32] => {
+            BASIC_CONSTRAINTS => self.basic_constraints = Some(basic_constraints(value)?),
+            NAME_CONSTRAINTS => return self.read_name_constraints(value),
+            CRL_DISTRIBUTION_POINTS => drop(value.sequence()?.list(distribution_point)?),
+            CERTIFICATE_POLICIES => {
                 let policies = value.sequence()?.list(|policies| policies.sequence()?.policy_oid())?;
                 self.policies = policies.iter().map(|policy| policy.to_vec()).collect();
-                return (self.policies.len() == policies.len()).then_some(true);
+                let has_duplicates = self.policies.len() != policies.len();
+                if has_duplicates {
+                    return None;
+                }
             }
-            [0x55, 0x1d, 33] => {
+            POLICY_MAPPINGS => {
                 self.policy_mappings = value.sequence()?.list(|mappings| {
                     let mut pair = mappings.sequence()?;
                     Some((pair.policy_oid()?.into(), pair.policy_oid()?.into()))
                 })?;
             }
-            [0x55, 0x1d, 35] => {
-                self.authority_key_id = value.sequence()?.optional(PRIMITIVE)?.unwrap_or_default().into();
+            AUTHORITY_KEY_ID => {
+                self.authority_key_id = value.sequence()?.read_or_empty(PRIMITIVE)?.into();
             }
-            [0x55, 0x1d, 36] => {
+            POLICY_CONSTRAINTS => {
                 let mut fields = value.sequence()?;
                 if fields.next_is(PRIMITIVE) {
                     self.require_explicit_policy = fields.integer(PRIMITIVE)?.try_into().ok();
@@ -145,10 +174,10 @@ impl Extensions {
                     self.inhibit_policy_mapping = fields.integer(PRIMITIVE + 1)?.try_into().ok();
                 }
             }
-            [0x55, 0x1d, 37] => {
+            EXTENDED_KEY_USAGE => {
                 self.extended_key_usages = value.sequence()?.list(|usages| usages.oid().map(Vec::from))?;
             }
-            [0x55, 0x1d, 54] => self.inhibit_any_policy = value.integer(INTEGER)?.try_into().ok(),
+            INHIBIT_ANY_POLICY => self.inhibit_any_policy = value.integer(INTEGER)?.try_into().ok(),
             AUTHORITY_INFO_ACCESS => drop(value.sequence()?.list(|methods| methods.sequence()?.oid())?),
             _ => return Some(false),
         }
@@ -157,22 +186,21 @@ impl Extensions {
 
     fn read_name_constraints(&mut self, mut value: Reader<'_>) -> Option<bool> {
         let mut fields = value.sequence()?;
-        let permitted = fields.optional(CONSTRUCTED)?.unwrap_or_default();
-        let excluded = fields.optional(CONSTRUCTED + 1)?.unwrap_or_default();
-        if !value.0.is_empty() || !fields.0.is_empty() || permitted.is_empty() && excluded.is_empty() {
+        let permitted = fields.read_or_empty(CONSTRUCTED)?;
+        let excluded = fields.read_or_empty(CONSTRUCTED + 1)?;
+        let has_trailing_bytes = !value.is_empty() || !fields.is_empty();
+        let has_no_constraints = permitted.is_empty() && excluded.is_empty();
+        if has_trailing_bytes || has_no_constraints {
             return None;
         }
-        let is_subtree = |text: &String| text != "." && is_domain(text.strip_prefix('.').unwrap_or(text));
-        let is_email =
-            |text: &String| if text.contains('@') { mailbox(text).is_some() } else { is_subtree(text) };
-        let is_uri = |text: &String| is_subtree(text) && text.parse::<IpAddr>().is_err();
+
         let mut handled = true;
         for (subtrees, names) in [(permitted, &mut self.permitted), (excluded, &mut self.excluded)] {
             for (tag, base) in Reader(subtrees).list(|subtrees| subtrees.sequence()?.any())? {
                 match tag {
-                    DNS => names.dns.push(ascii(base).filter(is_subtree)?),
-                    EMAIL => names.emails.push(ascii(base).filter(is_email)?),
-                    URI => names.uris.push(ascii(base).filter(is_uri)?),
+                    DNS => names.dns.push(ascii(base).filter(|text| is_dns_constraint(text))?),
+                    EMAIL => names.emails.push(ascii(base).filter(|text| is_email_constraint(text))?),
+                    URI => names.uris.push(ascii(base).filter(|text| is_uri_constraint(text))?),
                     IP => names.addresses.push(network(base)?),
                     _ => handled = false,
                 }
@@ -182,14 +210,35 @@ impl Extensions {
     }
 }
 
+fn is_dns_constraint(text: &str) -> bool {
+    text != "." && is_domain(text.strip_prefix('.').unwrap_or(text))
+}
+
+fn is_email_constraint(text: &str) -> bool {
+    if text.contains('@') { mailbox(text).is_some() } else { is_dns_constraint(text) }
+}
+
+fn is_uri_constraint(text: &str) -> bool {
+    is_dns_constraint(text) && text.parse::<IpAddr>().is_err()
+}
+
+/// Returns whether a key usage extension lists usages, but not `keyCertSign`. Returns `None` if it is malformed.
 fn lacks_cert_sign(mut value: Reader<'_>) -> Option<bool> {
-    let (unused, bytes) = value.read(BIT_STRING)?.split_first()?;
-    let padded_with_zeros =
-        bytes.last().map_or(*unused == 0, |last| last.trailing_zeros() >= u32::from(*unused));
-    let byte = |at: usize| bytes.get(at).copied().unwrap_or(0);
+    let (&unused_bits, bytes) = value.read(BIT_STRING)?.split_first()?;
+    let padded_with_zeros = match bytes.last() {
+        Some(last) => last.trailing_zeros() >= u32::from(unused_bits),
+        None => unused_bits == 0,
+    };
+    if unused_bits >= 8 || !padded_with_zeros {
+        return None;
+    }
+
     // There are nine usages, and `keyCertSign` is the sixth.
-    let lacks = (byte(0) != 0 || byte(1) >= 0x80) && byte(0) & 0x04 == 0;
-    (*unused < 8 && padded_with_zeros).then_some(lacks)
+    let first = bytes.first().copied().unwrap_or(0);
+    let second = bytes.get(1).copied().unwrap_or(0);
+    let has_any_usage = first != 0 || second >= 0x80;
+    let has_cert_sign = first & 0x04 != 0;
+    Some(has_any_usage && !has_cert_sign)
 }
 
 fn basic_constraints(mut value: Reader<'_>) -> Option<BasicConstraints> {
@@ -216,19 +265,24 @@ fn alternative_names(mut value: Reader<'_>) -> Option<Names<IpAddr>> {
 
 /// Reads one CRL distribution point, only to check that it is well formed. Revocation lists are never fetched from it.
 fn distribution_point(points: &mut Reader<'_>) -> Option<()> {
-    match points.sequence()?.optional(CONSTRUCTED)? {
-        Some(name) => Reader(name).read(CONSTRUCTED).map(drop),
-        None => Some(()),
+    let mut fields = points.sequence()?;
+    if fields.next_is(CONSTRUCTED) {
+        let name = fields.read(CONSTRUCTED)?;
+        Reader(name).read(CONSTRUCTED)?;
     }
+    Some(())
 }
 
 fn ascii(bytes: &[u8]) -> Option<String> {
-    bytes.is_ascii().then(|| String::from_utf8_lossy(bytes).into_owned())
+    if bytes.is_ascii() { Some(String::from_utf8_lossy(bytes).into_owned()) } else { None }
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+    if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
+        return Some(IpAddr::from(v4));
+    }
+    let v6 = <[u8; 16]>::try_from(bytes).ok()?;
+    Some(IpAddr::from(v6))
 }
 
 /// Parses an IP name constraint: an address followed by a netmask of equal length. Returns `None` if the mask is not
@@ -238,7 +292,7 @@ fn network(bytes: &[u8]) -> Option<Network> {
     let mask = left_aligned(address(mask)?);
     let address = address(base)?;
     let prefix = mask.leading_ones();
-    (prefix == mask.count_ones()).then_some(Network { address, prefix })
+    if prefix == mask.count_ones() { Some(Network { address, prefix }) } else { None }
 }
 
 /// Returns an IP address as a `u128` whose highest bit is the address's first bit, so that IPv4 and IPv6 prefixes can

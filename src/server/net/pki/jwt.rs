@@ -97,18 +97,21 @@ impl Method {
     /// Returns `key` prepared for each verification algorithm of this signing method, or `None` if the key's type does
     /// not fit the method.
     fn verifiers(&self, key: &PublicKey) -> Option<Vec<ParsedPublicKey>> {
-        let parse = |algorithm, key: &[u8]| ParsedPublicKey::new(algorithm, key).ok();
         match (self, key) {
             (Self::Rsa(_, algorithms), PublicKey::Rsa { der, .. }) => {
-                algorithms.iter().map(|algorithm| parse(*algorithm, der)).collect()
+                algorithms.iter().map(|algorithm| parse_key(*algorithm, der)).collect()
             }
             (Self::Ecdsa(curve, algorithm), PublicKey::Ecdsa(found, point)) if curve == found => {
-                Some(vec![parse(*algorithm, point)?])
+                Some(vec![parse_key(*algorithm, point)?])
             }
-            (Self::Ed25519, PublicKey::Ed25519(key)) => Some(vec![parse(&aws::ED25519, key)?]),
+            (Self::Ed25519, PublicKey::Ed25519(key)) => Some(vec![parse_key(&aws::ED25519, key)?]),
             _ => None,
         }
     }
+}
+
+fn parse_key(algorithm: &'static dyn VerificationAlgorithm, key: &[u8]) -> Option<ParsedPublicKey> {
+    ParsedPublicKey::new(algorithm, key).ok()
 }
 
 enum Material {
@@ -141,16 +144,25 @@ impl Keys {
             let material = Material::Secret(Box::new(hmac::Key::new(algorithm, private)));
             return Ok(Self { name: name.into(), method, material });
         }
-        let private = (!private.is_empty()).then(|| PrivateKey::from_pem(private)).transpose();
-        let private = private.map_err(|why| format!("priv-key: {why}"))?;
-        let public = (!public.is_empty()).then(|| public_key(public)).transpose();
-        let public = public.map_err(|why| format!("pub-key: {why}"))?;
-        let public = match (private.as_ref().map(PrivateKey::public_key), public) {
+
+        let private = if private.is_empty() {
+            None
+        } else {
+            Some(PrivateKey::from_pem(private).map_err(|why| format!("priv-key: {why}"))?)
+        };
+        let given_public = if public.is_empty() {
+            None
+        } else {
+            Some(public_key(public).map_err(|why| format!("pub-key: {why}"))?)
+        };
+        let public = match (private.as_ref().map(PrivateKey::public_key), given_public) {
             (Some(own), Some(given)) if own != given => {
                 return Err("priv-key and pub-key do not match".into());
             }
-            (own, given) => own.or(given).ok_or("priv-key is missing; pub-key alone only verifies tokens")?,
+            (Some(key), _) | (None, Some(key)) => key,
+            (None, None) => return Err("priv-key is missing; pub-key alone only verifies tokens".into()),
         };
+
         let verifiers = method.verifiers(&public).ok_or_else(|| {
             format!(
                 "the key type does not match sign-method {name}: RS and PS need RSA, ES256 P-256, ES384 \
@@ -196,32 +208,50 @@ impl Keys {
         if !is_signed {
             return Err(TokenError::Signature);
         }
+
         let header = object(header)?;
         // No extension is known here, so a critical one makes the token invalid (RFC 7515, 4.1.11).
         if header.get("alg").and_then(Value::as_str) != Some(&self.name) || header.contains_key("crit") {
             return Err(TokenError::Header);
         }
+
         let claims = object(claims)?;
         check_registered_claims(&claims, audience, now)?;
         let user = claims.get("username").and_then(Value::as_str).ok_or(TokenError::Claim("username"))?;
-        let revision = claims.get("revision").and_then(|revision| {
-            revision
-                .as_u64()
-                .or(revision.as_f64().filter(|number| *number >= 0.0).map(|number| number as u64))
-        });
-        Ok((user.into(), revision.ok_or(TokenError::Claim("revision"))?))
+        let revision = claims.get("revision").and_then(as_revision).ok_or(TokenError::Claim("revision"))?;
+        Ok((user.into(), revision))
     }
+}
+
+/// Converts a JSON number that is not negative into an auth revision, dropping any fraction.
+fn as_revision(value: &Value) -> Option<u64> {
+    if let Some(revision) = value.as_u64() {
+        return Some(revision);
+    }
+    let number = value.as_f64()?;
+    if number >= 0.0 { Some(number as u64) } else { None }
 }
 
 /// Returns the first public key in a PEM file, which may hold a bare key or a certificate.
 fn public_key(file: &[u8]) -> Result<PublicKey, String> {
-    let key = pem::blocks(file).iter().find_map(|block| {
-        let key = PublicKey::from_spki(&block.der).ok().or_else(|| PublicKey::from_pkcs1(&block.der));
-        key.or_else(|| Certificate::parse(&block.der).ok().map(|certificate| certificate.key))
-    });
-    let key = key.ok_or("no public key found (PEM, BEGIN PUBLIC KEY or BEGIN CERTIFICATE)")?;
+    let key = pem::blocks(file)
+        .iter()
+        .find_map(|block| public_key_in(&block.der))
+        .ok_or("no public key found (PEM, BEGIN PUBLIC KEY or BEGIN CERTIFICATE)")?;
     key.check_supported()?;
     Ok(key)
+}
+
+/// Returns the public key in `der`, which may be a `SubjectPublicKeyInfo`, a PKCS #1 key or a certificate.
+fn public_key_in(der: &[u8]) -> Option<PublicKey> {
+    if let Ok(key) = PublicKey::from_spki(der) {
+        return Some(key);
+    }
+    if let Some(key) = PublicKey::from_pkcs1(der) {
+        return Some(key);
+    }
+    let certificate = Certificate::parse(der).ok()?;
+    Some(certificate.key)
 }
 
 fn object(segment: &str) -> Result<Map<String, Value>, TokenError> {
@@ -232,30 +262,39 @@ fn object(segment: &str) -> Result<Map<String, Value>, TokenError> {
 /// Validates the registered claims of a JWT (RFC 7519, section 4.1), such as its expiry and audience. Each claim is
 /// optional.
 fn check_registered_claims(claims: &Map<String, Value>, audience: &str, now: u64) -> Result<(), TokenError> {
-    let date = |name: &'static str| {
-        let seconds = |value: &Value| value.as_f64().filter(|seconds| seconds.abs() <= DATE_MAX);
-        claims.get(name).map(|value| seconds(value).ok_or(TokenError::Claim(name))).transpose()
-    };
-    if date("exp")?.is_some_and(|expiry| now as f64 >= expiry.floor()) {
+    if date_claim(claims, "exp")?.is_some_and(|expiry| now as f64 >= expiry.floor()) {
         return Err(TokenError::Expired);
     }
-    if date("nbf")?.is_some_and(|begin| (now as f64) < begin.floor()) {
+    if date_claim(claims, "nbf")?.is_some_and(|begin| (now as f64) < begin.floor()) {
         return Err(TokenError::NotValidYet);
     }
     // The time of issue may lie in the future: the members' clocks differ.
-    date("iat")?;
+    date_claim(claims, "iat")?;
     for name in ["iss", "sub", "jti"] {
         if claims.get(name).is_some_and(|value| !value.is_string()) {
             return Err(TokenError::Claim(name));
         }
     }
+
     let Some(named) = claims.get("aud") else { return Ok(()) };
-    let audiences = named.as_array().map_or(std::slice::from_ref(named), Vec::as_slice);
+    let audiences = match named {
+        Value::Array(several) => several.as_slice(),
+        single => std::slice::from_ref(single),
+    };
     if !audiences.iter().all(Value::is_string) {
         return Err(TokenError::Claim("aud"));
     }
-    match audiences.iter().any(|found| found == audience) {
-        true => Ok(()),
-        false => Err(TokenError::Audience(named.clone())),
+    if !audiences.iter().any(|found| found == audience) {
+        return Err(TokenError::Audience(named.clone()));
+    }
+    Ok(())
+}
+
+/// Returns the date in the claim `name`, in Unix seconds, or `None` if the token has no such claim.
+fn date_claim(claims: &Map<String, Value>, name: &'static str) -> Result<Option<f64>, TokenError> {
+    let Some(value) = claims.get(name) else { return Ok(None) };
+    match value.as_f64() {
+        Some(seconds) if seconds.abs() <= DATE_MAX => Ok(Some(seconds)),
+        _ => Err(TokenError::Claim(name)),
     }
 }

@@ -18,15 +18,20 @@ pub(super) fn matches_host(pattern: &str, host: &str) -> bool {
 }
 
 fn is_host_name(name: &str) -> bool {
-    let allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    name.split('.').all(|label| !label.is_empty() && !label.starts_with('-') && label.bytes().all(allowed))
+    name.split('.').all(|label| {
+        let has_valid_bytes =
+            label.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'));
+        !label.is_empty() && !label.starts_with('-') && has_valid_bytes
+    })
 }
 
 /// Returns whether `name` is a domain that name constraints can be applied to: either empty, or made of non-empty
 /// labels of visible ASCII characters.
 pub(super) fn is_domain(name: &str) -> bool {
-    let is_label = |label: &str| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic());
-    name.is_empty() || name.split('.').all(is_label)
+    if name.is_empty() {
+        return true;
+    }
+    name.split('.').all(|label| !label.is_empty() && label.bytes().all(|byte| byte.is_ascii_graphic()))
 }
 
 /// Splits an RFC 2821 email address into its unquoted, unescaped local part and its domain. Returns `None` if it is
@@ -36,11 +41,11 @@ pub(super) fn mailbox(address: &str) -> Option<(String, &str)> {
         Some(rest) => (true, rest.chars()),
         None => (false, address.chars()),
     };
-    let is_text = |c: &char| !quoted || !matches!(c, '\0' | '\n' | '\r');
+    let is_allowed = |c: &char| !quoted || !matches!(c, '\0' | '\n' | '\r');
     let mut local = String::new();
     let domain = loop {
-        match rest.next().filter(is_text)? {
-            '\\' => local.push(rest.next().filter(is_text)?),
+        match rest.next().filter(is_allowed)? {
+            '\\' => local.push(rest.next().filter(is_allowed)?),
             '"' if quoted => break rest.as_str().strip_prefix('@')?,
             '@' if !quoted => break rest.as_str(),
             c if quoted && c != '\t' => local.push(c),
@@ -49,13 +54,19 @@ pub(super) fn mailbox(address: &str) -> Option<(String, &str)> {
         }
     };
     let has_empty_atom = !quoted && local.split('.').any(str::is_empty);
-    (!has_empty_atom && is_domain(domain)).then_some((local, domain))
+    if has_empty_atom || !is_domain(domain) {
+        return None;
+    }
+    Some((local, domain))
 }
 
 /// Returns the host of `uri` without the port, or an empty string if it has no host. Returns `None` if the URI is
 /// malformed.
 pub(super) fn uri_host(uri: &str) -> Option<String> {
     let address = url::parse(uri).ok()?.host;
+    if !is_domain(&address) {
+        return None;
+    }
     let host = split_host_port(&address).map_or(address.as_str(), |(host, _)| host);
-    is_domain(&address).then(|| host.into())
+    Some(host.into())
 }

@@ -22,17 +22,25 @@ pub(crate) fn blocks(file: &[u8]) -> Vec<Block> {
     let mut blocks = Vec::new();
     let mut open: Option<(&str, Vec<&str>)> = None;
     for line in lines(&file) {
-        let label = |prefix| line.strip_prefix(prefix)?.strip_suffix("-----");
-        if let Some(begun) = label("-----BEGIN ") {
+        if let Some(begun) = label_after(line, "-----BEGIN ") {
             open = Some((begun, Vec::new()));
-        } else if let Some(ended) = label("-----END ") {
-            let closed = open.take().filter(|(begun, _)| *begun == ended);
-            blocks.extend(closed.and_then(|(label, lines)| decode(label, &lines)));
+        } else if let Some(ended) = label_after(line, "-----END ") {
+            if let Some((begun, lines)) = open.take()
+                && begun == ended
+                && let Some(block) = decode(begun, &lines)
+            {
+                blocks.push(block);
+            }
         } else if let Some((_, lines)) = &mut open {
             lines.push(line);
         }
     }
     blocks
+}
+
+/// Returns the label in `line` if it is a block's boundary that starts with `prefix`.
+fn label_after<'a>(line: &'a str, prefix: &str) -> Option<&'a str> {
+    line.strip_prefix(prefix)?.strip_suffix("-----")
 }
 
 /// Returns how many blocks begin in `file` whose label satisfies `is_wanted`, including the malformed ones.
@@ -55,7 +63,8 @@ fn lines(file: &str) -> impl Iterator<Item = &str> {
 }
 
 fn decode(label: &str, lines: &[&str]) -> Option<Block> {
-    let (headers, body) = lines.split_at(lines.iter().take_while(|line| line.contains(':')).count());
+    let header_count = lines.iter().take_while(|line| line.contains(':')).count();
+    let (headers, body) = lines.split_at(header_count);
     let body: String = body.iter().flat_map(|line| line.split_ascii_whitespace()).collect();
     let encrypted = label.contains("ENCRYPTED") || headers.iter().any(|line| line.contains("ENCRYPTED"));
     Some(Block { label: label.into(), der: BASE64.decode(body).ok()?, encrypted })

@@ -38,17 +38,25 @@ pub(super) fn are_valid(chain: &[&Certificate]) -> bool {
                 *valid = mapped(valid, extensions);
             }
         }
-        for (left, limit) in [
+        for (remaining, limit) in [
             (&mut until_explicit, extensions.require_explicit_policy),
             (&mut until_no_mapping, extensions.inhibit_policy_mapping),
             (&mut until_no_any, extensions.inhibit_any_policy),
         ] {
-            *left = left.saturating_sub(usize::from(!is_self_issued)).min(limit.unwrap_or(usize::MAX));
+            if !is_self_issued {
+                *remaining = remaining.saturating_sub(1);
+            }
+            if let Some(limit) = limit {
+                *remaining = limit.min(*remaining);
+            }
         }
     }
+
     let is_required = until_explicit <= 1 || leaf.extensions.require_explicit_policy == Some(0);
-    !is_required
-        || continued(expected, &leaf.extensions, until_no_any > 0).is_some_and(|valid| !valid.is_empty())
+    if !is_required {
+        return true;
+    }
+    continued(expected, &leaf.extensions, until_no_any > 0).is_some_and(|valid| !valid.is_empty())
 }
 
 /// Returns the policies that remain valid after a certificate with these `extensions`, given the set `expected` from
@@ -59,7 +67,10 @@ fn continued<'a>(
     extensions: &'a Extensions,
     any_counts: bool,
 ) -> Option<Policies<'a>> {
-    let expected = expected.filter(|_| !extensions.policies.is_empty())?;
+    let expected = expected?;
+    if extensions.policies.is_empty() {
+        return None;
+    }
     let named = extensions.policies.iter().map(Vec::as_slice).filter(|policy| *policy != ANY_POLICY);
     let mut valid: Policies<'a> =
         named.filter(|policy| expected.contains(policy) || expected.contains(ANY_POLICY)).collect();
@@ -77,5 +88,14 @@ fn mapped<'a>(valid: &Policies<'a>, extensions: &'a Extensions) -> Policies<'a> 
     for (from, to) in &extensions.policy_mappings {
         targets.entry(from).or_default().push(to);
     }
-    valid.iter().flat_map(|policy| targets.remove(policy).unwrap_or_else(|| vec![policy])).collect()
+    let mut expected = Policies::new();
+    for &policy in valid {
+        match targets.remove(policy) {
+            Some(equivalents) => expected.extend(equivalents),
+            None => {
+                expected.insert(policy);
+            }
+        }
+    }
+    expected
 }

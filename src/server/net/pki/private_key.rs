@@ -30,10 +30,10 @@ pub enum PrivateKey {
 impl PrivateKey {
     /// Reads the first private key of a PEM file.
     pub fn from_pem(file: &[u8]) -> Result<Self, String> {
-        let is_key =
-            |block: &pem::Block| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY");
-        let block = pem::blocks(file).into_iter().find(is_key);
-        let block = block.ok_or("no private key found (PEM, BEGIN PRIVATE KEY)")?;
+        let block = pem::blocks(file)
+            .into_iter()
+            .find(|block| block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY"))
+            .ok_or("no private key found (PEM, BEGIN PRIVATE KEY)")?;
         if block.encrypted {
             return Err("the private key is encrypted; decrypt it with `openssl pkey`".into());
         }
@@ -55,11 +55,12 @@ impl PrivateKey {
         if fields.next_is(OCTET_STRING) {
             return Self::from_sec1(der, None);
         }
-        let (algorithm, parameters) = fields.algorithm().ok_or(MALFORMED)?;
+
+        let algorithm = fields.algorithm().ok_or(MALFORMED)?;
         let key = fields.read(OCTET_STRING).ok_or(MALFORMED)?;
-        match (algorithm, parameters) {
+        match (algorithm.oid, algorithm.parameters) {
             (RSA, _) => Self::from_pkcs1(key),
-            (ECDSA, _) => Self::from_sec1(key, Reader(parameters).oid()),
+            (ECDSA, parameters) => Self::from_sec1(key, Reader(parameters).oid()),
             (ED25519, []) => {
                 let seed = Reader(key).read(OCTET_STRING).filter(|seed| seed.len() == 32).ok_or(MALFORMED)?;
                 Ed25519KeyPair::from_seed_unchecked(seed).map(Self::Ed25519).map_err(|_| MALFORMED.into())
@@ -70,8 +71,12 @@ impl PrivateKey {
 
     fn from_pkcs1(der: &[u8]) -> Result<Self, String> {
         let mut outer = Reader(der);
-        let mut fields = outer.sequence().filter(|_| outer.0.is_empty()).ok_or(MALFORMED)?;
-        fields.integer(INTEGER).filter(|version| *version <= 1).ok_or(MALFORMED)?;
+        let mut fields = outer.sequence().ok_or(MALFORMED)?;
+        let version = fields.integer(INTEGER).ok_or(MALFORMED)?;
+        if !outer.is_empty() || version > 1 {
+            return Err(MALFORMED.into());
+        }
+
         let mut numbers = Vec::new();
         while fields.next_is(INTEGER) {
             numbers.push(fields.positive().ok_or(MALFORMED)?);
@@ -79,6 +84,8 @@ impl PrivateKey {
         if fields.next_is(SEQUENCE) {
             return Err(unsupported("RSA with more than two primes"));
         }
+
+        // The numbers have their names from RFC 8017.
         let [n, e, d, p, q, crt @ ..] = numbers.as_slice() else { return Err(MALFORMED.into()) };
         check_rsa_size(bits_of(n))?;
         let [d_p, d_q, q_inverse] = match crt {
@@ -102,23 +109,35 @@ impl PrivateKey {
     /// structure, if there is one.
     fn from_sec1<'a>(der: &'a [u8], curve: Option<&'a [u8]>) -> Result<Self, String> {
         let mut fields = Reader(der).sequence().ok_or(MALFORMED)?;
-        fields.integer(INTEGER).filter(|version| *version == 1).ok_or(MALFORMED)?;
+        let version = fields.integer(INTEGER).ok_or(MALFORMED)?;
+        if version != 1 {
+            return Err(MALFORMED.into());
+        }
         let scalar = fields.read(OCTET_STRING).ok_or(MALFORMED)?;
-        let curve = curve.or_else(|| Reader(fields.read(CONSTRUCTED)?).oid());
-        let curve = curve.ok_or_else(|| unsupported("an unnamed elliptic curve"))?;
-        let curve = Curve::of_oid(curve).ok_or_else(|| unsupported("this elliptic curve"))?;
+        let curve_oid = match curve {
+            Some(oid) => Some(oid),
+            None => fields.read(CONSTRUCTED).and_then(|parameters| Reader(parameters).oid()),
+        };
+        let Some(curve_oid) = curve_oid else { return Err(unsupported("an unnamed elliptic curve")) };
+        let curve = Curve::of_oid(curve_oid).ok_or_else(|| unsupported("this elliptic curve"))?;
+
         // Some tools add zeros in front of the number, others remove them.
-        let scalar = &scalar[scalar.iter().take_while(|byte| **byte == 0).count()..];
-        let padding = vec![0; curve.size().checked_sub(scalar.len()).ok_or(MALFORMED)?];
+        let leading_zeros = scalar.iter().take_while(|byte| **byte == 0).count();
+        let scalar = &scalar[leading_zeros..];
+        let padding_bytes = curve.size().checked_sub(scalar.len()).ok_or(MALFORMED)?;
+        let padding = vec![0; padding_bytes];
+
+        // Encode the key again in SEC 1, with only the version and the number.
         let size = curve.size() as u8;
         let header = [SEQUENCE, size + 5, INTEGER, 1, 1, OCTET_STRING, size];
+        let canonical = [&header[..], &padding, scalar].concat();
         let algorithm = match curve {
             Curve::P256 => &aws::ECDSA_P256_SHA256_FIXED_SIGNING,
             Curve::P384 => &aws::ECDSA_P384_SHA384_FIXED_SIGNING,
             Curve::P521 => &aws::ECDSA_P521_SHA512_FIXED_SIGNING,
         };
-        let pair = EcdsaKeyPair::from_private_key_der(algorithm, &[&header[..], &padding, scalar].concat());
-        pair.map(|pair| Self::Ecdsa(curve, pair)).map_err(|_| MALFORMED.into())
+        let pair = EcdsaKeyPair::from_private_key_der(algorithm, &canonical).map_err(|_| MALFORMED)?;
+        Ok(Self::Ecdsa(curve, pair))
     }
 
     pub(crate) fn public_key(&self) -> PublicKey {
@@ -150,5 +169,8 @@ fn crt_values(d: &[u8], p: &[u8], q: &[u8]) -> Option<[Vec<u8>; 3]> {
     if p.bits() < 2 || q.bits() < 2 {
         return None;
     }
-    Some([&d % (&p - 1_u8), &d % (&q - 1_u8), q.modinv(&p)?].map(|number| number.to_bytes_be()))
+    let d_p = &d % (&p - 1_u8);
+    let d_q = &d % (&q - 1_u8);
+    let q_inverse = q.modinv(&p)?;
+    Some([d_p, d_q, q_inverse].map(|number| number.to_bytes_be()))
 }

@@ -3,7 +3,7 @@
 
 use aws_lc_rs::signature::{self as aws, UnparsedPublicKey, VerificationAlgorithm};
 
-use super::der::{BIT_STRING, CONSTRUCTED, INTEGER, NULL, Reader};
+use super::der::{AlgorithmId, BIT_STRING, CONSTRUCTED, INTEGER, NULL, Reader};
 
 pub(super) const RSA: &[u8] = b"\x2a\x86\x48\x86\xf7\x0d\x01\x01\x01";
 pub(super) const ECDSA: &[u8] = b"\x2a\x86\x48\xce\x3d\x02\x01";
@@ -62,6 +62,27 @@ pub(crate) enum Hash {
     Sha512,
 }
 
+impl Hash {
+    /// Parses the DER of a hash function's `AlgorithmIdentifier`. Returns `None` for any other hash function.
+    fn parse(der: &[u8]) -> Option<Self> {
+        let AlgorithmId { oid, parameters } = Reader(der).algorithm()?;
+        match (oid.strip_prefix(SHA2)?, parameters) {
+            ([1], [] | NULL) => Some(Self::Sha256),
+            ([2], [] | NULL) => Some(Self::Sha384),
+            ([3], [] | NULL) => Some(Self::Sha512),
+            _ => None,
+        }
+    }
+
+    fn output_bytes(self) -> i64 {
+        match self {
+            Self::Sha256 => 32,
+            Self::Sha384 => 48,
+            Self::Sha512 => 64,
+        }
+    }
+}
+
 /// The algorithm of a signature on a certificate or in a TLS handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Algorithm {
@@ -74,11 +95,12 @@ pub(crate) enum Algorithm {
 impl Algorithm {
     /// Returns the signature algorithm for an `AlgorithmIdentifier` in a certificate, or an error message if the
     /// algorithm is insecure or unsupported.
-    pub(super) fn of_identifier(oid: &[u8], parameters: &[u8]) -> Result<Self, &'static str> {
+    pub(super) fn of_identifier(identifier: AlgorithmId<'_>) -> Result<Self, &'static str> {
         const INSECURE: &str =
             "x509: cannot verify signature: insecure algorithm (MD5 or SHA-1); sign with SHA-256 or stronger";
         const UNKNOWN: &str = "x509: cannot verify signature: algorithm unimplemented; sign with SHA-256, \
                                SHA-384 or SHA-512, and with RSA-PSS use a salt as long as the hash";
+        let AlgorithmId { oid, parameters } = identifier;
         match oid.split_last().map(|(last, family)| (family, *last)) {
             Some((RSA_SIGNATURES, 4 | 5)) => Err(INSECURE),
             Some((RSA_SIGNATURES, 10)) => pss_hash(parameters).map(Self::RsaPss).ok_or(UNKNOWN),
@@ -98,22 +120,14 @@ impl Algorithm {
 /// Parses `RSASSA-PSS-params` and returns its hash. Returns `None` unless the mask function uses the same hash as the
 /// message, and the salt is as long as the hash.
 fn pss_hash(parameters: &[u8]) -> Option<Hash> {
-    let hash_of = |identifier| {
-        let (oid, parameters) = Reader(identifier).algorithm()?;
-        match (oid.strip_prefix(SHA2)?, parameters) {
-            ([1], [] | NULL) => Some((Hash::Sha256, 32)),
-            ([2], [] | NULL) => Some((Hash::Sha384, 48)),
-            ([3], [] | NULL) => Some((Hash::Sha512, 64)),
-            _ => None,
-        }
-    };
     let mut fields = Reader(parameters).sequence()?;
-    let (hash, length) = hash_of(fields.read(CONSTRUCTED)?)?;
-    let (mask, mask_hash) = Reader(fields.read(CONSTRUCTED + 1)?).algorithm()?;
-    let salt = Reader(fields.read(CONSTRUCTED + 2)?).integer(INTEGER)?;
-    let trailer =
-        fields.optional(CONSTRUCTED + 3)?.map_or(Some(1), |field| Reader(field).integer(INTEGER))?;
-    (mask == MGF1 && hash_of(mask_hash)?.0 == hash && salt == length && trailer == 1).then_some(hash)
+    let hash = Hash::parse(fields.read(CONSTRUCTED)?)?;
+    let mask = Reader(fields.read(CONSTRUCTED + 1)?).algorithm()?;
+    let salt_bytes = Reader(fields.read(CONSTRUCTED + 2)?).integer(INTEGER)?;
+    let trailer = fields.wrapped_integer_or(CONSTRUCTED + 3, 1)?;
+
+    let masks_with_hash = mask.oid == MGF1 && Hash::parse(mask.parameters) == Some(hash);
+    if masks_with_hash && salt_bytes == hash.output_bytes() && trailer == 1 { Some(hash) } else { None }
 }
 
 /// A public key in canonical form: equal keys compare equal, whether they came from a certificate, a key file or a
@@ -136,26 +150,26 @@ pub enum PublicKey {
 impl PublicKey {
     /// Reads a `SubjectPublicKeyInfo`.
     pub(super) fn from_spki(der: &[u8]) -> Result<Self, String> {
-        let fields = Reader(der)
-            .sequence()
-            .and_then(|mut fields| Some((fields.algorithm()?, fields.read(BIT_STRING)?.strip_prefix(&[0])?)));
-        match fields.ok_or("x509: malformed spki")? {
-            ((RSA, NULL), key) => Self::from_pkcs1(key).ok_or_else(|| "x509: invalid RSA public key".into()),
-            ((RSA, _), _) => Err("x509: RSA key missing NULL parameters".into()),
-            ((ECDSA, parameters), point) => {
-                let explicit = || unsupported("x509: invalid ECDSA parameters: unnamed elliptic curve");
-                let oid = Reader(parameters).oid().ok_or_else(explicit)?;
+        let (algorithm, key) = split_spki(der).ok_or("x509: malformed spki")?;
+        match (algorithm.oid, algorithm.parameters) {
+            (RSA, NULL) => Self::from_pkcs1(key).ok_or_else(|| "x509: invalid RSA public key".into()),
+            (RSA, _) => Err("x509: RSA key missing NULL parameters".into()),
+            (ECDSA, parameters) => {
+                let Some(oid) = Reader(parameters).oid() else {
+                    return Err(unsupported("x509: invalid ECDSA parameters: unnamed elliptic curve"));
+                };
                 match Curve::of_oid(oid) {
-                    Some(curve) if point.len() == 1 + 2 * curve.size() && point[0] == 4 => {
-                        Ok(Self::Ecdsa(curve, point.into()))
+                    // An uncompressed point is the byte 4, followed by both coordinates.
+                    Some(curve) if key.len() == 1 + 2 * curve.size() && key[0] == 4 => {
+                        Ok(Self::Ecdsa(curve, key.into()))
                     }
                     Some(_) => Err("x509: the ECDSA public key is not an uncompressed point".into()),
                     None if oid == P224 => Ok(Self::Unsupported("ECDSA on P-224")),
                     None => Err(unsupported("x509: this elliptic curve")),
                 }
             }
-            ((ED25519, []), key) if key.len() == 32 => Ok(Self::Ed25519(key.into())),
-            ((ED25519, _), _) => Err("x509: invalid Ed25519 public key".into()),
+            (ED25519, []) if key.len() == 32 => Ok(Self::Ed25519(key.into())),
+            (ED25519, _) => Err("x509: invalid Ed25519 public key".into()),
             _ => Ok(Self::Unsupported("this key type")),
         }
     }
@@ -163,7 +177,10 @@ impl PublicKey {
     pub(super) fn from_pkcs1(der: &[u8]) -> Option<Self> {
         let mut fields = Reader(der).sequence()?;
         let modulus = fields.positive()?;
-        fields.integer(INTEGER).filter(|exponent| *exponent > 0 && fields.0.is_empty())?;
+        let exponent = fields.integer(INTEGER)?;
+        if exponent <= 0 || !fields.is_empty() {
+            return None;
+        }
         Some(Self::Rsa { der: der.into(), bits: bits_of(modulus) })
     }
 
@@ -209,11 +226,22 @@ impl PublicKey {
             (Self::Unsupported(kind), _) => return Err(unsupported(kind)),
             _ => return Err("signature algorithm does not match the key type".into()),
         };
-        let verified = UnparsedPublicKey::new(verifier, key).verify(message, signature);
-        verified.map_err(|_| {
-            self.check_supported().err().unwrap_or_else(|| "signature verification failed".into())
-        })
+        if UnparsedPublicKey::new(verifier, key).verify(message, signature).is_ok() {
+            return Ok(());
+        }
+        // If the key's size is unsupported, report that as the cause.
+        self.check_supported()?;
+        Err("signature verification failed".into())
     }
+}
+
+/// Splits a `SubjectPublicKeyInfo` into its algorithm and the bytes of its key.
+fn split_spki(der: &[u8]) -> Option<(AlgorithmId<'_>, &[u8])> {
+    let mut fields = Reader(der).sequence()?;
+    let algorithm = fields.algorithm()?;
+    // A BIT STRING begins with the number of its unused bits.
+    let key = fields.read(BIT_STRING)?.strip_prefix(&[0])?;
+    Some((algorithm, key))
 }
 
 /// Returns the length in bits of a big-endian number, which must have no leading zero byte.

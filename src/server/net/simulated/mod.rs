@@ -59,7 +59,8 @@ impl Tls {
         address: &str,
         _protocol: Option<&str>,
     ) -> io::Result<Stream> {
-        self.0.as_ref().ok_or(io::ErrorKind::NetworkDown)?(address).await
+        let dial = self.0.as_ref().ok_or(io::ErrorKind::NetworkDown)?;
+        dial(address).await
     }
 
     pub(super) async fn dial_proxy(self: &Arc<Self>, proxy: &Proxy) -> io::Result<Stream> {

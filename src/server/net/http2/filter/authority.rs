@@ -58,17 +58,23 @@ impl Table {
             field.write(field.index, out);
             return true;
         }
-        let named = field.name.map_or_else(|| self.entry(field.index), named);
-        let kind = match (named, field.value) {
-            (_, None) => named,
+
+        let kind_by_name = match field.name {
+            Some(name) if AUTHORITY.is(name) => Kind::Authority,
+            Some(_) => Kind::Other,
+            None => self.entry(field.index),
+        };
+        let kind = match (kind_by_name, field.value) {
+            (_, None) => kind_by_name,
             (Kind::Authority | Kind::RemovedAuthority, _) if field.length > AUTHORITY_BYTES_MAX => {
                 Kind::RemovedAuthority
             }
             _ if !field.is_complete() => return false,
             (Kind::Authority | Kind::RemovedAuthority, Some(value)) => self.classify(value),
-            (Kind::Other, Some(_)) => named,
+            (Kind::Other, Some(_)) => Kind::Other,
         };
-        match (kind, named) {
+
+        match (kind, kind_by_name) {
             (Kind::RemovedAuthority, _) => {}
             // The name refers to a removed entry, so use `:authority` from the static table, at index 1.
             (_, Kind::RemovedAuthority) => field.write(1, out),
@@ -95,23 +101,23 @@ impl Table {
             return index;
         }
         let newer = self.entries.iter().take(index.saturating_sub(FIRST_DYNAMIC));
-        index - newer.filter(|kind| **kind == Kind::RemovedAuthority).count()
+        let newer_removed = newer.filter(|kind| **kind == Kind::RemovedAuthority).count();
+        index - newer_removed
     }
 
     fn classify(&mut self, authority: Text<'_>) -> Kind {
         let (coded, bytes) = authority.as_sent();
-        if self.accepted.split_first() != Some((&u8::from(coded), bytes)) {
-            if authority.decoded().is_none_or(|text| Authority::try_from(text).is_err()) {
-                return Kind::RemovedAuthority;
-            }
-            self.accepted = [&[u8::from(coded)], bytes].concat();
+        let was_accepted = self.accepted.split_first() == Some((&u8::from(coded), bytes));
+        if was_accepted {
+            return Kind::Authority;
         }
+        let is_valid = authority.decoded().is_some_and(|text| Authority::try_from(text).is_ok());
+        if !is_valid {
+            return Kind::RemovedAuthority;
+        }
+        self.accepted = [&[u8::from(coded)], bytes].concat();
         Kind::Authority
     }
-}
-
-fn named(name: Text<'_>) -> Kind {
-    if AUTHORITY.is(name) { Kind::Authority } else { Kind::Other }
 }
 
 #[cfg(test)]

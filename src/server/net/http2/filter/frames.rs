@@ -56,9 +56,11 @@ impl Frame {
     pub fn content(self, mut payload: &[u8]) -> Result<&[u8], ProtocolError> {
         if self.kind != CONTINUATION && self.has(PADDED) {
             let (padding, rest) = payload.split_first().ok_or(ProtocolError)?;
-            payload = &rest[..rest.len().checked_sub(usize::from(*padding)).ok_or(ProtocolError)?];
+            let unpadded_bytes = rest.len().checked_sub(usize::from(*padding)).ok_or(ProtocolError)?;
+            payload = &rest[..unpadded_bytes];
         }
         if self.kind == HEADERS && self.has(PRIORITY) {
+            // The priority fields are four bytes of stream id and one byte of weight.
             payload = payload.get(5..).ok_or(ProtocolError)?;
         }
         Ok(payload)
@@ -78,26 +80,29 @@ pub(in crate::server::net) struct Frames {
     header: [u8; HEADER_BYTES],
     seen: usize,
     /// The number of payload bytes of the current frame that remain to be skipped before the next header.
-    left: usize,
+    payload_remaining: usize,
 }
 
 impl Frames {
-    /// Returns the next frame header that is completed within `piece`, and advances `piece` past it. Returns `None`
-    /// once `piece` is used up.
-    pub fn next(&mut self, piece: &mut &[u8]) -> Option<Frame> {
-        let skipped = self.left.min(piece.len());
-        self.left -= skipped;
-        let (arrived, rest) =
-            piece[skipped..].split_at((HEADER_BYTES - self.seen).min(piece.len() - skipped));
-        *piece = rest;
+    /// Returns the next frame header that is completed within `chunk`, and advances `chunk` past it. Returns `None`
+    /// once `chunk` is used up.
+    pub fn next(&mut self, chunk: &mut &[u8]) -> Option<Frame> {
+        let skipped = self.payload_remaining.min(chunk.len());
+        self.payload_remaining -= skipped;
+        *chunk = &chunk[skipped..];
+
+        let missing = HEADER_BYTES - self.seen;
+        let (arrived, rest) = chunk.split_at(missing.min(chunk.len()));
+        *chunk = rest;
         self.header[self.seen..][..arrived.len()].copy_from_slice(arrived);
         self.seen += arrived.len();
         if self.seen < HEADER_BYTES {
             return None;
         }
+
         let frame = Frame::parse(self.header);
         self.seen = 0;
-        self.left = frame.length;
+        self.payload_remaining = frame.length;
         Some(frame)
     }
 }

@@ -50,6 +50,7 @@ impl HeaderBlock {
             (CONTINUATION, Some(first)) if first.stream == frame.stream => first,
             _ => return Err(ProtocolError),
         };
+
         let content = frame.content(payload)?;
         if self.partial.is_empty() {
             let taken = self.take_fields(content);
@@ -57,35 +58,46 @@ impl HeaderBlock {
         } else {
             let mut bytes = std::mem::take(&mut self.partial);
             bytes.extend_from_slice(content);
-            bytes.drain(..self.take_fields(&bytes));
+            let taken = self.take_fields(&bytes);
+            bytes.drain(..taken);
             self.partial = bytes;
         }
-        let last = frame.has(END_HEADERS);
-        let cut = !self.partial.is_empty() || self.removed > 0;
-        if last && cut || self.fields.len() + self.partial.len() > BLOCK_BYTES_MAX {
+
+        if self.fields.len() + self.partial.len() > BLOCK_BYTES_MAX {
             return Err(ProtocolError);
         }
-        if last && self.is_too_large() {
+        if !frame.has(END_HEADERS) {
+            self.open = Some(first);
+            return Ok(None);
+        }
+        let ends_within_field = !self.partial.is_empty() || self.removed > 0;
+        if ends_within_field {
+            return Err(ProtocolError);
+        }
+        if self.is_too_large() {
             Limit::Headers.reached();
         }
-        self.open = (!last).then_some(first);
-        Ok(last.then_some(first))
+        Ok(Some(first))
     }
 
     /// Returns whether h2 will reject the completed header block as too large, which h2 reports only to the client.
     /// Names and values taken from HPACK's tables are not counted.
     fn is_too_large(&self) -> bool {
+        // Usual blocks are far smaller, and are not parsed again.
+        if self.fields.len() <= HEADERS_BYTES_MAX / 8 {
+            return false;
+        }
         let mut rest = &self.fields[..];
         let mut bytes = 0;
-        // Usual blocks are far smaller, and are not parsed again.
-        while self.fields.len() > HEADERS_BYTES_MAX / 8
-            && let Some(field) = Field::parse(rest)
-        {
-            let texts = field.name.into_iter().chain(field.value);
-            bytes += FIELD_OVERHEAD_BYTES
-                + texts
-                    .map(|text| text.decoded().map_or(text.as_sent().1.len(), |plain| plain.len()))
-                    .sum::<usize>();
+        while let Some(field) = Field::parse(rest) {
+            bytes += FIELD_OVERHEAD_BYTES;
+            for text in field.name.into_iter().chain(field.value) {
+                let (_, encoded) = text.as_sent();
+                bytes += match text.decoded() {
+                    Some(plain) => plain.len(),
+                    None => encoded.len(),
+                };
+            }
             rest = rest.get(field.length..).unwrap_or_default();
         }
         bytes > HEADERS_BYTES_MAX

@@ -28,7 +28,7 @@ pub(super) enum Form {
 }
 
 impl Form {
-    fn of(first: u8) -> Self {
+    fn from_first_byte(first: u8) -> Self {
         match first {
             0x80.. => Self::Indexed,
             0x40..0x80 => Self::Indexing,
@@ -80,19 +80,39 @@ impl<'a> Text<'a> {
         let mut text = Vec::new();
         let mut code = 0_u32;
         let mut length = 0;
-        for bit in self.bytes.iter().flat_map(|byte| (0..8).rev().map(move |at| byte >> at & 1)) {
+        let bits = self.bytes.iter().flat_map(|byte| (0..8).rev().map(move |shift| byte >> shift & 1));
+        for bit in bits {
             code = code << 1 | u32::from(bit);
             length += 1;
-            let Some((_, first, letters)) = CODES.iter().find(|(bits, ..)| *bits == length) else { continue };
-            if let Some(letter) = code.checked_sub(*first).and_then(|at| letters.get(at as usize)) {
-                text.push(*letter);
+            if let Some(letter) = letter_of_code(code, length) {
+                text.push(letter);
                 code = 0;
                 length = 0;
             }
         }
         // The last byte must be padded with fewer than 8 bits, all ones.
-        (length < 8 && code == (1 << length) - 1).then_some(text)
+        let is_padded = length < 8 && code == (1 << length) - 1;
+        if is_padded { Some(text) } else { None }
     }
+}
+
+/// Returns the character in [`CODES`] whose Huffman code is `code`, with `length` bits.
+fn letter_of_code(code: u32, length: u32) -> Option<u8> {
+    let (_, first, letters) = CODES.iter().find(|(bits, ..)| *bits == length)?;
+    let position = code.checked_sub(*first)?;
+    letters.get(position as usize).copied()
+}
+
+/// Appends the Huffman code of `letter` to `bits`, highest bit first. The letter must be in [`CODES`].
+fn push_code(letter: u8, bits: &mut Vec<bool>) {
+    for (length, first, letters) in CODES {
+        if let Some(position) = letters.iter().position(|other| *other == letter) {
+            let code = first + position as u32;
+            bits.extend((0..length).rev().map(|shift| code >> shift & 1 == 1));
+            return;
+        }
+    }
+    panic!("a known text has a character without a Huffman code");
 }
 
 /// A fixed string in both its plain and its Huffman-coded form, so that it can be recognized in a header block without
@@ -105,22 +125,23 @@ pub(super) struct KnownText {
 
 impl KnownText {
     pub fn new(plain: &'static str) -> Self {
-        let code = |letter: u8| {
-            let in_row = |(bits, first, letters): &(u32, u32, &[u8])| {
-                Some((*bits, first + letters.iter().position(|other| *other == letter)? as u32))
-            };
-            CODES.iter().find_map(in_row).expect("a known text has a character without a Huffman code")
-        };
-        let bits =
-            plain.bytes().map(code).flat_map(|(bits, code)| (0..bits).rev().map(move |at| code >> at & 1));
-        let bits: Vec<u32> = bits.collect();
-        let byte =
-            |bits: &[u32]| (0..8).fold(0_u8, |byte, at| byte << 1 | u8::from(bits.get(at) != Some(&0)));
-        Self { plain, coded: bits.chunks(8).map(byte).collect() }
+        let mut bits = Vec::new();
+        for letter in plain.bytes() {
+            push_code(letter, &mut bits);
+        }
+        // The last byte is padded with ones.
+        bits.resize(bits.len().next_multiple_of(8), true);
+
+        let mut coded = vec![0_u8; bits.len() / 8];
+        for (position, bit) in bits.into_iter().enumerate() {
+            coded[position / 8] |= u8::from(bit) << (7 - position % 8);
+        }
+        Self { plain, coded }
     }
 
     pub fn is(&self, text: Text<'_>) -> bool {
-        text.bytes == if text.coded { &self.coded[..] } else { self.plain.as_bytes() }
+        let expected = if text.coded { &self.coded[..] } else { self.plain.as_bytes() };
+        text.bytes == expected
     }
 }
 
@@ -143,7 +164,7 @@ impl<'a> Field<'a> {
     /// Parses the header field at the start of `block`. Returns `None` if the bytes up to the length of its value have
     /// not all arrived, or are invalid.
     pub fn parse(block: &'a [u8]) -> Option<Self> {
-        let form = Form::of(*block.first()?);
+        let form = Form::from_first_byte(*block.first()?);
         let mut at = 0;
         let index = integer(block, &mut at, form.mask())?;
         let index_end = at;
@@ -160,7 +181,8 @@ impl<'a> Field<'a> {
     /// Appends the encoded field to `out`, with its table index replaced by `index`. The field must be complete.
     pub fn write(&self, index: usize, out: &mut Vec<u8>) {
         if index == self.index {
-            return out.extend_from_slice(&self.block[..self.length]);
+            out.extend_from_slice(&self.block[..self.length]);
+            return;
         }
         let mask = self.form.mask();
         put_integer(self.block[0] & !mask, mask, index, out);
@@ -171,13 +193,15 @@ impl<'a> Field<'a> {
 /// Reads an HPACK integer (RFC 7541, section 5.1) at offset `at`, and advances `at`. `mask` selects the prefix bits of
 /// the first byte. Like h2, it reads at most five bytes.
 fn integer(block: &[u8], at: &mut usize, mask: u8) -> Option<usize> {
-    let mut next = || block.get(*at).copied().inspect(|_| *at += 1);
-    let mut value = usize::from(next()? & mask);
+    let first = *block.get(*at)?;
+    *at += 1;
+    let mut value = usize::from(first & mask);
     if value < usize::from(mask) {
         return Some(value);
     }
     for shift in [0, 7, 14, 21] {
-        let byte = next()?;
+        let byte = *block.get(*at)?;
+        *at += 1;
         value += usize::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
             return Some(value);
@@ -189,7 +213,10 @@ fn integer(block: &[u8], at: &mut usize, mask: u8) -> Option<usize> {
 /// Appends `value` as an HPACK integer. `mask` selects the prefix bits of the first byte, and `first` supplies that
 /// byte's other bits.
 pub(super) fn put_integer(first: u8, mask: u8, value: usize, out: &mut Vec<u8>) {
-    let Some(mut rest) = value.checked_sub(usize::from(mask)) else { return out.push(first | value as u8) };
+    let Some(mut rest) = value.checked_sub(usize::from(mask)) else {
+        out.push(first | value as u8);
+        return;
+    };
     out.push(first | mask);
     while rest >= 0x80 {
         out.push(0x80 | rest as u8);

@@ -60,17 +60,19 @@ impl Inbound {
         matches!(self.mode, Mode::Preface(_))
     }
 
-    /// Filters the next bytes from the client. The output for h2 is the first `n` bytes of `piece`, where `n` is the
+    /// Filters the next bytes from the client. The output for h2 is the first `n` bytes of `chunk`, where `n` is the
     /// return value, followed by the bytes written to `rest`. `rest` must be empty on entry.
-    pub fn pass(&mut self, piece: &[u8], rest: &mut Vec<u8>) -> usize {
+    pub fn pass(&mut self, chunk: &[u8], rest: &mut Vec<u8>) -> usize {
         if self.held.is_empty() {
-            let mut out = Output::new(piece, rest);
-            let taken = self.take(piece, &mut out);
-            self.held = piece[taken..].to_vec();
+            let mut out = Output::new(chunk, rest);
+            let taken = self.take(chunk, &mut out);
+            self.held = chunk[taken..].to_vec();
             return out.in_place();
         }
+
+        // The input no longer starts in the caller's buffer, so all output goes to `rest`.
         let mut input = std::mem::take(&mut self.held);
-        input.extend_from_slice(piece);
+        input.extend_from_slice(chunk);
         let mut out = Output::new(&input, rest);
         let taken = self.take(&input, &mut out);
         let in_place = out.in_place();
@@ -84,10 +86,12 @@ impl Inbound {
         if let Mode::Preface(preface) = self.mode {
             let (arrived, rest) = preface.split_at(preface.len().min(input.len()));
             self.passing = arrived.len();
-            self.mode = match input.starts_with(arrived) {
-                true if rest.is_empty() => Mode::Frames,
-                true => Mode::Preface(rest),
-                false => Mode::Other,
+            self.mode = if !input.starts_with(arrived) {
+                Mode::Other
+            } else if rest.is_empty() {
+                Mode::Frames
+            } else {
+                Mode::Preface(rest)
             };
         }
         match self.mode {
@@ -110,28 +114,28 @@ impl Inbound {
         out.keep(0..at);
         while let Some(header) = input[at..].first_chunk() {
             let frame = Frame::parse(*header);
-            let place = at..at + HEADER_BYTES + frame.length;
+            let span = at..at + HEADER_BYTES + frame.length;
             if self.block.is_open() && frame.kind != CONTINUATION {
                 return Err(ProtocolError);
             }
             if matches!(frame.kind, HEADERS | CONTINUATION) {
-                match input.get(at + HEADER_BYTES..place.end) {
-                    _ if frame.length > PAYLOAD_BYTES_MAX => return Err(ProtocolError),
-                    None => break,
-                    Some(payload) => self.take_headers(frame, payload, place.clone(), out)?,
+                if frame.length > PAYLOAD_BYTES_MAX {
+                    return Err(ProtocolError);
                 }
+                let Some(payload) = input.get(at + HEADER_BYTES..span.end) else { break };
+                self.take_headers(frame, payload, span.clone(), out)?;
             } else if matches!(frame, Frame { kind: DATA, flags: 0, length: 0, stream: 1.. }) {
                 // Drop an empty DATA frame: it has no effect, and h2 closes a connection on the 101st.
-            } else if place.end > input.len() {
-                self.passing = place.end - input.len();
+            } else if span.end > input.len() {
+                self.passing = span.end - input.len();
                 out.keep(at..input.len());
             } else {
-                out.keep(place.clone());
+                out.keep(span.clone());
             }
             if let Some(pings) = &mut self.pings {
                 pings.read(frame);
             }
-            at = place.end.min(input.len());
+            at = span.end.min(input.len());
         }
         Ok(at)
     }
@@ -140,12 +144,12 @@ impl Inbound {
         &mut self,
         frame: Frame,
         payload: &[u8],
-        place: Range<usize>,
+        span: Range<usize>,
         out: &mut Output<'_>,
     ) -> Result<(), ProtocolError> {
         let Some(first) = self.block.add(frame, payload)? else { return Ok(()) };
         if frame.kind == HEADERS && frame.content(payload)? == self.block.fields() {
-            out.keep(place);
+            out.keep(span);
         } else {
             self.block.write(first, out);
         }
@@ -153,16 +157,16 @@ impl Inbound {
     }
 }
 
-/// Runs the frame filter over `bytes` in place, in chunks of `piece` bytes, and returns the length of the output. It is
+/// Runs the frame filter over `bytes` in place, in chunks of `chunk_bytes`, and returns the length of the output. It is
 /// the entry point for the fuzz target in `fuzz/`.
 #[doc(hidden)]
-pub fn repair_authority(bytes: &mut [u8], piece: usize) -> usize {
+pub fn repair_authority(bytes: &mut [u8], chunk_bytes: usize) -> usize {
     let mut inbound = Inbound::default();
     let mut repaired = Vec::<u8>::new();
-    for piece in bytes.chunks(piece) {
+    for chunk in bytes.chunks(chunk_bytes) {
         let mut rest = Vec::new();
-        let in_place = inbound.pass(piece, &mut rest);
-        repaired.extend(piece[..in_place].iter().chain(&rest));
+        let in_place = inbound.pass(chunk, &mut rest);
+        repaired.extend(chunk[..in_place].iter().chain(&rest));
     }
     bytes[..repaired.len()].copy_from_slice(&repaired);
     repaired.len()

@@ -53,11 +53,15 @@ impl Pings {
             RST_STREAM => _ = self.open.remove(&frame.stream),
             PING if !frame.has(ACK) => {
                 let now = Instant::now();
-                let apart = if self.open.is_empty() { IDLE_TIME_MIN } else { self.time_min };
-                let too_soon = self.last.is_some_and(|last| now < last + apart);
+                let interval_min = if self.open.is_empty() { IDLE_TIME_MIN } else { self.time_min };
+                let too_soon = self.last.is_some_and(|last| now < last + interval_min);
                 self.last = Some(now);
-                self.strikes =
-                    if std::mem::take(&mut self.data_sent) { 0 } else { self.strikes + u32::from(too_soon) };
+                if self.data_sent {
+                    self.data_sent = false;
+                    self.strikes = 0;
+                } else if too_soon {
+                    self.strikes += 1;
+                }
             }
             _ => {}
         }

@@ -56,11 +56,13 @@ impl<T: AsyncRead + Unpin> Repaired<T> {
     /// returns them.
     pub async fn is_http2(&mut self) -> io::Result<bool> {
         let mut seen = Vec::new();
-        let mut piece = [0; PREFACE.len()];
-        while self.inbound.may_be_http2()
-            && let read @ 1.. = self.read(&mut piece).await?
-        {
-            seen.extend_from_slice(&piece[..read]);
+        let mut chunk = [0; PREFACE.len()];
+        while self.inbound.may_be_http2() {
+            let read = self.read(&mut chunk).await?;
+            if read == 0 {
+                break;
+            }
+            seen.extend_from_slice(&chunk[..read]);
         }
         self.ready = [&seen[..], &self.ready].concat().into();
         Ok(self.inbound.is_http2())
@@ -69,23 +71,33 @@ impl<T: AsyncRead + Unpin> Repaired<T> {
     /// Waits until the client starts its first HTTP/2 request. Call it after [`Self::is_http2`]. It is cancel safe, and
     /// later reads return all bytes that it has read.
     pub async fn first_request(&mut self) -> io::Result<()> {
-        let mut piece = vec![0; 1024];
+        let mut chunk = vec![0; 1024];
         loop {
-            let mut frames = Frames::default();
-            let mut seen = self.ready.get(PREFACE.len()..).unwrap_or_default();
-            if seen.len() > PAYLOAD_BYTES_MAX
-                || std::iter::from_fn(|| frames.next(&mut seen)).any(|frame| frame.kind == HEADERS)
-            {
+            let seen = self.ready.get(PREFACE.len()..).unwrap_or_default();
+            // The size limit bounds the bytes that are buffered for a client that sends only other frames.
+            if seen.len() > PAYLOAD_BYTES_MAX || has_headers_frame(seen) {
                 return Ok(());
             }
-            let read @ 1.. = self.io.read(&mut piece).await? else {
+            let read = self.io.read(&mut chunk).await?;
+            if read == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
-            };
+            }
             let mut rest = Vec::new();
-            let in_place = self.inbound.pass(&piece[..read], &mut rest);
-            self.ready = [&self.ready[..], &piece[..in_place], &rest].concat().into();
+            let in_place = self.inbound.pass(&chunk[..read], &mut rest);
+            self.ready = [&self.ready[..], &chunk[..in_place], &rest].concat().into();
         }
     }
+}
+
+/// Returns whether a HEADERS frame begins in `bytes`, which start at a frame's header.
+fn has_headers_frame(mut bytes: &[u8]) -> bool {
+    let mut frames = Frames::default();
+    while let Some(frame) = frames.next(&mut bytes) {
+        if frame.kind == HEADERS {
+            return true;
+        }
+    }
+    false
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for Repaired<T> {
@@ -124,13 +136,13 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Repaired<T> {
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let polled = Pin::new(&mut self.io).poll_write_vectored(context, slices);
-        if let Poll::Ready(Ok(mut taken)) = polled
+        if let Poll::Ready(Ok(mut remaining)) = polled
             && self.inbound.is_http2()
         {
             for slice in slices {
-                let part = taken.min(slice.len());
+                let part = remaining.min(slice.len());
                 self.wrote(&slice[..part]);
-                taken -= part;
+                remaining -= part;
             }
         }
         polled
