@@ -59,9 +59,13 @@ impl Access {
         origins: Origins,
         serve: impl FnOnce(Request<Body>) -> F,
     ) -> Response<Body> {
-        if let Some(refusal) = self.check_host(&request).or_else(|| self.check_origin(&request, origins)) {
+        if let Some(refusal) = self.check_host(&request) {
             return refusal;
         }
+        if let Some(refusal) = self.check_origin(&request, origins) {
+            return refusal;
+        }
+
         let origin = self.allowed_origin(&request, origins);
         let mut response = if request.method() == Method::OPTIONS {
             Response::new(Body::empty())
@@ -88,7 +92,10 @@ impl Access {
     pub(super) fn check_host(&self, request: &Request<Body>) -> Option<Response<Body>> {
         let host = host_of(request);
         let is_allowed = request.extensions().get::<OverTls>().is_some() || self.host_known(&host);
-        (!is_allowed).then(|| go_error(StatusCode::MISDIRECTED_REQUEST, &unknown_host(&host)))
+        if is_allowed {
+            return None;
+        }
+        Some(go_error(StatusCode::MISDIRECTED_REQUEST, &unknown_host(&host)))
     }
 
     fn host_known(&self, host: &str) -> bool {
@@ -101,10 +108,13 @@ impl Access {
         let is_allowed = origins == Origins::Any
             || !origin::is_foreign(request)
             || self.allowed_origin(request, origins).is_some();
+        if is_allowed {
+            return None;
+        }
         let text = "requests from pages of other origins are refused where the console is on or client certificates are \
                     required: name the origin in --cors, with its port (\"*\" names none). \
                     A reverse proxy has to pass the Host header on";
-        (!is_allowed).then(|| go_error(StatusCode::FORBIDDEN, text))
+        Some(go_error(StatusCode::FORBIDDEN, text))
     }
 
     /// Returns the `Access-Control-Allow-Origin` value for the response to `request`, or `None` if `--cors` does not
@@ -116,10 +126,8 @@ impl Access {
         }
         let value = request.headers().get(header::ORIGIN)?;
         let text = value.to_str().ok()?;
-        self.cors
-            .iter()
-            .any(|allowed| allowed != "*" && origin::is_same(allowed, text))
-            .then(|| value.clone())
+        let is_listed = self.cors.iter().any(|allowed| allowed != "*" && origin::is_same(allowed, text));
+        if is_listed { Some(value.clone()) } else { None }
     }
 }
 

@@ -10,9 +10,10 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 const RESERVED_MAX: usize = 1_024;
 
 fn limit() -> usize {
-    getrlimit(Resource::Nofile)
-        .current
-        .map_or(usize::MAX, |files| usize::try_from(files).unwrap_or(usize::MAX))
+    match getrlimit(Resource::Nofile).current {
+        Some(files) => usize::try_from(files).unwrap_or(usize::MAX),
+        None => usize::MAX,
+    }
 }
 
 fn reserved(files: usize) -> usize {
@@ -52,13 +53,13 @@ impl Connections {
 
     /// Derives the connection limits from the process's current limit on open files, without raising that limit.
     pub fn within_limit() -> Self {
-        Self::of(limit())
+        Self::for_limit(limit())
     }
 
-    fn of(files: usize) -> Self {
+    fn for_limit(files: usize) -> Self {
         let reserved = reserved(files);
-        let peers_max = files / 6;
-        Self { clients_max: files - reserved - peers_max, peers_max: peers_max - spare(files) }
+        let peers_share = files / 6;
+        Self { clients_max: files - reserved - peers_share, peers_max: peers_share - spare(files) }
     }
 }
 
@@ -68,7 +69,7 @@ mod tests {
 
     #[test]
     fn connection_limits_reserve_file_descriptors_for_storage() {
-        assert_eq!(Connections::of(200), Connections { clients_max: 101, peers_max: 33 });
-        assert_eq!(Connections::of(65_536), Connections { clients_max: 53_590, peers_max: 5_802 });
+        assert_eq!(Connections::for_limit(200), Connections { clients_max: 101, peers_max: 33 });
+        assert_eq!(Connections::for_limit(65_536), Connections { clients_max: 53_590, peers_max: 5_802 });
     }
 }

@@ -16,12 +16,11 @@ use hyper::{Request, Response, StatusCode, Uri, body::Incoming};
 use tower::Service;
 
 use super::{
-    http::{asks_for_serializable, health_response},
+    http::{asks_for_serializable, health_response, uncounted},
     listeners::ClientService,
 };
 use crate::server::{
     api::{Connection, PerConnection},
-    metrics::Counted,
     net::{
         answers::{TEXT, answer, go_error},
         http2::{Received, Respond},
@@ -78,18 +77,21 @@ impl Gate {
     }
 
     async fn respond_during_start(self, request: Request<Received>) -> PortResponse {
-        let plain = |response: Response<Body>| response.map(|body| Counted::plain(Either::Right(body)));
         let uri = request.uri().clone();
         if let Some(response) = self.probe(&uri).await {
-            return plain(response);
+            return uncounted(response);
         }
         if !self.is_for_metrics {
             self.wait_for_startup(uri.path()).await;
         }
-        match self.of_connection.clone().or_else(|| Some(self.service.get()?.over(&self.connection))) {
-            Some(mut service) => service.respond(request).await,
-            None => plain(self.unavailable()),
-        }
+        let mut service = if let Some(service) = &self.of_connection {
+            service.clone()
+        } else if let Some(service) = self.service.get() {
+            service.over(&self.connection)
+        } else {
+            return uncounted(self.unavailable());
+        };
+        service.respond(request).await
     }
 
     /// Responds to a health probe while the member is starting, and reports it as alive but not ready. Returns `None`
@@ -107,7 +109,8 @@ impl Gate {
             }
             _ => return None,
         };
-        (!self.startup.is_serving()).then_some(response)
+        // This check comes last, because the member may have begun to serve while `/health` waited.
+        if self.startup.is_serving() { None } else { Some(response) }
     }
 
     /// Waits until the starting member may handle a client request for `path`. Console requests wait only until the
@@ -115,10 +118,14 @@ impl Gate {
     async fn wait_for_startup(&self, path: &str) {
         self.startup.until_member_runs().await;
         let is_console = path.split('/').nth(1) == Some("console");
-        let is_inspecting = INSPECTING.iter().any(|start| path.starts_with(start));
-        if !(is_console || path == OVERVIEW || is_inspecting && self.startup.admits_operators()) {
-            self.startup.until(Phase::Serving).await;
+        if is_console || path == OVERVIEW {
+            return;
         }
+        let is_inspecting = INSPECTING.iter().any(|start| path.starts_with(start));
+        if is_inspecting && self.startup.admits_operators() {
+            return;
+        }
+        self.startup.until(Phase::Serving).await;
     }
 
     fn unavailable(&self) -> Response<Body> {

@@ -201,7 +201,7 @@ impl<G: PerConnection> PerConnection for PortService<G> {
     }
 }
 
-type Answer<B> = Result<Response<Counted<Either<B, Body>>>, Infallible>;
+type PortResult<B> = Result<Response<Counted<Either<B, Body>>>, Infallible>;
 
 impl<G, B> Service<Request<Incoming>> for PortService<G>
 where
@@ -212,7 +212,7 @@ where
 {
     type Response = Response<Counted<Either<B, Body>>>;
     type Error = Infallible;
-    type Future = Pin<Box<dyn Future<Output = Answer<B>> + Send>>;
+    type Future = Pin<Box<dyn Future<Output = PortResult<B>> + Send>>;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
@@ -251,45 +251,52 @@ impl<G> PortService<G> {
             >,
         B: Send + 'static,
     {
-        let plain = |response: Response<Body>| response.map(|body| Counted::plain(Either::Right(body)));
         match &mut self.grpc {
             Some(grpc) if is_grpc(&request) => {
                 if let Some(refusal) = self.endpoints.access.check_origin(&request, self.origins) {
-                    return std::future::ready(plain(refusal)).boxed();
+                    return std::future::ready(uncounted(refusal)).boxed();
                 }
                 let call = self.endpoints.metrics.grpc.begin(request.uri().path(), request.headers());
-                let answer = grpc.call(request.map(|body| match &call {
+                let counted_request = request.map(|body| match &call {
                     Some(call) => call.request(body),
                     None => Counted::plain(body),
-                }));
-                let counted = |Ok(response): Result<Response<B>, Infallible>| {
-                    let (head, body) = response.into_parts();
-                    let body = match call {
-                        Some(call) => call.response(&head.headers, Either::Left(body)),
-                        None => Counted::plain(Either::Left(body)),
-                    };
-                    Response::from_parts(head, body)
-                };
-                answer.map(counted).boxed()
+                });
+                let counted_response =
+                    grpc.call(counted_request).map(|Ok(response): Result<Response<B>, Infallible>| {
+                        let (head, body) = response.into_parts();
+                        let body = match call {
+                            Some(call) => call.response(&head.headers, Either::Left(body)),
+                            None => Counted::plain(Either::Left(body)),
+                        };
+                        Response::from_parts(head, body)
+                    });
+                counted_response.boxed()
             }
             _ if self.grpc_only => {
                 let text = "this port serves gRPC only; HTTP is served at --listen-client-http-urls";
-                std::future::ready(plain(go_error(StatusCode::UNSUPPORTED_MEDIA_TYPE, text))).boxed()
+                let refusal = go_error(StatusCode::UNSUPPORTED_MEDIA_TYPE, text);
+                std::future::ready(uncounted(refusal)).boxed()
             }
             _ => {
                 let endpoints = Arc::clone(&self.endpoints);
                 let v2 = self.v2.clone();
                 let origins = self.origins;
                 let is_console = request.uri().path().split('/').nth(1) == Some("console");
-                let console = self.console.clone().filter(|_| is_console);
+                let console = if is_console { self.console.clone() } else { None };
                 // The JSON gateway and the v2 API read the connection from the request's extensions.
                 request.extensions_mut().insert(self.connection.clone());
                 Box::pin(async move {
-                    plain(endpoints.answer(request.map(Body::new), v2, console, origins).await)
+                    let response = endpoints.respond(request.map(Body::new), v2, console, origins).await;
+                    uncounted(response)
                 })
             }
         }
     }
+}
+
+/// Converts an HTTP endpoint's response to the port's response type, without counting it in the gRPC metrics.
+pub(super) fn uncounted<B>(response: Response<Body>) -> Response<Counted<Either<B, Body>>> {
+    response.map(|body| Counted::plain(Either::Right(body)))
 }
 
 /// Returns whether `request` is a gRPC request: HTTP/2 with gRPC's content type. Such requests skip the host whitelist,
@@ -344,7 +351,7 @@ impl Check {
 }
 
 impl Endpoints {
-    async fn answer(
+    async fn respond(
         &self,
         request: Request<Body>,
         v2: Option<Router>,
@@ -382,6 +389,7 @@ impl Endpoints {
             }
             _ => {}
         }
+
         if let Some(name) = path.strip_prefix(profiles::PATH)
             && self.profiles
             && !self.metrics_only
@@ -391,6 +399,7 @@ impl Endpoints {
         if path == "/config/local/log" && !self.metrics_only {
             return self.change_level(request).await;
         }
+
         for (kind, checks) in [("livez", LIVEZ), ("readyz", READYZ)] {
             let Some(rest) = path.strip_prefix('/').and_then(|path| path.strip_prefix(kind)) else {
                 continue;
@@ -408,10 +417,13 @@ impl Endpoints {
             }
             return self.run_checks(kind, checks, request.uri().query()).await;
         }
-        let routes = match path {
-            _ if path.starts_with("/v2/") => v2,
-            _ if path.starts_with("/v3") && !self.metrics_only => self.gateway.clone(),
-            _ => None,
+
+        let routes = if path.starts_with("/v2/") {
+            v2
+        } else if path.starts_with("/v3") && !self.metrics_only {
+            self.gateway.clone()
+        } else {
+            None
         };
         let Some(mut routes) = routes else { return not_found() };
         let Ok(response) = routes.call(request).await;
@@ -419,17 +431,17 @@ impl Endpoints {
     }
 
     fn render_metrics(&self, headers: &HeaderMap) -> Response<Body> {
-        let mut page = self.metrics.render();
+        let page = self.metrics.render();
         let takes_gzip = headers.get_all(header::ACCEPT_ENCODING).iter().any(|names| {
             names.to_str().is_ok_and(|names| names.split(',').any(|name| name.trim().starts_with("gzip")))
         });
         if !takes_gzip {
             return answer(StatusCode::OK, metrics::CONTENT_TYPE, page);
         }
-        let mut packed = GzEncoder::new(Vec::new(), Compression::fast());
-        page =
-            packed.write_all(&page).and_then(|()| packed.finish()).expect("memory takes all that is written");
-        let mut response = answer(StatusCode::OK, metrics::CONTENT_TYPE, page);
+        let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
+        gzip.write_all(&page).expect("memory takes all that is written");
+        let compressed = gzip.finish().expect("memory takes all that is written");
+        let mut response = answer(StatusCode::OK, metrics::CONTENT_TYPE, compressed);
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         response
     }
@@ -442,16 +454,18 @@ impl Endpoints {
         if request.method() != Method::PUT {
             return not_allowed("PUT");
         }
-        let token = request.headers().get(header::AUTHORIZATION).and_then(|token| token.to_str().ok());
-        let token = token.unwrap_or_default().trim_start_matches("Bearer ").to_owned();
+        let authorization =
+            request.headers().get(header::AUTHORIZATION).and_then(|value| value.to_str().ok());
+        let token = authorization.unwrap_or_default().trim_start_matches("Bearer ").to_owned();
         if !self.service.is_root(&token).await {
             let text =
                 "authorization is on: send a token of a user with the role root in the header Authorization";
             return go_error(StatusCode::FORBIDDEN, text);
         }
+
         let body = axum::body::to_bytes(request.into_body(), BODY_BYTES_MAX).await.unwrap_or_default();
-        let asked: Option<serde_json::Value> = serde_json::from_slice(&body).ok();
-        let level = asked.as_ref().and_then(|asked| asked.get("Level")?.as_str()).unwrap_or_default();
+        let fields: serde_json::Value = serde_json::from_slice(&body).unwrap_or_default();
+        let level = fields.get("Level").and_then(serde_json::Value::as_str).unwrap_or_default();
         if !set_level(level) {
             let text = "the body has to be {\"Level\":\"DEBUG\"}, or INFO, WARN or ERROR";
             return go_error(StatusCode::BAD_REQUEST, text);
@@ -497,9 +511,12 @@ impl Endpoints {
         let excluded = query_values(query, "exclude");
         let verbose = !query_values(query, "verbose").is_empty();
         let mut lines = String::new();
-        let mut good = true;
-        for check in checks.into_iter().filter(|check| !excluded.iter().any(|name| name == check.name())) {
+        let mut all_passed = true;
+        for check in checks {
             let name = check.name();
+            if excluded.iter().any(|excluded| excluded == name) {
+                continue;
+            }
             let result = self.check(check).await;
             let status = if result.is_ok() { "success" } else { "error" };
             self.metrics.server.healthchecks.with_label_values(&[kind, name, status]).inc();
@@ -507,12 +524,13 @@ impl Endpoints {
             match result {
                 Ok(()) => lines.push_str(&format!("[+]{name} ok\n")),
                 Err(error) => {
-                    good = false;
+                    all_passed = false;
                     lines.push_str(&format!("[-]{name} failed: {error}\n"));
                 }
             }
         }
-        if !good {
+
+        if !all_passed {
             return go_error(StatusCode::SERVICE_UNAVAILABLE, &lines);
         }
         if !verbose {

@@ -19,13 +19,15 @@ pub(crate) fn peer_options(connections: Connections) -> ServeOptions {
 const PING_TIME_MIN: Duration = Duration::from_secs(300);
 
 pub(crate) fn client_options(config: &Config, connections: Connections) -> ServeOptions {
-    let ping_time_min = config.keepalive.min_time;
+    let keepalive = &config.keepalive;
+    let ping_time_min = if keepalive.min_time.is_zero() { PING_TIME_MIN } else { keepalive.min_time };
+    let keepalive_interval = if keepalive.interval.is_zero() { None } else { Some(keepalive.interval) };
     ServeOptions {
         concurrent_streams_max: config.concurrent_streams_max,
-        ping_time_min: Some(if ping_time_min.is_zero() { PING_TIME_MIN } else { ping_time_min }),
+        ping_time_min: Some(ping_time_min),
         connections_max: connections.clients_max,
-        keepalive_interval: (!config.keepalive.interval.is_zero()).then_some(config.keepalive.interval),
-        keepalive_timeout: config.keepalive.timeout,
+        keepalive_interval,
+        keepalive_timeout: keepalive.timeout,
         ..ServeOptions::default()
     }
 }

@@ -104,7 +104,10 @@ pub struct Port {
 impl Port {
     fn open(self, options: &ServeOptions) -> (BoxStream<'static, io::Result<Socket>>, Opener) {
         let Self { listener, secure, plain, names_are_users } = self;
-        let sockets = stream::unfold(listener, async |listener| Some((listener.accept().await, listener)));
+        let sockets = stream::unfold(listener, async |listener| {
+            let accepted = listener.accept().await;
+            Some((accepted, listener))
+        });
         (sockets.boxed(), Opener { secure, plain, names_are_users, ..Opener::plain(options) })
     }
 }
@@ -281,15 +284,19 @@ async fn serve_sockets<S: HyperService>(
             Limit::Connections.reached();
             continue;
         };
-        let connection = Arc::clone(&opener).connection(socket, service.clone(), http2, stopped.clone());
-        let connection = connection.map(move |()| drop(slot));
+        let connection = Arc::clone(&opener)
+            .connection(socket, service.clone(), http2, stopped.clone())
+            .map(move |()| drop(slot));
         // Boxing makes this future compile once, rather than once for each kind of runtime.
         connections.spawn(connection.boxed());
     }
+
+    // This closes the listening socket, so that no new client waits in its backlog during the grace period.
     drop(sockets);
     if opener.startup.as_ref().is_some_and(|startup| !startup.is_serving()) {
         // Requests that are waiting for the member to start would never finish, so skip the grace period.
-        return connections.shutdown().await;
+        connections.shutdown().await;
+        return;
     }
     stop.send_replace(true);
     let ended = async { while connections.join_next().await.is_some() {} };
@@ -370,8 +377,10 @@ impl Opener {
         // The handshake's future is large. Unboxed, it would occupy memory for the whole life of the connection.
         let (stream, name) = Box::pin(secure.accept(socket, self.plain)).await?;
         let over_tls = stream.has_tls();
-        let name = name.filter(|_| self.names_are_users);
-        let name = name.map(|name| CommonName(name.into()));
+        let name = match name {
+            Some(name) if self.names_are_users => Some(CommonName(name.into())),
+            _ => None,
+        };
         // Only a member's client port has a start-up status. Peers report their certificates themselves.
         let certificate = if self.startup.is_some() { secure.track_certificate(&stream) } else { None };
         Some((stream, TlsInfo { over_tls, name }, certificate))
@@ -395,31 +404,36 @@ impl Opener {
         if let Some(time_min) = self.options.ping_time_min {
             io = io.with_pings(time_min);
         }
-        let is_http2 = tokio::select! {
+        let detected = tokio::select! {
             biased;
             first = tokio::time::timeout(self.options.head_max, io.is_http2()) => first,
             () = until(&mut stopped) => return,
         };
+        let is_http2 = matches!(detected, Ok(Ok(true)));
+
         // etcd accepts no connection before it is ready, so gRPC load balancers choose other members. For the same
         // effect, a starting member sends its HTTP/2 preface only to a client that sends a request first, as browsers
         // do.
-        if let (Some(startup), Ok(Ok(true))) = (&self.startup, &is_http2)
+        if is_http2
+            && let Some(startup) = &self.startup
             && !startup.is_serving()
         {
-            let begins = async {
-                io.first_request().await.ok()?;
+            let first_request = async {
+                io.first_request().await?;
                 // The member's service chooses the connection's flow-control windows.
-                startup.until_member_runs().map(Some).await
+                startup.until_member_runs().await;
+                io::Result::Ok(())
             };
             tokio::select! {
                 biased;
                 () = startup.until(Phase::Serving) => {}
-                begun = begins => if begun.is_none() { return },
+                result = first_request => if result.is_err() { return },
                 () = until(&mut stopped) => return,
             }
         }
+
         let service = WithTlsInfo { service: service.over(&connection), tls_info };
-        let served = match (is_http2, http2) {
+        let served = match (detected, http2) {
             (Ok(Ok(true)), Some(serve)) => {
                 let (stream_bytes, parked) = connection.open_windows(STREAM_WINDOW_BYTES);
                 let options = http2::Options {
@@ -431,6 +445,7 @@ impl Opener {
                 serve(io, options, service, stopped.clone()).map(|served| Ok(served?)).left_future()
             }
             (Ok(Ok(_)), _) => self.serve_by_hyper(io, service, &mut stopped).boxed().right_future(),
+            // Reading the client's first bytes has failed or timed out.
             (Ok(Err(_)) | Err(_), _) => return,
         };
         let result =
@@ -438,6 +453,7 @@ impl Opener {
         if let Err(error) = result {
             tracing::debug!(error, "connection closed with an error");
         }
+
         // A websocket outlives the HTTP exchange, and must still count toward the connection limit.
         tokio::select! {
             biased;

@@ -90,6 +90,7 @@ impl Listeners {
             tokio::join!(closed, running.stop());
             return;
         }
+
         let member = running.handle.clone();
         let term_at_stop = member.header().term;
         let mut closed = pin!(async {
@@ -132,11 +133,8 @@ pub(crate) fn peer_service<R: Runtime>(
 ) -> PeerPort<ClientService> {
     let is_enabled = !extensions.disable_relay;
     let admit = Arc::new(move |request: &mut _| {
-        connections::admit(
-            |key| is_enabled && peers.is_own_relay_key(key),
-            super::http::is_grpc(request),
-            request,
-        )
+        let is_grpc = super::http::is_grpc(request);
+        connections::admit(|key| is_enabled && peers.is_own_relay_key(key), is_grpc, request)
     });
     PeerPort::new(config, extensions, routes.merge(relay.peer_routes()), clients, admit)
 }

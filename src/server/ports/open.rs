@@ -72,7 +72,8 @@ impl Bound {
     /// Returns a second handle to this listening socket, or `None` if it is not a TCP socket or cannot be duplicated.
     pub(crate) fn duplicate(&self) -> Option<Self> {
         let Listener::Tcp(listener) = &self.listener else { return None };
-        let listener = TcpListener::from_std(listener.as_fd().try_clone_to_owned().ok()?.into()).ok()?;
+        let descriptor = listener.as_fd().try_clone_to_owned().ok()?;
+        let listener = TcpListener::from_std(descriptor.into()).ok()?;
         Some(Self { address: self.address.clone(), listener: Listener::Tcp(listener), ..*self })
     }
 }
@@ -80,13 +81,17 @@ impl Bound {
 /// If `url` has port 0 and belongs to one of `sockets`, returns it with the port that the system chose. Otherwise
 /// returns `url` unchanged.
 pub(crate) fn resolve_port(url: &Url, sockets: &[Bound]) -> Url {
-    let resolved = || {
-        let bound = sockets.iter().find(|bound| bound.address == url.address())?;
-        let Listener::Tcp(listener) = &bound.listener else { return None };
-        let port = listener.local_addr().ok()?.port();
-        Url::parse(&format!("{}:{port}", url.to_string().strip_suffix(":0")?)).ok()
-    };
-    resolved().unwrap_or_else(|| url.clone())
+    with_chosen_port(url, sockets).unwrap_or_else(|| url.clone())
+}
+
+/// Returns `url` with the port of its TCP socket among `sockets`, or `None` unless it has such a socket and port 0.
+fn with_chosen_port(url: &Url, sockets: &[Bound]) -> Option<Url> {
+    let bound = sockets.iter().find(|bound| bound.address == url.address())?;
+    let Listener::Tcp(listener) = &bound.listener else { return None };
+    let port = listener.local_addr().ok()?.port();
+    let text = url.to_string();
+    let without_port = text.strip_suffix(":0")?;
+    Url::parse(&format!("{without_port}:{port}")).ok()
 }
 
 /// Binds one listening socket for each distinct address in `urls`.
@@ -99,21 +104,22 @@ async fn bind_all(urls: &[Url], reuse_port: bool) -> Result<Vec<Bound>, Fault> {
             bound.secure |= secure;
             continue;
         }
-        let listener = Listener::bind(url, reuse_port).await.map_err(|error| {
-            let why = if error.kind() == std::io::ErrorKind::AddrInUse {
-                "bind: address already in use".to_owned()
-            } else {
-                error.to_string()
-            };
-            let network = if url.scheme().is_unix() { "unix" } else { "tcp" };
-            Fault::Refused(format!(
-                "listen {network} {}: {why}",
-                url.address().replace("localhost", "127.0.0.1")
-            ))
-        })?;
+        let listener = Listener::bind(url, reuse_port).await.map_err(|error| bind_failed(url, &error))?;
         sockets.push(Bound { address: url.address().into(), listener, plain: !secure, secure });
     }
     Ok(sockets)
+}
+
+/// Words the failure to listen on `url` as Go does.
+fn bind_failed(url: &Url, error: &std::io::Error) -> Fault {
+    let why = if error.kind() == std::io::ErrorKind::AddrInUse {
+        "bind: address already in use".to_owned()
+    } else {
+        error.to_string()
+    };
+    let network = if url.scheme().is_unix() { "unix" } else { "tcp" };
+    let address = url.address().replace("localhost", "127.0.0.1");
+    Fault::Refused(format!("listen {network} {address}: {why}"))
 }
 
 /// A member's TLS configurations, including certificates and keys: one for client connections and one for peer
@@ -128,30 +134,40 @@ impl Transport {
     /// is the first use of the data directory at startup, it also rejects dangling symbolic links there.
     pub(crate) fn prepare(config: &Config) -> Result<Self, Fault> {
         Paths::new(&config.data_dir, config.wal_dir.as_deref()).check_links(&OsDisk)?;
-        let refused = |error: FileError| Fault::Refused(error.to_string());
-        let clients = [&config.listen_client[..], &config.listen_client_http].concat();
-        let dir = config.data_dir.join("fixtures");
-        let side = |files: &TlsFiles, dir: &Path, urls: &[Url], from, needed: bool| {
-            let files = match files.auto && files.cert.is_empty() {
-                true => self_signed(dir, hosts(urls), config.tls.self_signed_years)?,
-                false => files.clone(),
-            };
-            let tls = Tls::new(files, config.tls.clone()).dialling_from(from);
-            if needed {
-                tls.load()?;
-            }
-            Ok(Arc::new(tls))
-        };
-        let listens = clients.iter().chain(&config.listen_metrics).any(|url| url.scheme().is_tls());
-        // Connections to peers use these files, even if this member itself listens without TLS.
-        let dials = config.peer_tls != TlsFiles::default();
-        Ok(Self {
-            clients: side(&config.client_tls, &dir.join("client"), &clients, None, listens)
-                .map_err(refused)?,
-            peers: side(&config.peer_tls, &dir.join("peer"), &config.listen_peer, source(config), dials)
-                .map_err(refused)?,
-        })
+        Self::load(config).map_err(|error| Fault::Refused(error.to_string()))
     }
+
+    fn load(config: &Config) -> Result<Self, FileError> {
+        let dir = config.data_dir.join("fixtures");
+
+        let client_urls = [&config.listen_client[..], &config.listen_client_http].concat();
+        let clients = new_tls(config, &config.client_tls, &dir.join("client"), &client_urls)?;
+        let listens_with_tls =
+            client_urls.iter().chain(&config.listen_metrics).any(|url| url.scheme().is_tls());
+        if listens_with_tls {
+            clients.load()?;
+        }
+
+        let source_address = source(config);
+        let peers = new_tls(config, &config.peer_tls, &dir.join("peer"), &config.listen_peer)?
+            .dialling_from(source_address);
+        // Connections to peers use these files, even if this member itself listens without TLS.
+        if config.peer_tls != TlsFiles::default() {
+            peers.load()?;
+        }
+        Ok(Self { clients: Arc::new(clients), peers: Arc::new(peers) })
+    }
+}
+
+/// Creates a TLS configuration from `files`. If they ask for a self-signed certificate, it is kept in `dir`, and is
+/// generated for the hosts of `urls`.
+fn new_tls(config: &Config, files: &TlsFiles, dir: &Path, urls: &[Url]) -> Result<Tls, FileError> {
+    let files = if files.auto && files.cert.is_empty() {
+        self_signed(dir, hosts(urls), config.tls.self_signed_years)?
+    } else {
+        files.clone()
+    };
+    Ok(Tls::new(files, config.tls.clone()))
 }
 
 /// Returns the source address for connections to peers if the feature gate `SetMemberLocalAddr` is on: the first
@@ -163,8 +179,11 @@ pub(crate) fn source(config: &Config) -> Option<IpAddr> {
     if !config.gates.enabled(SET_MEMBER_LOCAL_ADDR) {
         return None;
     }
-    let addresses = config.advertise_peer.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
-    let source = addresses.into_iter().find(|address| !address.is_loopback() && !address.is_unspecified());
+    let source = config
+        .advertise_peer
+        .iter()
+        .filter_map(|url| url.host().parse::<IpAddr>().ok())
+        .find(|address| !address.is_loopback() && !address.is_unspecified());
     match source {
         Some(address) => tracing::info!(%address, "connections to peers start from this address"),
         None => tracing::warn!(
@@ -213,7 +232,7 @@ impl Bound {
     /// Converts the socket into a `Port`, which uses the TLS acceptor `secure` if any of the socket's URLs has a TLS
     /// scheme.
     pub(crate) fn port(self, secure: &Arc<Secure>, names_are_users: bool) -> Port {
-        let secure = self.secure.then(|| Arc::clone(secure));
+        let secure = if self.secure { Some(Arc::clone(secure)) } else { None };
         Port { listener: self.listener, secure, plain: self.plain, names_are_users }
     }
 }

@@ -85,12 +85,12 @@ impl<C: Respond<Body: hyper::body::Body<Error: Into<BoxError>>>> Respond for Pee
         }
         let is_open = self.serves_clients && request.extensions().get::<OverTls>().is_none();
         if is_grpc(&request) && (is_open || request.extensions().get::<Relayed>().is_some()) {
-            return self.clients.respond(request).map(|answer| answer.map(Body::new)).boxed();
+            return self.clients.respond(request).map(|response| response.map(Body::new)).boxed();
         }
         // Clients and peers often share a CA, so a browser's certificate may be valid here.
         if origin::is_foreign(&request) {
             return std::future::ready(origin::refusal()).boxed();
         }
-        self.members.call(request.map(Body::new)).map(|Ok(answer)| answer).boxed()
+        self.members.call(request.map(Body::new)).map(|Ok(response)| response).boxed()
     }
 }

@@ -32,9 +32,14 @@ pub(crate) struct ProxyPorts {
 
 impl ProxySockets {
     pub(crate) async fn bind(config: &Config) -> Result<Self, Fault> {
-        let [listen_peer, listen_client_http, listen_metrics] = Default::default();
-        let config = Config { listen_peer, listen_client_http, listen_metrics, ..config.clone() };
-        Ok(Self { sockets: Sockets::bind(&config).await?, config })
+        let config = Config {
+            listen_peer: Vec::new(),
+            listen_client_http: Vec::new(),
+            listen_metrics: Vec::new(),
+            ..config.clone()
+        };
+        let sockets = Sockets::bind(&config).await?;
+        Ok(Self { sockets, config })
     }
 
     /// Loads the TLS files and turns the sockets into ports. As in etcd, the `--auto-tls` certificate is generated

@@ -24,23 +24,26 @@ pub fn cleaned(path: &str) -> Option<String> {
         }
     }
     let end = if path.ends_with('/') && !parts.is_empty() { "/" } else { "" };
-    Some(format!("/{}{end}", parts.join("/"))).filter(|clean| clean != path)
+    let clean = format!("/{}{end}", parts.join("/"));
+    if clean == path { None } else { Some(clean) }
 }
 
 /// Builds a temporary redirect to the canonical `path` that keeps the query of `request`, as Go's HTTP server does.
 pub fn to(path: &str, request: &Request<Body>) -> Response<Body> {
-    let query = request.uri().query().map_or_else(String::new, |query| format!("?{query}"));
-    let place = format!("{path}{query}");
+    let location = match request.uri().query() {
+        Some(query) => format!("{path}?{query}"),
+        None => path.to_owned(),
+    };
     let mut response = if [Method::GET, Method::HEAD].contains(request.method()) {
-        let text = format!("<a href=\"{}\">Temporary Redirect</a>.\n\n", place.replace('&', "&amp;"));
+        let text = format!("<a href=\"{}\">Temporary Redirect</a>.\n\n", location.replace('&', "&amp;"));
         answer(StatusCode::TEMPORARY_REDIRECT, "text/html; charset=utf-8", text)
     } else {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;
         response
     };
-    if let Ok(place) = HeaderValue::try_from(place) {
-        response.headers_mut().insert(header::LOCATION, place);
+    if let Ok(location) = HeaderValue::try_from(location) {
+        response.headers_mut().insert(header::LOCATION, location);
     }
     response
 }

@@ -63,22 +63,25 @@ impl<R: Runtime> HttpService for Handle<R> {
     }
 
     async fn is_root(&self, token: &str) -> bool {
-        let permitted = async { self.permits(&self.who(token).await?, &[Need::Root]).await };
-        self.auth_revision().is_none() || permitted.await.is_ok()
+        if self.auth_revision().is_none() {
+            return true;
+        }
+        let Ok(who) = self.who(token).await else { return false };
+        self.permits(&who, &[Need::Root]).await.is_ok()
     }
 
     async fn probe_read(&self, linearizable: bool) -> Result<(), String> {
-        let text = |refusal: Refusal| refusal.to_string();
         if linearizable {
             self.check_progress()?;
             let limit = Duration::from_millis(self.settings().request_timeout_ms());
-            timeout(limit, self.read_barrier()).await.unwrap_or(Err(Refusal::Timeout)).map_err(text)?;
+            let barrier = timeout(limit, self.read_barrier()).await.unwrap_or(Err(Refusal::Timeout));
+            barrier.map_err(|refusal| refusal.to_string())?;
         }
         let key = KeyRange::single(HEALTH_KEY.into());
         self.range(&RangeRequest::of(key), String::new(), &mut Reservation::unmetered())
             .await
             .map(drop)
-            .map_err(text)
+            .map_err(|refusal| refusal.to_string())
     }
 
     async fn raft_vars(&self) -> RaftVars {
@@ -123,7 +126,8 @@ impl<R: Runtime> PeerService for Handle<R> {
         if self.auth_revision().is_none() {
             return Ok(());
         }
-        let who = self.who(token.ok_or(Refusal::UserEmpty)?).await?;
+        let token = token.ok_or(Refusal::UserEmpty)?;
+        let who = self.who(token).await?;
         self.permits(&who, &[Need::Root]).await
     }
 

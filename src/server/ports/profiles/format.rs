@@ -86,12 +86,12 @@ impl Profile {
             return *id;
         }
         let id = self.frames.len() as u64 + 1;
-        let line = |(name, file, line): &(String, String, i64)| Line {
-            function_id: self.function(name, file),
-            line: *line,
-        };
-        let line = frame.iter().map(line).collect();
-        self.file.location.push(Location { id, line });
+        let mut lines = Vec::with_capacity(frame.len());
+        for (name, file, line) in &frame {
+            let function_id = self.function(name, file);
+            lines.push(Line { function_id, line: *line });
+        }
+        self.file.location.push(Location { id, line: lines });
         self.frames.insert(frame, id);
         id
     }

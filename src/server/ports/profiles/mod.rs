@@ -89,8 +89,10 @@ fn refuse(status: StatusCode, text: &str) -> Response<Body> {
 }
 
 fn page() -> String {
-    let row = |(name, help): &(&str, &str)| format!("<li><a href=\"{name}\">{name}</a>: {help}</li>\n");
-    let rows: String = PROFILES.iter().map(row).collect();
+    let mut rows = String::new();
+    for (name, help) in PROFILES {
+        rows.push_str(&format!("<li><a href=\"{name}\">{name}</a>: {help}</li>\n"));
+    }
     format!(
         "<html>\n<head><title>{PATH}</title></head>\n<body>\n<p>Profiles for <code>go tool pprof</code>:</p>\n\
          <ul>\n{rows}</ul>\n</body>\n</html>\n"

@@ -11,7 +11,7 @@ use hyper::{
     HeaderMap, Response, StatusCode,
     header::{self, HeaderValue},
 };
-use pprof::{ProfilerGuard, ProfilerGuardBuilder};
+use pprof::{ProfilerGuard, ProfilerGuardBuilder, Symbol};
 
 use super::{
     format::{Frame, Profile},
@@ -56,14 +56,17 @@ fn samples(profiler: &ProfilerGuard<'_>) -> Option<Profile> {
     profile.set_timing(start, report.timing.duration, period);
     for (stack, count) in &report.data {
         let count = *count as i64;
-        let frames = stack.frames.iter().map(|symbols| {
-            let lines = symbols.iter();
-            lines.map(|s| (s.name(), s.filename().into_owned(), i64::from(s.lineno()))).collect()
-        });
-        let frames = frames.skip_while(is_profiler);
+        let frames = stack.frames.iter().map(|symbols| to_frame(symbols)).skip_while(is_profiler);
         profile.add(frames, &[count, count * period], Some(("thread", &stack.thread_name)));
     }
     Some(profile)
+}
+
+fn to_frame(symbols: &[Symbol]) -> Frame {
+    symbols
+        .iter()
+        .map(|symbol| (symbol.name(), symbol.filename().into_owned(), i64::from(symbol.lineno())))
+        .collect()
 }
 
 /// Returns whether a stack frame belongs to the profiler itself. Such frames top each stack, because the profiler is
@@ -76,9 +79,12 @@ fn is_profiler(frame: &Frame) -> bool {
 /// the thread.
 pub(super) fn threads() -> Response<Body> {
     let mut profile = Profile::new(&[("threadcreate", "count")]);
-    let tasks = fs::read_dir("/proc/self/task").into_iter().flatten().flatten();
-    for name in tasks.filter_map(|task| fs::read_to_string(task.path().join("comm")).ok()) {
-        profile.add([vec![(name.trim_end().to_owned(), String::new(), 0)]], &[1], None);
+    if let Ok(tasks) = fs::read_dir("/proc/self/task") {
+        for task in tasks.filter_map(Result::ok) {
+            let Ok(name) = fs::read_to_string(task.path().join("comm")) else { continue };
+            let frame = vec![(name.trim_end().to_owned(), String::new(), 0)];
+            profile.add([frame], &[1], None);
+        }
     }
     file("threadcreate", &profile)
 }
