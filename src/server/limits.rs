@@ -70,8 +70,12 @@ impl Limit {
         let (limit, message) = LIMITS[self as usize];
         let now = START.elapsed().as_secs();
         REACHED.with_label_values(&[limit]).inc();
-        let if_due = |due| (now >= due).then_some(now + LOG_EVERY_SECONDS);
-        if NEXT_LOG[self as usize].fetch_update(Relaxed, Relaxed, if_due).is_ok() {
+
+        // Of the threads that find the log line due, only one moves the time forward, and only that one logs.
+        let postponed = NEXT_LOG[self as usize].fetch_update(Relaxed, Relaxed, |due| {
+            if now >= due { Some(now + LOG_EVERY_SECONDS) } else { None }
+        });
+        if postponed.is_ok() {
             tracing::warn!(limit, "{message}");
         }
     }

@@ -51,7 +51,10 @@ impl Sample {
 
 impl fmt::Display for Sample {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let percent = self.percent().map(|percent| format!("{percent}%, ")).unwrap_or_default();
+        let percent = match self.percent() {
+            Some(percent) => format!("{percent}%, "),
+            None => String::new(),
+        };
         write!(f, "{}: {percent}{}s elapsed", self.step, self.seconds)
     }
 }
@@ -90,18 +93,25 @@ impl Meter {
         self.set(0, total);
         let (end, ended) = mpsc::channel();
         let meter = self.clone();
-        let report = move || {
-            (meter.show)(&mut iter::from_fn(|| {
-                (ended.recv_timeout(meter.pause()) == Err(RecvTimeoutError::Timeout)).then(|| Sample {
-                    step,
-                    done: meter.done.load(Relaxed),
-                    total: meter.total.load(Relaxed),
-                    seconds: meter.began.elapsed().as_secs(),
-                })
-            }));
-        };
+        let spawned = thread::Builder::new().name("progress".into()).spawn(move || {
+            let mut samples = iter::from_fn(|| meter.next_sample(step, &ended));
+            (meter.show)(&mut samples);
+        });
         // If no thread can be started, the work goes on without reports.
-        Step { end, thread: thread::Builder::new().name("progress".into()).spawn(report).ok() }
+        Step { end, thread: spawned.ok() }
+    }
+
+    /// Blocks until the next sample of `step` is due, and takes it. Returns `None` if the step has `ended` first.
+    fn next_sample(&self, step: &'static str, ended: &mpsc::Receiver<()>) -> Option<Sample> {
+        if ended.recv_timeout(self.pause()) != Err(RecvTimeoutError::Timeout) {
+            return None;
+        }
+        Some(Sample {
+            step,
+            done: self.done.load(Relaxed),
+            total: self.total.load(Relaxed),
+            seconds: self.began.elapsed().as_secs(),
+        })
     }
 
     /// Returns the time until the next progress sample. The schedule counts from the start of the whole operation, not
@@ -109,7 +119,8 @@ impl Meter {
     fn pause(&self) -> Duration {
         let elapsed = self.began.elapsed();
         let Some(since_first) = elapsed.checked_sub(REPORT_DELAY) else { return REPORT_DELAY - elapsed };
-        self.period - Duration::from_nanos((since_first.as_nanos() % self.period.as_nanos()) as u64)
+        let nanos_into_period = since_first.as_nanos() % self.period.as_nanos();
+        self.period - Duration::from_nanos(nanos_into_period as u64)
     }
 
     /// Sets the progress of the current step directly, for operations that don't read through a [`Counted`] wrapper.
@@ -136,7 +147,9 @@ impl Drop for Step {
     fn drop(&mut self) {
         // The send and the join fail only if the thread has already exited.
         let _ = self.end.send(());
-        let _ = self.thread.take().map(JoinHandle::join);
+        if let Some(thread) = self.thread.take() {
+            let _ = thread.join();
+        }
     }
 }
 

@@ -35,16 +35,18 @@ impl<R: Runtime> Running<R> {
     /// timeout. On a full disk, it waits for space in the same way.
     pub(crate) async fn start(runtime: R, settings: Settings, startup: Startup) -> Result<Self, StopReason> {
         let paths = Paths::new(&settings.data_dir, settings.wal_dir.as_deref());
-        let repairing = || startup.enter(Phase::Repairing);
-        let boot = || integrity::boot_repaired(&runtime, &settings, &paths, &repairing);
+        let on_repair = || startup.enter(Phase::Repairing);
+        let boot = || integrity::boot_repaired(&runtime, &settings, &paths, &on_repair);
         let booted = member::boot_with_room(&runtime, &paths, &startup, boot).await?;
         startup.enter(Phase::Waiting);
+
         let backup = Feed::open(&runtime, &settings, &paths, booted.me, &booted.machine);
         let integrity = Integrity::new(&runtime, settings.integrity, &paths, &booted.machine);
         let is_new = booted.is_new();
         let backup_hooks = backup.clone().map(|feed| feed as _);
         let mut workers =
             member::start_workers(runtime, settings, paths, booted, integrity.clone(), backup_hooks)?;
+
         let handle = workers.handle.clone();
         let checked = CheckedMember::new(handle.clone(), integrity);
         workers.tasks.extend(integrity::start_tasks(&checked, is_new));
@@ -87,7 +89,8 @@ impl<R: Runtime> Running<R> {
 
     /// Stops the member. It accepts no further requests, and finishes the WAL writes that are already queued.
     pub async fn stop(self) {
-        let _log = self.archiver.as_ref().map(|_| self.handle.hold_log());
+        // The archiver stops after the workers, and still reads the log.
+        let _log_guard = if self.archiver.is_some() { Some(self.handle.hold_log()) } else { None };
         self.workers.stop().await;
         if let Some(archiver) = self.archiver {
             archiver.stop().await;

@@ -17,14 +17,24 @@ pub(crate) enum Phase {
 }
 
 impl Phase {
-    /// Returns the phase's short name, and a sentence that explains the phase to an operator.
-    fn texts(self) -> (&'static str, &'static str) {
+    fn name(self) -> &'static str {
         match self {
-            Self::Converting => ("converting", "this member is taking over the data of etcd"),
-            Self::Repairing => ("repairing", "this member is repairing itself from the other members"),
-            Self::Waiting => ("waiting", "this member is waiting for a quorum, or catching up with it"),
-            Self::Checking => ("checking", "this member is reading and checking its data"),
-            Self::Serving => ("serving", "this member serves clients"),
+            Self::Converting => "converting",
+            Self::Repairing => "repairing",
+            Self::Waiting => "waiting",
+            Self::Checking => "checking",
+            Self::Serving => "serving",
+        }
+    }
+
+    /// Returns a sentence that explains the phase to an operator.
+    fn explanation(self) -> &'static str {
+        match self {
+            Self::Converting => "this member is taking over the data of etcd",
+            Self::Repairing => "this member is repairing itself from the other members",
+            Self::Waiting => "this member is waiting for a quorum, or catching up with it",
+            Self::Checking => "this member is reading and checking its data",
+            Self::Serving => "this member serves clients",
         }
     }
 }
@@ -51,9 +61,12 @@ impl Status {
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, meaning) = self.phase().texts();
-        let waits_for = self.waits_for.as_deref().filter(|_| self.phase() == Phase::Waiting);
-        write!(f, "{name}: {}", waits_for.unwrap_or(meaning))
+        let phase = self.phase();
+        let explanation = match &self.waits_for {
+            Some(waits_for) if phase == Phase::Waiting => waits_for.as_str(),
+            _ => phase.explanation(),
+        };
+        write!(f, "{}: {explanation}", phase.name())
     }
 }
 
@@ -63,15 +76,22 @@ pub(crate) struct Startup(watch::Sender<Status>);
 
 impl Startup {
     pub fn enter(&self, phase: Phase) {
-        if self.0.send_if_modified(|status| status.phase.replace(phase) != Some(phase)) {
-            tracing::info!(phase = phase.texts().0, "entered a start-up phase");
+        let has_changed = self.0.send_if_modified(|status| {
+            let previous = status.phase.replace(phase);
+            previous != Some(phase)
+        });
+        if has_changed {
+            tracing::info!(phase = phase.name(), "entered a start-up phase");
         }
     }
 
     /// Sets the sentence that tells an operator what the member is waiting for during [`Phase::Waiting`]. `None`
     /// restores the generic text.
     pub fn explain_wait(&self, why: Option<String>) {
-        self.0.send_if_modified(|status| std::mem::replace(&mut status.waits_for, why) != status.waits_for);
+        self.0.send_if_modified(|status| {
+            let previous = std::mem::replace(&mut status.waits_for, why);
+            previous != status.waits_for
+        });
     }
 
     /// Records that the member is running and that its services are attached to the ports. `is_stranded` must return

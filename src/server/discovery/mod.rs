@@ -18,7 +18,7 @@ pub mod srv;
 mod v2;
 mod v3;
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, net::SocketAddr, time::Duration};
 
 use futures_util::future::join_all;
 use names::{OwnUrl, Peer};
@@ -57,9 +57,10 @@ const LOOKUP_PAUSE: Duration = Duration::from_secs(1);
 /// `again` means that this member had started to bootstrap the cluster before and was interrupted, so it may already be
 /// registered.
 pub async fn find_members(config: &mut Config, again: bool) -> Result<(), Fault> {
-    discover(config, again)
-        .await
-        .map_err(|(DiscoveryFailure::Full(fault) | DiscoveryFailure::Failed(fault))| fault)
+    match discover(config, again).await {
+        Ok(()) => Ok(()),
+        Err(DiscoveryFailure::Full(fault) | DiscoveryFailure::Failed(fault)) => Err(fault),
+    }
 }
 
 /// Why discovery could not determine the initial members of a new cluster.
@@ -73,25 +74,12 @@ pub(crate) enum DiscoveryFailure {
 /// Determines the initial members like [`find_members`], but returns an error that distinguishes a full cluster from
 /// other failures.
 pub(crate) async fn discover(config: &mut Config, again: bool) -> Result<(), DiscoveryFailure> {
-    let refused = |why| DiscoveryFailure::Failed(Fault::Refused(why));
     let discovery = &config.discovery;
     if discovery.has_registry() {
         if config.initial_state == InitialState::Existing {
             return Err(refused(DiscoveryError::Existing.to_string()));
         }
-        return register(config, again).await.map_err(|error| {
-            let advice = if error == JoinError::SameId {
-                "check data dir if previous bootstrap succeeded or use a new discovery token if previous bootstrap failed"
-            } else {
-                "do not reuse discovery token; generate a new one to bootstrap a cluster"
-            };
-            tracing::warn!(%error, "{advice}");
-            let text = format!("failed to join discovery cluster ({error})");
-            match error {
-                JoinError::Registry(RegistryError::Full) => DiscoveryFailure::Full(Fault::Refused(text)),
-                JoinError::Registry(_) | JoinError::SameId | JoinError::Other(_) => refused(text),
-            }
-        });
+        return register(config, again).await.map_err(report_join_error);
     }
     if !discovery.srv.is_empty() {
         return discover_by_srv(config)
@@ -102,6 +90,25 @@ pub(crate) async fn discover(config: &mut Config, again: bool) -> Result<(), Dis
         match_advertised_urls(config).await.map_err(|error| refused(error.to_string()))?;
     }
     Ok(())
+}
+
+fn refused(why: String) -> DiscoveryFailure {
+    DiscoveryFailure::Failed(Fault::Refused(why))
+}
+
+/// Logs why this member could not join through a discovery registry, with advice, and returns that as a failure.
+fn report_join_error(error: JoinError) -> DiscoveryFailure {
+    let advice = if error == JoinError::SameId {
+        "check data dir if previous bootstrap succeeded or use a new discovery token if previous bootstrap failed"
+    } else {
+        "do not reuse discovery token; generate a new one to bootstrap a cluster"
+    };
+    tracing::warn!(%error, "{advice}");
+    let text = format!("failed to join discovery cluster ({error})");
+    match error {
+        JoinError::Registry(RegistryError::Full) => DiscoveryFailure::Full(Fault::Refused(text)),
+        JoinError::Registry(_) | JoinError::SameId | JoinError::Other(_) => refused(text),
+    }
 }
 
 /// Replaces the advertised peer URLs by this member's URLs in `--initial-cluster`, if both resolve to the same
@@ -124,21 +131,27 @@ pub(crate) async fn match_advertised_urls(config: &mut Config) -> Result<(), Con
 
 /// Resolves `hosts` concurrently. Retries each failed DNS lookup for at most [`LOOKUP_TIMEOUT`].
 pub(crate) async fn resolve(hosts: impl IntoIterator<Item = String>) -> Resolved {
-    let look_up = |host: String| async move {
-        let mut result = Err(format!("lookup {host}: i/o timeout"));
-        let attempts = async {
-            loop {
-                result = host_addresses(&host, 0).await;
-                let Err(error) = &result else { break };
-                tracing::warn!(host, "retry-interval" = "1s", error, "failed to resolve URL Host");
-                sleep(LOOKUP_PAUSE).await;
-            }
-        };
-        // The last error stays in `result`.
-        let _ = timeout(LOOKUP_TIMEOUT, attempts).await;
+    let lookups = hosts.into_iter().map(|host| async move {
+        let result = resolve_with_retries(&host).await;
         (host, result.map(|found| found.iter().map(|address| address.ip().to_string()).collect()))
+    });
+    join_all(lookups).await.into_iter().collect()
+}
+
+/// Looks up `host` until that succeeds. After [`LOOKUP_TIMEOUT`], returns the last error.
+async fn resolve_with_retries(host: &str) -> Result<Vec<SocketAddr>, String> {
+    let mut result = Err(format!("lookup {host}: i/o timeout"));
+    let attempts = async {
+        loop {
+            result = host_addresses(host, 0).await;
+            let Err(error) = &result else { break };
+            tracing::warn!(host, "retry-interval" = "1s", error, "failed to resolve URL Host");
+            sleep(LOOKUP_PAUSE).await;
+        }
     };
-    join_all(hosts.into_iter().map(look_up)).await.into_iter().collect()
+    // The last error stays in `result`.
+    let _ = timeout(LOOKUP_TIMEOUT, attempts).await;
+    result
 }
 
 /// Looks up the hosts that requests to `urls` will dial, and waits at most [`LOOKUP_TIMEOUT`] for the answers.
@@ -171,11 +184,12 @@ async fn register(config: &mut Config, again: bool) -> Result<(), JoinError> {
     let discovery = &config.discovery;
     let token = if discovery.url.is_empty() { &discovery.registry.token } else { &discovery.url };
     let urls: Vec<String> = config.advertise_peer.iter().map(Url::to_string).collect();
+    // The member registers under the id that it has in a cluster of itself alone.
     let alone = BTreeMap::from([(config.name.clone(), urls.clone())]);
     let roster = Roster::initial(&alone, token).map_err(|error| error.to_string())?;
     let me: String = roster.members().map(|member| member.id.to_string()).collect();
-    let pairs: Vec<String> = urls.iter().map(|url| format!("{}={url}", config.name)).collect();
-    let pairs = pairs.join(",");
+    let pairs = urls.iter().map(|url| format!("{}={url}", config.name)).collect::<Vec<_>>().join(",");
+
     let cluster = if discovery.url.is_empty() {
         join(&mut v3::Cluster::new(&discovery.registry)?, &me, &pairs).await?
     } else {
@@ -194,8 +208,9 @@ async fn discover_by_srv(config: &mut Config) -> Result<(), String> {
     for url in &config.advertise_peer {
         own.push(OwnUrl { url: url.clone(), addresses: addresses(url.host_port()).await? });
     }
+
     let mut found = Vec::new();
-    let mut refused = Vec::new();
+    let mut errors = Vec::new();
     for scheme in [Scheme::Https, Scheme::Http] {
         let service = srv::service("etcd-server", scheme.is_tls(), &config.discovery.srv_name);
         let members = match peers(&service, &config.discovery.srv).await {
@@ -204,22 +219,29 @@ async fn discover_by_srv(config: &mut Config) -> Result<(), String> {
         };
         match members {
             Ok(members) => found.extend(members),
-            Err(error) => refused.push(format!("error querying DNS SRV records for _{service} {error}")),
+            Err(error) => errors.push(format!("error querying DNS SRV records for _{service} {error}")),
         }
     }
     if found.is_empty() {
-        return Err(refused.join("; "));
+        return Err(errors.join("; "));
     }
     tracing::info!(cluster = found.join(","), "got bootstrap from DNS for etcd-server");
-    let is_own = |pair: &&String| pair.split_once('=').is_some_and(|(name, _)| name == config.name);
-    let mine: Vec<Url> =
-        found.iter().filter(is_own).filter_map(|pair| Url::parse(pair.split_once('=')?.1).ok()).collect();
-    if mine.is_empty() {
+
+    let mut own_urls = Vec::new();
+    for pair in &found {
+        if let Some((name, url)) = pair.split_once('=')
+            && name == config.name
+            && let Ok(url) = Url::parse(url)
+        {
+            own_urls.push(url);
+        }
+    }
+    if own_urls.is_empty() {
         return Err(format!("cannot find local etcd member {:?} in SRV records", config.name));
     }
     // Advertise the same addresses under the host names that all members get from the SRV records.
-    if mine.len() == config.advertise_peer.len() {
-        config.advertise_peer = mine;
+    if own_urls.len() == config.advertise_peer.len() {
+        config.advertise_peer = own_urls;
     }
     config.initial_cluster = found.join(",");
     Ok(())
@@ -229,13 +251,13 @@ async fn discover_by_srv(config: &mut Config) -> Result<(), String> {
 /// fails if none is left.
 async fn peers(service: &str, domain: &str) -> Result<Vec<Peer>, String> {
     let mut peers = Vec::new();
-    let mut unknown = String::new();
+    let mut last_error = String::new();
     for target in srv::lookup(service, domain).await? {
         // The trailing dot stops the resolver from applying its search list to the name.
         match host_addresses(&format!("{}.", target.host), target.port).await {
             Ok(addresses) => peers.push(Peer { host: target.address(), addresses }),
-            Err(error) => unknown = error,
+            Err(error) => last_error = error,
         }
     }
-    if peers.is_empty() { Err(unknown) } else { Ok(peers) }
+    if peers.is_empty() { Err(last_error) } else { Ok(peers) }
 }

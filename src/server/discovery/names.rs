@@ -37,14 +37,15 @@ pub(super) fn members(
     let protocol = if scheme.is_tls() { "https" } else { "http" };
     let mut found = Vec::new();
     let mut others = 0;
-    let mut refused = String::new();
+    let mut mismatch = String::new();
     for peer in peers {
         let url = format!("{protocol}://{}", peer.host);
-        let is_peer = |own: &&OwnUrl| own.addresses.iter().any(|address| peer.addresses.contains(address));
-        match own.iter().find(is_peer) {
+        let matching =
+            own.iter().find(|own| own.addresses.iter().any(|address| peer.addresses.contains(address)));
+        match matching {
             Some(own) if own.url.scheme() == scheme => found.push(format!("{name}={url}")),
             Some(own) => {
-                refused = format!(
+                mismatch = format!(
                     "bootstrap at {url} from DNS for {service} has scheme mismatch with expected peer {}",
                     own.url
                 );
@@ -55,7 +56,7 @@ pub(super) fn members(
             }
         }
     }
-    if found.is_empty() { Err(refused) } else { Ok(found) }
+    if found.is_empty() { Err(mismatch) } else { Ok(found) }
 }
 
 #[cfg(test)]

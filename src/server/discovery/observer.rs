@@ -10,18 +10,21 @@ use crate::{error::Fault, server::settings::Config};
 /// Returns the sorted peer URLs of the initial members; the list is never empty. With a discovery registry, waits until
 /// all members have registered.
 pub(crate) async fn peer_urls(config: &Config) -> Result<Vec<String>, Fault> {
-    let refused = |error| Fault::Refused(format!("error setting up initial cluster: {error}"));
     let mut config = config.clone();
-    if let Some(cluster) = discover(&config).await.map_err(refused)? {
+    if let Some(cluster) = discover(&config).await.map_err(setup_failed)? {
         config.initial_cluster = cluster;
     }
     let members = config.initial_members().map_err(|error| Fault::Refused(error.to_string()))?;
     let mut urls: Vec<String> = members.into_values().flatten().collect();
     if urls.is_empty() {
-        return Err(refused(JoinError::Other("--initial-cluster names no member".into())));
+        return Err(setup_failed(JoinError::Other("--initial-cluster names no member".into())));
     }
     urls.sort();
     Ok(urls)
+}
+
+fn setup_failed(error: JoinError) -> Fault {
+    Fault::Refused(format!("error setting up initial cluster: {error}"))
 }
 
 /// Runs the configured discovery and returns the result in the format of `--initial-cluster`. Returns `None` if no

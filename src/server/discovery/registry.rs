@@ -62,26 +62,32 @@ impl Registry {
     /// Decides whether the member with the id `me` registers, waits for others or bootstraps the cluster. `me` is
     /// `None` for a proxy, which never registers.
     pub(super) fn next(mut self, me: Option<&str>) -> Result<Next, RegistryError> {
-        let size = self.size.as_deref().ok_or(RegistryError::NoSize)?;
-        let size = size.parse::<usize>().ok().filter(|size| *size > 0).ok_or(RegistryError::BadSize)?;
+        let size_text = self.size.as_deref().ok_or(RegistryError::NoSize)?;
+        let size = match size_text.parse::<usize>() {
+            Ok(size) if size > 0 => size,
+            _ => return Err(RegistryError::BadSize),
+        };
+
         self.entries.sort_by_key(|entry| entry.created);
         if let Some(me) = me {
             match self.entries.iter().position(|entry| entry.member == me) {
-                Some(place) if place < size => {}
+                Some(position) if position < size => {}
                 None if self.entries.len() < size => return Ok(Next::Register),
                 Some(_) | None => return Err(RegistryError::Full),
             }
         }
-        match size.saturating_sub(self.entries.len()) {
-            0 => self.entries.truncate(size),
-            missing => return Ok(Next::Wait(missing)),
+        if self.entries.len() < size {
+            return Ok(Next::Wait(size - self.entries.len()));
         }
-        let mut names = BTreeMap::new();
+        self.entries.truncate(size);
+
+        let mut member_by_name = BTreeMap::new();
         for entry in &self.entries {
             for pair in entry.urls.split(',') {
                 let (name, url) = pair.split_once('=').ok_or(RegistryError::BadUrl)?;
                 Url::parse(url).map_err(|_| RegistryError::BadUrl)?;
-                if *names.entry(name).or_insert(&entry.member) != &entry.member {
+                let first_with_name = *member_by_name.entry(name).or_insert(&entry.member);
+                if first_with_name != &entry.member {
                     return Err(RegistryError::SameName);
                 }
             }

@@ -73,18 +73,20 @@ impl Endpoint {
 /// Returns the client endpoints in the SRV records `_etcd-client-ssl._tcp` and `_etcd-client._tcp` of `domain`. A
 /// non-empty `suffix` is appended to both service names. Fails only if both lookups fail.
 pub async fn endpoints(domain: &str, suffix: &str) -> Result<Vec<Endpoint>, String> {
+    let secure_service = service("etcd-client", true, suffix);
+    let plain_service = service("etcd-client", false, suffix);
+    let (secure, plain) = tokio::join!(lookup(&secure_service, domain), lookup(&plain_service, domain));
+
     let mut found = Vec::new();
-    let mut refused = Vec::new();
-    let ask = async |tls| (tls, lookup(&service("etcd-client", tls, suffix), domain).await);
-    let (secure, plain) = tokio::join!(ask(true), ask(false));
-    for (tls, answer) in [secure, plain] {
-        match answer {
+    let mut errors = Vec::new();
+    for (tls, result) in [(true, secure), (false, plain)] {
+        match result {
             Ok(targets) => found.extend(targets.into_iter().map(|target| Endpoint { tls, target })),
-            Err(error) => refused.push(error),
+            Err(error) => errors.push(error),
         }
     }
-    match refused.len() {
-        2 => Err(format!("dns lookup errors: {}", refused.join(" and "))),
-        _ => Ok(found),
+    if errors.len() == 2 {
+        return Err(format!("dns lookup errors: {}", errors.join(" and ")));
     }
+    Ok(found)
 }

@@ -102,7 +102,8 @@ impl Directory {
         let (head, body) = connection.send(request).await?.into_parts();
         let body = Limited::new(body, RESPONSE_BYTES_MAX).collect().await.map_err(io::Error::other)?;
         let index = head.headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
-        Ok((read(head.status, &body.to_bytes())?, index.unwrap_or_default()))
+        let response = read(head.status, &body.to_bytes())?;
+        Ok((response, index.unwrap_or_default()))
     }
 
     async fn send_with_timeout(
@@ -111,9 +112,11 @@ impl Directory {
         path: &str,
         form: String,
     ) -> Result<(V2Response, i64), Failure> {
-        let answer =
-            timeout(REQUEST_TIMEOUT, self.send_request(method, path, form)).await.map_err(io::Error::from);
-        answer.flatten().map_err(|error| match error.kind() {
+        let result = match timeout(REQUEST_TIMEOUT, self.send_request(method, path, form)).await {
+            Ok(result) => result,
+            Err(elapsed) => Err(io::Error::from(elapsed)),
+        };
+        result.map_err(|error| match error.kind() {
             io::ErrorKind::InvalidData => {
                 Failure::Permanent(JoinError::Other("discovery: bad discovery endpoint".into()))
             }
@@ -150,11 +153,14 @@ impl Service for Directory {
         if directory.error_code != 0 && size.is_some() {
             return Err(directory.failed());
         }
-        let entry = |node: Node| {
-            let member = node.key.rsplit('/').next()?.to_owned();
-            (member != "_config").then_some(Entry { member, created: node.created_index, urls: node.value })
-        };
-        let entries: Vec<Entry> = directory.node.nodes.into_iter().filter_map(entry).collect();
+
+        let mut entries = Vec::new();
+        for node in directory.node.nodes {
+            let member = node.key.rsplit('/').next().unwrap_or_default().to_owned();
+            if member != "_config" {
+                entries.push(Entry { member, created: node.created_index, urls: node.value });
+            }
+        }
         if !self.registered && entries.iter().any(|entry| entry.member == self.me) {
             return Err(Failure::Permanent(JoinError::SameId));
         }
@@ -164,19 +170,21 @@ impl Service for Directory {
     async fn register(&mut self, member: &str, urls: &str) -> Result<(), Failure> {
         let escaped: String = urls.bytes().map(|byte| format!("%{byte:02X}")).collect();
         let path = format!("/{member}?prevExist=false");
-        let (answer, _) = self.send_with_timeout(Method::PUT, &path, format!("value={escaped}")).await?;
+        let (response, _) = self.send_with_timeout(Method::PUT, &path, format!("value={escaped}")).await?;
         // `KEY_EXISTS` may come from an earlier attempt by this member whose response was lost.
         self.registered = true;
-        match answer.error_code {
+        match response.error_code {
             0 | KEY_EXISTS => Ok(()),
-            _ => Err(answer.failed()),
+            _ => Err(response.failed()),
         }
     }
 
     async fn changed(&mut self, since: i64) -> Result<(), Failure> {
         let path = format!("?recursive=true&wait=true&waitIndex={}", since + 1);
-        // Any answer will do: the registry is read again.
-        let answer = self.send_request(Method::GET, &path, String::new()).await;
-        answer.map(drop).map_err(|error| Failure::Transient(format!("{}: {error}", self.address)))
+        match self.send_request(Method::GET, &path, String::new()).await {
+            // Any response will do: the registry is read again.
+            Ok(_) => Ok(()),
+            Err(error) => Err(Failure::Transient(format!("{}: {error}", self.address))),
+        }
     }
 }

@@ -55,12 +55,16 @@ impl Cluster {
             Some((name, password)) if options.password.is_empty() => (name, password),
             Some(_) | None => (&*options.user, &*options.password),
         };
-        let user = pb::AuthenticateRequest { name: name.into(), password: password.into() };
+        let user = if name.is_empty() {
+            None
+        } else {
+            Some(pb::AuthenticateRequest { name: name.into(), password: password.into() })
+        };
         Ok(Self {
             pool: Pool::open(reach),
             prefix: format!("/_etcd/registry/{}", options.token.trim_matches('/')),
             request_timeout: options.request_timeout,
-            user: Some(user).filter(|user| !user.name.is_empty()),
+            user,
             token: None,
         })
     }
@@ -72,20 +76,21 @@ impl Cluster {
         call: impl AsyncFn(Channel, &Self) -> Result<T, Status>,
     ) -> Result<T, Failure> {
         let limit = self.pool.reach().dial_timeout;
-        let picked = timeout(limit, self.pool.pick()).await;
-        let picked = picked.map_err(|_| Failure::Transient(self.pool.last_error()))?;
+        let Ok(picked) = timeout(limit, self.pool.pick()).await else {
+            return Err(Failure::Transient(self.pool.last_error()));
+        };
         if let Some(user) = self.user.clone()
             && self.token.is_none()
         {
             self.token = self.authenticate(&picked, user).await?;
         }
-        let answer = timeout(self.request_timeout, call(picked.channel.clone(), &*self)).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded")));
-        if answer.is_err() {
+
+        let result = with_deadline(self.request_timeout, call(picked.channel.clone(), &*self)).await;
+        if result.is_err() {
             self.pool.broken(&picked);
             self.token = None;
         }
-        Ok(answer?)
+        result.map_err(Failure::from)
     }
 
     /// Authenticates `user` and returns the auth token, or `None` if the discovery cluster has authentication disabled.
@@ -95,9 +100,8 @@ impl Cluster {
         user: pb::AuthenticateRequest,
     ) -> Result<Option<AsciiMetadataValue>, Failure> {
         let mut auth = AuthClient::new(picked.channel.clone());
-        let answer = timeout(self.request_timeout, auth.authenticate(user)).await;
-        match answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("context deadline exceeded"))) {
-            Ok(answer) => Ok(AsciiMetadataValue::try_from(answer.into_inner().token).ok()),
+        match with_deadline(self.request_timeout, auth.authenticate(user)).await {
+            Ok(response) => Ok(AsciiMetadataValue::try_from(response.into_inner().token).ok()),
             Err(status) if status.message() == "etcdserver: authentication is not enabled" => Ok(None),
             Err(status) if status.code() == Code::InvalidArgument => {
                 Err(Failure::Permanent(status.message().to_owned().into()))
@@ -122,40 +126,57 @@ impl Cluster {
     }
 }
 
+/// Awaits `call` for at most `limit`, and then fails with `DeadlineExceeded`.
+async fn with_deadline<T>(
+    limit: Duration,
+    call: impl Future<Output = Result<T, Status>>,
+) -> Result<T, Status> {
+    match timeout(limit, call).await {
+        Ok(result) => result,
+        Err(_) => Err(Status::deadline_exceeded("context deadline exceeded")),
+    }
+}
+
+fn trimmed_text(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).trim().to_owned()
+}
+
 impl Service for Cluster {
     async fn read(&mut self) -> Result<(Registry, i64), Failure> {
-        let answer = self.call_cluster(async |channel, this| {
+        let call = self.call_cluster(async |channel, this| {
             let (key, range_end) = this.range();
             let request = pb::RangeRequest { key, range_end, ..Default::default() };
             KvClient::new(channel).range(this.request(request)).await
         });
-        let answer = answer.await?.into_inner();
+        let response = call.await?.into_inner();
+
         let mut registry = Registry::default();
-        for kv in &answer.kvs {
-            let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+        for kv in &response.kvs {
             let kv = kv.decode_kv().map_err(|error| Failure::Transient(error.to_string()))?;
-            let key = text(&kv.key);
+            let key = trimmed_text(&kv.key);
             let Some(name) = key.strip_prefix(&self.prefix) else { continue };
             match name.strip_prefix("/members/") {
                 Some(member) => registry.entries.push(Entry {
                     member: member.into(),
                     created: kv.created.0,
-                    urls: text(&kv.value),
+                    urls: trimmed_text(&kv.value),
                 }),
-                None if name == "/_config/size" => registry.size = Some(text(&kv.value)),
+                None if name == "/_config/size" => registry.size = Some(trimmed_text(&kv.value)),
                 None => {}
             }
         }
-        Ok((registry, answer.header.map_or(0, |header| header.revision)))
+        let revision = response.header.map_or(0, |header| header.revision);
+        Ok((registry, revision))
     }
 
     async fn register(&mut self, member: &str, urls: &str) -> Result<(), Failure> {
-        let answer = self.call_cluster(async |channel, this| {
+        let call = self.call_cluster(async |channel, this| {
             let key = format!("{}/members/{member}", this.prefix).into();
             let request = pb::PutRequest { key, value: urls.to_owned().into(), ..Default::default() };
             KvClient::new(channel).put(this.request(request)).await
         });
-        answer.await.map(drop)
+        call.await?;
+        Ok(())
     }
 
     async fn changed(&mut self, since: i64) -> Result<(), Failure> {
@@ -165,12 +186,14 @@ impl Service for Cluster {
                 WatchCreateRequest { key, range_end, start_revision: since + 1, ..Default::default() };
             let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
             let (requests, guard) = held_open(create);
-            Ok((WatchClient::new(channel).watch(this.request(requests)).await?.into_inner(), guard))
+            let responses = WatchClient::new(channel).watch(this.request(requests)).await?.into_inner();
+            Ok((responses, guard))
         });
-        let (mut answers, _guard) = opened.await?;
-        while let Some(answer) = answers.next().await {
-            let answer = answer?;
-            if answer.canceled || !answer.events.is_empty() {
+        // Dropping the guard would end the request stream, and a proxy would then end the watch.
+        let (mut responses, _guard) = opened.await?;
+        while let Some(response) = responses.next().await {
+            let response = response?;
+            if response.canceled || !response.events.is_empty() {
                 return Ok(());
             }
         }
