@@ -11,6 +11,7 @@ use super::{
 use crate::{
     error::Fault,
     table::{OneMoment, RowFn, Scan, Table, Tables},
+    types::Revision,
 };
 
 /// The zeros that stand in for stored revisions. 32 KiB suffice, because the key index records only shorter lengths
@@ -33,9 +34,15 @@ impl<T: Tables> Store<T> {
     #[doc(hidden)]
     pub fn blank<'v, V: OneMoment>(&self, view: &'v V) -> Result<Option<Blank<'v, V>>, Fault> {
         let finished = compaction_revision(view, FINISHED)?;
-        let is_whole = || finished == self.compacted() && !self.is_retired();
-        let rows = is_whole().then(|| self.collect(|entry, rows| rows.extend(entry.revisions())));
-        let Some(mut rows) = rows.filter(|_| is_whole()) else { return Ok(None) };
+        if !self.has_all_revisions_since(finished) {
+            return Ok(None);
+        }
+        let mut rows = self.collect(|entry, rows| rows.extend(entry.revisions()));
+        // The index was unlocked between the chunks, so a compaction may have begun meanwhile.
+        if !self.has_all_revisions_since(finished) {
+            return Ok(None);
+        }
+
         rows.sort_unstable_by_key(|row| (row.main, row.sub));
         // Drop the revisions that were added to the index after the view was taken.
         while let Some(last) = rows.last()
@@ -44,6 +51,18 @@ impl<T: Tables> Store<T> {
             rows.pop();
         }
         Ok(Some(Blank { view, rows }))
+    }
+
+    /// Returns whether the key index still has every revision that the compaction to `finished` has left.
+    fn has_all_revisions_since(&self, finished: Revision) -> bool {
+        finished == self.compacted() && !self.is_retired()
+    }
+}
+
+impl<V> Blank<'_, V> {
+    /// Returns how many revisions have a backend key below `key`.
+    fn rows_before(&self, key: &[u8]) -> usize {
+        self.rows.partition_point(|row| *row.key() < *key)
     }
 }
 
@@ -62,8 +81,12 @@ impl<V: Tables> Tables for Blank<'_, V> {
         if table != Table::Rev {
             return self.view.scan(table, start, end, take);
         }
-        let position = |key: &[u8]| self.rows.partition_point(|row| *row.key() < *key);
-        for row in self.rows.iter().take(end.map_or(usize::MAX, position)).skip(position(start)) {
+
+        let end_position = match end {
+            Some(end) => self.rows_before(end),
+            None => self.rows.len(),
+        };
+        for row in self.rows[..end_position].iter().skip(self.rows_before(start)) {
             let key = row.key();
             let value = if row.size.is_exact() {
                 Bytes::from_static(&ZEROS[..row.size.bytes() as usize])

@@ -63,8 +63,8 @@ pub fn check_delete(request: &DeleteRequest) -> Result<(), Refusal> {
 /// no key written twice.
 pub fn check_txn(request: &TxnRequest, ops_max: usize) -> Result<(), Refusal> {
     check_ops(request, ops_max)?;
-    branch(&request.success)?;
-    branch(&request.failure)?;
+    check_branch(&request.success)?;
+    check_branch(&request.failure)?;
     Ok(())
 }
 
@@ -76,7 +76,7 @@ fn require_key(key: &Bytes) -> Result<(), Refusal> {
 /// gets the limit minus the length of its parent's longest list (compare, success or failure).
 fn check_ops(request: &TxnRequest, ops_max: usize) -> Result<(), Refusal> {
     let ops = request.compare.len().max(request.success.len()).max(request.failure.len());
-    let Some(left) = ops_max.checked_sub(ops) else {
+    let Some(nested_ops_max) = ops_max.checked_sub(ops) else {
         return Err(Refusal::TooManyOps);
     };
     for compare in &request.compare {
@@ -87,7 +87,7 @@ fn check_ops(request: &TxnRequest, ops_max: usize) -> Result<(), Refusal> {
             Op::Range(range) => check_range(range)?,
             Op::Put(put) => check_put(put)?,
             Op::Delete(delete) => check_delete(delete)?,
-            Op::Txn(nested) => check_ops(nested, left)?,
+            Op::Txn(nested) => check_ops(nested, nested_ops_max)?,
             Op::Missing => return Err(Refusal::KeyNotFound),
         }
     }
@@ -103,7 +103,7 @@ struct Written<'a> {
 
 /// Returns the keys that a transaction branch writes. Rejects a branch that puts a key twice, or both puts and deletes
 /// it.
-fn branch(ops: &[Op]) -> Result<Written<'_>, Refusal> {
+fn check_branch(ops: &[Op]) -> Result<Written<'_>, Refusal> {
     let mut written = Written::default();
     for op in ops {
         if let Op::Delete(delete) = op {
@@ -112,13 +112,13 @@ fn branch(ops: &[Op]) -> Result<Written<'_>, Refusal> {
     }
     for op in ops {
         if let Op::Txn(txn) = op {
-            nested(&mut written, txn)?;
+            check_nested(&mut written, txn)?;
         }
     }
     for op in ops {
-        if let Op::Put(put) = op
-            && (written.deletes.contains(&put.key) || !written.puts.insert(&put.key))
-        {
+        let Op::Put(put) = op else { continue };
+        let is_new = written.puts.insert(&put.key);
+        if !is_new || written.deletes.contains(&put.key) {
             return Err(Refusal::DuplicateKey);
         }
     }
@@ -127,9 +127,9 @@ fn branch(ops: &[Op]) -> Result<Written<'_>, Refusal> {
 
 /// Adds the keys that a nested transaction writes to `written`, and rejects puts that conflict with them. Only one of
 /// the nested transaction's two branches runs, so both may write the same keys.
-fn nested<'a>(written: &mut Written<'a>, txn: &'a TxnRequest) -> Result<(), Refusal> {
-    let success = branch(&txn.success)?;
-    let failure = branch(&txn.failure)?;
+fn check_nested<'a>(written: &mut Written<'a>, txn: &'a TxnRequest) -> Result<(), Refusal> {
+    let success = check_branch(&txn.success)?;
+    let failure = check_branch(&txn.failure)?;
     for key in success.puts.iter().chain(&failure.puts) {
         if written.puts.contains(key) || written.deletes.contains(key) {
             return Err(Refusal::DuplicateKey);
@@ -142,9 +142,12 @@ fn nested<'a>(written: &mut Written<'a>, txn: &'a TxnRequest) -> Result<(), Refu
     Ok(())
 }
 
-/// The upper bound of a key interval: a key, and whether the interval includes it. `(k, false)` sorts below
-/// `(k, true)`.
-type End<'a> = (&'a [u8], bool);
+/// The upper bound of a key interval. Of two bounds at the same key, the inclusive one is greater.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct End<'a> {
+    key: &'a [u8],
+    is_inclusive: bool,
+}
 
 /// A set of intervals of keys that do not overlap, sorted by their starts.
 #[derive(Default)]
@@ -159,24 +162,26 @@ impl<'a> Intervals<'a> {
     fn insert(&mut self, range: &'a KeyRange) {
         let start = range.start.as_ref();
         match &range.end {
-            RangeEnd::Single => self.add(start, (start, true)),
-            RangeEnd::Before(end) if start < end.as_ref() => self.add(start, (end, false)),
+            RangeEnd::Single => self.add(start, End { key: start, is_inclusive: true }),
+            RangeEnd::Before(end) if start < end.as_ref() => {
+                self.add(start, End { key: end, is_inclusive: false })
+            }
             RangeEnd::Before(_) | RangeEnd::Unbounded => {}
         }
     }
 
     fn add(&mut self, mut start: &'a [u8], mut end: End<'a>) {
-        if let Some((&before, &its_end)) = self.ends.range(..=start).next_back()
-            && covers(its_end, start)
+        if let Some((&before, &other_end)) = self.ends.range(..=start).next_back()
+            && covers(other_end, start)
         {
             start = before;
-            end = end.max(its_end);
+            end = end.max(other_end);
         }
-        while let Some((&next, &its_end)) = self.ends.range(start..).next()
+        while let Some((&next, &other_end)) = self.ends.range(start..).next()
             && covers(end, next)
         {
             self.ends.remove(next);
-            end = end.max(its_end);
+            end = end.max(other_end);
         }
         self.ends.insert(start, end);
     }
@@ -194,7 +199,7 @@ impl<'a> Intervals<'a> {
 
 /// Whether an interval that starts at or before `key` and ends with `end` contains `key`.
 fn covers(end: End<'_>, key: &[u8]) -> bool {
-    key < end.0 || (end.1 && key == end.0)
+    key < end.key || (end.is_inclusive && key == end.key)
 }
 
 #[cfg(test)]

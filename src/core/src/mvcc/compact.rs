@@ -39,7 +39,8 @@ impl<T: Tables> Store<T> {
     /// [`Store::compaction_finished`] is below [`Store::compacted`], and [`Store::poll_compactable`] signals when to
     /// continue.
     pub fn compact_step(&self, revisions_max: usize) -> Result<Option<Batch>, Fault> {
-        Ok(self.compact_step_with(revisions_max, Hashing::Always)?.map(|(batch, _)| batch))
+        let step = self.compact_step_with(revisions_max, Hashing::Always)?;
+        Ok(step.map(|(batch, _lengths)| batch))
     }
 
     /// Advances the physical compaction like [`Store::compact_step`], with a choice of whether to hash the history
@@ -54,44 +55,53 @@ impl<T: Tables> Store<T> {
         if self.is_retired() {
             return Ok(None);
         }
-        let mut gone = Removed::default();
+
+        let revisions_max = revisions_max.max(1);
+        let mut removed = Removed::default();
         loop {
             if let Some(hasher) = &mut compaction.hasher {
                 if !self.hash_step(hasher)? {
-                    return Ok(Some(Default::default()));
+                    return Ok(Some((Batch::default(), Lengths::new())));
                 }
                 compaction.hasher = None;
             }
+
             let mut index = self.index_mut();
             let target = index.compacted;
             if compaction.finished >= target || self.lowest_pin().is_some_and(|pin| pin < target) {
                 drop(index);
-                return (!gone.rows.is_empty())
-                    .then(|| self.batch_of(gone, target, compaction.resumed))
-                    .transpose();
+                if removed.rows.is_empty() {
+                    return Ok(None);
+                }
+                // Earlier chunks have taken these revisions out of the index, so their rows must still be deleted.
+                return self.batch_of(removed, target, compaction.resumed).map(Some);
             }
+
             if compaction.target != target {
                 // This compaction may have been scheduled while another was running. Restart at the first key; less is
                 // left to remove.
                 compaction.target = target;
                 compaction.next = Box::default();
                 let revisions = target.0.abs_diff(compaction.finished.0);
-                let is_cheap = (index.keys() as u64).saturating_sub(CHEAP_KEYS_MAX.get()) / KEYS_PER_REVISION
-                    <= revisions;
-                if std::mem::take(&mut compaction.intact) && (is_cheap || hashing == Hashing::Always) {
+                let excess_keys = (index.keys() as u64).saturating_sub(CHEAP_KEYS_MAX.get());
+                let is_cheap = excess_keys / KEYS_PER_REVISION <= revisions;
+                let was_intact = compaction.intact;
+                compaction.intact = false;
+                if was_intact && (is_cheap || hashing == Hashing::Always) {
                     drop(index);
                     compaction.hasher = self.hasher_before(compaction.finished, target);
                     continue;
                 }
             }
+
             let visits_max = self.options.chunk_keys_max;
-            let next = index.compact(&compaction.next, target, revisions_max.max(1), visits_max, &mut gone);
+            let next = index.compact(&compaction.next, target, revisions_max, visits_max, &mut removed);
             // Writers and readers may take the lock between two chunks.
             drop(index);
             match next {
                 Some(next) => compaction.next = next,
                 None => {
-                    let (mut batch, lengths) = self.batch_of(gone, target, compaction.resumed)?;
+                    let (mut batch, lengths) = self.batch_of(removed, target, compaction.resumed)?;
                     batch.put(Table::Meta, FINISHED, SubRevision { main: target, sub: 0 }.to_key(false));
                     assert!(target > compaction.finished, "compaction is already finished");
                     compaction.finished = target;
@@ -100,8 +110,8 @@ impl<T: Tables> Store<T> {
                     return Ok(Some((batch, lengths)));
                 }
             }
-            if gone.rows.len() >= revisions_max.max(1) {
-                return self.batch_of(gone, target, compaction.resumed).map(Some);
+            if removed.rows.len() >= revisions_max {
+                return self.batch_of(removed, target, compaction.resumed).map(Some);
             }
         }
     }
@@ -112,13 +122,13 @@ impl<T: Tables> Store<T> {
         lock(&self.compaction).finished
     }
 
-    /// Builds the write batch that deletes the revisions in `gone` from the backend, for a compaction to `target`. Also
-    /// returns the rows' exact lengths, unless the compaction was `resumed` after a restart and some rows may already
-    /// be missing.
-    fn batch_of(&self, gone: Removed, target: Revision, resumed: bool) -> Result<(Batch, Lengths), Fault> {
+    /// Builds the write batch that deletes the revisions in `removed` from the backend, for a compaction to `target`.
+    /// Also returns the rows' exact lengths, unless the compaction was `resumed` after a restart and some rows may
+    /// already be missing.
+    fn batch_of(&self, removed: Removed, target: Revision, resumed: bool) -> Result<(Batch, Lengths), Fault> {
         let mut batch = Batch::default();
         let mut lengths = Lengths::new();
-        for row in gone.rows {
+        for row in removed.rows {
             assert!(row.main <= target.0, "deleting revision {} beyond compact revision {target}", row.main);
             let key = Bytes::from(row.key());
             if row.size.is_exact() && !resumed {
@@ -127,7 +137,7 @@ impl<T: Tables> Store<T> {
             batch.delete(Table::Rev, key);
         }
         if let Some(saved) = self.records_tombstones_after()? {
-            for (at, key) in gone.keys.into_iter().filter(|(at, _)| at.main > saved) {
+            for (at, key) in removed.keys.into_iter().filter(|(at, _)| at.main > saved) {
                 tombstones::record(&mut batch, at, key);
             }
         }

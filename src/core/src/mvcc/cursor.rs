@@ -9,8 +9,9 @@ use super::{
     Error,
     index::KeyIndex,
     locators::{LOCATOR_BYTES, RowLocators},
-    range::{ROW_BYTES, RangeChunk, RangeScan, end_of},
+    range::{RangeChunk, end_of},
     request::{KvBytes, RangeRequest},
+    scan::{ROW_BYTES, RangeScan},
     sort::Item,
     store::{Store, View},
 };
@@ -40,7 +41,10 @@ impl DeferredRead {
     /// Describes a read at revision `now` for the operation at position `slot`. `changes` is the number of key changes
     /// that the same transaction made before that operation.
     pub(super) fn new(slot: usize, request: RangeRequest, now: Revision, changes: u32) -> Self {
-        Self { slot, sub_limit: (changes > 0 && request.revision.0 <= 0).then_some(changes), request, now }
+        // A request that names a revision reads the history from before its transaction.
+        let sees_own_changes = changes > 0 && request.revision.0 <= 0;
+        let sub_limit = if sees_own_changes { Some(changes) } else { None };
+        Self { slot, request, now, sub_limit }
     }
 }
 
@@ -61,8 +65,10 @@ pub struct RangeCursor<T: Tables> {
     view: View<'static>,
     scan: RangeScan,
     resting: bool,
-    /// The progress of [`Self::memory`]: the number of keys counted so far, and the key at which counting resumes.
-    counted: (usize, Option<Bytes>),
+    /// The number of keys that [`Self::memory`] has counted so far.
+    counted_keys: usize,
+    /// The key at which [`Self::memory`] resumes counting; `None` once it has counted all keys.
+    count_from: Option<Bytes>,
 }
 
 impl<T: Tables> RangeCursor<T> {
@@ -85,32 +91,45 @@ impl<T: Tables> RangeCursor<T> {
     /// `None` means that counting is unfinished and the caller must call again.
     #[doc(hidden)]
     pub fn memory(&mut self) -> Option<CursorMemory> {
+        let keys = self.count_step()?;
+        let row_bytes = keys.min(self.store.options.chunk_keys_max) * ROW_BYTES;
+        let sorter_bytes = if self.scan.sorter.is_some() { keys * size_of::<Item>() } else { 0 };
+        let locator_bytes = keys.min(self.scan.limit) * LOCATOR_BYTES;
+        Some(CursorMemory { working: row_bytes + sorter_bytes, places: locator_bytes })
+    }
+
+    /// Counts one more chunk of keys. Returns the most keys that the read will collect, or `None` while counting is
+    /// unfinished.
+    fn count_step(&mut self) -> Option<usize> {
         let request = &self.scan.request;
-        let chunk = self.store.options.chunk_keys_max;
-        let sorts = self.scan.sorter.is_some();
-        let keys = match (&request.range.end, self.counted.1.take()) {
-            _ if request.count_only => 0,
-            (RangeEnd::Single, _) => 1,
-            (_, None) => self.counted.0,
-            _ if self.scan.fetch_max <= chunk => self.scan.fetch_max,
-            (_, Some(start)) => {
-                let index = self.store.index();
-                let (keys, next) = index.count(&start, end_of(&request.range), self.scan.oldest(), chunk);
-                self.counted = (self.counted.0 + keys, next.map(Bytes::copy_from_slice));
-                if next.is_some() && self.counted.0 < self.scan.fetch_max {
-                    return None;
-                }
-                self.counted.0.min(self.scan.fetch_max)
-            }
-        };
-        let working = keys.min(chunk) * ROW_BYTES + if sorts { keys * size_of::<Item>() } else { 0 };
-        Some(CursorMemory { working, places: keys.min(self.scan.limit) * LOCATOR_BYTES })
+        if request.count_only {
+            return Some(0);
+        }
+        if request.range.end == RangeEnd::Single {
+            return Some(1);
+        }
+        let Some(start) = self.count_from.take() else { return Some(self.counted_keys) };
+        let chunk_keys_max = self.store.options.chunk_keys_max;
+        let fetch_max = self.scan.fetch_max;
+        if fetch_max <= chunk_keys_max {
+            return Some(fetch_max);
+        }
+
+        let index = self.store.index();
+        let counted = index.count(&start, end_of(&request.range), self.scan.oldest(), chunk_keys_max);
+        self.counted_keys += counted.keys;
+        self.count_from = counted.next.map(Bytes::copy_from_slice);
+        if self.count_from.is_some() && self.counted_keys < fetch_max {
+            return None;
+        }
+        Some(self.counted_keys.min(fetch_max))
     }
 
     /// Returns the backend row locators of the key-values in the most recently read chunk.
     #[doc(hidden)]
     pub fn places(&self) -> RowLocators {
-        RowLocators::new(self.scan.places.as_deref().unwrap_or_default(), self.keys_only())
+        let locators = self.scan.locators.as_deref().unwrap_or_default();
+        RowLocators::new(locators, self.keys_only())
     }
 
     /// Sets whether later chunks contain their key-values (`true`), or only record [row locators](Self::places) for
@@ -142,10 +161,12 @@ impl<T: Tables> RangeCursor<T> {
 
     /// Unpins the cursor's revision until the next chunk is read, so that a slow client does not block compaction.
     pub fn rest(&mut self) {
-        // Set the flag first: if the thread unwinds after the release, `drop` must not release the pin again.
-        if !std::mem::replace(&mut self.resting, true) {
-            self.store.unpin(self.scan.oldest());
+        if self.resting {
+            return;
         }
+        // Set the flag first: if the thread unwinds after the release, `drop` must not release the pin again.
+        self.resting = true;
+        self.store.unpin(self.scan.oldest());
     }
 }
 
@@ -160,7 +181,8 @@ impl<T: Tables> Store<T> {
     pub fn range_cursor(self: &Arc<Self>, request: &RangeRequest) -> Result<RangeCursor<T>, Error> {
         let index = self.index();
         let view = self.published_view(&index)?;
-        Ok(self.cursor(&index, view, RangeScan::new(request, &view)?))
+        let scan = RangeScan::new(request, &view)?;
+        Ok(self.cursor(&index, view, scan))
     }
 
     /// Opens a cursor for a read that the writer deferred. Call this before the write is published, because a
@@ -175,10 +197,14 @@ impl<T: Tables> Store<T> {
     #[doc(hidden)]
     pub fn try_deferred_cursor(self: &Arc<Self>, read: &DeferredRead) -> Option<RangeCursor<T>> {
         let index = self.index();
-        let view = View { now: read.now, ..self.published_view(&index).ok()? };
+        let published = self.published_view(&index).ok()?;
+        let view = View { now: read.now, ..published };
         let mut scan = RangeScan::new(&read.request, &view).ok()?;
         scan.sub_limit = read.sub_limit;
-        (scan.oldest() >= index.compacted).then(|| self.cursor(&index, view, scan))
+        if scan.oldest() < index.compacted {
+            return None;
+        }
+        Some(self.cursor(&index, view, scan))
     }
 
     /// Finds the key-value of `key` just before revision `before`, like [`Store::prev_kv`], but returns a
@@ -191,15 +217,23 @@ impl<T: Tables> Store<T> {
         before: Revision,
     ) -> Result<Option<KvBytes>, Fault> {
         let request = RangeRequest {
+            // Revision 0 would mean the newest.
             revision: Revision((before.0 - 1).max(1)),
             ..RangeRequest::of(KeyRange::single(key.clone()))
         };
-        let found = self.range_cursor(&request).and_then(|mut cursor| {
-            cursor.read_values(false);
-            cursor.next_chunk()?;
-            Ok(cursor.places().into_placeholder())
-        });
-        Ok(Error::split(found)?.unwrap_or(None))
+        match self.placeholder(&request) {
+            Ok(placeholder) => Ok(placeholder),
+            Err(Error::Refused(_)) => Ok(None),
+            Err(Error::Fault(fault)) => Err(fault),
+        }
+    }
+
+    /// Returns the placeholder for the key-value that a single-key `request` finds, if it finds one.
+    fn placeholder(self: &Arc<Self>, request: &RangeRequest) -> Result<Option<KvBytes>, Error> {
+        let mut cursor = self.range_cursor(request)?;
+        cursor.read_values(false);
+        cursor.next_chunk()?;
+        Ok(cursor.places().into_placeholder())
     }
 
     #[doc(hidden)]
@@ -214,8 +248,8 @@ impl<T: Tables> Store<T> {
         mut scan: RangeScan,
     ) -> RangeCursor<T> {
         self.pin_owned(index, scan.oldest());
-        scan.places = Some(Vec::new());
-        let counted = (0, Some(scan.request.range.start.clone()));
-        RangeCursor { store: Arc::clone(self), view, scan, resting: false, counted }
+        scan.locators = Some(Vec::new());
+        let count_from = Some(scan.request.range.start.clone());
+        RangeCursor { store: Arc::clone(self), view, scan, resting: false, counted_keys: 0, count_from }
     }
 }

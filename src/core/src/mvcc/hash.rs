@@ -7,7 +7,6 @@
 use super::{
     Error,
     hasher::{Hash, Hasher},
-    index::Seen,
     store::Store,
 };
 use crate::{
@@ -39,12 +38,13 @@ impl<T: Tables> Store<T> {
             }
             (view, self.pin(&index, view.compacted))
         };
+
         let upto = if revision == Revision(0) { view.now } else { revision };
         // Of the revisions at or below the compaction, etcd hashes only those that are current at `upto`. If no key
         // exists at `upto`, etcd hashes all that the compaction has kept.
-        let mut keep = self.keep(upto);
+        let mut keep = self.revisions_current_at(upto);
         if keep.is_empty() {
-            keep = self.keep(view.compacted);
+            keep = self.revisions_current_at(view.compacted);
         }
         let mut hasher = Hasher::new(view.compacted, upto, view.now, keep);
         hasher.advance(&self.tables, usize::MAX)?;
@@ -54,11 +54,14 @@ impl<T: Tables> Store<T> {
     /// Starts the `HashKV` computation that precedes a compaction to `target`. Nothing may have been removed since the
     /// compaction to `finished`. Returns `None` if no hash should be recorded for `target`.
     pub(super) fn hasher_before(&self, finished: Revision, target: Revision) -> Option<Hasher> {
-        let keep = self.keep(target);
+        let keep = self.revisions_current_at(target);
         // If the last keys were deleted between the two revisions, etcd records a different hash than it returned
         // earlier. A corruption check would see either as a mismatch with the other, so record none.
-        let ambiguous = keep.is_empty() && !self.keep(finished).is_empty();
-        (target.0 > 0 && !ambiguous).then(|| Hasher::new(finished, target, self.revision(), keep))
+        let is_ambiguous = keep.is_empty() && !self.revisions_current_at(finished).is_empty();
+        if target.0 <= 0 || is_ambiguous {
+            return None;
+        }
+        Some(Hasher::new(finished, target, self.revision(), keep))
     }
 
     /// Hashes one more chunk of the history before a compaction. Returns `true` once the hash is complete, and then
@@ -77,15 +80,24 @@ impl<T: Tables> Store<T> {
     /// Returns `None` if a later compaction has been published, or the store is retired.
     #[doc(hidden)]
     pub fn kept_by(&self, compacted: Revision) -> Option<Vec<SubRevision>> {
-        let kept = if compacted.0 > 0 { self.keep(compacted) } else { Vec::new() };
-        (self.index().compacted == compacted && !self.is_retired()).then_some(kept)
+        let revisions = if compacted.0 > 0 { self.revisions_current_at(compacted) } else { Vec::new() };
+        // No revision was pinned while the index was read, so check afterwards that none has been removed.
+        let index = self.index();
+        if index.compacted != compacted || self.is_retired() {
+            return None;
+        }
+        Some(revisions)
     }
 
     /// Returns the sorted revisions of all keys as of revision `at`. The index is read in chunks, so the caller must
     /// prevent compaction in between: it has pinned the compact revision, or is the compaction itself.
-    fn keep(&self, at: Revision) -> Vec<SubRevision> {
-        let mut keep = self.collect(|entry, keep| keep.extend(entry.seen(at).as_ref().map(Seen::at)));
-        keep.sort_unstable();
-        keep
+    fn revisions_current_at(&self, at: Revision) -> Vec<SubRevision> {
+        let mut revisions = self.collect(|entry, revisions| {
+            if let Some(seen) = entry.seen(at) {
+                revisions.push(seen.at());
+            }
+        });
+        revisions.sort_unstable();
+        revisions
     }
 }

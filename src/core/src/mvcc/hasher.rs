@@ -44,23 +44,30 @@ impl Hasher {
         }
         let start = std::mem::take(next);
         let end = SubRevision { main: revision.next(), sub: 0 }.to_key(false);
-        let mut read = 0;
+        let mut bytes_read = 0;
         // Rows are scanned in order, so skip the part of `keep` that earlier steps have covered.
-        let passed =
-            SubRevision::from_key(&start).map_or(0, |(at, _)| keep.partition_point(|kept| *kept < at));
-        let mut keep = &keep[passed..];
+        let covered = match SubRevision::from_key(&start) {
+            Some((at, _)) => keep.partition_point(|revision| *revision < at),
+            None => 0,
+        };
+        let mut keep = &keep[covered..];
+
         tables.scan(Table::Rev, &start, Some(&end), &mut |row, bytes| {
-            if read > bytes_max {
+            if bytes_read > bytes_max {
                 *next = row.to_vec();
                 return Ok(Scan::Stop);
             }
-            read += row.len() + bytes.len();
+            bytes_read += row.len() + bytes.len();
+
             let Some((at, tombstone)) = SubRevision::from_key(row) else { return Ok(Scan::Continue) };
-            keep = &keep[keep.iter().take_while(|kept| **kept < at).count()..];
+            let earlier = keep.iter().take_while(|revision| **revision < at).count();
+            keep = &keep[earlier..];
             // etcd before 3.5.16 removed a tombstone at the revision compacted to. Leave it out, so that hashes are
             // equal.
-            if at.main > *compacted || (!tombstone && keep.first() == Some(&at)) {
-                *hash = crc32c::crc32c_append(crc32c::crc32c_append(*hash, row), bytes);
+            let is_kept = !tombstone && keep.first() == Some(&at);
+            if at.main > *compacted || is_kept {
+                *hash = crc32c::crc32c_append(*hash, row);
+                *hash = crc32c::crc32c_append(*hash, bytes);
             }
             Ok(Scan::Continue)
         })?;

@@ -4,9 +4,9 @@
 use super::{
     Error,
     request::{Event, KvBytes},
-    rows::decode,
+    rows::{decode, invalid_revision},
     store::Store,
-    write::{deletion_event, size},
+    write::{deletion_event, event_bytes},
 };
 use crate::{
     error::{Fault, Refusal},
@@ -49,29 +49,37 @@ impl<T: Tables> Store<T> {
         revisions_max: usize,
         bytes_max: usize,
     ) -> Result<KeyHistory, Error> {
-        let (view, places, _pin) = {
+        let (view, revisions, _pin) = {
             let index = self.index();
             let view = self.published_view(&index)?;
             let newest = view.now.min(Revision(before.0.saturating_sub(1)));
             let visible = index.get(key).into_iter().flat_map(|entry| entry.visible(view.compacted, newest));
-            let places: Vec<_> = visible.take(revisions_max + 1).collect();
-            (view, places, self.pin(&index, view.compacted))
+            // The one revision beyond the limit shows whether there are more.
+            let revisions: Vec<_> = visible.take(revisions_max + 1).collect();
+            (view, revisions, self.pin(&index, view.compacted))
         };
+
         let mut events = Vec::new();
         let mut bytes = 0;
-        for &(at, deleted) in places.iter().take(revisions_max) {
+        for &(at, deleted) in revisions.iter().take(revisions_max) {
             let event = if deleted {
                 deletion_event(at, key)
             } else {
-                event_of(&at.to_key(false), &self.load(at, &view)?)?
+                let stored = self.load(at, &view)?;
+                event_of(&at.to_key(false), &stored)?
             };
-            bytes += size(&event);
+            bytes += event_bytes(&event);
             events.push(event);
             if bytes >= bytes_max {
                 break;
             }
         }
-        Ok(KeyHistory { more: events.len() < places.len(), events, now: view.now, compacted: view.compacted })
+        Ok(KeyHistory {
+            more: events.len() < revisions.len(),
+            events,
+            now: view.now,
+            compacted: view.compacted,
+        })
     }
 
     /// Reads the published events of the revisions `[from, to]`, always in whole revisions. Stops after `revisions_max`
@@ -88,11 +96,11 @@ impl<T: Tables> Store<T> {
         if from < self.compacted() {
             return Err(Refusal::Compacted.into());
         }
-        let mut history = History { events: Vec::new(), next: from.max(to.next()) };
         if from > to {
-            history.next = from;
-            return Ok(history);
+            return Ok(History { events: Vec::new(), next: from });
         }
+
+        let mut history = History { events: Vec::new(), next: to.next() };
         let mut revisions = 0;
         let mut bytes = 0;
         let mut last = None;
@@ -101,17 +109,20 @@ impl<T: Tables> Store<T> {
         self.tables.scan(Table::Rev, &start, Some(&end), &mut |row, stored| {
             let event = event_of(row, stored)?;
             if last != Some(event.at.main) {
-                if revisions == revisions_max.max(1) || (revisions > 0 && bytes >= bytes_max) {
+                // The first revision is read whatever the limits are, so that each call makes progress.
+                let is_full = revisions >= revisions_max || bytes >= bytes_max;
+                if revisions > 0 && is_full {
                     history.next = event.at.main;
                     return Ok(Scan::Stop);
                 }
                 revisions += 1;
                 last = Some(event.at.main);
             }
-            bytes += size(&event);
+            bytes += event_bytes(&event);
             history.events.push(event);
             Ok(Scan::Continue)
         })?;
+
         // A compaction is published before anything is removed. So if `from` is still not compacted, nothing is
         // missing.
         if from < self.compacted() {
@@ -122,8 +133,7 @@ impl<T: Tables> Store<T> {
 }
 
 fn event_of(row: &[u8], stored: &[u8]) -> Result<Event, Fault> {
-    let strange = || Fault::corrupt(format!("the key bucket has an invalid revision: {row:02x?}"));
-    let (at, tombstone) = SubRevision::from_key(row).ok_or_else(strange)?;
+    let (at, tombstone) = SubRevision::from_key(row).ok_or_else(|| invalid_revision(row))?;
     let kv = decode(stored, at)?;
     if tombstone {
         return Ok(deletion_event(at, kv.key));

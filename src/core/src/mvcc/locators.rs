@@ -42,9 +42,11 @@ pub(super) struct RowLocator {
 
 impl RowLocator {
     fn take(packed: &mut &[u8]) -> Option<Self> {
-        let mut next = || take_varint(packed);
-        let at = SubRevision { main: Revision(next()? as i64), sub: next()? as i64 };
-        Some(Self { at, bytes: next()? as usize, skipped: next()? as usize })
+        let main = Revision(take_varint(packed)? as i64);
+        let sub = take_varint(packed)? as i64;
+        let bytes = take_varint(packed)? as usize;
+        let skipped = take_varint(packed)? as usize;
+        Some(Self { at: SubRevision { main, sub }, bytes, skipped })
     }
 
     fn of_placeholder(bytes: &[u8]) -> Option<Self> {
@@ -70,30 +72,35 @@ pub struct RowLocators {
 }
 
 impl RowLocators {
-    pub(super) fn new(places: &[RowLocator], keys_only: bool) -> Self {
-        let mut packed = Vec::with_capacity(places.len() * LOCATOR_BYTES);
-        for RowLocator { at, bytes, skipped } in places {
+    pub(super) fn new(locators: &[RowLocator], keys_only: bool) -> Self {
+        let mut packed = Vec::with_capacity(locators.len() * LOCATOR_BYTES);
+        for RowLocator { at, bytes, skipped } in locators {
             for number in [at.main.0 as u64, at.sub as u64, *bytes as u64, *skipped as u64] {
                 put_varint(&mut packed, number);
             }
         }
-        let unread = places.iter().map(|place| place.field_bytes()).sum();
+        let unread = locators.iter().map(|locator| locator.field_bytes()).sum();
         Self { packed: packed.into_boxed_slice().into(), keys_only, offset: 0, unread }
     }
 
     /// Converts a list of exactly one locator into a placeholder that stands in for its key-value; `None` if the list
     /// is empty. A placeholder begins with a zero byte, which no encoded key-value does.
     pub fn into_placeholder(self) -> Option<KvBytes> {
-        (self.unread > 0).then(|| KvBytes([&[0], &self.packed[..]].concat().into()))
+        if self.unread == 0 {
+            return None;
+        }
+        let placeholder = [&[0], &self.packed[..]].concat();
+        Some(KvBytes(placeholder.into()))
     }
 
     /// If `bytes` is a placeholder for an unread key-value, returns the length of that key-value.
     pub fn placeholder_len(bytes: &[u8]) -> Option<usize> {
-        RowLocator::of_placeholder(bytes).map(|place| place.bytes)
+        RowLocator::of_placeholder(bytes).map(|locator| locator.bytes)
     }
 
     pub fn of_placeholders<'p>(placeholders: impl Iterator<Item = &'p [u8]>) -> Self {
-        Self::new(&placeholders.filter_map(RowLocator::of_placeholder).collect::<Vec<_>>(), false)
+        let locators: Vec<_> = placeholders.filter_map(RowLocator::of_placeholder).collect();
+        Self::new(&locators, false)
     }
 
     /// Returns how many bytes of protobuf fields [`Self::read`] has yet to return.
@@ -104,7 +111,11 @@ impl RowLocators {
     /// Returns the unread length of the next key-value's protobuf field. Reading fewer bytes than that fetches its row
     /// more than once.
     pub fn next_field(&self) -> usize {
-        RowLocator::take(&mut &self.packed[..]).map_or(0, |place| place.field_bytes() - self.offset)
+        let mut packed = &self.packed[..];
+        match RowLocator::take(&mut packed) {
+            Some(locator) => locator.field_bytes() - self.offset,
+            None => 0,
+        }
     }
 
     /// Returns the memory used by the locators, in bytes.
@@ -119,24 +130,29 @@ impl RowLocators {
         let mut wanted = Vec::new();
         let mut bytes = 0;
         let mut skipped = 0;
-        let mut passed = 0;
-        while let Some(place) = RowLocator::take(&mut rest)
-            && (bytes == 0
-                || bytes + place.field_bytes() - self.offset <= bytes_max
-                    && skipped < SKIPPED_BYTES_MAX.get())
-        {
-            wanted.push((place, bytes));
-            bytes += place.field_bytes();
-            skipped += place.skipped;
-            passed = self.packed.len() - rest.len();
+        let mut packed_bytes = 0;
+        while let Some(locator) = RowLocator::take(&mut rest) {
+            // The first key-value is always read, if only in part.
+            if !wanted.is_empty() {
+                let fits = bytes + locator.field_bytes() - self.offset <= bytes_max;
+                if !fits || skipped >= SKIPPED_BYTES_MAX.get() {
+                    break;
+                }
+            }
+            wanted.push((locator, bytes));
+            bytes += locator.field_bytes();
+            skipped += locator.skipped;
+            packed_bytes = self.packed.len() - rest.len();
         }
+
         let mut out = vec![0; bytes_max.min(bytes - self.offset)];
         self.fetch(tables, wanted, number, &mut out)?;
+
         self.offset += out.len();
         self.unread -= out.len();
         if self.offset == bytes {
             self.offset = 0;
-            self.packed.advance(passed);
+            self.packed.advance(packed_bytes);
         }
         Ok(out.into())
     }
@@ -150,33 +166,38 @@ impl RowLocators {
         number: u8,
         out: &mut [u8],
     ) -> Result<(), Fault> {
-        let mut write = |position: usize, bytes: &[u8]| {
-            let from = bytes.get(self.offset.saturating_sub(position)..).unwrap_or_default();
-            let to = out.get_mut(position.saturating_sub(self.offset)..).unwrap_or_default();
-            let length = from.len().min(to.len());
-            to[..length].copy_from_slice(&from[..length]);
+        wanted.sort_unstable_by_key(|(locator, _)| locator.at);
+        let rows: Vec<_> = wanted.iter().map(|(locator, _)| locator.at.to_key(false)).collect();
+        let revisions = match wanted.as_slice() {
+            [(first, _), .., (last, _)] => last.at.main.0 - first.at.main.0,
+            [] | [_] => 0,
         };
-        wanted.sort_unstable_by_key(|(place, _)| place.at);
-        let rows: Vec<_> = wanted.iter().map(|(place, _)| place.at.to_key(false)).collect();
+
         let mut found = 0;
+        // A field begins with its tag, here of wire type 2 (length-delimited), and its length.
         let mut head = vec![number << 3 | 2];
-        let revisions =
-            wanted.first().zip(wanted.last()).map_or(0, |(first, last)| last.0.at.main.0 - first.0.at.main.0);
         read_rows(tables, &rows, revisions as usize, &mut |row, stored| {
-            let (place, position) = wanted[found];
-            let bare = self.keys_only.then(|| decode(stored, place.at)).transpose()?;
-            let bare = bare.map(|kv| KvRef { value: &[], ..kv }.encode().0);
-            let kv = bare.as_deref().unwrap_or(stored);
-            if row != rows[found] || kv.len() != place.bytes {
+            let (locator, position) = wanted[found];
+            let without_value;
+            let kv = if self.keys_only {
+                let decoded = decode(stored, locator.at)?;
+                without_value = KvRef { value: &[], ..decoded }.encode();
+                &without_value.0[..]
+            } else {
+                stored
+            };
+            if row != rows[found] || kv.len() != locator.bytes {
                 return Ok(Scan::Stop);
             }
+
             head.truncate(1);
             put_varint(&mut head, kv.len() as u64);
-            write(position, &head);
-            write(position + head.len(), kv);
+            self.copy_overlap(position, &head, out);
+            self.copy_overlap(position + head.len(), kv, out);
             found += 1;
             Ok(Scan::Continue)
         })?;
+
         let Some((RowLocator { at, .. }, _)) = wanted.get(found) else { return Ok(()) };
         Err(Fault::corrupt(format!(
             "revision {}.{} is not in the backend as the key index has it",
@@ -184,12 +205,22 @@ impl RowLocators {
         )))
     }
 
+    /// Copies to `out` the part of `bytes` that it covers. Within the sequence of fields, `bytes` begins at `position`,
+    /// and `out` at [`Self::offset`].
+    fn copy_overlap(&self, position: usize, bytes: &[u8], out: &mut [u8]) {
+        let from = bytes.get(self.offset.saturating_sub(position)..).unwrap_or_default();
+        let to = out.get_mut(position.saturating_sub(self.offset)..).unwrap_or_default();
+        let length = from.len().min(to.len());
+        to[..length].copy_from_slice(&from[..length]);
+    }
+
     /// Splits the output of [`Self::read`] into encoded key-values. `fields` must contain only whole protobuf fields.
     pub fn key_values(fields: &Bytes) -> impl Iterator<Item = KvBytes> {
         let mut rest = &fields[..];
         std::iter::from_fn(move || {
-            rest.split_off_first()?;
-            Some(KvBytes(fields.slice_ref(take_bytes(&mut rest).ok()?)))
+            let _tag = rest.split_off_first()?;
+            let kv = take_bytes(&mut rest).ok()?;
+            Some(KvBytes(fields.slice_ref(kv)))
         })
     }
 }
@@ -207,16 +238,22 @@ fn read_rows(
 ) -> Result<(), Fault> {
     if rows.len() >= SCANNED_ROWS_MIN.get() && revisions < 2 * rows.len() {
         let first = &rows[0];
-        let mut used = 0;
-        let mut passed = 0;
+        let mut used_bytes = 0;
+        let mut skipped_bytes = 0;
         tables.scan(Table::Rev, first, None, &mut |row, stored| {
             if row == rows[0] {
-                used += stored.len();
-                rows = if visit(row, stored)? == Scan::Stop { &[] } else { &rows[1..] };
+                used_bytes += stored.len();
+                rows = match visit(row, stored)? {
+                    Scan::Continue => &rows[1..],
+                    Scan::Stop => &[],
+                };
             } else {
-                passed += stored.len();
+                skipped_bytes += stored.len();
             }
-            Ok(if rows.is_empty() || passed > used { Scan::Stop } else { Scan::Continue })
+            if rows.is_empty() || skipped_bytes > used_bytes {
+                return Ok(Scan::Stop);
+            }
+            Ok(Scan::Continue)
         })?;
     }
     if rows.is_empty() { Ok(()) } else { tables.get_sorted(Table::Rev, rows, visit) }

@@ -50,6 +50,7 @@ mod retire;
 mod rows;
 mod saved_index;
 mod saving;
+mod scan;
 mod sort;
 mod store;
 mod survey;

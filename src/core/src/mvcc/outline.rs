@@ -39,7 +39,10 @@ pub(crate) fn from_outline(
 ) -> Option<(OpResponse, Vec<DeferredRead>)> {
     let mut replay = Replay { outline, begin, changes: 0, slot: 0, reads: Vec::new() };
     let response = replay.respond(write)?;
-    replay.outline.is_empty().then_some((response, replay.reads))
+    if !replay.outline.is_empty() {
+        return None;
+    }
+    Some((response, replay.reads))
 }
 
 struct Replay<'o> {
@@ -83,8 +86,9 @@ impl Replay<'_> {
             }
             Op::Txn(txn) => {
                 let succeeded = *self.outline.split_off_first()? != 0;
-                let taken = if succeeded { &txn.success } else { &txn.failure };
-                let responses = taken.iter().map(|op| self.respond(op)).collect::<Option<_>>()?;
+                let branch = if succeeded { &txn.success } else { &txn.failure };
+                let responses = branch.iter().map(|op| self.respond(op)).collect::<Option<_>>()?;
+                // A transaction takes no slot of its own. Only its operations do.
                 return Some(OpResponse::Txn(TxnResponse { revision: self.now(), succeeded, responses }));
             }
             Op::Missing => return None,

@@ -6,12 +6,12 @@ use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
 use bytes::Bytes;
 
 use super::{
-    index::{Account, Amount, KeyIndex, Quota, QuotaLimits, ROW_BYTES},
+    index::{Account, Amount, Entry, KeyIndex, Quota, QuotaLimits, ROW_BYTES},
     request::{Op, PutRequest, TxnRequest},
     store::Store,
     values::KvRef,
 };
-use crate::{sync::lock, table::Tables};
+use crate::{sync::lock, table::Tables, types::Revision};
 
 /// How many prefixes may have a quota.
 #[doc(hidden)]
@@ -87,45 +87,73 @@ impl<T: Tables> Store<T> {
     /// Returns how much a put would add to each prefix quota that covers its key.
     #[doc(hidden)]
     pub fn growth_by_put(&self, put: &PutRequest) -> ByPrefix {
-        of_put(&self.index(), put)
+        put_growth(&self.index(), put)
     }
 
     /// Returns how much a transaction may add to each prefix quota that covers its puts. The branch that adds more is
     /// counted, and deletions are ignored.
     #[doc(hidden)]
     pub fn growth_by_txn(&self, txn: &TxnRequest) -> ByPrefix {
-        of_txn(&self.index(), txn)
+        txn_growth(&self.index(), txn)
     }
 }
 
-fn of_put(index: &KeyIndex, put: &PutRequest) -> ByPrefix {
-    let growth = |account: &Account| {
+fn put_growth(index: &KeyIndex, put: &PutRequest) -> ByPrefix {
+    let mut by_prefix = ByPrefix::new();
+    for prefix in index.quotas.over(&put.key) {
+        let account = &index.quotas.0[prefix];
         let before = index.get(&put.key).filter(|entry| !entry.is_tombstone());
-        let next = index.published.next();
-        let (created, version) = before.map_or((next, 1), |entry| (entry.created(), entry.version() + 1));
-        let lease = before.filter(|_| put.ignore_lease).map_or(put.lease, |entry| entry.lease());
-        let bytes =
-            KvRef { key: &put.key, created, modified: next, version, value: &put.value, lease }.encoded_len();
-        let kept = before.filter(|_| put.ignore_value).map(|entry| entry.size().bytes());
-        Growth {
+        let bytes = ROW_BYTES + stored_bytes(put, before, index.published.next());
+        let growth = Growth {
             quota: account.quota,
-            adds: Amount { keys: before.is_none().into(), bytes: ROW_BYTES + kept.unwrap_or(bytes as u64) },
+            adds: Amount { keys: before.is_none().into(), bytes },
             kept_values: put.ignore_value.into(),
             clean_up_bytes: before.map_or(0, |entry| account.clean_up_bytes(entry)),
             deleted_bytes: account.deleted_bytes,
-        }
-    };
-    index.quotas.over(&put.key).map(|prefix| (prefix.clone(), growth(&index.quotas.0[prefix]))).collect()
+        };
+        by_prefix.insert(prefix.clone(), growth);
+    }
+    by_prefix
 }
 
-fn of_txn(index: &KeyIndex, txn: &TxnRequest) -> ByPrefix {
-    let of_op = |op: &Op| match op {
-        Op::Put(put) => of_put(index, put),
-        Op::Txn(nested) => of_txn(index, nested),
-        Op::Range(_) | Op::Delete(_) | Op::Missing => ByPrefix::new(),
+/// Estimates the length of the key-value that `put` would store at `revision`. `before` is the key's entry, if the key
+/// exists.
+fn stored_bytes(put: &PutRequest, before: Option<&Entry>, revision: Revision) -> u64 {
+    let mut kv = KvRef {
+        key: &put.key,
+        created: revision,
+        modified: revision,
+        version: 1,
+        value: &put.value,
+        lease: put.lease,
     };
-    let branches = [&txn.success, &txn.failure].map(|ops| merged(ops.iter().map(of_op), u64::saturating_add));
-    merged(branches, u64::max)
+    if let Some(entry) = before {
+        if put.ignore_value {
+            return entry.size().bytes();
+        }
+        kv.created = entry.created();
+        kv.version = entry.version() + 1;
+        if put.ignore_lease {
+            kv.lease = entry.lease();
+        }
+    }
+    kv.encoded_len() as u64
+}
+
+fn txn_growth(index: &KeyIndex, txn: &TxnRequest) -> ByPrefix {
+    let success = branch_growth(index, &txn.success);
+    let failure = branch_growth(index, &txn.failure);
+    merged([success, failure], u64::max)
+}
+
+/// Returns the sum of what the operations of one branch of a transaction may add.
+fn branch_growth(index: &KeyIndex, ops: &[Op]) -> ByPrefix {
+    let parts = ops.iter().map(|op| match op {
+        Op::Put(put) => put_growth(index, put),
+        Op::Txn(nested) => txn_growth(index, nested),
+        Op::Range(_) | Op::Delete(_) | Op::Missing => ByPrefix::new(),
+    });
+    merged(parts, u64::saturating_add)
 }
 
 /// Merges the quota growth of several operations, prefix by prefix. `combine` merges two amounts: a sum within a

@@ -68,19 +68,27 @@ pub(super) fn scan<T: Tables>(
     index: &mut KeyIndex,
 ) -> Result<(), Fault> {
     tables.scan(Table::Rev, start, None, &mut |row, bytes| {
-        add(index, &mut removed, row, bytes).map(|()| Scan::Continue)
+        add(index, &mut removed, row, bytes)?;
+        Ok(Scan::Continue)
     })?;
     removed.replay(None, index)
 }
 
+/// Returns the corruption error for a row of the revisions table whose key, `row`, is not a revision.
+pub(super) fn invalid_revision(row: &[u8]) -> Fault {
+    Fault::corrupt(format!("the key bucket has an invalid revision: {row:02x?}"))
+}
+
+/// Adds one backend row to `index`, after the `removed` tombstones that precede it.
 fn add(index: &mut KeyIndex, removed: &mut Tombstones, row: &[u8], bytes: &[u8]) -> Result<(), Fault> {
-    let strange = || Fault::corrupt(format!("the key bucket has an invalid revision: {row:02x?}"));
-    let (at, tombstone) = SubRevision::from_key(row).ok_or_else(strange)?;
-    let sub = u32::try_from(at.sub).map_err(|_| strange())?;
+    let (at, tombstone) = SubRevision::from_key(row).ok_or_else(|| invalid_revision(row))?;
+    let sub = u32::try_from(at.sub).map_err(|_| invalid_revision(row))?;
     let kv = decode(bytes, at)?;
+
     removed.replay(Some(at), index)?;
     index.published = index.published.max(at.main);
-    let keep = !tombstone && index.has_room(bytes.len());
+
+    let should_cache = !tombstone && index.has_capacity(bytes.len());
     let head = Head {
         main: at.main,
         sub,
@@ -89,7 +97,7 @@ fn add(index: &mut KeyIndex, removed: &mut Tombstones, row: &[u8], bytes: &[u8])
         version: kv.version,
         lease: kv.lease,
         size: Size::of(bytes.len()),
-        bytes: keep.then(|| Bytes::copy_from_slice(bytes)),
+        bytes: should_cache.then(|| Bytes::copy_from_slice(bytes)),
     };
     index.push(kv.key, head).map_err(|NotNewer| {
         let key = String::from_utf8_lossy(kv.key);

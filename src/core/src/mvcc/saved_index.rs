@@ -130,13 +130,16 @@ impl Cut {
     /// complete.
     pub fn piece<T: Tables>(&mut self, store: &Store<T>) -> Result<Option<Bytes>, Overtaken> {
         let mut out = BytesMut::new();
-        if !std::mem::replace(&mut self.started, true) {
+        if !self.started {
+            self.started = true;
             put_varint(&mut out, self.at.0 as u64);
+            // The compact revision is -1 in a store that was never compacted.
             put_varint(&mut out, (self.compacted.0 + 1) as u64);
             put_varint(&mut out, FORMAT);
             return Ok(Some(out.freeze()));
         }
-        let mut before: Vec<u8> = Vec::new();
+
+        let mut previous_key: Vec<u8> = Vec::new();
         let bytes_max = store.options.chunk_bytes_max;
         while out.len() < bytes_max
             && let Some(start) = self.next.take()
@@ -150,13 +153,17 @@ impl Cut {
                     self.next = Some(entry.key().into());
                     break;
                 }
-                if entry.save(self.at, &before, &mut out) {
-                    before.clear();
-                    before.extend_from_slice(entry.key());
+                if entry.save(self.at, &previous_key, &mut out) {
+                    previous_key.clear();
+                    previous_key.extend_from_slice(entry.key());
                 }
             }
         }
-        Ok((!out.is_empty()).then(|| out.freeze()))
+
+        if out.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(out.freeze()))
     }
 }
 
@@ -164,7 +171,8 @@ impl<T: Tables> Store<T> {
     /// Opens a store, building its key index from all revisions in the backend. If a compaction was scheduled but not
     /// finished, [`Store::compact_step`] resumes it.
     pub fn open(tables: T, options: StoreOptions) -> Result<Self, Fault> {
-        Ok(Self::open_from(tables, options, None)?.0)
+        let (store, _) = Self::open_from(tables, options, None)?;
+        Ok(store)
     }
 
     /// Opens a store like [`Store::open`], but loads the key index from `saved`, which yields the chunks that
@@ -175,7 +183,15 @@ impl<T: Tables> Store<T> {
         options: StoreOptions,
         saved: Option<&mut dyn Iterator<Item = Result<Bytes, Fault>>>,
     ) -> Result<(Self, Option<Unusable>), Fault> {
-        let ((index, finished), unusable) = load_best(&tables, saved, options.unread_bytes_max)?;
+        let mut unusable = None;
+        if let Some(chunks) = saved {
+            match load_from(&tables, chunks, options.unread_bytes_max) {
+                Ok((index, finished)) => return Ok((Self::new(tables, options, index, finished), None)),
+                Err(reason) => unusable = Some(reason),
+            }
+        }
+
+        let (index, finished) = load(&tables, options.unread_bytes_max)?;
         Ok((Self::new(tables, options, index, finished), unusable))
     }
 
@@ -188,8 +204,10 @@ impl<T: Tables> Store<T> {
         };
         // The last step of a compaction changes the index before the backend, so only the backend shows whether it has
         // finished.
-        let idle = compaction_revision(&self.tables, FINISHED)? == compacted;
-        Ok(idle.then(|| Cut { at, compacted, changes, started: false, next: Some(Box::default()) }))
+        if compaction_revision(&self.tables, FINISHED)? != compacted {
+            return Ok(None);
+        }
+        Ok(Some(Cut { at, compacted, changes, started: false, next: Some(Box::default()) }))
     }
 
     /// Records that the index saved by `cut` is registered in the backend, so that only later changes count as unsaved.
@@ -221,8 +239,12 @@ impl<T: Tables> Store<T> {
     /// Returns the revision after which a compaction must record the tombstones that it removes, so that the saved
     /// index stays usable. Returns `None` if no index is saved or being saved.
     pub(super) fn records_tombstones_after(&self) -> Result<Option<Revision>, Fault> {
-        let saved = SavedIndexName::load(&self.tables)?.map(|name| name.at);
-        Ok(saved.or(self.has_cut.load(SeqCst).then_some(Revision(0))))
+        match SavedIndexName::load(&self.tables)? {
+            Some(saved) => Ok(Some(saved.at)),
+            // The first save may be in progress. Its revision is not known here, so all tombstones are recorded.
+            None if self.has_cut.load(SeqCst) => Ok(Some(Revision(0))),
+            None => Ok(None),
+        }
     }
 }
 
@@ -230,36 +252,43 @@ impl<T: Tables> Store<T> {
 /// revision of the last finished compaction.
 fn load_from<T: Tables>(
     tables: &T,
-    pieces: &mut dyn Iterator<Item = Result<Bytes, Fault>>,
+    chunks: &mut dyn Iterator<Item = Result<Bytes, Fault>>,
     unread_max: usize,
 ) -> Result<(KeyIndex, Revision), Unusable> {
     let scheduled = compaction_revision(tables, SCHEDULED)?;
     let finished = compaction_revision(tables, FINISHED)?;
-    let first = pieces.next().ok_or_else(|| Unusable("file is empty".into()))??;
-    let mut first = &first[..];
-    let at = Revision(i64::try_from(take_varint(&mut first)?).map_err(|_| Malformed)?);
-    let compacted = Revision((take_varint(&mut first)? as i64).wrapping_sub(1));
-    let has_tombstones = match take_varint(&mut first) {
+
+    let Some(first_chunk) = chunks.next() else { return Err(Unusable("file is empty".into())) };
+    let first_chunk = first_chunk?;
+    let mut header = &first_chunk[..];
+    let at = Revision(i64::try_from(take_varint(&mut header)?).map_err(|_| Malformed)?);
+    let compacted = Revision((take_varint(&mut header)? as i64).wrapping_sub(1));
+    let has_tombstones = match take_varint(&mut header) {
         Ok(FORMAT) => true,
         Ok(FORMAT_WITHOUT_TOMBSTONES) => false,
         _ => return Err(Unusable("another release has saved it".into())),
     };
+
     let newest = scheduled.max(finished);
     let is_overtaken = newest > at.max(compacted);
-    if compacted > finished || is_overtaken && !has_tombstones {
+    if compacted > finished || (is_overtaken && !has_tombstones) {
         return Err(Unusable(format!(
             "saved at revision {at} with compact revision {compacted}, but the backend has since been \
              compacted to {newest}"
         )));
     }
+
     let mut loader = Loader::new(at, |main, sub, tombstone| head(tables, main, sub, tombstone, is_overtaken));
-    for piece in pieces {
-        loader.piece(&piece?)?;
+    for chunk in chunks {
+        loader.add_chunk(&chunk?)?;
     }
     let mut index = loader.finish(unread_max);
     index.published = at;
-    let behind = SubRevision { main: Revision(at.0.saturating_add(1)), sub: 0 }.to_key(false);
-    scan(tables, &behind, Tombstones::after(tables, at)?, &mut index)?;
+
+    let first_unsaved_row = SubRevision { main: Revision(at.0.saturating_add(1)), sub: 0 }.to_key(false);
+    let removed = Tombstones::after(tables, at)?;
+    scan(tables, &first_unsaved_row, removed, &mut index)?;
+
     if !has_tombstones {
         // The next compaction makes the file useless, so count all keys as changed to have it replaced at the first
         // opportunity.
@@ -301,21 +330,6 @@ fn head<T: Tables>(
         None if tombstone || is_overtaken => Ok(bare),
         None => Err(Unusable(format!("revision {main}.{sub} is not in the backend"))),
     }
-}
-
-/// Loads the key index from the saved index if that is usable, and otherwise from the backend. Returns the index with
-/// the revision of the last finished compaction, and the reason if the saved index was unusable.
-fn load_best<T: Tables>(
-    tables: &T,
-    saved: Option<&mut dyn Iterator<Item = Result<Bytes, Fault>>>,
-    unread_max: usize,
-) -> Result<((KeyIndex, Revision), Option<Unusable>), Fault> {
-    let unusable = match saved.map(|pieces| load_from(tables, pieces, unread_max)) {
-        Some(Ok(loaded)) => return Ok((loaded, None)),
-        Some(Err(unusable)) => Some(unusable),
-        None => None,
-    };
-    Ok((load(tables, unread_max)?, unusable))
 }
 
 #[cfg(test)]

@@ -52,8 +52,12 @@ impl Sorter {
     pub fn push(&mut self, number: Option<i64>, at: SubRevision, size: Size) {
         let position = self.pushed;
         self.pushed += 1;
-        let rank = number.map_or(position.into(), |number| number.abs_diff(i64::MIN)) ^ self.mask;
-        self.items.push(Item { rank, position, at, size });
+        let rank = match number {
+            // This maps signed numbers to unsigned ones of the same order.
+            Some(number) => number.abs_diff(i64::MIN),
+            None => u64::from(position),
+        };
+        self.items.push(Item { rank: rank ^ self.mask, position, at, size });
     }
 
     /// Drops the items that rank beyond the `wanted` limit, once they are the majority. Valid only for a sort by
@@ -66,43 +70,54 @@ impl Sorter {
         }
     }
 
+    /// Sorts the items by the numbers that they were pushed with. Later calls do nothing.
     pub fn sort_by_numbers(&mut self) {
-        if self.groups.replace(Vec::new()).is_none() {
+        let is_sorted = self.groups.is_some();
+        self.groups = Some(Vec::new());
+        if !is_sorted {
             self.items.sort_unstable_by_key(|item| (item.rank, item.position));
         }
     }
 
-    /// Advances the sort by value until it has read `rows` values or `bytes` bytes through `value_at`. Returns whether
-    /// the sort is complete.
+    /// Advances the sort by value until it has read `rows_max` values or `bytes_max` bytes through `value_at`. Returns
+    /// whether the sort is complete.
     pub fn sort_by_values(
         &mut self,
-        (mut rows, mut bytes): (usize, usize),
+        rows_max: usize,
+        bytes_max: usize,
         value_at: impl Fn(SubRevision) -> Result<Bytes, Error>,
     ) -> Result<bool, Error> {
-        let groups = self
-            .groups
-            .get_or_insert_with(|| Vec::from_iter(Some(0..self.items.len()).filter(|all| all.len() > 1)));
+        let all = 0..self.items.len();
+        let groups = self.groups.get_or_insert_with(|| if all.len() > 1 { vec![all] } else { Vec::new() });
+
+        let mut rows_read = 0;
+        let mut bytes_read = 0;
         while let Some(group) = groups.last().cloned() {
             let items = &mut self.items[group.clone()];
-            let pivot = value_at(
-                items[xxhash_rust::xxh3::xxh3_64(&group.len().to_le_bytes()) as usize % group.len()].at,
-            )?;
+            // The pivot depends only on the group's length, so a step that resumes the group picks the same one.
+            let pivot_position =
+                xxhash_rust::xxh3::xxh3_64(&group.len().to_le_bytes()) as usize % group.len();
+            let pivot = value_at(items[pivot_position].at)?;
             for item in &mut items[self.ranked..] {
                 let value = value_at(item.at)?;
                 item.rank = rank(&value, &pivot) ^ self.mask;
                 self.ranked += 1;
-                rows = rows.saturating_sub(1);
-                bytes = bytes.saturating_sub(value.len());
-                if rows == 0 || bytes == 0 {
+                rows_read += 1;
+                bytes_read += value.len();
+                if rows_read >= rows_max || bytes_read >= bytes_max {
                     return Ok(false);
                 }
             }
+
             items.sort_unstable_by_key(|item| (item.rank, item.position));
             groups.pop();
             self.ranked = 0;
+
             let mut start = group.start;
             for tied in items.chunk_by(|one, other| one.rank == other.rank) {
-                if tied.len() > 1 && tied[0].rank != EQUAL ^ self.mask && start < self.wanted {
+                // Values of the same rank may still differ, unless they equal the pivot.
+                let may_differ = tied.len() > 1 && tied[0].rank != EQUAL ^ self.mask;
+                if may_differ && start < self.wanted {
                     groups.push(start..start + tied.len());
                 }
                 start += tied.len();
@@ -130,12 +145,19 @@ fn rank(value: &[u8], pivot: &[u8]) -> u64 {
     if side == Ordering::Equal {
         return EQUAL;
     }
+
     let shared = common_prefix_len(value, pivot);
-    let next = (shared..shared + 3).fold(0, |next, at| next << 8 | u64::from(*value.get(at).unwrap_or(&0)));
+    let mut next_bytes: u64 = 0;
+    for position in shared..shared + 3 {
+        let byte = value.get(position).copied().unwrap_or(0);
+        next_bytes = next_bytes << 8 | u64::from(byte);
+    }
+
+    // The more a value shares with the pivot, the closer to it it sorts. So above the pivot, that length is inverted.
     if side == Ordering::Less {
-        (shared as u64) << 24 | next
+        (shared as u64) << 24 | next_bytes
     } else {
-        (2 * EQUAL) | u64::from(!(shared as u32)) << 24 | next
+        (2 * EQUAL) | u64::from(!(shared as u32)) << 24 | next_bytes
     }
 }
 
@@ -175,7 +197,7 @@ mod tests {
             for n in &expected {
                 sorter.push(None, SubRevision { main: Revision(1), sub: *n as i64 }, Size::default());
             }
-            while !sorter.sort_by_values((rows, 40), |at| Ok(values[at.sub as usize].clone().into()))? {}
+            while !sorter.sort_by_values(rows, 40, |at| Ok(values[at.sub as usize].clone().into()))? {}
             expected.sort_by(|a, b| if descends { values[*b].cmp(&values[*a]) } else { values[*a].cmp(&values[*b]) });
             expected.truncate(wanted);
             let sorted: Vec<_> = sorter.take(usize::MAX).iter().map(|item| item.at.sub as usize).collect();

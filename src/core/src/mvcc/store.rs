@@ -18,6 +18,7 @@ use super::{
     index::{Entry, KeyIndex, Seen},
     request::KvBytes,
     rows::decode,
+    values::KvRef,
 };
 use crate::{
     error::{Fault, Refusal},
@@ -70,7 +71,8 @@ pub struct Store<T: Tables> {
     pub(super) compaction: Mutex<Compaction>,
     /// The `HashKV` results computed before the latest compactions, newest first.
     pub(super) hashes: Mutex<VecDeque<Hash>>,
-    warm: Mutex<Vec<(Bytes, SubRevision, Bytes)>>,
+    /// The values that reads have fetched from the backend, and that wait to enter the key index's cache.
+    warm: Mutex<Vec<WarmValue>>,
     published: AtomicI64,
     compacted: AtomicI64,
     /// Whether [`Store::retire`] has been called. It changes only while the index is locked for writing.
@@ -80,6 +82,18 @@ pub struct Store<T: Tables> {
     /// progress.
     pub(super) has_cut: AtomicBool,
     pub(super) saved_changes: AtomicU64,
+}
+
+/// The encoded key-value of `key` at revision `at`, which a read has fetched from the backend.
+struct WarmValue {
+    key: Bytes,
+    at: SubRevision,
+    bytes: Bytes,
+}
+
+/// Returns whether the queue of values that wait to be cached accepts no more.
+fn is_queue_full(queue: &[WarmValue]) -> bool {
+    queue.len() == WARM_MAX.get() || queue.last().is_some_and(|last| last.bytes.len() > WARM_BYTES_MAX.get())
 }
 
 /// The writer's view of the store, including the changes that it has applied but not yet published to readers.
@@ -261,7 +275,9 @@ impl<T: Tables> Store<T> {
         while let Some(start) = next {
             let index = self.index();
             let mut entries = index.from(&start);
-            entries.by_ref().take(self.options.chunk_keys_max).for_each(|entry| add(entry, &mut all));
+            for entry in entries.by_ref().take(self.options.chunk_keys_max) {
+                add(entry, &mut all);
+            }
             next = entries.next().map(|entry| entry.key().to_vec());
         }
         all
@@ -274,6 +290,7 @@ impl<T: Tables> Store<T> {
         assert!(writing.revision >= self.revision(), "published revision regressed");
         assert!(writing.compacted >= self.compacted(), "compact revision regressed");
         let warm = std::mem::take(&mut *lock(&self.warm));
+
         let mut index = self.index_mut();
         index.published = writing.revision;
         if index.compacted != writing.compacted {
@@ -282,12 +299,15 @@ impl<T: Tables> Store<T> {
         index.compacted = writing.compacted;
         self.published.store(writing.revision.0, Ordering::Release);
         self.compacted.store(writing.compacted.0, Ordering::Release);
-        for (key, at, bytes) in warm {
+
+        for WarmValue { key, at, bytes } in warm {
             index.warm(&key, at, bytes);
         }
         writing.pending.clear();
+
         // Eviction takes at most two sweeps of the index. The first may find that all values were read recently.
         while index.evict_unread(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
+            // Readers may take the lock between two steps.
             drop(index);
             index = self.index_mut();
         }
@@ -407,8 +427,12 @@ impl<T: Tables> Store<T> {
         let rows: Vec<_> = wanted.iter().map(|(at, _)| at.to_key(false)).collect();
         let mut unfilled = rows.iter().zip(wanted);
         self.tables.get_sorted(Table::Rev, &rows, &mut |row, stored| {
-            if let Some((_, (_, bytes))) = unfilled.find(|(wanted, _)| *wanted == row) {
-                *bytes = Some(Bytes::copy_from_slice(stored));
+            // The backend skips the rows that it lacks, so their slots are skipped here, too.
+            for (wanted_row, (_, slot)) in unfilled.by_ref() {
+                if wanted_row.as_slice() == row {
+                    *slot = Some(Bytes::copy_from_slice(stored));
+                    break;
+                }
             }
             Ok(Scan::Continue)
         })
@@ -439,10 +463,7 @@ impl<T: Tables> Store<T> {
             }
         };
         let bytes = self.load(at, view)?;
-        let kv = decode(&bytes, at)?;
-        let created = kv.created;
-        let version = kv.version;
-        let lease = kv.lease;
+        let KvRef { created, version, lease, .. } = decode(&bytes, at)?;
         Ok(Some(Found { at, created, version, lease, bytes: Some(bytes) }))
     }
 
@@ -458,25 +479,22 @@ impl<T: Tables> Store<T> {
     /// [`Store::publish`], or when the queue is full. Under lock contention the value may be dropped.
     pub(super) fn cache_value(&self, key: Bytes, at: SubRevision, bytes: Bytes) {
         let Ok(mut warm) = self.warm.try_lock() else { return };
-        let is_full = |warm: &[(_, _, Bytes)]| {
-            warm.len() == WARM_MAX.get()
-                || warm.last().is_some_and(|last| last.2.len() > WARM_BYTES_MAX.get())
-        };
-        if !is_full(&warm) {
-            warm.push((key, at, bytes));
+        if !is_queue_full(&warm) {
+            warm.push(WarmValue { key, at, bytes });
         }
+        if !is_queue_full(&warm) {
+            return;
+        }
+
         // Nothing has been published for a while. Move the values into the index now, unless its lock is taken.
-        if is_full(&warm)
-            && let Ok(mut index) = self.index.try_write()
-        {
-            for (key, at, bytes) in warm.drain(..) {
-                index.warm(&key, at, bytes);
-            }
-            while index.evict_unread(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
-                drop(index);
-                let Ok(again) = self.index.try_write() else { return };
-                index = again;
-            }
+        let Ok(mut index) = self.index.try_write() else { return };
+        for WarmValue { key, at, bytes } in warm.drain(..) {
+            index.warm(&key, at, bytes);
+        }
+        while index.evict_unread(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
+            drop(index);
+            let Ok(relocked) = self.index.try_write() else { return };
+            index = relocked;
         }
     }
 }

@@ -22,8 +22,11 @@ pub const DEPTH_MAX: usize = 8;
 /// limits [`KEY_BYTES_MAX`] and [`DEPTH_MAX`].
 #[doc(hidden)]
 pub fn prefix_ends(key: &[u8], from: usize) -> impl Iterator<Item = usize> {
-    let bytes = key.iter().zip(1..=KEY_BYTES_MAX).skip(from);
-    bytes.filter(|(byte, _)| matches!(byte, b'/' | b':')).map(|(_, end)| end).take(DEPTH_MAX)
+    let positions = from..key.len().min(KEY_BYTES_MAX);
+    positions
+        .filter(move |&position| matches!(key[position], b'/' | b':'))
+        .map(|separator| separator + 1)
+        .take(DEPTH_MAX)
 }
 
 /// The space that a set of keys uses, split into live values and history. Byte counts are those of the encoded
@@ -89,9 +92,13 @@ impl Walk {
                 self.next = entry.key().into();
                 return true;
             }
-            let (bytes, history_revisions, history_bytes) = entry.sizes();
+
+            let bytes = entry.size().bytes();
+            let older = entry.older();
+            let history_revisions = older.len() as u64;
+            let history_bytes: u64 = older.iter().map(|old| old.size.bytes()).sum();
             // Adding up 64 sizes takes about as long as visiting one key.
-            visited += 1 + history_revisions as usize / 64;
+            visited += 1 + older.len() / 64;
             let sizes = if entry.is_tombstone() {
                 Sizes {
                     keys: 0,

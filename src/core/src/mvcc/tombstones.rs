@@ -26,6 +26,11 @@ fn first_row_after(revision: Revision) -> Vec<u8> {
     row_of(SubRevision { main: Revision(revision.0.saturating_add(1)), sub: 0 })
 }
 
+/// Returns the corruption error for the record of a tombstone that can't be added to the key index.
+fn out_of_order(at: SubRevision) -> Fault {
+    Table::Meta.unreadable(&row_of(at), "it does not follow its key's revisions")
+}
+
 pub(super) fn record(batch: &mut Batch, at: SubRevision, key: Box<[u8]>) {
     batch.put(Table::Meta, row_of(at), key);
 }
@@ -57,10 +62,9 @@ impl Tombstones {
     /// Moves the recorded tombstones before revision `end` into `index`, or all of them if `end` is `None`.
     pub fn replay(&mut self, end: Option<SubRevision>, index: &mut KeyIndex) -> Result<(), Fault> {
         while let Some((at, key)) = self.0.pop_front_if(|(at, _)| end.is_none_or(|end| *at < end)) {
-            let head = u32::try_from(at.sub).ok().map(|sub| Head::tombstone(at.main, sub, Size::default()));
-            head.and_then(|head| index.push(&key, head).ok()).ok_or_else(|| {
-                Table::Meta.unreadable(&row_of(at), "it does not follow its key's revisions")
-            })?;
+            let sub = u32::try_from(at.sub).map_err(|_| out_of_order(at))?;
+            let head = Head::tombstone(at.main, sub, Size::default());
+            index.push(&key, head).map_err(|_| out_of_order(at))?;
         }
         Ok(())
     }

@@ -6,12 +6,12 @@
 use super::{
     Error, Leases,
     index::{Seen, past_end},
-    range::RangeScan,
     request::{
         Compare, CompareResult, CompareTarget, Op, OpResponse, PutRequest, RangeRequest, TxnRequest,
         TxnResponse,
     },
     rows::decode,
+    scan::RangeScan,
     store::{Found, Store, View},
     values::KvRef,
 };
@@ -111,31 +111,32 @@ impl<T: Tables> Store<T> {
             };
             if by_value {
                 let bytes = self.bytes_of(&found, view)?;
-                return Ok(holds_for(compare, decode(&bytes.0, found.at)?));
+                let kv = decode(&bytes.0, found.at)?;
+                return Ok(holds_for(compare, kv));
             }
             let Found { at, created, version, lease, .. } = found;
-            return Ok(holds_for(
-                compare,
-                KvRef { created, modified: at.main, version, lease, ..KvRef::default() },
-            ));
+            let kv = KvRef { created, modified: at.main, version, lease, ..KvRef::default() };
+            return Ok(holds_for(compare, kv));
         }
+
         if !by_value && let Some(holds) = self.holds_by_index(compare, view.now) {
             return Ok(holds);
         }
+
         let mut request = RangeRequest::of(compare.range.clone());
         request.keys_only = !by_value;
-        let mut run = RangeScan::new(&request, view)?;
-        let mut empty = true;
-        while let Some(chunk) = run.next_chunk(self, view)? {
+        let mut scan = RangeScan::new(&request, view)?;
+        let mut is_empty = true;
+        while let Some(chunk) = scan.next_chunk(self, view)? {
             for kv in &chunk.kvs {
-                empty = false;
+                is_empty = false;
                 let kv = KvRef::decode(&kv.0).map_err(|error| Fault::corrupt(error.to_string()))?;
                 if !holds_for(compare, kv) {
                     return Ok(false);
                 }
             }
         }
-        Ok(if empty { holds_for_none(compare) } else { true })
+        Ok(!is_empty || holds_for_none(compare))
     }
 
     /// Evaluates a comparison of metadata (not values) over a key range from the key index alone. Returns `None` if a
@@ -147,15 +148,20 @@ impl<T: Tables> Store<T> {
             let index = self.index();
             let mut entries =
                 index.live_from(&start, now).take_while(|entry| !past_end(&compare.range, entry.key()));
-            for seen in
-                entries.by_ref().take(self.options.chunk_keys_max.max(1)).filter_map(|entry| entry.seen(now))
-            {
-                let Seen::Head(head) = seen else { return None };
-                let created = head.created();
-                let modified = head.at().main;
-                let version = head.version();
-                let lease = head.lease();
-                if !holds_for(compare, KvRef { created, modified, version, lease, ..KvRef::default() }) {
+            for entry in entries.by_ref().take(self.options.chunk_keys_max.max(1)) {
+                let head = match entry.seen(now) {
+                    Some(Seen::Head(head)) => head,
+                    Some(Seen::Older(..)) => return None,
+                    None => continue,
+                };
+                let kv = KvRef {
+                    created: head.created(),
+                    modified: head.at().main,
+                    version: head.version(),
+                    lease: head.lease(),
+                    ..KvRef::default()
+                };
+                if !holds_for(compare, kv) {
                     return Some(false);
                 }
                 is_empty = false;
@@ -217,14 +223,14 @@ impl<T: Tables> Store<T> {
     }
 }
 
-/// Checks that a range within a transaction may read revision `asked`, given the current and the compact revision. A
-/// negative revision means the newest in a standalone range, but within a transaction etcd rejects it if the store was
-/// ever compacted.
-pub fn check_revision(asked: Revision, now: Revision, compacted: Revision) -> Result<(), Refusal> {
-    match asked {
+/// Checks that a range within a transaction may read revision `requested`, given the current and the compact revision.
+/// A negative revision means the newest in a standalone range, but within a transaction etcd rejects it if the store
+/// was ever compacted.
+pub fn check_revision(requested: Revision, now: Revision, compacted: Revision) -> Result<(), Refusal> {
+    match requested {
         Revision(0) => Ok(()),
-        asked if asked > now => Err(Refusal::FutureRevision),
-        asked if asked < compacted => Err(Refusal::Compacted),
+        requested if requested > now => Err(Refusal::FutureRevision),
+        requested if requested < compacted => Err(Refusal::Compacted),
         _ => Ok(()),
     }
 }
@@ -269,9 +275,13 @@ fn holds_for(compare: &Compare, kv: KvRef<'_>) -> bool {
 #[doc(hidden)]
 pub fn holds_for_key(compare: &Compare, kv: Option<&KeyValue>) -> bool {
     let Some(kv) = kv else { return holds_for_none(compare) };
-    let created = kv.created;
-    let modified = kv.modified;
-    let version = kv.version;
-    let lease = kv.lease;
-    holds_for(compare, KvRef { key: &kv.key, created, modified, version, value: &kv.value, lease })
+    let kv = KvRef {
+        key: &kv.key,
+        created: kv.created,
+        modified: kv.modified,
+        version: kv.version,
+        value: &kv.value,
+        lease: kv.lease,
+    };
+    holds_for(compare, kv)
 }

@@ -87,14 +87,12 @@ impl<'a> KvRef<'a> {
     }
 
     pub(super) fn encoded_len(&self) -> usize {
-        let bytes = |b: &[u8]| if b.is_empty() { 0 } else { 1 + varint_len(b.len() as u64) + b.len() };
-        let int = |n: i64| if n == 0 { 0 } else { 1 + varint_len(n as u64) };
-        bytes(self.key)
-            + int(self.created.0)
-            + int(self.modified.0)
-            + int(self.version)
-            + bytes(self.value)
-            + int(self.lease.0)
+        bytes_field_len(self.key)
+            + int_field_len(self.created.0)
+            + int_field_len(self.modified.0)
+            + int_field_len(self.version)
+            + bytes_field_len(self.value)
+            + int_field_len(self.lease.0)
     }
 }
 
@@ -130,6 +128,16 @@ impl KvBytes {
             lease: kv.lease,
         })
     }
+}
+
+/// Returns how many bytes [`put_bytes`] writes for `value`. The tag takes one byte.
+fn bytes_field_len(value: &[u8]) -> usize {
+    if value.is_empty() { 0 } else { 1 + varint_len(value.len() as u64) + value.len() }
+}
+
+/// Returns how many bytes [`put_int`] writes for `value`. The tag takes one byte.
+fn int_field_len(value: i64) -> usize {
+    if value == 0 { 0 } else { 1 + varint_len(value as u64) }
 }
 
 fn put_bytes(out: &mut BytesMut, field: u64, value: &[u8]) {

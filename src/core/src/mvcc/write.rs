@@ -5,6 +5,8 @@
 //! caller has written the batch and called [`Store::publish`]. Its decisions depend on the store's replicated state
 //! alone, so every member produces the same batches.
 
+use std::ops::Range;
+
 use bytes::{Bytes, BytesMut};
 
 use super::{
@@ -64,10 +66,23 @@ impl Request<'_> {
     /// Allocates the revision and sub-revision for the request's next key change.
     fn next(&mut self) -> Result<(Revision, u32), Fault> {
         let sub = self.changes;
-        let full = || Fault::Refused("one request changes more than 4294967295 keys".into());
-        self.changes = sub.checked_add(1).ok_or_else(full)?;
+        let Some(changes) = sub.checked_add(1) else {
+            return Err(Fault::Refused("one request changes more than 4294967295 keys".into()));
+        };
+        self.changes = changes;
         Ok((self.begin.next(), sub))
     }
+}
+
+/// A key that a range deletion has removed from the key index, and the layout of its bytes in the deletion's buffer.
+struct DeletedKey {
+    lease: LeaseId,
+    /// The length of the tombstone's row key, which comes first in the buffer.
+    row_len: usize,
+    /// The length of the event's key-value, which follows the row key.
+    kv_len: usize,
+    /// Where the key is within the event's key-value. The stored tombstone ends with it.
+    key: Range<usize>,
 }
 
 impl<T: Tables> Store<T> {
@@ -87,7 +102,10 @@ impl<T: Tables> Writer<'_, T> {
     /// Removes and returns the reads deferred since the last call, which fetch the key-values omitted from the
     /// response.
     pub(crate) fn take_deferred(&mut self) -> Vec<DeferredRead> {
-        self.deferred.as_mut().map(std::mem::take).unwrap_or_default()
+        match &mut self.deferred {
+            Some(reads) => std::mem::take(reads),
+            None => Vec::new(),
+        }
     }
 
     /// Returns the store's newest revision, including unpublished writes.
@@ -157,8 +175,14 @@ impl<T: Tables> Writer<'_, T> {
         };
         let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0, slot: 0 };
         let response = self.run(request, &path, &mut applied, &mut writing)?;
-        for read in self.deferred.iter_mut().flatten() {
-            read.sub_limit.take_if(|sub_limit| *sub_limit == applied.changes);
+
+        // A read after the transaction's last change sees the whole revision.
+        if let Some(reads) = &mut self.deferred {
+            for read in reads {
+                if read.sub_limit == Some(applied.changes) {
+                    read.sub_limit = None;
+                }
+            }
         }
         writing.revision = applied.now();
         Ok(response)
@@ -223,7 +247,10 @@ impl<T: Tables> Writer<'_, T> {
                 }
                 Op::Missing => return Err(Refusal::KeyNotFound.into()),
             });
-            applied.slot += usize::from(!matches!(op, Op::Txn(_)));
+            // A nested transaction takes no slot of its own. Only its operations do.
+            if !matches!(op, Op::Txn(_)) {
+                applied.slot += 1;
+            }
         }
         Ok(TxnResponse { revision: applied.now(), succeeded: path.succeeded, responses })
     }
@@ -238,39 +265,35 @@ impl<T: Tables> Writer<'_, T> {
     ) -> Result<PutResponse, Error> {
         let view = self.view(writing, applied.now());
         let before = self.store.find(&request.key, view.now, &view)?;
-        let prev_kv = match request.prev_kv && before.is_some() {
-            true => self
-                .read(&RangeRequest::of(KeyRange::single(request.key.clone())), applied, writing)?
-                .kvs
-                .pop(),
-            false => None,
+        let prev_kv = if request.prev_kv && before.is_some() {
+            let range = RangeRequest::of(KeyRange::single(request.key.clone()));
+            self.read(&range, applied, writing)?.kvs.pop()
+        } else {
+            None
         };
-        let stored = match &before {
-            Some(found) if request.ignore_value => Some(self.store.bytes_of(found, &view)?),
-            Some(_) | None => None,
-        };
-        let kept = match (&stored, &before) {
-            (Some(stored), Some(found)) if request.ignore_value => decode(&stored.0, found.at)?.value,
-            _ => &[],
+
+        let stored;
+        let value: &[u8] = if !request.ignore_value {
+            &request.value
+        } else if let Some(found) = &before {
+            stored = self.store.bytes_of(found, &view)?;
+            decode(&stored.0, found.at)?.value
+        } else {
+            &[]
         };
         let lease_before = before.as_ref().map_or(LeaseId(0), |found| found.lease);
         let (main, sub) = applied.next()?;
         let created = before.as_ref().map_or(main, |found| found.created);
         let version = before.as_ref().map_or(0, |found| found.version) + 1;
         let lease = if request.ignore_lease { lease_before } else { request.lease };
-        let state = KvRef {
-            key: &request.key,
-            created,
-            modified: main,
-            version,
-            value: if request.ignore_value { kept } else { &request.value },
-            lease,
-        };
+        let state = KvRef { key: &request.key, created, modified: main, version, value, lease };
+
         let kv = state.encode();
         let at = SubRevision { main, sub: i64::from(sub) };
-        let read = decode(&kv.0, at)?;
-        assert!(read == state, "revision {main}.{sub} does not decode to what was encoded");
-        let key = kv.0.slice_ref(read.key);
+        let decoded = decode(&kv.0, at)?;
+        assert!(decoded == state, "revision {main}.{sub} does not decode to what was encoded");
+        let key = kv.0.slice_ref(decoded.key);
+
         let size = Size::of(kv.0.len());
         let bytes = Some(kv.0.clone());
         let head = Head { main, sub, tombstone: false, created, version, lease, size, bytes };
@@ -291,21 +314,25 @@ impl<T: Tables> Writer<'_, T> {
         writing: &mut Writing,
     ) -> Result<DeleteResponse, Error> {
         let range = &request.range;
-        let before = applied.changes;
-        let prev_kvs = match request.prev_kv {
-            true => self.read(&RangeRequest::of(range.clone()), applied, writing)?.kvs,
-            false => Vec::new(),
+        let changes_before = applied.changes;
+        let prev_kvs = if request.prev_kv {
+            self.read(&RangeRequest::of(range.clone()), applied, writing)?.kvs
+        } else {
+            Vec::new()
         };
-        let mut next = (!range.is_empty()).then(|| range.start.clone());
+
         if range.end != RangeEnd::Single {
             let keys = self.store.count_now(range);
             applied.events.reserve(keys + SPARE_CAPACITY);
             applied.batch.writes.reserve(keys + SPARE_CAPACITY);
         }
+        let mut next = if range.is_empty() { None } else { Some(range.start.clone()) };
         while let Some(start) = next {
             next = self.delete_chunk(range, &start, applied)?;
         }
-        Ok(DeleteResponse { revision: applied.now(), deleted: (applied.changes - before).into(), prev_kvs })
+
+        let deleted = i64::from(applied.changes - changes_before);
+        Ok(DeleteResponse { revision: applied.now(), deleted, prev_kvs })
     }
 
     /// Deletes the keys of `range` from `start` to the end of one index leaf, writing their tombstones and events.
@@ -318,23 +345,29 @@ impl<T: Tables> Writer<'_, T> {
     ) -> Result<Option<Bytes>, Error> {
         // One shared buffer holds each key's row key and event. The event's encoding begins with the stored tombstone.
         let mut buffer = BytesMut::new();
-        let mut doomed = Vec::new();
+        let mut deleted_keys = Vec::new();
         let main = applied.begin.next();
         let next = self.store.index_mut().delete(range, start, main, |entry| {
-            let sub = applied.changes.saturating_add(doomed.len() as u32);
+            let sub = applied.changes.saturating_add(deleted_keys.len() as u32);
             let row = SubRevision { main, sub: sub.into() }.to_key(true);
             let stored = KvRef { key: entry.key(), ..KvRef::default() };
             let event = KvRef { modified: main, ..stored };
-            let bytes = stored.encoded_len();
+            let stored_len = stored.encoded_len();
             buffer.extend_from_slice(&row);
             event.encode_into(&mut buffer);
-            doomed.push((entry.lease(), row.len(), event.encoded_len(), bytes - entry.key().len()..bytes));
-            (sub, Size::of(bytes))
+            deleted_keys.push(DeletedKey {
+                lease: entry.lease(),
+                row_len: row.len(),
+                kv_len: event.encoded_len(),
+                key: stored_len - entry.key().len()..stored_len,
+            });
+            (sub, Size::of(stored_len))
         });
+
         let mut buffer = Bytes::copy_from_slice(&buffer);
-        for (lease, row, kv, key) in doomed {
-            let row = buffer.split_to(row);
-            let kv = buffer.split_to(kv);
+        for DeletedKey { lease, row_len, kv_len, key } in deleted_keys {
+            let row = buffer.split_to(row_len);
+            let kv = buffer.split_to(kv_len);
             let (_, sub) = applied.next()?;
             let stored = kv.slice(..key.end);
             let key = kv.slice(key);
@@ -377,13 +410,15 @@ fn move_lease(key: &Bytes, from: LeaseId, to: LeaseId, applied: &mut Request<'_>
 pub(super) fn deletion_event(at: SubRevision, key: &[u8]) -> Event {
     let kv = KvRef { key, modified: at.main, ..KvRef::default() }.encode();
     // Take the key from the encoded bytes, so that both share one buffer.
-    let key = KvRef::decode(&kv.0)
-        .map_or_else(|_| Bytes::copy_from_slice(key), |kv_ref| kv.0.slice_ref(kv_ref.key));
+    let key = match KvRef::decode(&kv.0) {
+        Ok(decoded) => kv.0.slice_ref(decoded.key),
+        Err(_) => Bytes::copy_from_slice(key),
+    };
     Event { key, deleted: true, at, kv }
 }
 
 /// Returns the size in bytes of an event's encoded key-value, which counts against the byte limits of history reads.
-pub(super) fn size(event: &Event) -> usize {
+pub(super) fn event_bytes(event: &Event) -> usize {
     let KvBytes(bytes) = &event.kv;
     bytes.len()
 }

@@ -74,34 +74,31 @@ impl KeyIndex {
     fn audit_entries(&self, fresh: &Self, is_compacted: bool) {
         let describe = |entry: &Entry| {
             let visible: Vec<_> = entry.visible(fresh.compacted, fresh.published).collect();
-            let past = entry
-                .past
-                .iter()
-                .flat_map(|past| &past.0)
-                .filter(|_| is_compacted)
-                .copied()
-                .collect::<Vec<_>>();
+            if !is_compacted && visible.is_empty() {
+                return None;
+            }
+            let past = if is_compacted { entry.older().to_vec() } else { Vec::new() };
             let head = (entry.as_older(), entry.created, entry.version, entry.lease);
-            (is_compacted || !visible.is_empty())
-                .then(|| (entry.key.escape_ascii().to_string(), head, visible, past))
+            Some((entry.key.escape_ascii().to_string(), head, visible, past))
         };
-        let [held, loaded] =
-            [self, fresh].map(|index| index.from(b"").filter_map(describe).map(Some).chain([None]));
-        held.zip(loaded).for_each(|(held, loaded)| assert_eq!(held, loaded, "derived/key"));
+
+        let mut loaded = fresh.from(b"").filter_map(describe);
+        for held in self.from(b"").filter_map(describe) {
+            assert_eq!(Some(held), loaded.next(), "derived/key");
+        }
+        assert_eq!(None, loaded.next(), "derived/key");
         assert!(self.from(b"").all(|entry| self.get(&entry.key).is_some()), "derived/key: one is not found");
     }
 
     fn audit_sums(&self, fresh: &Self) {
-        assert_eq!(
-            self.held(),
-            self.from(b"").map(|entry| weight(entry.bytes())).sum::<usize>(),
-            "derived/cached-bytes"
-        );
-        for revision in
-            (fresh.compacted.0.max(1)..=fresh.published.0).rev().take(COUNTED_REVISIONS).map(Revision)
-        {
-            self.root.audit_tallies(revision);
+        let cached_bytes: usize = self.from(b"").map(|entry| weight(entry.bytes())).sum();
+        assert_eq!(self.held(), cached_bytes, "derived/cached-bytes");
+
+        let readable = fresh.compacted.0.max(1)..=fresh.published.0;
+        for revision in readable.rev().take(COUNTED_REVISIONS) {
+            self.root.audit_tallies(Revision(revision));
         }
+
         assert!(self.quotas.0.keys().eq(fresh.quotas.0.keys()), "derived/quotas");
         for (prefix, account) in &self.quotas.0 {
             let mut counted = Account::default();

@@ -27,6 +27,11 @@ impl Older {
     pub fn key(&self) -> Vec<u8> {
         self.at().to_key(self.tombstone)
     }
+
+    /// Returns what a reader sees of this revision: nothing if it is a tombstone.
+    fn seen(&self) -> Option<Seen<'static>> {
+        if self.tombstone { None } else { Some(Seen::Older(self.at(), self.size)) }
+    }
 }
 
 /// The older revisions of a key, oldest first. The list is boxed as a whole, so that a key without any pays for one
@@ -148,11 +153,9 @@ impl Entry {
     /// Returns the state of the key at `revision`, or `None` if the key did not exist then.
     pub(in crate::mvcc) fn seen(&self, revision: Revision) -> Option<Seen<'_>> {
         if self.main <= revision.0 {
-            return (!self.tombstone).then_some(Seen::Head(self));
+            return if self.tombstone { None } else { Some(Seen::Head(self)) };
         }
-        let past = &self.past.as_ref()?.0;
-        let older = past[..past.partition_point(|old| old.main <= revision.0)].last()?;
-        (!older.tombstone).then_some(Seen::Older(older.at(), older.size))
+        self.older_up_to(revision).last()?.seen()
     }
 
     /// Returns the state of the key just before sub-revision `sub` of `revision`, or `None` if the key did not exist
@@ -161,9 +164,9 @@ impl Entry {
         if (self.main, self.sub) < (revision.0, sub) {
             return self.seen(revision);
         }
-        let past = &self.past.as_ref()?.0;
-        let older = past[..past.partition_point(|old| (old.main, old.sub) < (revision.0, sub))].last()?;
-        (!older.tombstone).then_some(Seen::Older(older.at(), older.size))
+        let older = self.older();
+        let earlier = older.partition_point(|old| (old.main, old.sub) < (revision.0, sub));
+        older[..earlier].last()?.seen()
     }
 
     pub(in crate::mvcc) fn size(&self) -> Size {
@@ -177,19 +180,35 @@ impl Entry {
         compacted: Revision,
         now: Revision,
     ) -> impl Iterator<Item = (SubRevision, bool)> {
-        let older = self.past.as_ref().map_or(&[][..], |past| &past.0);
-        let up_to = |revision: Revision| older.partition_point(|old| old.main <= revision.0);
-        let first = if self.main <= compacted.0 { older.len() } else { up_to(compacted).saturating_sub(1) };
-        let head = Some(self.as_older()).filter(|head| head.main <= now.0);
-        let kept = head.into_iter().chain(older[first..up_to(now).max(first)].iter().rev().copied());
-        kept.filter(move |old| !old.tombstone || old.main >= compacted.0).map(|old| (old.at(), old.tombstone))
+        let older = self.older();
+        // Of the revisions up to `compacted`, only the newest survives.
+        let start = if self.main <= compacted.0 {
+            older.len()
+        } else {
+            self.older_up_to(compacted).len().saturating_sub(1)
+        };
+        let end = self.older_up_to(now).len().max(start);
+        let head = if self.main <= now.0 { Some(self.as_older()) } else { None };
+
+        head.into_iter()
+            .chain(older[start..end].iter().rev().copied())
+            .filter(move |old| !old.tombstone || old.main >= compacted.0)
+            .map(|old| (old.at(), old.tombstone))
     }
 
-    /// Returns the stored size of the key's newest revision, the number of its older revisions, and their total stored
-    /// size. Sizes are in bytes.
-    pub(in crate::mvcc) fn sizes(&self) -> (u64, u64, u64) {
-        let older = self.past.as_ref().map_or(&[][..], |past| &past.0);
-        (self.size.bytes(), older.len() as u64, older.iter().map(|old| old.size.bytes()).sum())
+    /// Returns the key's revisions other than the newest, oldest first.
+    pub(in crate::mvcc) fn older(&self) -> &[Older] {
+        match &self.past {
+            Some(past) => &past.0,
+            None => &[],
+        }
+    }
+
+    /// Returns those of the key's [older](Self::older) revisions that are not above `revision`.
+    pub(super) fn older_up_to(&self, revision: Revision) -> &[Older] {
+        let older = self.older();
+        let end = older.partition_point(|old| old.main <= revision.0);
+        &older[..end]
     }
 
     pub(in crate::mvcc) fn is_tombstone(&self) -> bool {
@@ -203,6 +222,7 @@ impl Entry {
     pub(super) fn push(&mut self, head: Head) {
         let older = self.as_older();
         let past = self.past.get_or_insert_default();
+        // A first `push` would allocate for four revisions.
         if past.0.is_empty() {
             past.0.reserve_exact(1);
         }
@@ -241,7 +261,7 @@ impl Entry {
 
     /// Returns all revisions of the key, oldest first, including the newest.
     pub(in crate::mvcc) fn revisions(&self) -> impl DoubleEndedIterator<Item = Older> {
-        self.past.iter().flat_map(|past| &past.0).copied().chain([self.as_older()])
+        self.older().iter().copied().chain([self.as_older()])
     }
 
     /// Returns whether the key is deleted or has older revisions, so that a compaction may find something to remove.
@@ -249,8 +269,8 @@ impl Entry {
         self.tombstone || self.past.is_some()
     }
 
-    /// Removes at most `max` of the key's revisions that no reader at `at` or later can see. Adds them to `gone`, and
-    /// the quota bytes of those that are not tombstones to `freed`.
+    /// Removes at most `max` of the key's revisions that no reader at `at` or later can see. Adds them to `removed`,
+    /// and the quota bytes of those that are not tombstones to `freed`.
     ///
     /// A tombstone below `at` is removed last, so that a crash in between never brings back the value it hides. A
     /// tombstone exactly at `at` stays, because a watch that starts there must receive it (etcd since 3.5.16).
@@ -258,50 +278,47 @@ impl Entry {
         &mut self,
         at: Revision,
         max: usize,
-        Removed { rows: gone, keys }: &mut Removed,
+        removed: &mut Removed,
         freed: &mut u64,
     ) -> Compacted {
-        let older = self.past.as_ref().map_or(&[][..], |past| &past.0);
-        let head_kept = self.main > at.0;
-        let not_above =
-            if head_kept { older.partition_point(|old| old.main <= at.0) } else { older.len() + 1 };
-        let Some(newest) = not_above.checked_sub(1) else {
-            return Compacted::Done;
-        };
-        let (main, tombstone) = if head_kept {
-            (older[newest].main, older[newest].tombstone)
+        // `current` is the revision that a reader at `at` sees. It hides all revisions before it.
+        let is_head_current = self.main <= at.0;
+        let (current, hidden_count) = if is_head_current {
+            (self.as_older(), self.older().len())
         } else {
-            (self.main, self.tombstone)
+            let Some((current, hidden)) = self.older_up_to(at).split_last() else { return Compacted::Done };
+            (*current, hidden.len())
         };
-        let mut free = |old: &Older| {
-            *freed += if old.tombstone { 0 } else { old.stored_bytes() };
-            *old
-        };
-        let mut left = max;
+
+        let removed_count = hidden_count.min(max);
         if let Some(past) = &mut self.past {
-            let hidden = newest.min(left);
-            left -= hidden;
-            gone.extend(past.0[newest - hidden..newest].iter().map(&mut free));
-            past.0.drain(newest - hidden..newest);
-            if hidden < newest {
-                return Compacted::Partly;
+            let positions = hidden_count - removed_count..hidden_count;
+            for old in &past.0[positions.clone()] {
+                if !old.tombstone {
+                    *freed += old.stored_bytes();
+                }
             }
+            removed.rows.extend(past.0.drain(positions));
         }
-        if tombstone && main < at.0 {
-            if left == 0 {
+        if removed_count < hidden_count {
+            return Compacted::Partly;
+        }
+
+        if current.tombstone && current.main < at.0 {
+            if removed_count == max {
                 return Compacted::Partly;
             }
-            if !head_kept {
-                gone.push(free(&self.as_older()));
-                keys.push((self.at(), self.key.clone()));
+            removed.rows.push(current);
+            removed.keys.push((current.at(), self.key.clone()));
+            if is_head_current {
                 return Compacted::Gone;
             }
             // The revisions before the tombstone are removed already, so it is the first in the list.
             if let Some(past) = &mut self.past {
-                keys.push((past.0[0].at(), self.key.clone()));
-                gone.push(free(&past.0.remove(0)));
+                past.0.remove(0);
             }
         }
+
         match &mut self.past {
             Some(past) if past.0.is_empty() => self.past = None,
             Some(past) if past.0.capacity() > 2 * past.0.len() => past.0.shrink_to_fit(),

@@ -62,6 +62,13 @@ pub(super) struct KeyIndex {
     pub(super) changes: u64,
 }
 
+/// The result of one step of counting the keys in a range.
+pub(super) struct KeyCount<'a> {
+    pub keys: usize,
+    /// The key at which to resume counting; `None` if the step has reached the end of the range.
+    pub next: Option<&'a [u8]>,
+}
+
 /// Estimates the memory that a cached value uses, in bytes. The allocator rounds its size up, and `Bytes` allocates a
 /// reference count.
 fn weight(bytes: Option<&Bytes>) -> usize {
@@ -95,7 +102,7 @@ impl KeyIndex {
     }
 
     /// Returns whether the cache would accept a value of `bytes` bytes that has not been read yet.
-    pub(super) fn has_room(&self, bytes: usize) -> bool {
+    pub(super) fn has_capacity(&self, bytes: usize) -> bool {
         self.held + bytes <= self.unread_max
     }
 
@@ -127,29 +134,32 @@ impl KeyIndex {
         end: Option<&[u8]>,
         revision: Revision,
         visits: usize,
-    ) -> (usize, Option<&[u8]>) {
+    ) -> KeyCount<'_> {
         if end.is_some_and(|end| end <= start) {
-            return (0, None);
+            return KeyCount { keys: 0, next: None };
         }
         let mut count = Counting { revision, keys: 0, visits_left: visits.max(1) };
         let next = self.root.count(Some(start), end, &mut count).break_value();
-        (count.keys, next)
+        KeyCount { keys: count.keys, next }
     }
 
     /// Makes `head` the newest state of `key`. The value is cached only if the cache has capacity or the key was read
     /// recently, so that writes that nobody reads do not fill the memory.
     pub(super) fn push(&mut self, key: &[u8], head: Head) -> Result<(), NotNewer> {
-        let room = self.has_room(weight(head.bytes.as_ref()));
+        let has_capacity = self.has_capacity(weight(head.bytes.as_ref()));
         self.changes += 1;
         let held = &mut self.held;
         let quotas = &mut self.quotas;
         self.root.push(key, head, |before, head| {
             let new = Older { main: head.main.0, sub: head.sub, tombstone: head.tombstone, size: head.size };
             quotas.count_write(key, before, new);
-            if !room && !before.is_some_and(|entry| entry.hot.load(Ordering::Relaxed)) {
+
+            let should_cache = has_capacity || before.is_some_and(|entry| entry.hot.load(Ordering::Relaxed));
+            if !should_cache {
                 head.bytes = None;
             }
-            *held = *held + weight(head.bytes.as_ref()) - weight(before.and_then(Entry::bytes));
+            *held += weight(head.bytes.as_ref());
+            *held -= weight(before.and_then(Entry::bytes));
         })
     }
 
@@ -163,7 +173,7 @@ impl KeyIndex {
         main: Revision,
         mut tombstone: impl FnMut(&Entry) -> (u32, Size),
     ) -> Option<Box<[u8]>> {
-        let (_, next) = self.root.delete_in_leaf(start, main, |entries| {
+        let deletion = self.root.delete_in_leaf(start, main, |entries| {
             let end = entries.partition_point(|entry| !past_end(range, &entry.key));
             let mut deleted = 0;
             for entry in entries[..end].iter_mut().filter(|entry| !entry.tombstone) {
@@ -173,18 +183,15 @@ impl KeyIndex {
                     "tombstone is not its key's newest revision"
                 );
                 self.held -= weight(entry.bytes());
-                self.quotas.count_write(
-                    &entry.key,
-                    Some(entry),
-                    Older { main: main.0, sub, tombstone: true, size },
-                );
+                let new = Older { main: main.0, sub, tombstone: true, size };
+                self.quotas.count_write(&entry.key, Some(entry), new);
                 entry.push(Head::tombstone(main, sub, size));
                 self.changes += 1;
                 deleted += 1;
             }
             deleted
         });
-        next.filter(|next| !past_end(range, next))
+        deletion.next.filter(|next| !past_end(range, next))
     }
 
     /// Caches a value that was read from the backend, if `at` is still the key's newest revision.
@@ -203,49 +210,55 @@ impl KeyIndex {
         let Self { root, held, clock_hand, .. } = self;
         let mut visited = 0;
         while *held > max && visited < visits {
-            let sweep = |leaf: &mut Vec<Entry>| {
+            let next_leaf = root.edit_leaf(clock_hand, |leaf| {
                 visited += leaf.len().max(1);
                 for entry in leaf {
-                    if *held > max && !std::mem::take(entry.hot.get_mut()) {
-                        *held -= weight(entry.bytes.take().as_ref());
+                    if *held <= max {
+                        break;
+                    }
+                    let was_read = std::mem::take(entry.hot.get_mut());
+                    if !was_read {
+                        *held -= weight(entry.bytes());
+                        entry.bytes = None;
                     }
                 }
-            };
-            *clock_hand = root.edit_leaf(clock_hand, sweep).unwrap_or_default();
+            });
+            // After the last leaf, the sweep starts again at the empty key.
+            *clock_hand = next_leaf.unwrap_or_default();
         }
         *held > max
     }
 
     /// Removes the revisions that a compaction to `at` makes invisible, from the key `start` on, and adds them to
-    /// `gone`. Stops once `gone` has `max` revisions, or after about `visits` keys. Returns the key at which to resume,
-    /// or `None` at the end.
+    /// `removed`. Stops once `removed` has `max` revisions, or after about `visits` keys. Returns the key at which to
+    /// resume, or `None` at the end.
     pub(super) fn compact(
         &mut self,
         start: &[u8],
         at: Revision,
         max: usize,
         visits: usize,
-        gone: &mut Removed,
+        removed: &mut Removed,
     ) -> Option<Box<[u8]>> {
         let mut next: Box<[u8]> = start.into();
         let mut visited = 0;
         loop {
-            let mut stopped = None;
-            let mut keep = |entry: &mut Entry| {
+            let mut unfinished_key = None;
+            let mut compact_and_retain = |entry: &mut Entry| {
                 visited += 1;
                 // Check for history first: comparing a key costs a cache miss, and most keys have no history.
-                if !entry.has_history() || stopped.is_some() || entry.key < next {
+                if !entry.has_history() || unfinished_key.is_some() || entry.key < next {
                     return true;
                 }
                 let mut freed = 0;
-                let compacted = entry.compact(at, max - gone.rows.len(), gone, &mut freed);
+                let compacted = entry.compact(at, max - removed.rows.len(), removed, &mut freed);
                 if freed > 0 {
                     self.quotas.count_removal(&entry.key, freed);
                 }
                 match compacted {
                     Compacted::Done => true,
                     Compacted::Partly => {
-                        stopped = Some(entry.key.clone());
+                        unfinished_key = Some(entry.key.clone());
                         true
                     }
                     Compacted::Gone => {
@@ -254,12 +267,12 @@ impl KeyIndex {
                     }
                 }
             };
-            let following = self.root.edit_leaf(&next, |leaf| leaf.retain_mut(&mut keep));
-            if stopped.is_some() {
-                return stopped;
+            let next_leaf = self.root.edit_leaf(&next, |leaf| leaf.retain_mut(&mut compact_and_retain));
+            if unfinished_key.is_some() {
+                return unfinished_key;
             }
-            next = following?;
-            if visited >= visits || gone.rows.len() >= max {
+            next = next_leaf?;
+            if visited >= visits || removed.rows.len() >= max {
                 return Some(next);
             }
         }

@@ -87,15 +87,18 @@ impl Account {
             return;
         }
         self.quota.used.keys += u64::from(!entry.tombstone);
-        entry
-            .revisions()
-            .filter(|one| !one.tombstone || one.main > compacted.0)
-            .for_each(|one| self.add(one));
+        for revision in entry.revisions() {
+            if !revision.tombstone || revision.main > compacted.0 {
+                self.add(revision);
+            }
+        }
     }
 
     /// Returns how many bytes updates may still add to an existing key after the quota's reserve is used up, so that
     /// clean-up can finish. A compaction renews this allowance.
     pub fn clean_up_bytes(&self, entry: &Entry) -> u64 {
+        // Going back to the key's last revision within the reserve leaves its size in `size`, and the sum of the later
+        // ones in `added`.
         let mut added = 0;
         let mut size = 0;
         for revision in entry.revisions().rev().take_while(|revision| !revision.tombstone) {
@@ -123,6 +126,13 @@ impl Account {
     fn is_within_limit(&self) -> bool {
         self.quota.limits.bytes.is_none_or(|limit| self.quota.used.bytes <= limit)
     }
+
+    /// Returns whether the prefix is within its byte limit plus the reserve for updates.
+    fn is_within_reserve(&self) -> bool {
+        let Some(limit) = self.quota.limits.bytes else { return true };
+        let excess = self.quota.used.bytes.saturating_sub(limit);
+        excess <= limit / RESERVE_PART
+    }
 }
 
 /// The accounts of all prefix quotas, keyed by prefix.
@@ -144,16 +154,26 @@ impl Quotas {
 
     /// Returns all prefixes of `key` that have a quota, longest first.
     pub fn over(&self, key: &[u8]) -> impl Iterator<Item = &Bytes> {
-        std::iter::successors(self.longest(key), |prefix| self.longest(prefix.split_last()?.1))
+        std::iter::successors(self.longest(key), |prefix| {
+            let (_, shorter) = prefix.split_last()?;
+            self.longest(shorter)
+        })
     }
 
+    /// Calls `change` with the account of each quota that covers `key`, longest prefix first.
     fn for_each_over(&mut self, key: &[u8], change: impl Fn(&mut Account)) {
-        let mut rest = Some(key).filter(|key| !is_bump_marker(key));
-        while let Some(length) = rest.and_then(|rest| self.longest(rest)).map(Bytes::len)
+        if is_bump_marker(key) {
+            return;
+        }
+        let mut rest = key;
+        while let Some(length) = self.longest(rest).map(Bytes::len)
             && let Some(account) = self.0.get_mut(&key[..length])
         {
             change(account);
-            rest = length.checked_sub(1).map(|shorter| &key[..shorter]);
+            if length == 0 {
+                return;
+            }
+            rest = &key[..length - 1];
         }
     }
 
@@ -162,22 +182,24 @@ impl Quotas {
     pub(super) fn count_write(&mut self, key: &[u8], before: Option<&Entry>, new: Older) {
         self.for_each_over(key, |account| {
             let live = before.filter(|entry| !entry.tombstone);
-            account.quota.used.keys =
-                account.quota.used.keys + u64::from(!new.tombstone) - u64::from(live.is_some());
+            account.quota.used.keys += u64::from(!new.tombstone);
+            account.quota.used.keys -= u64::from(live.is_some());
+
             if account.is_within_limit() {
                 account.deleted_bytes = 0;
             }
-            let Quota { limits, used } = account.quota;
-            if limits.bytes.is_none_or(|limit| used.bytes.saturating_sub(limit) <= limit / RESERVE_PART) {
+            if account.is_within_reserve() {
                 account.reserve_until = Revision(new.main);
             }
+
             account.add(new);
             if let Some(entry) = live
                 && new.tombstone
                 && !account.is_within_limit()
             {
-                let values = entry.revisions().rev().take_while(|one| !one.tombstone);
-                account.deleted_bytes += values.chain([new]).map(|one| one.stored_bytes()).sum::<u64>();
+                let values = entry.revisions().rev().take_while(|revision| !revision.tombstone);
+                let value_bytes: u64 = values.map(|revision| revision.stored_bytes()).sum();
+                account.deleted_bytes += value_bytes + new.stored_bytes();
             }
         });
     }
@@ -193,8 +215,8 @@ impl Quotas {
     pub fn forget_tombstones(&mut self, revision: Revision) {
         for account in self.0.values_mut() {
             let later = account.tombstones.split_off(&revision.next());
-            let bytes = std::mem::replace(&mut account.tombstones, later).into_values().sum();
-            account.free(bytes);
+            let forgotten = std::mem::replace(&mut account.tombstones, later);
+            account.free(forgotten.into_values().sum());
         }
     }
 }

@@ -35,16 +35,17 @@ impl Entry {
     /// Appends the entry to `out` as it was at revision `at`, omitting the prefix that its key shares with `before`,
     /// the previously saved key. Returns `false` and writes nothing if the key had no revision at that time.
     pub(in crate::mvcc) fn save(&self, at: Revision, before: &[u8], out: &mut BytesMut) -> bool {
-        let older = self.past.as_ref().map_or(&[][..], |past| &past.0);
-        let older = &older[..older.partition_point(|old| old.main <= at.0)];
+        let older = self.older_up_to(at);
         let with_head = self.main <= at.0;
         if older.is_empty() && !with_head {
             return false;
         }
+
         let shared = common_prefix_len(&self.key, before);
         put_varint(out, shared as u64);
         put_varint(out, (self.key.len() - shared) as u64);
         out.put_slice(&self.key[shared..]);
+
         put_varint(out, older.len() as u64);
         let mut last = 0;
         for old in older {
@@ -59,17 +60,21 @@ impl Entry {
         } else {
             put_varint(out, HEADLESS);
         }
-        for size in older.iter().map(|old| old.size).chain(with_head.then_some(self.size)) {
-            put_varint(out, size.0.into());
+
+        for old in older {
+            put_varint(out, old.size.0.into());
+        }
+        if with_head {
+            put_varint(out, self.size.0.into());
         }
         true
     }
 }
 
-fn put_revision(out: &mut BytesMut, last: &mut i64, place: Older) {
-    put_varint(out, (place.main - *last) as u64);
-    put_varint(out, u64::from(place.sub) << 1 | u64::from(place.tombstone));
-    *last = place.main;
+fn put_revision(out: &mut BytesMut, last: &mut i64, revision: Older) {
+    put_varint(out, (revision.main - *last) as u64);
+    put_varint(out, u64::from(revision.sub) << 1 | u64::from(revision.tombstone));
+    *last = revision.main;
 }
 
 /// Decodes the next revision of a saved index entry. It must be greater than `last`, the previous (main, sub) revision,
@@ -106,7 +111,7 @@ where
     }
 
     /// Decodes one chunk of the saved index and adds its entries. The first key of a chunk is not prefix-compressed.
-    pub(in crate::mvcc) fn piece(&mut self, mut buf: &[u8]) -> Result<(), E> {
+    pub(in crate::mvcc) fn add_chunk(&mut self, mut buf: &[u8]) -> Result<(), E> {
         let mut key = Vec::new();
         while !buf.is_empty() {
             let entry = self.entry(&mut buf, &mut key)?;
@@ -116,14 +121,15 @@ where
     }
 
     fn entry(&mut self, buf: &mut &[u8], key: &mut Vec<u8>) -> Result<Entry, E> {
-        let shared = length(buf)?;
-        let rest = length(buf)?;
+        let shared = take_length(buf)?;
+        let rest = take_length(buf)?;
         if shared > key.len() {
             return Err(Malformed.into());
         }
         key.truncate(shared);
         key.extend_from_slice(take(buf, rest)?);
-        let count = length(buf)?;
+
+        let count = take_length(buf)?;
         let mut last = None;
         // A revision takes at least two bytes. Reject a larger count before memory is reserved for it.
         if count > buf.len() / 2 {
@@ -133,6 +139,7 @@ where
         for _ in 0..count {
             older.push(take_revision(buf, &mut last)?);
         }
+
         let mut head = match take_varint(buf)? {
             HEADLESS => {
                 let Older { main, sub, tombstone, .. } = older.pop().ok_or(Malformed)?;
@@ -140,8 +147,9 @@ where
             }
             WITH_HEAD => {
                 let Older { main, sub, tombstone, .. } = take_revision(buf, &mut last)?;
-                let [created, version, lease] =
-                    [take_varint(buf)? as i64, take_varint(buf)? as i64, take_varint(buf)? as i64];
+                let created = take_varint(buf)? as i64;
+                let version = take_varint(buf)? as i64;
+                let lease = take_varint(buf)? as i64;
                 Head {
                     main: Revision(main),
                     sub,
@@ -155,14 +163,19 @@ where
             }
             _ => return Err(Malformed.into()),
         };
-        for size in older.iter_mut().map(|old| &mut old.size).chain([&mut head.size]) {
-            *size = Size(take_varint(buf)?.try_into().map_err(|_| Malformed)?);
+
+        for old in &mut older {
+            old.size = take_size(buf)?;
         }
+        head.size = take_size(buf)?;
         if head.main > self.at {
             return Err(Malformed.into());
         }
+
         let mut entry = Entry::new(key, head);
-        entry.past = (!older.is_empty()).then(|| Box::new(PastRevisions(older)));
+        if !older.is_empty() {
+            entry.past = Some(Box::new(PastRevisions(older)));
+        }
         Ok(entry)
     }
 
@@ -185,12 +198,13 @@ impl Builder {
     fn push(&mut self, entry: Entry) -> Result<(), OutOfOrder> {
         match self.leaves.last_mut() {
             Some((_, leaf)) if leaf.last().is_some_and(|last| last.key >= entry.key) => Err(OutOfOrder),
-            // Keys will probably be added to this leaf, so leave some room in it.
+            // Keys will probably be added to this leaf, so leave some capacity in it.
             Some((_, leaf)) if leaf.len() < loaded_children() => {
                 leaf.push(entry);
                 Ok(())
             }
             last => {
+                // The lower bound of the first leaf is the empty key.
                 let first = if last.is_some() { entry.key.clone() } else { Box::default() };
                 let mut leaf = Vec::with_capacity(loaded_children());
                 leaf.push(entry);
@@ -206,6 +220,11 @@ impl Builder {
     }
 }
 
-fn length(buf: &mut &[u8]) -> Result<usize, Malformed> {
+fn take_size(buf: &mut &[u8]) -> Result<Size, Malformed> {
+    let packed = u16::try_from(take_varint(buf)?).map_err(|_| Malformed)?;
+    Ok(Size(packed))
+}
+
+fn take_length(buf: &mut &[u8]) -> Result<usize, Malformed> {
     usize::try_from(take_varint(buf)?).map_err(|_| Malformed)
 }

@@ -19,7 +19,9 @@ impl Size {
         }
         let shift = bytes.ilog2() - FRACTION_BITS;
         let fraction = (bytes >> shift) - (1 << FRACTION_BITS);
-        Self(!EXACT_MAX | ((shift - SHIFT_MIN) << FRACTION_BITS | fraction) as u16)
+        let exponent = shift - SHIFT_MIN;
+        // The top bit marks the floating-point form.
+        Self(!EXACT_MAX | (exponent << FRACTION_BITS | fraction) as u16)
     }
 
     pub(in crate::mvcc) fn is_exact(self) -> bool {
@@ -32,7 +34,8 @@ impl Size {
         }
         let bits = u64::from(self.0 & EXACT_MAX);
         let fraction = bits % (1 << FRACTION_BITS);
-        ((1 << FRACTION_BITS) + fraction) << ((bits >> FRACTION_BITS) + u64::from(SHIFT_MIN))
+        let shift = (bits >> FRACTION_BITS) + u64::from(SHIFT_MIN);
+        ((1 << FRACTION_BITS) + fraction) << shift
     }
 }
 

@@ -20,19 +20,38 @@ impl Tally {
     /// Adds up the key counts of a node's children. Each part is a count and the last revision that may have changed
     /// it; the sum is known from the newest of those revisions on.
     pub fn sum(parts: impl Iterator<Item = (usize, Revision)>) -> Self {
-        let (now, since) = parts.fold((0, Revision(0)), |(sum, since), (n, at)| (sum + n, since.max(at)));
+        let mut now = 0;
+        let mut since = Revision(0);
+        for (keys, changed_at) in parts {
+            now += keys;
+            since = since.max(changed_at);
+        }
         Self { now, since, changes: VecDeque::new() }
+    }
+
+    /// Returns the current key count.
+    pub fn keys(&self) -> usize {
+        self.now
     }
 
     /// Returns the current key count, and the last revision that may have changed it.
     pub fn latest(&self) -> (usize, Revision) {
-        (self.now, self.changes.back().map_or(self.since, |(at, _)| *at))
+        match self.changes.back() {
+            Some(&(changed_at, _)) => (self.now, changed_at),
+            None => (self.now, self.since),
+        }
     }
 
     /// Returns the key count at `revision`, or `None` if that revision is older than the recorded changes.
     pub fn at(&self, revision: Revision) -> Option<usize> {
-        let next = self.changes.get(self.changes.partition_point(|(at, _)| *at <= revision));
-        (revision >= self.since).then(|| next.map_or(self.now, |(_, before)| *before))
+        if revision < self.since {
+            return None;
+        }
+        let next_change = self.changes.partition_point(|(at, _)| *at <= revision);
+        match self.changes.get(next_change) {
+            Some(&(_, keys_before)) => Some(keys_before),
+            None => Some(self.now),
+        }
     }
 
     /// Records that revision `at` changed the key count `by` some keys: positive for created keys, negative for deleted
@@ -47,8 +66,13 @@ impl Tally {
         if at == last {
             return;
         }
+
         if self.changes.len() == changes_max {
-            self.since = self.changes.pop_front().map_or(at, |(forgotten, _)| forgotten);
+            self.since = match self.changes.pop_front() {
+                Some((forgotten, _)) => forgotten,
+                // A leaf records no changes, so its count is known only from this revision on.
+                None => at,
+            };
         }
         if at > self.since {
             self.changes.push_back((at, before));

@@ -148,10 +148,10 @@ fn count(index: &KeyIndex, start: &[u8], end: Option<&[u8]>, at: i64, visits: us
     let mut steps = 0;
     let mut next = Some(start);
     while let Some(start) = next {
-        let (found, rest) = index.count(start, end, Revision(at), visits);
-        keys += found;
+        let counted = index.count(start, end, Revision(at), visits);
+        keys += counted.keys;
         steps += 1;
-        next = rest;
+        next = counted.next;
     }
     (keys, steps)
 }

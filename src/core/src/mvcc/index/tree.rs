@@ -59,6 +59,21 @@ pub(super) struct Counting {
     pub visits_left: usize,
 }
 
+/// The effect of adding a revision to a subtree.
+struct Pushed {
+    /// By how much the number of live keys has changed: 1, 0 or -1.
+    key_change: isize,
+    /// The right part of the subtree's root, if that was split.
+    split_off: Option<Node>,
+}
+
+/// The result of deleting keys in one leaf.
+pub(super) struct LeafDeletion {
+    deleted_keys: isize,
+    /// The lower bound of the next subtree with live keys, if there is one.
+    pub next: Option<Box<[u8]>>,
+}
+
 impl Default for Node {
     fn default() -> Self {
         Self::leaf(Box::default(), Vec::new())
@@ -74,11 +89,13 @@ impl Node {
     pub fn above(mut nodes: Vec<Self>) -> Self {
         while nodes.len() > 1 {
             let mut below = nodes.into_iter().peekable();
-            let parent = || {
-                let first = below.peek()?.first.clone();
-                Some(Self::new(first, Children::Nodes(below.by_ref().take(loaded_children()).collect())))
-            };
-            nodes = std::iter::from_fn(parent).collect();
+            let mut parents = Vec::new();
+            while let Some(first_child) = below.peek() {
+                let first = first_child.first.clone();
+                let children = below.by_ref().take(loaded_children()).collect();
+                parents.push(Self::new(first, Children::Nodes(children)));
+            }
+            nodes = parents;
         }
         nodes.pop().unwrap_or_default()
     }
@@ -88,7 +105,7 @@ impl Node {
     }
 
     pub fn keys(&self) -> usize {
-        self.tally.latest().0
+        self.tally.keys()
     }
 
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
@@ -124,23 +141,23 @@ impl Node {
         head: Head,
         before: impl FnOnce(Option<&Entry>, &mut Head),
     ) -> Result<(), NotNewer> {
-        if let (_, Some(right)) = self.push_below(key, head, before)? {
+        let pushed = self.push_below(key, head, before)?;
+        if let Some(right) = pushed.split_off {
             *self = Self::above(vec![std::mem::take(self), right]);
         }
         Ok(())
     }
 
-    /// Makes `head` the newest state of `key` within this subtree. Returns the change in the number of live keys, and
-    /// the right half if this node was split.
+    /// Makes `head` the newest state of `key` within this subtree.
     fn push_below(
         &mut self,
         key: &[u8],
         mut head: Head,
         before: impl FnOnce(Option<&Entry>, &mut Head),
-    ) -> Result<(isize, Option<Self>), NotNewer> {
+    ) -> Result<Pushed, NotNewer> {
         let revision = head.main;
         let exists = isize::from(!head.tombstone);
-        let (by, right, changes_max) = match &mut self.children {
+        let pushed = match &mut self.children {
             Children::Entries(entries) => match search(entries, key) {
                 Ok(at) => {
                     let entry = &mut entries[at];
@@ -150,36 +167,43 @@ impl Node {
                     before(Some(entry), &mut head);
                     let existed = isize::from(!entry.tombstone);
                     entry.push(head);
-                    (exists - existed, None, 0)
+                    Pushed { key_change: exists - existed, split_off: None }
                 }
                 Err(at) => {
                     before(None, &mut head);
                     let right = insert(entries, at, Entry::new(key, head));
-                    (exists, right.map(|right| Self::leaf(right[0].key.clone(), right)), 0)
+                    let split_off = right.map(|right| Self::leaf(right[0].key.clone(), right));
+                    Pushed { key_change: exists, split_off }
                 }
             },
             Children::Nodes(nodes) => {
                 let at = child_of(nodes, key);
-                let (by, split) = nodes[at].push_below(key, head, before)?;
-                let right = split.and_then(|split| insert(nodes, at + 1, split));
-                (
-                    by,
-                    right.map(|right| Self::new(right[0].first.clone(), Children::Nodes(right))),
-                    CHANGES_MAX.get(),
-                )
+                let below = nodes[at].push_below(key, head, before)?;
+                let mut split_off = None;
+                if let Some(new_child) = below.split_off
+                    && let Some(right) = insert(nodes, at + 1, new_child)
+                {
+                    split_off = Some(Self::new(right[0].first.clone(), Children::Nodes(right)));
+                }
+                Pushed { key_change: below.key_change, split_off }
             }
         };
-        match right {
-            Some(_) => self.tally = self.children.tally(),
-            None => self.tally.change(revision, by, changes_max),
+
+        let changes_max = self.children.changes_max();
+        if pushed.split_off.is_some() {
+            // The recorded counts include the keys that have moved to the other node.
+            self.tally = self.children.tally();
+        } else {
+            self.tally.change(revision, pushed.key_change, changes_max);
         }
-        Ok((by, right))
+        Ok(pushed)
     }
 
     /// Calls `edit` on the leaf where `key` belongs. `edit` may remove the entries of deleted keys, but must not change
     /// the number of live keys. Returns the lower bound of the next leaf, if there is one.
     pub fn edit_leaf(&mut self, key: &[u8], edit: impl FnOnce(&mut Vec<Entry>)) -> Option<Box<[u8]>> {
         let next = self.edit_below(key, edit);
+        // Merges may have left the root with a single child, which then takes its place.
         while let Children::Nodes(nodes) = &mut self.children
             && nodes.len() == 1
         {
@@ -196,8 +220,10 @@ impl Node {
             }
             Children::Nodes(nodes) => {
                 let at = child_of(nodes, key);
-                let next = nodes[at].edit_below(key, edit);
-                let next = next.or_else(|| nodes.get(at + 1).map(|next| next.first.clone()));
+                let mut next = nodes[at].edit_below(key, edit);
+                if next.is_none() {
+                    next = nodes.get(at + 1).map(|sibling| sibling.first.clone());
+                }
                 merge_if_small(nodes, at);
                 next
             }
@@ -205,27 +231,29 @@ impl Node {
     }
 
     /// Calls `delete` on the entries of one leaf, from `start` on; it deletes keys at `revision` and returns how many.
-    /// Returns that number, and the lower bound of the next subtree with live keys, if there is one.
     pub fn delete_in_leaf(
         &mut self,
         start: &[u8],
         revision: Revision,
         delete: impl FnOnce(&mut [Entry]) -> isize,
-    ) -> (isize, Option<Box<[u8]>>) {
-        let (deleted, next, changes_max) = match &mut self.children {
+    ) -> LeafDeletion {
+        let deletion = match &mut self.children {
             Children::Entries(entries) => {
-                let first = search(entries, start).unwrap_or_else(|at| at);
-                (delete(&mut entries[first..]), None, 0)
+                let first = entries_before(entries, start);
+                LeafDeletion { deleted_keys: delete(&mut entries[first..]), next: None }
             }
             Children::Nodes(nodes) => {
                 let at = child_of(nodes, start);
-                let (deleted, next) = nodes[at].delete_in_leaf(start, revision, delete);
-                let following = || Some(nodes[at + 1..].iter().find(|node| node.keys() > 0)?.first.clone());
-                (deleted, next.or_else(following), CHANGES_MAX.get())
+                let mut deletion = nodes[at].delete_in_leaf(start, revision, delete);
+                if deletion.next.is_none() {
+                    let sibling = nodes[at + 1..].iter().find(|node| node.keys() > 0);
+                    deletion.next = sibling.map(|node| node.first.clone());
+                }
+                deletion
             }
         };
-        self.tally.change(revision, -deleted, changes_max);
-        (deleted, next)
+        self.tally.change(revision, -deletion.deleted_keys, self.children.changes_max());
+        deletion
     }
 
     /// Adds the live keys in `[start, end)` to `count`; a bound of `None` is open. If `count.visits_left` runs out,
@@ -236,24 +264,28 @@ impl Node {
         end: Option<&[u8]>,
         count: &mut Counting,
     ) -> ControlFlow<&[u8]> {
-        if let (None, None, Some(keys)) = (start, end, self.tally.at(count.revision)) {
+        let is_wholly_in_range = start.is_none() && end.is_none();
+        if is_wholly_in_range && let Some(keys) = self.tally.at(count.revision) {
             count.keys += keys;
             return ControlFlow::Continue(());
         }
         match &self.children {
             Children::Entries(_) if count.visits_left == 0 => return ControlFlow::Break(&self.first),
             Children::Entries(entries) => {
-                let place = |key| search(entries, key).unwrap_or_else(|at| at);
-                let within = &entries[start.map_or(0, place)..end.map_or(entries.len(), place)];
+                let from = start.map_or(0, |start| entries_before(entries, start));
+                let to = end.map_or(entries.len(), |end| entries_before(entries, end));
+                let within = &entries[from..to];
                 count.visits_left = count.visits_left.saturating_sub(within.len());
                 count.keys += within.iter().filter(|entry| entry.seen(count.revision).is_some()).count();
             }
             Children::Nodes(nodes) => {
-                let place = |key| child_of(nodes, key);
-                let first = start.map_or(0, place);
-                let last = end.map_or(nodes.len() - 1, place);
+                let first = start.map_or(0, |start| child_of(nodes, start));
+                let last = end.map_or(nodes.len() - 1, |end| child_of(nodes, end));
                 for (at, node) in nodes.iter().enumerate().take(last + 1).skip(first) {
-                    node.count(start.filter(|_| at == first), end.filter(|_| at == last), count)?;
+                    // The children between the first and the last are wholly in the range.
+                    let child_start = if at == first { start } else { None };
+                    let child_end = if at == last { end } else { None };
+                    node.count(child_start, child_end, count)?;
                 }
             }
         }
@@ -280,9 +312,14 @@ impl Node {
         match &self.children {
             Children::Entries(entries) => (entries.capacity() * size_of::<Entry>(), 1),
             Children::Nodes(nodes) => {
-                let own =
+                let mut bytes =
                     nodes.capacity() * size_of::<Self>() + CHANGES_MAX.get() * size_of::<(Revision, usize)>();
-                nodes.iter().map(Self::measure).fold((own, 0), |sum, one| (sum.0 + one.0, sum.1 + one.1))
+                let mut leaves = 0;
+                for (child_bytes, child_leaves) in nodes.iter().map(Self::measure) {
+                    bytes += child_bytes;
+                    leaves += child_leaves;
+                }
+                (bytes, leaves)
             }
         }
     }
@@ -293,6 +330,14 @@ impl Children {
         match self {
             Self::Entries(entries) => entries.len(),
             Self::Nodes(nodes) => nodes.len(),
+        }
+    }
+
+    /// Returns how many past changes to its key count a node with these children records. A leaf records none.
+    fn changes_max(&self) -> usize {
+        match self {
+            Self::Entries(_) => 0,
+            Self::Nodes(_) => CHANGES_MAX.get(),
         }
     }
 
@@ -310,6 +355,13 @@ fn search(entries: &[Entry], key: &[u8]) -> Result<usize, usize> {
     entries.binary_search_by(|entry| entry.key.as_ref().cmp(key))
 }
 
+/// Returns how many of the `entries` have a key below `key`.
+fn entries_before(entries: &[Entry], key: &[u8]) -> usize {
+    match search(entries, key) {
+        Ok(position) | Err(position) => position,
+    }
+}
+
 /// Returns the position in `nodes` of the child whose key range contains `key`.
 fn child_of(nodes: &[Node], key: &[u8]) -> usize {
     nodes[1..].partition_point(|node| *node.first <= *key)
@@ -317,25 +369,29 @@ fn child_of(nodes: &[Node], key: &[u8]) -> usize {
 
 /// Inserts `child` at position `at`. If the node is full, splits `children` and returns the right part.
 fn insert<T>(children: &mut Vec<T>, at: usize, child: T) -> Option<Vec<T>> {
-    let grow = |children: &mut Vec<T>, at, child| {
-        if children.len() == children.capacity() {
-            children.reserve_exact(growth());
-        }
-        children.insert(at, child);
-    };
     if children.len() < CHILDREN_MAX.get() {
-        grow(children, at, child);
+        grow_and_insert(children, at, child);
         return None;
     }
+
     // If keys arrive in order, this leaves full nodes.
     let cut = if at == children.len() { at } else { children.len() / 2 };
     let mut right = children.split_off(cut);
-    match at.checked_sub(cut) {
-        None => grow(children, at, child),
-        Some(at) => grow(&mut right, at, child),
+    if at < cut {
+        grow_and_insert(children, at, child);
+    } else {
+        grow_and_insert(&mut right, at - cut, child);
     }
     children.shrink_to(children.len() + growth());
     Some(right)
+}
+
+/// Inserts `child` at position `at`. A vector without spare capacity grows by [`growth`], instead of doubling.
+fn grow_and_insert<T>(children: &mut Vec<T>, at: usize, child: T) {
+    if children.len() == children.capacity() {
+        children.reserve_exact(growth());
+    }
+    children.insert(at, child);
 }
 
 /// Merges the node at position `at` with a neighbour if it is empty, or if it is under a quarter full and the merged
@@ -343,13 +399,13 @@ fn insert<T>(children: &mut Vec<T>, at: usize, child: T) -> Option<Vec<T>> {
 fn merge_if_small(nodes: &mut Vec<Node>, at: usize) {
     let len = nodes[at].children.len();
     let left = at.saturating_sub(1);
-    let Some([one, other]) = nodes.get(left..left + 2) else { return };
-    if len > 0
-        && (len >= CHILDREN_MAX.get() / 4
-            || one.children.len() + other.children.len() > CHILDREN_MAX.get() * 3 / 4)
-    {
+    let Some([left_node, right_node]) = nodes.get(left..left + 2) else { return };
+    let merged_len = left_node.children.len() + right_node.children.len();
+    let should_merge = len == 0 || (len < CHILDREN_MAX.get() / 4 && merged_len <= CHILDREN_MAX.get() * 3 / 4);
+    if !should_merge {
         return;
     }
+
     let right = nodes.remove(left + 1);
     let node = &mut nodes[left];
     match (&mut node.children, right.children) {
@@ -374,11 +430,15 @@ pub(in crate::mvcc) struct Entries<'a> {
 
 impl<'a> Entries<'a> {
     fn enter(&mut self, node: &'a Node, start: &[u8]) {
+        if let Some(revision) = self.live_at
+            && node.tally.at(revision) == Some(0)
+        {
+            return;
+        }
         match &node.children {
-            _ if self.live_at.is_some_and(|revision| node.tally.at(revision) == Some(0)) => {}
             Children::Entries(entries) if start.is_empty() => self.leaf = entries.iter(),
             Children::Entries(entries) => {
-                self.leaf = entries[search(entries, start).unwrap_or_else(|at| at)..].iter();
+                self.leaf = entries[entries_before(entries, start)..].iter();
             }
             Children::Nodes(nodes) => {
                 let at = child_of(nodes, start);
@@ -399,7 +459,9 @@ impl<'a> Iterator for Entries<'a> {
             }
             match self.above.last_mut()?.next() {
                 Some(node) => self.enter(node, b""),
-                None => drop(self.above.pop()),
+                None => {
+                    self.above.pop();
+                }
             }
         }
     }
