@@ -2,7 +2,7 @@
 //! store's history for the watches that are behind (unsynced).
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{BTreeMap, BTreeSet, btree_map::Entry},
     ops::Bound,
 };
 
@@ -11,7 +11,7 @@ use super::{
     index::{WatchIndex, WatchKey},
     ledger::{EVENT_BYTES, Lane, Reservation},
     split::{RESPONSE_BYTES_MAX, field_bytes, run_lengths, runs},
-    stream::{Queued, bytes_sent},
+    stream::{Queued, Watch, bytes_sent},
 };
 use crate::{
     error::Fault,
@@ -26,6 +26,21 @@ const TURN_FRAMES_MAX: Knob<usize> = Knob::new("catch_up.turn_frames_max", 16, 1
 /// How many bytes of previous key-values the hub reads for one batch of a watch's events. It uses placeholders for the
 /// rest, because a single range deletion can have any number of them.
 const PREVIOUS_BYTES_MAX: usize = 2 << 20;
+
+/// A watch's events in the form in which they are sent, with the memory that is reserved for them.
+struct Prepared {
+    events: Vec<WatchEvent>,
+    reservation: Reservation,
+}
+
+/// An unsynced watch that is served from a chunk of history, with those of the chunk's events that match it.
+struct Recipient<'w> {
+    key: WatchKey,
+    /// The first revision that the watch needs.
+    next: Revision,
+    watch: &'w Watch,
+    events: Vec<Event>,
+}
 
 impl Hub {
     /// Whether [`Hub::poll`] has something to do now.
@@ -45,8 +60,8 @@ impl Hub {
         let mut out = Vec::new();
         self.catch_up(history, &mut out)?;
         while out.len() < self.options.poll_frames_max {
-            let Some(id) = after(&self.ready, self.turn.0) else { break };
-            self.turn.0 = id;
+            let Some(id) = next_round_robin(&self.ready, self.ready_turn) else { break };
+            self.ready_turn = id;
             self.send_queued(id, history, &mut out)?;
         }
         self.previous.clear();
@@ -69,26 +84,25 @@ impl Hub {
                 None => break,
                 Some(Queued::Control(frame)) => self.send(id, frame, Reservation::default(), out),
                 Some(Queued::Progress { id: watch_id, revision }) => {
-                    self.send(
-                        id,
-                        Frame { watch_id, revision, ..Frame::default() },
-                        Reservation::default(),
-                        out,
-                    );
+                    let frame = Frame { watch_id, revision, ..Frame::default() };
+                    self.send(id, frame, Reservation::default(), out);
                 }
                 Some(Queued::Events { id: watch, revision, events, reservation }) => {
                     let key = WatchKey { stream: id, id: watch };
+                    // Sending reserves memory for the events again, together with their previous key-values.
                     drop(reservation);
                     let last = events[events.len() - 1].at.main;
                     if !self.send_revisions(key, events, last, history, out)? {
                         self.overflow(key, revision);
                         break;
                     }
-                    self.streams.entry(id).and_modify(|stream| stream.sends(watch, revision, last));
+                    if let Some(stream) = self.streams.get_mut(&id) {
+                        stream.record_sent(watch, revision, last);
+                    }
                 }
             }
         }
-        self.answer_progress(id);
+        self.respond_to_progress(id);
         self.reschedule(id);
         Ok(())
     }
@@ -117,15 +131,27 @@ impl Hub {
         out: &mut Vec<(StreamId, Frame)>,
     ) -> Result<bool, Fault> {
         let revisions: Vec<Revision> = events.iter().map(|event| event.at.main).collect();
-        let Some((mut sent, reservation)) = self.prepare(key, events, history)? else { return Ok(false) };
-        let sizes: Vec<_> = revisions.into_iter().zip(sent.iter().map(wire_size)).collect();
-        let lengths = run_lengths(&sizes, RESPONSE_BYTES_MAX.get(), |(_, size)| *size, |a, b| a.0 == b.0);
+        let Some(mut unsent) = self.prepare(key, events, history)? else { return Ok(false) };
+
+        let sizes = unsent.events.iter().map(wire_size);
+        let sized_events: Vec<(Revision, usize)> = revisions.into_iter().zip(sizes).collect();
+        let lengths = run_lengths(
+            &sized_events,
+            RESPONSE_BYTES_MAX.get(),
+            |(_, size)| *size,
+            |(revision, _), (next, _)| revision == next,
+        );
+
+        let mut sent_count = 0;
         for &length in &lengths[..lengths.len() - 1] {
+            sent_count += length;
             // Some clients resume from the header's revision, so the header must not be ahead of unsent events.
-            let (revision, _) = sizes[sizes.len() - sent.len() + length - 1];
-            self.send_events(key, revision, (sent.drain(..length).collect(), Reservation::default()), out);
+            let (revision, _) = sized_events[sent_count - 1];
+            let events = unsent.events.drain(..length).collect();
+            self.send_events(key, revision, Prepared { events, reservation: Reservation::default() }, out);
         }
-        self.send_events(key, through, (sent, reservation), out);
+        // The last response holds the reservation for all of them, until the client has consumed it.
+        self.send_events(key, through, unsent, out);
         Ok(true)
     }
 
@@ -136,30 +162,36 @@ impl Hub {
         key: WatchKey,
         events: Vec<Event>,
         history: &dyn History,
-    ) -> Result<Option<(Vec<WatchEvent>, Reservation)>, Fault> {
-        let watch = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
-        let prev_kv = watch.is_some_and(|watch| watch.prev_kv);
-        let mut sent = Vec::with_capacity(events.len());
+    ) -> Result<Option<Prepared>, Fault> {
+        let wants_prev_kv = self.watch(key).is_some_and(|watch| watch.prev_kv);
         let takes_placeholders =
             self.streams.get(&key.stream).is_some_and(|stream| stream.takes_placeholders);
-        let mut room = if takes_placeholders { PREVIOUS_BYTES_MAX } else { usize::MAX };
+        let mut free_bytes = if takes_placeholders { PREVIOUS_BYTES_MAX } else { usize::MAX };
+        let mut watch_events = Vec::with_capacity(events.len());
         for event in events {
-            let prev_kv = match prev_kv && (event.deleted || !event.kv.is_new()) {
-                true if room > 0 => self.previous(&event, history)?,
-                true => history.prev_placeholder(&event.key, event.at.main)?,
-                false => None,
+            let needs_prev_kv = wants_prev_kv && (event.deleted || !event.kv.is_new());
+            let prev_kv = if !needs_prev_kv {
+                None
+            } else if free_bytes > 0 {
+                self.previous(&event, history)?
+            } else {
+                history.prev_placeholder(&event.key, event.at.main)?
             };
-            room = room.saturating_sub(prev_kv.as_ref().map_or(0, |kv| kv.0.len()));
-            sent.push(WatchEvent { deleted: event.deleted, kv: event.kv, prev_kv });
+            if let Some(kv) = &prev_kv {
+                free_bytes = free_bytes.saturating_sub(kv.0.len());
+            }
+            watch_events.push(WatchEvent { deleted: event.deleted, kv: event.kv, prev_kv });
         }
+
         let Some(stream) = self.streams.get(&key.stream) else { return Ok(None) };
-        if stream.stays_small(sent.len(), bytes_sent(&sent)) {
-            return Ok(Some((sent, Reservation::default())));
+        let bytes = bytes_sent(&watch_events);
+        if stream.stays_small(watch_events.len(), bytes) {
+            return Ok(Some(Prepared { events: watch_events, reservation: Reservation::default() }));
         }
-        let lane = Lane::of(sent.len(), bytes_sent(&sent));
-        let kvs = sent.iter_mut().flat_map(|event| event.prev_kv.iter_mut().chain([&mut event.kv]));
+        let lane = Lane::of(watch_events.len(), bytes);
+        let kvs = watch_events.iter_mut().flat_map(|event| event.prev_kv.iter_mut().chain([&mut event.kv]));
         if let Some(reservation) = self.ledger.hold(lane, kvs, self.ledger.bytes_max) {
-            return Ok(Some((sent, reservation)));
+            return Ok(Some(Prepared { events: watch_events, reservation }));
         }
         self.park(key.stream, lane);
         Ok(None)
@@ -171,36 +203,37 @@ impl Hub {
         &mut self,
         key: WatchKey,
         revision: Revision,
-        (sent, mut reservation): (Vec<WatchEvent>, Reservation),
+        prepared: Prepared,
         out: &mut Vec<(StreamId, Frame)>,
     ) {
-        let Some(watch) = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id)) else {
-            return;
-        };
+        let Prepared { events, reservation } = prepared;
+        let Some(watch) = self.watch(key) else { return };
         if !watch.fragment {
-            let frame = Frame { watch_id: key.id, revision, events: sent, ..Frame::default() };
-            return self.send(key.stream, frame, reservation, out);
+            let frame = Frame { watch_id: key.id, revision, events, ..Frame::default() };
+            self.send(key.stream, frame, reservation, out);
+            return;
         }
-        let mut parts =
-            runs(sent, self.options.fragment_bytes_max, wire_size, |_, _| false).into_iter().peekable();
-        while let Some(events) = parts.next() {
-            let fragment = parts.peek().is_some();
-            let frame = Frame { watch_id: key.id, revision, fragment, events, ..Frame::default() };
-            self.send(
-                key.stream,
-                frame,
-                if fragment { Reservation::default() } else { std::mem::take(&mut reservation) },
-                out,
-            );
+
+        let mut fragments = runs(events, self.options.fragment_bytes_max, wire_size, |_, _| false);
+        let Some(last_events) = fragments.pop() else { return };
+        for events in fragments {
+            let frame = Frame { watch_id: key.id, revision, fragment: true, events, ..Frame::default() };
+            self.send(key.stream, frame, Reservation::default(), out);
         }
+        let frame = Frame { watch_id: key.id, revision, events: last_events, ..Frame::default() };
+        self.send(key.stream, frame, reservation, out);
     }
 
     /// Returns the key-value that `event` replaced. It is cached during a poll, for other watches of the same event.
     fn previous(&mut self, event: &Event, history: &dyn History) -> Result<Option<KvBytes>, Fault> {
-        Ok(match self.previous.entry(event.at) {
-            Entry::Occupied(known) => known.get().clone(),
-            Entry::Vacant(new) => new.insert(history.prev_kv(&event.key, event.at.main)?).clone(),
-        })
+        match self.previous.entry(event.at) {
+            Entry::Occupied(cached) => Ok(cached.get().clone()),
+            Entry::Vacant(slot) => {
+                let prev_kv = history.prev_kv(&event.key, event.at.main)?;
+                slot.insert(prev_kv.clone());
+                Ok(prev_kv)
+            }
+        }
     }
 
     /// Reads one chunk of history for the next unsynced watch, and sends its events to that watch and to the others
@@ -217,20 +250,27 @@ impl Hub {
             let through = chunk.through;
             return Err(Fault::corrupt(format!("history read of {from}..={to} ended at revision {through}")));
         }
+
         // Most watches want few of the events. If their lists exceed the memory limit, serve only as many watches as
         // would fit if each wanted every event.
         let events_max = self.ledger.bytes_max / EVENT_BYTES;
         let watches_max = self.options.poll_frames_max;
         let mut served = self.served(leader, from, chunk.through, watches_max);
-        let mut frames = self.match_events(&served, &chunk.events, events_max).unwrap_or_else(|| {
-            served = self.served(leader, from, chunk.through, events_max / chunk.events.len());
-            self.match_events(&served, &chunk.events, usize::MAX).expect("there is no limit")
-        });
+        let mut events_by_watch = match self.match_events(&served, &chunk.events, events_max) {
+            Some(events_by_watch) => events_by_watch,
+            None => {
+                served = self.served(leader, from, chunk.through, events_max / chunk.events.len());
+                self.match_events(&served, &chunk.events, usize::MAX).expect("there is no limit")
+            }
+        };
+
         for key in served.into_keys() {
-            if let Some(events) = frames.remove(&key)
-                && !self.send_revisions(key, events, chunk.through, history, out)?
-            {
-                continue;
+            if let Some(events) = events_by_watch.remove(&key) {
+                let is_sent = self.send_revisions(key, events, chunk.through, history, out)?;
+                if !is_sent {
+                    // The stream waits for memory. The watch does not advance, so it reads these revisions again.
+                    continue;
+                }
             }
             self.advance_watch(key, chunk.through.next());
         }
@@ -242,16 +282,19 @@ impl Hub {
     /// revisions, so that history is not read separately for each.
     fn next_behind(&mut self) -> Option<(WatchKey, Revision)> {
         self.furthest = !self.furthest;
-        if self.furthest
-            && let mut behind = self.behind.iter().take(4 * self.options.poll_frames_max)
-            && let Some((next, key)) = behind.find(|(_, key)| self.lagging.contains(&key.stream))
-        {
-            return Some((*key, *next));
+        if self.furthest {
+            // Skip streams that can't accept frames, but only a limited number of them.
+            for &(next, key) in self.behind.iter().take(4 * self.options.poll_frames_max) {
+                if self.lagging.contains(&key.stream) {
+                    return Some((key, next));
+                }
+            }
         }
-        let id = after(&self.lagging, self.turn.1)?;
-        self.turn.1 = id;
+
+        let id = next_round_robin(&self.lagging, self.lagging_turn)?;
+        self.lagging_turn = id;
         let stream = self.streams.get_mut(&id)?;
-        let watch = after(&stream.behind, stream.turn)?;
+        let watch = next_round_robin(&stream.behind, stream.turn)?;
         stream.turn = watch;
         let from = stream.watch(watch)?.next;
         Some((WatchKey { stream: id, id: watch }, from))
@@ -269,8 +312,10 @@ impl Hub {
         let lowest = WatchKey { stream: StreamId(0), id: WatchId(i64::MIN) };
         let in_chunk = (Bound::Included((from, lowest)), Bound::Excluded((through.next(), lowest)));
         // Skip streams that can't accept frames, but only a limited number of them.
-        let others = self.behind.range(in_chunk).take(4 * max);
-        let mut served: BTreeMap<WatchKey, Revision> = others
+        let mut served: BTreeMap<WatchKey, Revision> = self
+            .behind
+            .range(in_chunk)
+            .take(4 * max)
             .filter(|(_, key)| self.lagging.contains(&key.stream))
             .take(max)
             .map(|(next, key)| (*key, *next))
@@ -289,21 +334,24 @@ impl Hub {
         events: &[Event],
         events_max: usize,
     ) -> Option<BTreeMap<WatchKey, Vec<Event>>> {
-        let mut count = 0;
         let mut index = WatchIndex::default();
-        let mut wanting = Vec::new();
-        for (key, next) in served {
-            if let Some(watch) = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id)) {
-                index.insert(&watch.span, *key);
-                wanting.push((*key, *next, watch, Vec::new()));
+        let mut recipients = Vec::new();
+        for (&key, &next) in served {
+            if let Some(watch) = self.watch(key) {
+                index.insert(&watch.span, key);
+                recipients.push(Recipient { key, next, watch, events: Vec::new() });
             }
         }
+
+        let mut count = 0;
         for event in events {
             index.matches(&event.key, |key| {
-                let Ok(at) = wanting.binary_search_by_key(&key, |(key, ..)| *key) else { return };
-                let (_, next, watch, wanted) = &mut wanting[at];
-                if watch.wants(event.deleted) && *next <= event.at.main {
-                    wanted.push(event.clone());
+                let Ok(position) = recipients.binary_search_by_key(&key, |recipient| recipient.key) else {
+                    return;
+                };
+                let recipient = &mut recipients[position];
+                if recipient.watch.wants(event.deleted) && recipient.next <= event.at.main {
+                    recipient.events.push(event.clone());
                     count += 1;
                 }
             });
@@ -311,23 +359,37 @@ impl Hub {
                 return None;
             }
         }
-        let lists = wanting.into_iter().map(|(key, .., wanted)| (key, wanted));
-        Some(lists.filter(|(_, wanted)| !wanted.is_empty()).collect())
+
+        let events_by_watch = recipients
+            .into_iter()
+            .filter(|recipient| !recipient.events.is_empty())
+            .map(|recipient| (recipient.key, recipient.events))
+            .collect();
+        Some(events_by_watch)
     }
 }
 
 /// Returns the first element of `set` that is greater than `last`, wrapping around to the smallest one, for round-robin
 /// iteration.
-fn after<T: Copy + Ord>(set: &std::collections::BTreeSet<T>, last: T) -> Option<T> {
-    set.range((Bound::Excluded(last), Bound::Unbounded)).next().or_else(|| set.first()).copied()
+fn next_round_robin<T: Copy + Ord>(set: &BTreeSet<T>, last: T) -> Option<T> {
+    let mut later = set.range((Bound::Excluded(last), Bound::Unbounded));
+    match later.next() {
+        Some(next) => Some(*next),
+        None => set.first().copied(),
+    }
 }
 
 /// Returns the encoded size of an event in bytes. A placeholder counts with the size of the previous key-value that it
 /// stands for.
 fn wire_size(event: &WatchEvent) -> usize {
-    let prev = event
-        .prev_kv
-        .as_ref()
-        .map_or(0, |kv| field_bytes(RowLocators::placeholder_len(&kv.0).unwrap_or(kv.0.len())));
-    (if event.deleted { 2 } else { 0 }) + field_bytes(event.kv.0.len()) + prev
+    let mut bytes = field_bytes(event.kv.0.len());
+    if event.deleted {
+        // The field `type`. Protobuf omits it for a put, whose value is 0.
+        bytes += 2;
+    }
+    if let Some(KvBytes(prev_kv)) = &event.prev_kv {
+        let prev_kv_bytes = RowLocators::placeholder_len(prev_kv).unwrap_or(prev_kv.len());
+        bytes += field_bytes(prev_kv_bytes);
+    }
+    bytes
 }

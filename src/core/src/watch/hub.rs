@@ -1,8 +1,9 @@
 //! Defines [`Hub`] and its input side: how client requests, applied events, compactions and time change the streams and
-//! their watches. The output side is in `catch_up`.
+//! their watches. Progress notifications are in `progress`, and the output side is in `catch_up`.
 
 #[cfg(feature = "internals")]
 mod audit;
+mod progress;
 
 use std::{
     borrow::Cow,
@@ -13,8 +14,9 @@ use bytes::Bytes;
 
 use super::{
     Create, Frame, HubOptions, StreamId, WatchId, WatchRequest,
-    index::{Span, WatchIndex, WatchKey, scramble},
+    index::{Span, WatchIndex, WatchKey},
     ledger::{Lane, Ledger, Reservation},
+    memory::Match,
     split::run_lengths,
     stream::{Queued, Slot, Stream, Watch, bytes_of},
 };
@@ -51,12 +53,12 @@ pub struct Hub {
     pub(super) options: HubOptions,
     /// The options as they were configured. `options` has the effective ones, whose byte limits are lowered while
     /// memory is short.
-    pub(super) given: HubOptions,
+    pub(super) configured: HubOptions,
     /// The hub has received all events up to this revision.
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
     now: Instant,
-    made: u64,
+    streams_opened: u64,
     pub(super) streams: BTreeMap<StreamId, Stream>,
     /// The index of the synced watches, which get events as soon as they are applied.
     pub(super) synced: WatchIndex,
@@ -67,9 +69,10 @@ pub struct Hub {
     pub(super) lagging: BTreeSet<StreamId>,
     /// The unsynced watches, sorted by the next revision that they need.
     pub(super) behind: BTreeSet<(Revision, WatchKey)>,
-    /// The round-robin cursors: the last stream that was served from its queue, and the last that was served from
-    /// history.
-    pub(super) turn: (StreamId, StreamId),
+    /// The round-robin cursor in `ready`: the last stream that was served from its queue.
+    pub(super) ready_turn: StreamId,
+    /// The round-robin cursor in `lagging`: the last stream that was served from history.
+    pub(super) lagging_turn: StreamId,
     /// Whether the last history read was meant for the watch that is furthest behind. Such reads alternate with
     /// round-robin ones.
     pub(super) furthest: bool,
@@ -88,18 +91,19 @@ impl Hub {
     /// Creates a hub without streams, for a store whose current revision is `revision`.
     pub fn new(options: HubOptions, revision: Revision) -> Self {
         Self {
-            given: options,
+            configured: options,
             options,
             revision,
             compacted: Revision(0),
             now: Instant(0),
-            made: 0,
+            streams_opened: 0,
             streams: BTreeMap::new(),
             synced: WatchIndex::default(),
             ready: BTreeSet::new(),
             lagging: BTreeSet::new(),
             behind: BTreeSet::new(),
-            turn: (StreamId(0), StreamId(0)),
+            ready_turn: StreamId(0),
+            lagging_turn: StreamId(0),
             furthest: false,
             previous: BTreeMap::new(),
             ledger: Ledger::new(),
@@ -122,25 +126,30 @@ impl Hub {
 
     /// Returns the number of active watches, and how many of them are unsynced.
     pub fn watches(&self) -> (usize, usize) {
-        let live =
-            |stream: &Stream| stream.slots.values().filter(|slot| matches!(slot, Slot::Live(_))).count();
-        (self.streams.values().map(live).sum(), self.behind.len())
+        let mut active = 0;
+        for stream in self.streams.values() {
+            active += stream.slots.values().filter(|slot| matches!(slot, Slot::Live(_))).count();
+        }
+        (active, self.behind.len())
+    }
+
+    /// Returns the watch `key`, unless it has been canceled or its stream closed.
+    pub(super) fn watch(&self, key: WatchKey) -> Option<&Watch> {
+        self.streams.get(&key.stream)?.watch(key.id)
     }
 
     /// Opens a watch stream for a client, and returns its id.
     pub fn open_stream(&mut self) -> StreamId {
-        self.made += 1;
-        let id = StreamId(self.made);
+        self.streams_opened += 1;
+        let id = StreamId(self.streams_opened);
         self.streams.insert(id, Stream::default());
         id
     }
 
     /// Closes a stream, and removes all its watches.
     pub fn close_stream(&mut self, id: StreamId) {
-        let ids: Vec<WatchId> = match self.streams.get(&id) {
-            Some(stream) => stream.slots.keys().copied().collect(),
-            None => return,
-        };
+        let Some(stream) = self.streams.get(&id) else { return };
+        let ids: Vec<WatchId> = stream.slots.keys().copied().collect();
         for watch in ids {
             self.end_watch(WatchKey { stream: id, id: watch });
         }
@@ -171,14 +180,14 @@ impl Hub {
                 if self.end_watch(key) {
                     let frame = Frame { watch_id: id, revision: current, canceled: true, ..Frame::default() };
                     self.push(stream, Queued::Control(frame));
-                    self.answer_progress(stream);
+                    self.respond_to_progress(stream);
                 }
             }
             WatchRequest::Progress => {
                 if let Some(stream) = self.streams.get_mut(&stream) {
                     stream.progress_wanted = stream.progress_wanted.max(Some(current));
                 }
-                self.answer_progress(stream);
+                self.respond_to_progress(stream);
             }
         }
     }
@@ -201,18 +210,23 @@ impl Hub {
             create.range = KeyRange { start: Bytes::from_static(&[0]), end: create.range.end };
         }
         if create.start < Revision(0) {
-            return self.refuse(id, Refusal::Compacted.to_string(), current);
+            self.refuse(id, Refusal::Compacted.to_string(), current);
+            return;
         }
         if create.range.is_empty() {
-            return self.refuse(id, EMPTY_RANGE, current);
+            self.refuse(id, EMPTY_RANGE, current);
+            return;
         }
         let Some(stream) = self.streams.get_mut(&id) else { return };
         if stream.slots.len() >= self.options.stream_watches_max {
-            return self.refuse(id, Refusal::TooManyRequests.to_string(), current);
+            self.refuse(id, Refusal::TooManyRequests.to_string(), current);
+            return;
         }
         let Some(watch_id) = stream.assign(create.watch_id) else {
-            return self.refuse(id, DUPLICATE_ID, current);
+            self.refuse(id, DUPLICATE_ID, current);
+            return;
         };
+
         let key = WatchKey { stream: id, id: watch_id };
         let next = if create.start == Revision(0) { current.next() } else { create.start };
         let watch = Watch {
@@ -234,6 +248,7 @@ impl Hub {
             }
         }
         stream.slots.insert(watch_id, Slot::Live(watch));
+
         if create.progress_notify {
             let due = self.now.after(self.interval(id));
             self.idle.insert(key, Idle { due, last_event: self.now });
@@ -241,13 +256,6 @@ impl Hub {
         }
         let frame = Frame { watch_id, revision: current, created: true, ..Frame::default() };
         self.push(id, Queued::Control(frame));
-    }
-
-    /// Returns the interval between a stream's progress notifications, in milliseconds. It is up to a tenth longer than
-    /// configured, so that not all streams are notified at once.
-    fn interval(&self, stream: StreamId) -> u64 {
-        let interval = self.options.progress_interval_ms.max(1);
-        interval + scramble(stream.0) % (interval / 10 + 1)
     }
 
     /// Removes a watch, drops its queued events, and frees its id. Returns whether the id was in use.
@@ -282,16 +290,19 @@ impl Hub {
     /// If a revision is missing, because the watches would lose its events. While no stream is open, events may be
     /// omitted.
     pub fn events(&mut self, events: &[Event], revision: Revision) {
-        let fresh = events.partition_point(|event| event.at.main <= self.revision);
+        let first_new = events.partition_point(|event| event.at.main <= self.revision);
+        let new_events = &events[first_new..];
         let mut seen = self.revision;
-        for events in events[fresh..].chunk_by(|a, b| a.at.main == b.at.main) {
+        for revision_events in new_events.chunk_by(|a, b| a.at.main == b.at.main) {
             let due = seen.next();
-            seen = events[0].at.main;
+            seen = revision_events[0].at.main;
             assert!(seen == due || self.streams.is_empty(), "got events of revision {seen}, expected {due}");
         }
-        let mut rest = &events[fresh..];
+
+        let mut rest = new_events;
         let limit = BATCH_BYTES_MAX.get().min(self.options.stream_bytes_max);
-        for length in run_lengths(rest, limit, |event| event.kv.0.len(), |a, b| a.at.main == b.at.main) {
+        let batch_lengths = run_lengths(rest, limit, |event| event.kv.0.len(), |a, b| a.at.main == b.at.main);
+        for length in batch_lengths {
             self.publish(&rest[..length]);
             rest = &rest[length..];
         }
@@ -299,28 +310,35 @@ impl Hub {
             seen >= revision || self.streams.is_empty(),
             "events up to revision {revision} end early, at {seen}"
         );
+
         self.revision = self.revision.max(revision);
         let waiting: Vec<StreamId> = self.waiting.iter().copied().collect();
         for stream in waiting {
-            self.answer_progress(stream);
+            self.respond_to_progress(stream);
         }
     }
 
     /// Queues `events`, which must consist of whole revisions, for the synced watches that match them.
     fn publish(&mut self, events: &[Event]) {
-        let mut wanted = self.wanted(events);
+        let mut matches = self.match_synced(events);
+
         // `etcdctl watch` passes the header's revision to its command as the event's. So, as in etcd, each revision
         // gets its own response, unless there would be more responses than a stream's queue holds.
-        let has_few = wanted.len() <= self.options.stream_queue_max;
-        let response = |&(key, at): &(WatchKey, usize)| (has_few.then(|| events[at].at.main), key);
-        wanted.sort_unstable_by_key(|one| (response(one), one.1));
+        let splits_by_revision = matches.len() <= self.options.stream_queue_max;
+        let response_key = |matched: &Match| {
+            let revision = if splits_by_revision { Some(events[matched.position].at.main) } else { None };
+            (revision, matched.watch)
+        };
+        matches.sort_unstable_by_key(|matched| (response_key(matched), matched.position));
+
         // Finish these revisions before the next: each watch has its events in the queue, or has fallen behind.
-        for of_watch in wanted.chunk_by(|a, b| response(a) == response(b)) {
-            let key = of_watch[0].0;
+        for response in matches.chunk_by(|a, b| response_key(a) == response_key(b)) {
+            let key = response[0].watch;
             if let Some(idle) = self.idle.get_mut(&key) {
                 idle.last_event = self.now;
             }
-            self.push_events(key, of_watch.iter().map(|(_, at)| events[*at].clone()).collect());
+            let watch_events = response.iter().map(|matched| events[matched.position].clone()).collect();
+            self.push_events(key, watch_events);
         }
     }
 
@@ -332,18 +350,24 @@ impl Hub {
         if stream.watch(key.id).is_none_or(|watch| watch.behind) {
             return;
         }
+
         // A stream with a backlog leaves half of the memory to those without one.
-        let limit = self.ledger.bytes_max / if stream.stays_small(0, 0) { 1 } else { 2 };
-        let reservation = match stream.has_capacity(bytes, &self.options) {
-            true if stream.stays_small(events.len(), bytes) => Some(Reservation::default()),
-            true => self.ledger.hold(
-                Lane::of(events.len(), bytes),
-                events.iter_mut().map(|event| &mut event.kv),
-                limit,
-            ),
-            false => None,
+        let has_backlog = !stream.stays_small(0, 0);
+        let limit = if has_backlog { self.ledger.bytes_max / 2 } else { self.ledger.bytes_max };
+        let reservation = if !stream.has_capacity(bytes, &self.options) {
+            None
+        } else if stream.stays_small(events.len(), bytes) {
+            Some(Reservation::default())
+        } else {
+            let lane = Lane::of(events.len(), bytes);
+            let kvs = events.iter_mut().map(|event| &mut event.kv);
+            self.ledger.hold(lane, kvs, limit)
         };
-        let Some(reservation) = reservation else { return self.overflow(key, revision) };
+        let Some(reservation) = reservation else {
+            self.overflow(key, revision);
+            return;
+        };
+
         stream.queued_bytes += bytes;
         self.push(key.stream, Queued::Events { id: key.id, revision, events, reservation });
     }
@@ -353,8 +377,16 @@ impl Hub {
     pub(super) fn overflow(&mut self, key: WatchKey, revision: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let mut lost = stream.drop_queued();
-        let behind = stream.watch(key.id).filter(|watch| watch.behind).map(|watch| watch.next);
-        lost.insert(key.id, lost.get(&key.id).copied().into_iter().chain(behind).fold(revision, Ord::min));
+
+        // The watch resumes at the oldest revision that it lacks.
+        let first_lost = lost.entry(key.id).or_insert(revision);
+        *first_lost = revision.min(*first_lost);
+        if let Some(watch) = stream.watch(key.id)
+            && watch.behind
+        {
+            *first_lost = watch.next.min(*first_lost);
+        }
+
         if stream.progress_wanted.is_some() {
             self.waiting.insert(key.stream);
         }
@@ -369,12 +401,13 @@ impl Hub {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let Some(watch) = stream.watch_mut(key.id) else { return };
         let old = std::mem::replace(&mut watch.next, next);
-        if std::mem::replace(&mut watch.behind, true) {
+        if watch.behind {
             assert!(self.behind.remove(&(old, key)), "{MISPLACED}");
         } else {
             assert!(next >= old, "watcher {key:?} regressed from revision {old} to {next}");
             self.synced.remove(&watch.span, key);
         }
+        watch.behind = true;
         stream.behind.insert(key.id);
         self.behind.insert((next, key));
     }
@@ -394,7 +427,7 @@ impl Hub {
             watch.behind = false;
             self.synced.insert(&watch.span, key);
             stream.behind.remove(&key.id);
-            self.answer_progress(key.stream);
+            self.respond_to_progress(key.stream);
         }
         self.reschedule(key.stream);
     }
@@ -420,7 +453,7 @@ impl Hub {
                 ..Frame::default()
             };
             self.push(key.stream, Queued::Control(frame));
-            self.answer_progress(key.stream);
+            self.respond_to_progress(key.stream);
         }
     }
 
@@ -430,19 +463,22 @@ impl Hub {
         if revision <= self.revision {
             return;
         }
-        let from = self.revision.next();
-        let synced: Vec<(WatchKey, Revision)> = self
-            .streams
-            .iter()
-            .flat_map(|(id, stream)| stream.slots.iter().map(move |(watch, slot)| (*id, *watch, slot)))
-            .filter_map(|(stream, id, slot)| match slot {
-                Slot::Live(watch) if !watch.behind => Some((WatchKey { stream, id }, watch.next.max(from))),
-                Slot::Live(_) | Slot::Canceled => None,
-            })
-            .filter(|(_, next)| *next <= revision)
-            .collect();
+
+        let first_skipped = self.revision.next();
+        let mut falling_behind = Vec::new();
+        for (&stream_id, stream) in &self.streams {
+            for (&id, slot) in &stream.slots {
+                let Slot::Live(watch) = slot else { continue };
+                let next = watch.next.max(first_skipped);
+                // A watch that starts after `revision` has missed nothing, and stays synced.
+                if !watch.behind && next <= revision {
+                    falling_behind.push((WatchKey { stream: stream_id, id }, next));
+                }
+            }
+        }
+
         self.revision = revision;
-        for (key, next) in synced {
+        for (key, next) in falling_behind {
             self.fall_behind(key, next);
             self.reschedule(key.stream);
         }
@@ -452,121 +488,32 @@ impl Hub {
     pub fn drained(&mut self, id: StreamId, frames: usize) {
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.drained(frames);
-            self.answer_progress(id);
+            self.respond_to_progress(id);
             self.reschedule(id);
         }
     }
 
-    /// Advances the time to `now`, and queues the periodic progress notifications that are due.
-    pub fn tick(&mut self, now: Instant) {
-        self.set_time(now);
-        let soon = self.now.after(self.options.tick_ms / 2);
-        while let Some((due, key)) = self.idle_due.first().copied() {
-            if due > soon {
-                break;
-            }
-            self.idle_due.remove(&(due, key));
-            let interval = self.interval(key.stream);
-            let Some(idle) = self.idle.get_mut(&key) else { continue };
-            let quiet_until = idle.last_event.after(interval);
-            // Jitter the watches that find the queue full, or the same ones would find it full each time.
-            let is_crowded = self
-                .streams
-                .get(&key.stream)
-                .is_some_and(|stream| stream.queue.len() >= self.options.stream_queue_max);
-            // The jitter differs at each attempt. A fixed one can keep a watch behind the others for ever.
-            let jitter = scramble(key.id.0 as u64 ^ scramble(self.now.0)) % interval;
-            let pause = if is_crowded { jitter } else { interval };
-            // Always later than `soon`, so that each watch is handled at most once per tick.
-            idle.due =
-                if quiet_until > soon { quiet_until } else { self.now.after(pause).max(soon.after(1)) };
-            self.idle_due.insert((idle.due, key));
-            if quiet_until <= soon {
-                self.progress_of(key);
-            }
-        }
-    }
-
-    /// Returns when [`Hub::tick`] must be called next, or `None` if no watch has requested progress notifications.
-    pub fn next_tick(&self) -> Option<Instant> {
-        self.idle_due.first().map(|(due, _)| *due)
-    }
-
-    /// Returns the earliest time at which [`Hub::tick`] has work. That is half a tick before [`Hub::next_tick`], so that
-    /// a progress notification goes out with the nearest tick.
-    #[doc(hidden)]
-    pub fn earliest_tick(&self) -> Option<Instant> {
-        let due = self.next_tick()?;
-        Some(Instant(due.0.saturating_sub(self.options.tick_ms / 2)))
-    }
-
-    /// Advances the time to `now`, without the work of a tick. A caller that leaves out ticks calls this before it
-    /// passes on events.
-    #[doc(hidden)]
-    pub fn set_time(&mut self, now: Instant) {
-        self.now = self.now.max(now);
-    }
-
-    /// Queues a periodic progress notification for a watch, if it is synced, has reached its start revision, and its
-    /// stream's queue has capacity.
-    fn progress_of(&mut self, key: WatchKey) {
-        let revision = self.revision;
-        let Some(stream) = self.streams.get_mut(&key.stream) else { return };
-        if key.id == WatchId::NONE {
-            // Clients understand this id as all watches of the stream.
-            stream.progress_wanted = stream.progress_wanted.max(Some(revision));
-            return self.answer_progress(key.stream);
-        }
-        let up_to_date =
-            stream.watch(key.id).is_some_and(|watch| !watch.behind && watch.next <= revision.next());
-        if up_to_date && stream.has_capacity(0, &self.options) {
-            self.push(key.stream, Queued::Progress { id: key.id, revision });
-        }
-    }
-
-    /// Queues the response to the stream's pending progress request, if it has one and all its watches are up to date.
-    pub(super) fn answer_progress(&mut self, id: StreamId) {
-        let revision = self.revision;
-        let Some(stream) = self.streams.get_mut(&id) else { return };
-        let Some(wanted) = stream.progress_wanted else { return };
-        while let Some((start, watch)) = stream.starts.first().copied() {
-            if start > revision.next() && stream.watch(watch).is_some_and(|watch| watch.next == start) {
-                break;
-            }
-            stream.starts.remove(&(start, watch));
-        }
-        if wanted > revision
-            || !stream.behind.is_empty()
-            || !stream.starts.is_empty()
-            || !stream.has_capacity(0, &self.options)
-        {
-            self.waiting.insert(id);
-            return;
-        }
-        stream.progress_wanted = None;
-        self.waiting.remove(&id);
-        self.push(id, Queued::Progress { id: WatchId::NONE, revision });
-    }
-
     pub(super) fn push(&mut self, id: StreamId, queued: Queued) {
-        if let Some(stream) = self.streams.get_mut(&id) {
-            stream.push(queued);
-            if stream.queue.len() == 1 {
-                self.reschedule(id);
-            }
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        stream.push(queued);
+        // Scheduling depends on whether the queue is empty, not on its length.
+        if stream.queue.len() == 1 {
+            self.reschedule(id);
         }
     }
 
     /// Updates whether the stream is in `ready` or `lagging`, the sets in which `poll` looks for work.
     pub(super) fn reschedule(&mut self, id: StreamId) {
         let Some(stream) = self.streams.get(&id) else { return };
-        let credit = stream.has_credit(&self.options);
-        if credit && !stream.queue.is_empty() {
+        let has_credit = stream.has_credit(&self.options);
+        if has_credit && !stream.queue.is_empty() {
             self.ready.insert(id);
         } else {
             self.ready.remove(&id);
         }
-        if credit && stream.queue.is_empty() && !stream.behind.is_empty() && !stream.is_parked {
+
+        let needs_history = stream.queue.is_empty() && !stream.behind.is_empty();
+        if has_credit && needs_history && !stream.is_parked {
             self.lagging.insert(id);
         } else {
             self.lagging.remove(&id);

@@ -10,6 +10,8 @@ use std::{
     sync::Arc,
 };
 
+use bytes::Bytes;
+
 use super::{StreamId, WatchId};
 use crate::types::{KeyRange, RangeEnd};
 
@@ -56,14 +58,19 @@ impl Span {
 
     /// Returns the watched range, with its start and end keys truncated to `bytes_max` bytes each for display.
     pub fn shown(&self, bytes_max: usize) -> KeyRange {
-        let cut = |key: &[u8]| key[..key.len().min(bytes_max)].to_vec().into();
         let end = match &self.end {
             None => RangeEnd::Single,
-            Some(End::Before(end)) => RangeEnd::Before(cut(end)),
+            Some(End::Before(end)) => RangeEnd::Before(truncated(end, bytes_max)),
             Some(End::Unbounded) => RangeEnd::Unbounded,
         };
-        KeyRange { start: cut(&self.start), end }
+        KeyRange { start: truncated(&self.start, bytes_max), end }
     }
+}
+
+/// Copies the first `bytes_max` bytes of `key`.
+fn truncated(key: &[u8], bytes_max: usize) -> Bytes {
+    let length = key.len().min(bytes_max);
+    Bytes::copy_from_slice(&key[..length])
 }
 
 /// The panic message for removing a watch that is not in the index.
@@ -80,7 +87,9 @@ impl Holders {
     fn add(&mut self, key: WatchKey) {
         match self {
             Self::One(first) => *self = Self::Many([*first, key].into()),
-            Self::Many(all) => _ = all.insert(key),
+            Self::Many(all) => {
+                all.insert(key);
+            }
         }
     }
 
@@ -131,7 +140,9 @@ impl WatchIndex {
         match &span.end {
             Some(end) => self.ranges.remove(&span.start, end, key),
             None => {
-                if self.points.get_mut(&span.start).expect(INDEXED).remove(key) {
+                let holders = self.points.get_mut(&span.start).expect(INDEXED);
+                let was_last = holders.remove(key);
+                if was_last {
                     self.points.remove(&span.start);
                 }
             }
@@ -143,7 +154,7 @@ impl WatchIndex {
         if let Some(holders) = self.points.get(key) {
             holders.each(&mut found);
         }
-        self.ranges.stab(self.ranges.root, key, &mut found);
+        self.ranges.find_containing(self.ranges.root, key, &mut found);
     }
 }
 
@@ -166,7 +177,7 @@ struct Tree {
     nodes: Vec<Option<Node>>,
     free: Vec<u32>,
     root: Link,
-    made: u64,
+    nodes_created: u64,
 }
 
 impl Tree {
@@ -196,12 +207,12 @@ impl Tree {
             self.node_mut(at).holders.add(key);
             return;
         }
-        self.made += 1;
+        self.nodes_created += 1;
         let node = Node {
             start: start.clone(),
             end: end.clone(),
             furthest: end.clone(),
-            priority: scramble(self.made),
+            priority: scramble(self.nodes_created),
             left: None,
             right: None,
             holders: Holders::One(key),
@@ -223,27 +234,28 @@ impl Tree {
 
     fn remove(&mut self, start: &[u8], end: &End, key: WatchKey) {
         let at = self.find(start, end).expect(INDEXED);
-        if self.node_mut(at).holders.remove(key) {
+        let was_last = self.node_mut(at).holders.remove(key);
+        if was_last {
             self.root = self.cut(self.root, at);
             self.nodes[at as usize] = None;
             self.free.push(at);
         }
     }
 
-    /// Removes the node `gone` from the subtree `at`, which must contain it. Returns the subtree's new root.
-    fn cut(&mut self, at: Link, gone: u32) -> Link {
+    /// Removes the node `removed` from the subtree `at`, which must contain it. Returns the subtree's new root.
+    fn cut(&mut self, at: Link, removed: u32) -> Link {
         let here = at.expect("tree node to remove is missing");
         let left = self.node(here).left;
         let right = self.node(here).right;
-        if here == gone {
+        if here == removed {
             return self.merge(left, right);
         }
         let node = self.node(here);
-        let target = self.node(gone);
+        let target = self.node(removed);
         if (&target.start, &target.end) < (&node.start, &node.end) {
-            self.node_mut(here).left = self.cut(left, gone);
+            self.node_mut(here).left = self.cut(left, removed);
         } else {
-            self.node_mut(here).right = self.cut(right, gone);
+            self.node_mut(here).right = self.cut(right, removed);
         }
         self.refresh(here);
         at
@@ -271,7 +283,8 @@ impl Tree {
 
     /// Joins two subtrees, and returns the new root. All nodes of `below` must sort before those of `above`.
     fn merge(&mut self, below: Link, above: Link) -> Link {
-        let (Some(low), Some(high)) = (below, above) else { return below.or(above) };
+        let Some(low) = below else { return above };
+        let Some(high) = above else { return below };
         if self.node(low).priority > self.node(high).priority {
             let right = self.node(low).right;
             self.node_mut(low).right = self.merge(right, above);
@@ -285,25 +298,31 @@ impl Tree {
         }
     }
 
+    /// Recomputes the greatest range end in the subtree `at`, after its children have changed.
     fn refresh(&mut self, at: u32) {
         let node = self.node(at);
-        let children = [node.left, node.right].into_iter().flatten().map(|child| &self.node(child).furthest);
-        let furthest = children.chain([&node.end]).max().expect("tree node has no range end").clone();
+        let mut furthest = &node.end;
+        for child in [node.left, node.right].into_iter().flatten() {
+            furthest = furthest.max(&self.node(child).furthest);
+        }
+        let furthest = furthest.clone();
         self.node_mut(at).furthest = furthest;
     }
 
-    fn stab(&self, at: Link, key: &[u8], found: &mut impl FnMut(WatchKey)) {
+    /// Calls `found` for each watch in the subtree `at` whose range contains `key`.
+
+    fn find_containing(&self, at: Link, key: &[u8], found: &mut impl FnMut(WatchKey)) {
         let Some(here) = at else { return };
         let node = self.node(here);
         if !node.furthest.is_above(key) {
             return;
         }
-        self.stab(node.left, key, found);
+        self.find_containing(node.left, key, found);
         if node.start.as_ref() <= key {
             if node.end.is_above(key) {
                 node.holders.each(found);
             }
-            self.stab(node.right, key, found);
+            self.find_containing(node.right, key, found);
         }
     }
 }
@@ -356,7 +375,7 @@ mod tests {
         #[test]
         fn lookup_matches_a_linear_scan(
             ranges in prop::collection::vec(range(), 1..60),
-            gone in prop::collection::vec(any::<prop::sample::Index>(), 0..40),
+            removed in prop::collection::vec(any::<prop::sample::Index>(), 0..40),
         ) {
             let mut index = WatchIndex::default();
             let mut model = BTreeMap::new();
@@ -365,7 +384,7 @@ mod tests {
                 index.insert(&Span::of(range), key);
                 model.insert(key, range.clone());
             }
-            for pick in gone {
+            for pick in removed {
                 let n = pick.index(ranges.len());
                 let key = WatchKey { stream: StreamId(n as u64 % 3), id: WatchId(n as i64) };
                 if let Some(range) = model.remove(&key) {

@@ -46,22 +46,34 @@ impl Hub {
         for (stream_id, stream) in &self.streams {
             let lacking = stream.lacking();
             for (id, _) in stream.slots.iter().filter(|(_, slot)| matches!(slot, Slot::Live(_))) {
-                let lacks = lacking.get(id).copied().filter(|lacks| *lacks <= self.revision);
+                let lacks = match lacking.get(id) {
+                    Some(&lacks) if lacks <= self.revision => lacks,
+                    Some(_) | None => self.revision.next(),
+                };
                 count += 1;
-                lagging += u64::from(lacks.is_some_and(|lacks| lacks <= overdue));
-                let lag = (lacks.unwrap_or(self.revision.next()), *stream_id, *id);
+                if lacks <= self.revision.min(overdue) {
+                    lagging += 1;
+                }
+
+                // The top of the heap is the watch that lags least, which a worse one replaces.
+                let lag = (lacks, *stream_id, *id);
                 if worst.len() < watches_max {
                     worst.push(lag);
-                } else if let Some(mut best) = worst.peek_mut().filter(|best| lag < **best) {
+                } else if let Some(mut best) = worst.peek_mut()
+                    && lag < *best
+                {
                     *best = lag;
                 }
             }
         }
-        let watches = worst.into_sorted_vec().into_iter().filter_map(|(lacks, stream, id)| {
-            let of = self.streams.get(&stream)?;
-            let range = of.watch(id)?.span.shown(KEY_BYTES_MAX);
-            Some(Lag { stream, id, range, lacks, stream_bytes: of.bytes() })
-        });
-        Lags { revision: self.revision, watches: watches.collect(), count, lagging }
+
+        let mut watches = Vec::with_capacity(worst.len());
+        for (lacks, stream_id, id) in worst.into_sorted_vec() {
+            let Some(stream) = self.streams.get(&stream_id) else { continue };
+            let Some(watch) = stream.watch(id) else { continue };
+            let range = watch.span.shown(KEY_BYTES_MAX);
+            watches.push(Lag { stream: stream_id, id, range, lacks, stream_bytes: stream.bytes() });
+        }
+        Lags { revision: self.revision, watches, count, lagging }
     }
 }

@@ -33,15 +33,23 @@ pub const PLACEHOLDERS_BYTES: usize = 128 << 10;
 
 /// A guard for a number of bytes in a shared total. Dropping it subtracts them from the total.
 #[derive(Debug)]
-struct Counted(usize, Arc<AtomicUsize>);
+struct Counted {
+    bytes: usize,
+    total: Arc<AtomicUsize>,
+}
 
 impl Drop for Counted {
     fn drop(&mut self) {
-        self.1.fetch_sub(self.0, Relaxed);
+        self.total.fetch_sub(self.bytes, Relaxed);
     }
 }
 
-type SharedValue = (KvBytes, Counted);
+/// A large key-value, which is counted once for all watches that wait for it.
+#[derive(Debug)]
+struct SharedValue {
+    kv: KvBytes,
+    _counted: Counted,
+}
 
 /// The memory reservation for one list of events, which is released on drop. The default value reserves nothing.
 #[derive(Debug, Default)]
@@ -73,7 +81,8 @@ impl Lane {
     pub const ALL: [Self; 2] = [Self::Usual, Self::Huge];
 
     pub fn of(events: usize, bytes: usize) -> Self {
-        if bytes + events * EVENT_BYTES > 2 << 20 && events > 1 { Self::Huge } else { Self::Usual }
+        let memory = bytes + events * EVENT_BYTES;
+        if events > 1 && memory > 2 << 20 { Self::Huge } else { Self::Usual }
     }
 }
 
@@ -112,40 +121,58 @@ impl Ledger {
         kvs: impl Iterator<Item = &'k mut KvBytes>,
         limit: usize,
     ) -> Option<Reservation> {
-        let before = self.bytes(lane);
-        let mut own = 0;
+        let bytes_before = self.bytes(lane);
+        let mut own_bytes = 0;
         let mut shared = Vec::new();
-        let mut buffer = 0;
+        let mut buffer_bytes = 0;
         for kv in kvs {
-            buffer =
-                buffer.max(RowLocators::placeholder_len(&kv.0).map_or(0, |bytes| bytes + PLACEHOLDERS_BYTES));
-            own += EVENT_BYTES;
+            // Placeholders are replaced a chunk at a time, so only the largest possible chunk counts.
+            if let Some(bytes) = RowLocators::placeholder_len(&kv.0) {
+                buffer_bytes = buffer_bytes.max(bytes + PLACEHOLDERS_BYTES);
+            }
+            own_bytes += EVENT_BYTES;
             match self.share(lane, kv) {
                 Some(value) => shared.push(value),
-                None => own += kv.0.len(),
+                None => own_bytes += kv.0.len(),
             }
         }
-        let held = Box::new(Held { lane, _own: self.count(lane, own + buffer), _shared: shared });
-        (before < limit || self.bytes(lane) - before <= 4 * STREAM_BYTES_MIN.get())
-            .then_some(Reservation(Some(held)))
+        let own = self.count(lane, own_bytes + buffer_bytes);
+        let held = Box::new(Held { lane, _own: own, _shared: shared });
+
+        // What the key-values add is known only once they are counted. Dropping `held` releases them again.
+        let added_bytes = self.bytes(lane) - bytes_before;
+        if bytes_before >= limit && added_bytes > 4 * STREAM_BYTES_MIN.get() {
+            return None;
+        }
+        Some(Reservation(Some(held)))
     }
 
     fn count(&self, lane: Lane, bytes: usize) -> Counted {
-        self.totals[lane as usize].fetch_add(bytes, Relaxed);
-        Counted(bytes, self.totals[lane as usize].clone())
+        let total = self.totals[lane as usize].clone();
+        total.fetch_add(bytes, Relaxed);
+        Counted { bytes, total }
     }
+
+    /// Returns the shared copy of a large key-value, and points `kv` at it. Returns `None` if `kv` is not shared, so
+    /// that the caller must count it.
 
     fn share(&mut self, lane: Lane, kv: &mut KvBytes) -> Option<Arc<SharedValue>> {
         let is_shared = kv.0.len() >= SHARED_BYTES_MIN.get() && self.bytes_max < usize::MAX;
-        let decoded = is_shared.then(|| KvRef::decode(&kv.0).ok())??;
+        if !is_shared {
+            return None;
+        }
+
+        let decoded = KvRef::decode(&kv.0).ok()?;
         let name = (decoded.modified, xxhash_rust::xxh3::xxh3_64(decoded.key));
+        // Hashes may collide, so the bytes are compared, unless both are the same buffer.
         if let Some(held) = self.values.get(&name).and_then(Weak::upgrade)
-            && (std::ptr::eq(&*held.0.0, &*kv.0) || held.0 == *kv)
+            && (std::ptr::eq(&*held.kv.0, &*kv.0) || held.kv == *kv)
         {
-            kv.clone_from(&held.0);
+            kv.clone_from(&held.kv);
             return Some(held);
         }
-        let new = Arc::new((kv.clone(), self.count(lane, kv.0.len())));
+
+        let new = Arc::new(SharedValue { kv: kv.clone(), _counted: self.count(lane, kv.0.len()) });
         self.values.insert(name, Arc::downgrade(&new));
         Some(new)
     }

@@ -15,44 +15,60 @@ use crate::{knob::Knob, mvcc::Event};
 /// huge responses are resumed one at a time.
 const UNPARKED_MAX: Knob<usize> = Knob::new("memory.unparked_max", 16, 1..=4);
 
+/// An event that a watch must get.
+pub(super) struct Match {
+    pub watch: WatchKey,
+    /// The event's position in the list that was matched.
+    pub position: usize,
+}
+
 impl Hub {
-    /// Matches `events` against the synced watches, and returns pairs of a watch and an index into `events`. The memory
-    /// budget bounds the number of matches visited. Watches beyond that bound become unsynced, and read these revisions
-    /// from history.
-    pub(super) fn wanted(&mut self, events: &[Event]) -> Vec<(WatchKey, usize)> {
+    /// Matches `events` against the synced watches. The memory budget bounds the number of matches visited. Watches
+    /// beyond that bound become unsynced, and read these revisions from history.
+    pub(super) fn match_synced(&mut self, events: &[Event]) -> Vec<Match> {
         let first = events[0].at.main;
         let last = events[events.len() - 1].at.main;
         let mut visits_left = events.len().max(self.ledger.bytes_max / EVENT_BYTES);
-        let mut wanted = Vec::new();
-        let mut left_out = Vec::new();
+        let mut matches = Vec::new();
+        let mut overflowed = Vec::new();
         let mut not_begun = Vec::new();
-        for (at, event) in events.iter().enumerate() {
-            let set_aside = not_begun.len();
+        for (position, event) in events.iter().enumerate() {
+            let already_set_aside = not_begun.len();
             self.synced.matches(&event.key, |key| {
-                let Some(watch) = self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id))
-                else {
-                    return;
-                };
-                match (visits_left > 0, watch.next <= last) {
-                    (true, _) => {
-                        let has_begun = watch.next <= event.at.main;
-                        wanted.extend((has_begun && watch.wants(event.deleted)).then_some((key, at)))
+                let Some(watch) = self.watch(key) else { return };
+                if visits_left > 0 {
+                    visits_left -= 1;
+                    let has_begun = watch.next <= event.at.main;
+                    if has_begun && watch.wants(event.deleted) {
+                        matches.push(Match { watch: key, position });
                     }
-                    (false, true) => left_out.push((key, first.max(watch.next))),
-                    (false, false) => not_begun.push((key, watch.span.clone())),
+                } else if watch.next <= last {
+                    overflowed.push((key, first.max(watch.next)));
+                } else {
+                    not_begun.push((key, watch.span.clone()));
                 }
-                visits_left = visits_left.saturating_sub(1);
             });
-            not_begun[set_aside..].iter().for_each(|(key, span)| self.synced.remove(span, *key));
-            left_out.drain(..).for_each(|(key, revision)| self.overflow(key, revision));
+
+            // A watch that starts after these events stays synced. It leaves the index until the end of this call, so
+            // that the remaining events don't visit it.
+            for (key, span) in &not_begun[already_set_aside..] {
+                self.synced.remove(span, *key);
+            }
+            for (key, revision) in overflowed.drain(..) {
+                self.overflow(key, revision);
+            }
         }
-        not_begun.iter().for_each(|(key, span)| self.synced.insert(span, *key));
+        for (key, span) in &not_begun {
+            self.synced.insert(span, *key);
+        }
+
+        // Watches that have become unsynced will read their earlier matches from history, too.
         if visits_left == 0 {
-            wanted.retain(|(key, _)| {
-                self.streams.get(&key.stream).is_some_and(|stream| !stream.behind.contains(&key.id))
+            matches.retain(|Match { watch, .. }| {
+                self.streams.get(&watch.stream).is_some_and(|stream| !stream.behind.contains(&watch.id))
             });
         }
-        wanted
+        matches
     }
 
     /// Sets the per-stream limits so that all streams together hold about `bytes_max` bytes of events, and returns the
@@ -62,17 +78,26 @@ impl Hub {
         self.ledger.bytes_max = bytes_max;
         self.ledger.forget_released();
         let held: usize = self.streams.values().map(Stream::bytes).sum();
-        let backlogs =
-            self.streams.values().filter(|s| s.bytes() > STREAM_BYTES_MIN.get() || !s.behind.is_empty());
+        let backlogs = self
+            .streams
+            .values()
+            .filter(|stream| stream.bytes() > STREAM_BYTES_MIN.get() || !stream.behind.is_empty())
+            .count();
+
         // Memory that a stalled stream holds can't be reclaimed. So divide only the free memory, and leave a share for
         // the next stream. Halve it, because a stream may have its limit both queued and in flight.
-        let share = (bytes_max.saturating_sub(held) / 2 / (backlogs.count() + 1)).max(STREAM_BYTES_MIN.get());
-        let limit = self.given.stream_bytes_max.min(share);
-        self.options.batch_bytes_max = self.given.batch_bytes_max.min(share);
-        if std::mem::replace(&mut self.options.stream_bytes_max, limit) != limit {
-            let busy = self.streams.iter().filter(|(_, stream)| stream.bytes() > 0);
-            for id in busy.map(|(id, _)| *id).collect::<Vec<StreamId>>() {
-                self.answer_progress(id);
+        let free_bytes = bytes_max.saturating_sub(held);
+        let share = (free_bytes / 2 / (backlogs + 1)).max(STREAM_BYTES_MIN.get());
+        let limit = self.configured.stream_bytes_max.min(share);
+        self.options.batch_bytes_max = self.configured.batch_bytes_max.min(share);
+
+        if limit != self.options.stream_bytes_max {
+            self.options.stream_bytes_max = limit;
+            // The limit decides whether a stream that holds events has credit, and capacity for a progress response.
+            let busy: Vec<StreamId> =
+                self.streams.iter().filter(|(_, stream)| stream.bytes() > 0).map(|(id, _)| *id).collect();
+            for id in busy {
+                self.respond_to_progress(id);
                 self.reschedule(id);
             }
         }
@@ -89,24 +114,40 @@ impl Hub {
     /// caller evicts those that have stalled.
     #[doc(hidden)]
     pub fn blocking_streams(&self) -> BTreeMap<StreamId, usize> {
-        let holds_nothing = |id| self.streams.get(id).is_some_and(|stream| stream.bytes() == 0);
-        let starved = self.parked.each_ref().map(|parked| parked.iter().any(holds_nothing));
-        let all = self.streams.iter().take_while(|_| starved.contains(&true));
-        all.filter(|(_, stream)| stream.lanes().any(|lane| starved[lane as usize]))
+        let starved = Lane::ALL.map(|lane| self.has_starved_stream(lane));
+        if !starved.contains(&true) {
+            return BTreeMap::new();
+        }
+        self.streams
+            .iter()
+            .filter(|(_, stream)| stream.lanes().any(|lane| starved[lane as usize]))
             .map(|(id, stream)| (*id, stream.bytes()))
             .collect()
+    }
+
+    /// Returns whether a stream that holds no events waits for memory in `lane`.
+    fn has_starved_stream(&self, lane: Lane) -> bool {
+        self.parked[lane as usize]
+            .iter()
+            .filter_map(|id| self.streams.get(id))
+            .any(|stream| stream.bytes() == 0)
     }
 
     /// Allows placeholders for previous key-values in the stream's large responses. The stream's owner must read the
     /// real key-values while it sends the response.
     #[doc(hidden)]
     pub fn allow_placeholders(&mut self, id: StreamId) {
-        self.streams.entry(id).and_modify(|stream| stream.takes_placeholders = true);
+        if let Some(stream) = self.streams.get_mut(&id) {
+            stream.takes_placeholders = true;
+        }
     }
 
     /// Queues a stream to wait for memory in `lane`. No history is read for it until it is unparked.
     pub(super) fn park(&mut self, id: StreamId, lane: Lane) {
-        if self.streams.get_mut(&id).is_some_and(|stream| !std::mem::replace(&mut stream.is_parked, true)) {
+        if let Some(stream) = self.streams.get_mut(&id)
+            && !stream.is_parked
+        {
+            stream.is_parked = true;
             self.parked[lane as usize].push_back(id);
         }
         self.previous.clear();
@@ -120,10 +161,13 @@ impl Hub {
     pub(super) fn unpark(&mut self) {
         for (lane, count) in [(Lane::Usual, UNPARKED_MAX.get()), (Lane::Huge, 1)] {
             for _ in 0..count {
-                let Some(id) = self.parked[lane as usize].pop_front_if(|_| !self.ledger.is_full(lane)) else {
+                if self.ledger.is_full(lane) {
                     break;
-                };
-                self.streams.entry(id).and_modify(|stream| stream.is_parked = false);
+                }
+                let Some(id) = self.parked[lane as usize].pop_front() else { break };
+                if let Some(stream) = self.streams.get_mut(&id) {
+                    stream.is_parked = false;
+                }
                 self.reschedule(id);
             }
         }
@@ -214,7 +258,7 @@ mod tests {
         hub.events(&vec![event(NOW.next(), true); 100_000], NOW.next());
         assert_eq!(hub.watches(), (40_000, 20_000));
         hub.share_memory(usize::MAX);
-        assert_eq!(hub.wanted(&[event(NOW.next().next(), false)]).len(), 20_000);
+        assert_eq!(hub.match_synced(&[event(NOW.next().next(), false)]).len(), 20_000);
     }
 
     #[test]

@@ -26,21 +26,29 @@ impl Hub {
     #[doc(hidden)]
     pub fn revoke(&mut self, id: StreamId, may_read: impl Fn(&KeyRange) -> bool) {
         let Some(stream) = self.streams.get(&id) else { return };
-        let is_denied =
-            |id: &_| stream.watch(*id).is_some_and(|watch| !may_read(&watch.span.shown(usize::MAX)));
-        let denied: Vec<_> = stream.slots.keys().copied().filter(is_denied).collect();
+        let mut denied = Vec::new();
+        for (&watch_id, slot) in &stream.slots {
+            let Slot::Live(watch) = slot else { continue };
+            let range = watch.span.shown(usize::MAX);
+            if !may_read(&range) {
+                denied.push(watch_id);
+            }
+        }
+
         for watch_id in &denied {
             self.end_watch(WatchKey { stream: id, id: *watch_id });
         }
+        // The ids stay in use until the client cancels them.
         if let Some(stream) = self.streams.get_mut(&id) {
             stream.slots.extend(denied.iter().map(|watch_id| (*watch_id, Slot::Canceled)));
         }
+
         for watch_id in denied {
             let revision = self.revision;
             let cancel_reason = REVOKED.into();
             let frame = Frame { watch_id, revision, canceled: true, cancel_reason, ..Frame::default() };
             self.push(id, Queued::Control(frame));
         }
-        self.answer_progress(id);
+        self.respond_to_progress(id);
     }
 }

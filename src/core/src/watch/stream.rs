@@ -117,11 +117,11 @@ impl Stream {
         }
     }
 
-    /// Returns the id for a new watch: `asked`, or the next free id if `asked` is 0. Returns `None` if the requested id
-    /// is in use.
-    pub fn assign(&mut self, asked: WatchId) -> Option<WatchId> {
-        if asked != WatchId(0) {
-            return (!self.slots.contains_key(&asked)).then_some(asked);
+    /// Returns the id for a new watch: `requested`, or the next free id if `requested` is 0. Returns `None` if the
+    /// requested id is in use.
+    pub fn assign(&mut self, requested: WatchId) -> Option<WatchId> {
+        if requested != WatchId(0) {
+            return if self.slots.contains_key(&requested) { None } else { Some(requested) };
         }
         while self.slots.contains_key(&WatchId(self.next_id)) {
             self.next_id = self.next_id.wrapping_add(1);
@@ -143,46 +143,54 @@ impl Stream {
 
     /// Returns, for each watch with undelivered events, the oldest revision that the client may not have received yet.
     pub fn lacking(&self) -> BTreeMap<WatchId, Revision> {
-        let unread = self.behind.iter().filter_map(|id| Some((*id, self.watch(*id)?.next)));
-        let queued = self.queue.iter().filter_map(|queued| match queued {
-            Queued::Events { id, events, .. } => Some((*id, events.first()?.at.main)),
-            Queued::Control(_) | Queued::Progress { .. } => None,
-        });
+        // A watch's events in flight precede its queued ones, which precede those that it must read from history. So
+        // the first revision found is the oldest.
         let mut oldest = BTreeMap::new();
-        for (id, revision) in
-            self.in_flight.iter().filter_map(|frame| frame.first).chain(queued).chain(unread)
-        {
-            oldest.entry(id).or_insert(revision);
+        for frame in &self.in_flight {
+            if let Some((id, revision)) = frame.first {
+                oldest.entry(id).or_insert(revision);
+            }
+        }
+        for queued in &self.queue {
+            if let Queued::Events { id, events, .. } = queued
+                && let Some(event) = events.first()
+            {
+                oldest.entry(*id).or_insert(event.at.main);
+            }
+        }
+        for &id in &self.behind {
+            if let Some(watch) = self.watch(id) {
+                oldest.entry(id).or_insert(watch.next);
+            }
         }
         oldest
     }
 
-    /// Records that `frame` is in flight to the client. Its memory reservation, `reservation`, is kept until the frame is
-    /// consumed.
+    /// Records that `frame` is in flight to the client. Its `reservation` is kept until the frame is consumed.
     pub fn record_in_flight(&mut self, frame: &Frame, reservation: Reservation) {
         let bytes = bytes_sent(&frame.events);
-        let first = frame.events.first().and_then(|event| KvRef::decode(&event.kv.0).ok());
-        self.in_flight.push_back(InFlight {
-            bytes,
-            first: first.map(|kv| (frame.watch_id, kv.modified)),
-            reservation,
-        });
+        let first_kv = frame.events.first().and_then(|event| KvRef::decode(&event.kv.0).ok());
+        let first = first_kv.map(|kv| (frame.watch_id, kv.modified));
+        self.in_flight.push_back(InFlight { bytes, first, reservation });
         self.in_flight_bytes += bytes;
     }
 
     /// Records that the client's connection has consumed the oldest `frames` frames in flight, and releases their
     /// memory.
     pub fn drained(&mut self, frames: usize) {
-        let had = self.in_flight.len();
-        assert!(frames <= had, "{frames} frames acknowledged, but only {had} sent");
-        self.in_flight_bytes -= self.in_flight.drain(..frames).map(|frame| frame.bytes).sum::<usize>();
+        let sent = self.in_flight.len();
+        assert!(frames <= sent, "{frames} frames acknowledged, but only {sent} sent");
+        for frame in self.in_flight.drain(..frames) {
+            self.in_flight_bytes -= frame.bytes;
+        }
     }
 
     /// Whether the queue has capacity for a response with `bytes` bytes of events. An empty queue accepts any size.
     pub fn has_capacity(&self, bytes: usize, options: &HubOptions) -> bool {
-        self.queue.is_empty()
-            || (self.queue.len() < options.stream_queue_max
-                && self.queued_bytes + bytes <= options.stream_bytes_max)
+        if self.queue.is_empty() {
+            return true;
+        }
+        self.queue.len() < options.stream_queue_max && self.queued_bytes + bytes <= options.stream_bytes_max
     }
 
     /// Whether the stream, with `events` more events of `bytes` bytes in total, still holds too little to be counted
@@ -217,7 +225,7 @@ impl Stream {
 
     /// Records that the queued events of revisions `revision..=last` are sent to the watch `id`. Panics if the watch
     /// would get an event twice, or out of order.
-    pub fn sends(&mut self, id: WatchId, revision: Revision, last: Revision) {
+    pub fn record_sent(&mut self, id: WatchId, revision: Revision, last: Revision) {
         let Some(watch) = self.watch_mut(id) else { return };
         if watch.behind {
             // These events were queued before the watch fell behind.
@@ -260,17 +268,19 @@ impl Stream {
             self.queued_bytes = front.iter().map(Queued::bytes).sum();
         }
         self.droppable = front.len();
-        front.into_iter().rev().for_each(|queued| self.queue.push_front(queued));
+        for queued in front.into_iter().rev() {
+            self.queue.push_front(queued);
+        }
     }
 
     /// Drops all events and progress notifications from the queue. Returns each watch that loses events, with the first
     /// lost revision. A dropped response to a progress request is sent again later.
     pub fn drop_queued(&mut self) -> BTreeMap<WatchId, Revision> {
         let mut lost = BTreeMap::new();
-        let mut kept = Vec::new();
-        for queued in self.queue.drain(..std::mem::take(&mut self.droppable)) {
+        let mut control_frames = Vec::new();
+        for queued in self.queue.drain(..self.droppable) {
             match queued {
-                Queued::Control(_) => kept.push(queued),
+                Queued::Control(_) => control_frames.push(queued),
                 Queued::Events { id, revision, .. } => {
                     lost.entry(id).or_insert(revision);
                 }
@@ -280,7 +290,11 @@ impl Stream {
                 Queued::Progress { .. } => {}
             }
         }
-        kept.into_iter().rev().for_each(|queued| self.queue.push_front(queued));
+
+        for queued in control_frames.into_iter().rev() {
+            self.queue.push_front(queued);
+        }
+        self.droppable = 0;
         self.queued_bytes = 0;
         lost
     }

@@ -25,14 +25,13 @@ impl Hub {
         let mut behind = BTreeSet::new();
         let mut ready = BTreeSet::new();
         let mut lagging = BTreeSet::new();
-        let watch_of = |key: &WatchKey| self.streams.get(&key.stream).and_then(|stream| stream.watch(key.id));
         for (&id, stream) in &self.streams {
             let mut own = BTreeSet::new();
             for key in stream.slots.keys().map(|&watch| WatchKey { stream: id, id: watch }) {
-                let Some(watch) = watch_of(&key) else { continue };
+                let Some(watch) = self.watch(key) else { continue };
                 let mut is_indexed = false;
                 self.synced.matches(&watch.span.shown(usize::MAX).start, |found| {
-                    assert!(watch_of(&found).is_some(), "derived/watches: {found:?} has ended");
+                    assert!(self.watch(found).is_some(), "derived/watches: {found:?} has ended");
                     is_indexed |= found == key;
                 });
                 assert_ne!(is_indexed, watch.behind, "derived/watches: {key:?}");
@@ -41,6 +40,7 @@ impl Hub {
                     behind.insert((watch.next, key));
                 }
             }
+
             let bytes = stream.queue.iter().map(Queued::bytes).sum();
             assert_eq!((&stream.behind, stream.queued_bytes), (&own, bytes), "derived/watches");
             assert!(
@@ -55,6 +55,7 @@ impl Hub {
                 }
             }
         }
+
         assert_eq!(
             (&self.behind, &self.ready, &self.lagging),
             (&behind, &ready, &lagging),
@@ -66,7 +67,7 @@ impl Hub {
             "derived/watches"
         );
         assert!(
-            self.idle.keys().all(|key| watch_of(key).is_some()),
+            self.idle.keys().all(|key| self.watch(*key).is_some()),
             "derived/watches: an ended watch gets progress"
         );
         self.audit_reports();
