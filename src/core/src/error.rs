@@ -231,10 +231,11 @@ impl Fault {
     /// corruption, like a checksum mismatch. Any other error becomes [`Fault::Io`].
     #[doc(hidden)]
     pub fn reading(what: String, source: std::io::Error) -> Self {
-        match MEDIA_ERRORS.iter().any(|(code, _)| source.raw_os_error() == Some(*code)) {
-            true => Self::Corrupt(format!("{what}: {source}; the file is corrupt")),
-            false => Self::Io { what, source },
+        let is_media_error = MEDIA_ERRORS.iter().any(|(code, _)| source.raw_os_error() == Some(*code));
+        if is_media_error {
+            return Self::Corrupt(format!("{what}: {source}; the file is corrupt"));
         }
+        Self::Io { what, source }
     }
 
     /// Returns whether a write has failed because the disk, or the user's quota on it, is full.

@@ -82,12 +82,12 @@ impl Frames {
             None => return Err(Broken("invalid file header")),
         };
         if self.ended {
-            return if self.buffer.is_empty() {
-                Ok(None)
-            } else {
-                Err(Broken("trailing data after the end marker"))
-            };
+            if !self.buffer.is_empty() {
+                return Err(Broken("trailing data after the end marker"));
+            }
+            return Ok(None);
         }
+
         let Some(mut head) = self.buffer.get(..HEAD_BYTES) else { return Ok(None) };
         let length = head.get_u32_le() as usize;
         let expected = head.get_u32_le();
@@ -97,6 +97,7 @@ impl Frames {
         if self.buffer.len() < HEAD_BYTES + length {
             return Ok(None);
         }
+
         self.buffer.advance(HEAD_BYTES);
         let payload = self.buffer.split_to(length).freeze();
         let checksum = crc32c::crc32c_append(checksum, &payload);
@@ -106,6 +107,7 @@ impl Frames {
         self.checksum = Some(checksum);
         if length == 0 {
             self.ended = true;
+            // This checks that no bytes follow the end marker.
             return self.next_frame();
         }
         Ok(Some(payload))

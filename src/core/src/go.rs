@@ -19,7 +19,7 @@ pub enum NotNumber {
 
 impl NotNumber {
     /// Returns the error message that Go's `strconv` function named `function` gives for this failure to parse `text`.
-    fn of(self, function: &str, text: &str) -> String {
+    fn message(self, function: &str, text: &str) -> String {
         let what = match self {
             Self::Syntax => "invalid syntax",
             Self::Range => "value out of range",
@@ -30,12 +30,12 @@ impl NotNumber {
 
 /// Parses an integer like Go's `strconv.ParseInt(text, base, 64)`, with the same error messages.
 pub fn parse_int(text: &str, base: u32) -> Result<i64, String> {
-    signed(text, base).map_err(|why| why.of("ParseInt", text))
+    signed(text, base).map_err(|error| error.message("ParseInt", text))
 }
 
 /// Parses an unsigned integer like Go's `strconv.ParseUint(text, base, 64)`, with the same error messages.
 pub fn parse_uint(text: &str, base: u32) -> Result<u64, String> {
-    unsigned(text, base).map_err(|why| why.of("ParseUint", text))
+    unsigned(text, base).map_err(|error| error.message("ParseUint", text))
 }
 
 /// Parses an integer with an optional sign, in Go's syntax. If `base` is 0, the prefix selects the base (`0x10`,
@@ -74,7 +74,7 @@ pub fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),
-        _ => Err(NotNumber::Syntax.of("ParseBool", text)),
+        _ => Err(NotNumber::Syntax.message("ParseBool", text)),
     }
 }
 
@@ -87,24 +87,27 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
 /// Parses a duration in Go's syntax (`1h30m`, `1.5s`, `-3ms`, `0`) into nanoseconds. The error messages are those of
 /// Go's `time.ParseDuration`.
 pub fn parse_nanoseconds(text: &str) -> Result<i64, String> {
-    let quoted = |text: &str| quote(text.as_bytes());
-    let invalid = || format!("time: invalid duration {}", quoted(text));
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
         return Ok(0);
     }
     if rest.is_empty() {
-        return Err(invalid());
+        return Err(invalid_duration(text));
     }
+
     let mut sum: i64 = 0;
     while !rest.is_empty() {
-        let (number, after) = rest.split_at(rest.find(|c: char| !is_number_char(c)).unwrap_or(rest.len()));
-        let (unit, after) = after.split_at(after.find(is_number_char).unwrap_or(after.len()));
-        if !number.contains(|c: char| c.is_ascii_digit()) || number.matches('.').count() > 1 {
-            return Err(invalid());
+        let number_len = rest.find(|c: char| !is_number_char(c)).unwrap_or(rest.len());
+        let (number, after_number) = rest.split_at(number_len);
+        let unit_len = after_number.find(is_number_char).unwrap_or(after_number.len());
+        let (unit, after_unit) = after_number.split_at(unit_len);
+        let has_digit = number.contains(|c: char| c.is_ascii_digit());
+        if !has_digit || number.matches('.').count() > 1 {
+            return Err(invalid_duration(text));
         }
+
         let scale: i64 = match unit {
-            "" => return Err(format!("time: missing unit in duration {}", quoted(text))),
+            "" => return Err(format!("time: missing unit in duration {}", quote(text.as_bytes()))),
             "ns" => 1,
             "us" | "µs" | "μs" => 1_000,
             "ms" => 1_000_000,
@@ -112,13 +115,19 @@ pub fn parse_nanoseconds(text: &str) -> Result<i64, String> {
             "m" => 60_000_000_000,
             "h" => 3_600_000_000_000,
             other => {
-                return Err(format!("time: unknown unit {} in duration {}", quoted(other), quoted(text)));
+                let unit = quote(other.as_bytes());
+                return Err(format!("time: unknown unit {} in duration {}", unit, quote(text.as_bytes())));
             }
         };
-        sum = scaled(number, scale).and_then(|part| sum.checked_add(part)).ok_or_else(invalid)?;
-        rest = after;
+        let nanos = scaled(number, scale).ok_or_else(|| invalid_duration(text))?;
+        sum = sum.checked_add(nanos).ok_or_else(|| invalid_duration(text))?;
+        rest = after_unit;
     }
     Ok(if text.starts_with('-') { -sum } else { sum })
+}
+
+fn invalid_duration(text: &str) -> String {
+    format!("time: invalid duration {}", quote(text.as_bytes()))
 }
 
 fn is_number_char(c: char) -> bool {
@@ -130,21 +139,23 @@ fn is_number_char(c: char) -> bool {
 fn scaled(number: &str, scale: i64) -> Option<i64> {
     let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
     let whole: i64 = if whole.is_empty() { 0 } else { whole.parse().ok()? };
-    let (part, _) = fraction
-        .bytes()
-        .fold((0, scale), |(sum, unit), digit| (sum + unit / 10 * i64::from(digit - b'0'), unit / 10));
-    whole.checked_mul(scale)?.checked_add(part)
+    let mut scaled_fraction = 0;
+    let mut digit_scale = scale;
+    for digit in fraction.bytes() {
+        digit_scale /= 10;
+        scaled_fraction += digit_scale * i64::from(digit - b'0');
+    }
+    whole.checked_mul(scale)?.checked_add(scaled_fraction)
 }
 
 /// Writes a duration as Go's `Duration.String` does: `2.390185ms`, `1m30s`, `0s`.
 pub fn format_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
-    let scaled = |unit: u128, name: &str| format!("{}{name}", decimal(nanos, unit));
     match nanos {
         0 => "0s".into(),
         1..1_000 => format!("{nanos}ns"),
-        1_000..1_000_000 => scaled(1_000, "µs"),
-        1_000_000..1_000_000_000 => scaled(1_000_000, "ms"),
+        1_000..1_000_000 => format!("{}µs", decimal(nanos, 1_000)),
+        1_000_000..1_000_000_000 => format!("{}ms", decimal(nanos, 1_000_000)),
         _ => {
             const SECOND: u128 = 1_000_000_000;
             let minutes = nanos / (60 * SECOND);
@@ -166,7 +177,8 @@ fn decimal(value: u128, unit: u128) -> String {
         return whole.to_string();
     }
     let digits = unit.to_string().len() - 1;
-    format!("{whole}.{}", format!("{part:0digits$}").trim_end_matches('0'))
+    let fraction = format!("{part:0digits$}");
+    format!("{whole}.{}", fraction.trim_end_matches('0'))
 }
 
 /// Quotes bytes as Go's `%q` does a string: bytes that are not UTF-8 become `\xNN`.
@@ -254,13 +266,6 @@ pub fn unquote_with(text: &str, push: fn(char, &mut Vec<u8>)) -> Option<(Vec<u8>
 fn unescape<'a>(text: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
     let c = text.chars().next()?;
     let rest = &text[c.len_utf8()..];
-    let hex = |len: usize| -> Option<(u32, &'a str)> {
-        let digits = rest.get(..len)?;
-        if !digits.bytes().all(|b| b.is_ascii_hexdigit()) {
-            return None;
-        }
-        Some((u32::from_str_radix(digits, 16).ok()?, &rest[len..]))
-    };
     let simple = match c {
         'a' => 0x07,
         'b' => 0x08,
@@ -272,13 +277,15 @@ fn unescape<'a>(text: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
         '\\' => b'\\',
         '"' => b'"',
         'x' => {
-            let (value, rest) = hex(2)?;
+            let (value, rest) = split_hex(rest, 2)?;
             out.push(value as u8);
             return Some(rest);
         }
         'u' | 'U' => {
-            let (value, rest) = hex(if c == 'u' { 4 } else { 8 })?;
-            out.extend_from_slice(char::from_u32(value)?.encode_utf8(&mut [0; 4]).as_bytes());
+            let digit_count = if c == 'u' { 4 } else { 8 };
+            let (value, rest) = split_hex(rest, digit_count)?;
+            let character = char::from_u32(value)?;
+            out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
             return Some(rest);
         }
         '0'..='7' => {
@@ -290,6 +297,17 @@ fn unescape<'a>(text: &'a str, out: &mut Vec<u8>) -> Option<&'a str> {
     };
     out.push(simple);
     Some(rest)
+}
+
+/// Parses exactly `digit_count` hexadecimal digits at the start of `text`. Returns their value and the rest of `text`.
+fn split_hex(text: &str, digit_count: usize) -> Option<(u32, &str)> {
+    let (digits, rest) = text.split_at_checked(digit_count)?;
+    // `from_str_radix` alone would accept a leading `+`.
+    if !digits.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return None;
+    }
+    let value = u32::from_str_radix(digits, 16).ok()?;
+    Some((value, rest))
 }
 
 /// Formats an OS error as Go does, in lower case and without the error number: `no such file or directory`.
@@ -323,12 +341,14 @@ pub fn human_size(bytes: u64) -> String {
 /// safe in HTML. These characters occur only inside JSON strings, so a global replacement is correct.
 #[doc(hidden)]
 pub fn json(value: &impl serde::Serialize) -> String {
-    let json = serde_json::to_string(value).expect("failed to encode JSON");
-    let escape = |json: String, letter: char| match json.contains(letter) {
-        true => json.replace(letter, &format!("\\u{:04x}", u32::from(letter))),
-        false => json,
-    };
-    ['<', '>', '&', '\u{2028}', '\u{2029}'].into_iter().fold(json, escape)
+    let mut json = serde_json::to_string(value).expect("failed to encode JSON");
+    for character in ['<', '>', '&', '\u{2028}', '\u{2029}'] {
+        if json.contains(character) {
+            let escaped = format!("\\u{:04x}", u32::from(character));
+            json = json.replace(character, &escaped);
+        }
+    }
+    json
 }
 
 #[cfg(test)]

@@ -37,7 +37,13 @@ impl<T: Copy + TryFrom<u64>> Knob<T> {
 
     #[inline]
     pub fn get(self) -> T {
-        let draw = if cfg!(debug_assertions) { DRAW.get() } else { None };
-        draw.and_then(|draw| draw(self.name, self.simulated)?.try_into().ok()).unwrap_or(self.shipped)
+        if cfg!(debug_assertions)
+            && let Some(draw) = DRAW.get()
+            && let Some(drawn) = draw(self.name, self.simulated)
+            && let Ok(value) = T::try_from(drawn)
+        {
+            return value;
+        }
+        self.shipped
     }
 }

@@ -22,12 +22,18 @@ pub fn take_field<'a>(bytes: &mut &'a [u8]) -> Option<(u64, Field<'a>)> {
     let tag = take_varint(bytes)?;
     let field = match tag & 7 {
         0 => Field::Number(take_varint(bytes)?),
-        1 => take(bytes, 8).map(|_| Field::Fixed)?,
+        1 => {
+            take(bytes, 8)?;
+            Field::Fixed
+        }
         2 => {
             let len = usize::try_from(take_varint(bytes)?).ok()?;
             Field::Bytes(take(bytes, len)?)
         }
-        5 => take(bytes, 4).map(|_| Field::Fixed)?,
+        5 => {
+            take(bytes, 4)?;
+            Field::Fixed
+        }
         _ => return None,
     };
     Some((tag >> 3, field))

@@ -200,8 +200,8 @@ impl KeyRange {
 /// Returns the `range_end` that selects all keys with `prefix` in etcd's API. It is a single zero byte, meaning no
 /// upper bound, if `prefix` is empty or has only `0xff` bytes.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
-    let kept = prefix.iter().rposition(|byte| *byte != 0xff);
-    match kept {
+    let last_below_max = prefix.iter().rposition(|byte| *byte != 0xff);
+    match last_below_max {
         Some(at) => {
             let mut end = prefix[..=at].to_vec();
             end[at] += 1;

@@ -5,7 +5,9 @@ use bytes::BufMut;
 
 /// Returns the number of bytes that `value` takes when encoded as a protobuf varint.
 pub const fn varint_len(value: u64) -> usize {
-    (64 - (value | 1).leading_zeros() as usize).div_ceil(7)
+    // Zero takes a byte, too.
+    let bits = 64 - (value | 1).leading_zeros() as usize;
+    bits.div_ceil(7)
 }
 
 #[inline]
@@ -27,7 +29,10 @@ pub fn take_varint(buf: &mut &[u8]) -> Option<u64> {
         if byte < 0x80 {
             *buf = &buf[at + 1..];
             // The tenth byte holds only the 64th bit.
-            return (at < 9 || byte <= 1).then_some(value);
+            if at == 9 && byte > 1 {
+                return None;
+            }
+            return Some(value);
         }
     }
     None

@@ -63,20 +63,26 @@ fn expiry_bytes_of(key: &[u8]) -> u64 {
     tombstone_bytes(&[], key)
 }
 
+/// Decodes the backend row of a lease. Returns `None` unless its key and its value name the same valid id.
+fn decode_row(key: &[u8], value: &[u8]) -> Option<(LeaseId, Lease)> {
+    let id = codec::parse_key(key)?;
+    let (id_in_value, ttl, remaining) = codec::decode(value)?;
+    if id != id_in_value || id == LeaseId(0) {
+        return None;
+    }
+    Some((id, Lease { ttl, remaining, keys: BTreeSet::new() }))
+}
+
 impl Book {
     /// Reads the leases from the backend, without their keys. The caller then calls [`Book::bind`] for each current key
     /// that has a lease id.
     pub fn load(tables: &impl Tables) -> Result<Self, Fault> {
         let mut book = Self::default();
-        tables.scan(Table::Lease, b"", None, &mut |key, value| match (
-            codec::parse_key(key),
-            codec::decode(value),
-        ) {
-            (Some(id), Some((same, ttl, remaining))) if id == same && id != LeaseId(0) => {
-                book.leases.insert(id, Lease { ttl, remaining, keys: BTreeSet::new() });
-                Ok(Scan::Continue)
-            }
-            _ => Err(Table::Lease.unreadable(key, "invalid lease")),
+        tables.scan(Table::Lease, b"", None, &mut |key, value| {
+            let (id, lease) =
+                decode_row(key, value).ok_or_else(|| Table::Lease.unreadable(key, "invalid lease"))?;
+            book.leases.insert(id, lease);
+            Ok(Scan::Continue)
         })?;
         Ok(book)
     }

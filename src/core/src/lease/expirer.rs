@@ -202,7 +202,9 @@ impl Expirer {
             LeaseChange::Revoked(id) => {
                 if let Some(clock) = self.clocks.remove(&id) {
                     self.wakes.remove(&(clock.wake, id));
-                    clock.checkpoint.map(|at| self.checkpoints.remove(&(at, id)));
+                    if let Some(at) = clock.checkpoint {
+                        self.checkpoints.remove(&(at, id));
+                    }
                     self.check();
                 }
             }
@@ -235,9 +237,15 @@ impl Expirer {
             self.window = now;
             self.window_revokes = 0;
         }
-        let room = self.options.window_revokes_max.saturating_sub(self.window_revokes).min(max);
-        let due: Vec<LeaseId> =
-            self.wakes.iter().take(room).take_while(|(wake, _)| *wake <= now).map(|(_, id)| *id).collect();
+
+        let capacity = self.options.window_revokes_max.saturating_sub(self.window_revokes).min(max);
+        let due: Vec<LeaseId> = self
+            .wakes
+            .iter()
+            .take(capacity)
+            .take_while(|(wake, _)| *wake <= now)
+            .map(|(_, id)| *id)
+            .collect();
         for id in &due {
             let clock = self.clocks[id];
             assert!(clock.expiry <= now, "lease {id} expired early: expiry {:?}, now {now:?}", clock.expiry);
@@ -249,13 +257,24 @@ impl Expirer {
 
     /// When [`Expirer::due`] or [`Expirer::checkpoint`] must be called next; None if there is nothing to wait for.
     pub fn next_wake(&self) -> Option<Instant> {
-        let first = |set: &BTreeSet<(Instant, LeaseId)>| set.first().map(|(wake, _)| *wake);
-        let due = first(&self.wakes).map(|wake| {
-            let full = self.window_revokes >= self.options.window_revokes_max;
-            if full { wake.max(self.window.after(self.options.window_ms)) } else { wake }
-        });
-        let wake = due.into_iter().chain(first(&self.checkpoints)).min()?;
+        let next_checkpoint = self.checkpoints.first().map(|(at, _)| *at);
+        let wake = match (self.next_revocation(), next_checkpoint) {
+            (Some(revocation), Some(checkpoint)) => revocation.min(checkpoint),
+            (Some(wake), None) | (None, Some(wake)) => wake,
+            (None, None) => return None,
+        };
+        // The result is a time of the caller's clock, which is ahead of the lease clock by the pauses.
         Some(wake.after(self.paused_ms))
+    }
+
+    /// Returns when, on the lease clock, the next revocation is due and the rate limit allows it.
+    fn next_revocation(&self) -> Option<Instant> {
+        let &(wake, _) = self.wakes.first()?;
+        if self.window_revokes < self.options.window_revokes_max {
+            return Some(wake);
+        }
+        let next_window = self.window.after(self.options.window_ms);
+        Some(wake.max(next_window))
     }
 
     /// The leases to checkpoint now, with their remaining seconds. The caller proposes them.
@@ -300,7 +319,9 @@ impl Expirer {
     pub fn remaining(&self, id: LeaseId, now: Instant) -> Option<i64> {
         let now = self.lease_time(now);
         let clock = self.clocks.get(&id)?;
-        Some((clock.expiry.since(now.after(self.options.slack_ms)) / 1000) as i64)
+        // The slack was added to the expiry time, and is not part of the TTL that clients see.
+        let remaining_ms = clock.expiry.since(now.after(self.options.slack_ms));
+        Some((remaining_ms / 1000) as i64)
     }
 
     /// All leases, sorted by their expiry, earliest first.
@@ -328,12 +349,20 @@ impl Expirer {
     /// expiry and checkpoint queues match the per-lease state.
     #[cfg(feature = "internals")]
     pub(crate) fn audit(&self, leases: impl Iterator<Item = (LeaseId, i64)>) {
-        let clocks = || self.clocks.iter();
-        let leases = leases.map(|(id, ttl)| (id, ttl.max(self.options.ttl_min)));
-        assert!(clocks().map(|(id, clock)| (*id, clock.ttl)).eq(leases), "derived/expiry: {self:?}");
-        assert_eq!(self.wakes, clocks().map(|(id, clock)| (clock.wake, *id)).collect(), "derived/expiry");
-        let checkpoints = clocks().filter_map(|(id, clock)| Some((clock.checkpoint?, *id)));
-        assert_eq!(self.checkpoints, checkpoints.collect(), "derived/expiry");
+        let tracked = self.clocks.iter().map(|(id, clock)| (*id, clock.ttl));
+        let expected = leases.map(|(id, ttl)| (id, ttl.max(self.options.ttl_min)));
+        assert!(tracked.eq(expected), "derived/expiry: {self:?}");
+
+        let mut wakes = BTreeSet::new();
+        let mut checkpoints = BTreeSet::new();
+        for (&id, clock) in &self.clocks {
+            wakes.insert((clock.wake, id));
+            if let Some(at) = clock.checkpoint {
+                checkpoints.insert((at, id));
+            }
+        }
+        assert_eq!(self.wakes, wakes, "derived/expiry");
+        assert_eq!(self.checkpoints, checkpoints, "derived/expiry");
     }
 
     /// Asserts that the queues have the right lengths for the number of leases. A lease missing from the expiry queue

@@ -11,6 +11,10 @@ use crate::{
     varint::{put_varint, take_varint},
 };
 
+/// The protobuf tags of the two varint fields of `AlarmMember`.
+const MEMBER_TAG: u64 = 1 << 3;
+const KIND_TAG: u64 = 2 << 3;
+
 /// The set of active alarms. In the backend's alarm table, each is stored as a key without a value: etcd's protobuf
 /// `AlarmMember` (member in field 1, alarm type in field 2).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -23,10 +27,11 @@ impl Alarms {
     pub fn load(tables: &impl Tables) -> Result<Self, Fault> {
         let mut active = BTreeSet::new();
         tables.scan(Table::Alarm, b"", None, &mut |key, _| match decode(key) {
-            Some(alarm) => {
-                active.extend(alarm);
+            Some(StoredAlarm::Known(alarm)) => {
+                active.insert(alarm);
                 Ok(Scan::Continue)
             }
+            Some(StoredAlarm::UnknownKind) => Ok(Scan::Continue),
             None => Err(Table::Alarm.unreadable(key, "invalid alarm")),
         })?;
         Ok(Self { active })
@@ -56,11 +61,12 @@ impl Alarms {
                 (vec![alarm], raised)
             }
             AlarmAction::Deactivate => {
-                let gone = self.active.remove(&alarm);
-                if gone {
-                    batch.delete(Table::Alarm, encode(alarm));
+                let cleared = self.active.remove(&alarm);
+                if !cleared {
+                    return (Vec::new(), false);
                 }
-                (if gone { vec![alarm] } else { Vec::new() }, gone)
+                batch.delete(Table::Alarm, encode(alarm));
+                (vec![alarm], true)
             }
         }
     }
@@ -71,7 +77,7 @@ impl Alarms {
 fn encode(alarm: Alarm) -> Vec<u8> {
     let mut out = Vec::with_capacity(13);
     if alarm.member != NodeId(0) {
-        out.push(1 << 3);
+        put_varint(&mut out, MEMBER_TAG);
         put_varint(&mut out, alarm.member.0);
     }
     let kind: u64 = match alarm.kind {
@@ -80,22 +86,29 @@ fn encode(alarm: Alarm) -> Vec<u8> {
         AlarmKind::Corrupt => 2,
     };
     if kind != 0 {
-        out.push(2 << 3);
+        put_varint(&mut out, KIND_TAG);
         put_varint(&mut out, kind);
     }
-    assert!(decode(&out) == Some(Some(alarm)), "{alarm:?} does not decode to what was encoded");
+    assert!(decode(&out) == Some(StoredAlarm::Known(alarm)), "{alarm:?} does not decode to what was encoded");
     out
 }
 
-/// Decodes a key of the alarm table. Returns `None` if the key is malformed, and `Some(None)` if the alarm's type is
-/// unknown, since etcd stores any number that a client sends.
-fn decode(mut bytes: &[u8]) -> Option<Option<Alarm>> {
+/// A well-formed key of the alarm table.
+#[derive(Debug, PartialEq, Eq)]
+enum StoredAlarm {
+    Known(Alarm),
+    /// The alarm's type is unknown. etcd stores any number that a client sends.
+    UnknownKind,
+}
+
+/// Decodes a key of the alarm table. Returns `None` if the key is malformed.
+fn decode(mut bytes: &[u8]) -> Option<StoredAlarm> {
     let mut member = NodeId(0);
     let mut kind = Some(AlarmKind::None);
     while !bytes.is_empty() {
         match take_varint(&mut bytes)? {
-            8 => member = NodeId(take_varint(&mut bytes)?),
-            16 => {
+            MEMBER_TAG => member = NodeId(take_varint(&mut bytes)?),
+            KIND_TAG => {
                 kind = match take_varint(&mut bytes)? {
                     1 => Some(AlarmKind::NoSpace),
                     2 => Some(AlarmKind::Corrupt),
@@ -105,5 +118,8 @@ fn decode(mut bytes: &[u8]) -> Option<Option<Alarm>> {
             _ => return None,
         }
     }
-    Some(kind.map(|kind| Alarm { member, kind }))
+    match kind {
+        Some(kind) => Some(StoredAlarm::Known(Alarm { member, kind })),
+        None => Some(StoredAlarm::UnknownKind),
+    }
 }

@@ -33,20 +33,28 @@ impl Check {
     /// Turns an encoded request that sets a member's attributes into a consistency check entry, by appending a field
     /// with these options.
     pub fn append_to(self, request: &[u8]) -> Bytes {
+        let mut bits = 0;
+        if self.restarts_hash {
+            bits |= RESTARTS_HASH;
+        }
+        if self.urgent {
+            bits |= URGENT;
+        }
+
         let mut out = request.to_vec();
         put_varint(&mut out, FIELD << 3);
-        put_varint(&mut out, u64::from(self.restarts_hash) * RESTARTS_HASH + u64::from(self.urgent) * URGENT);
+        put_varint(&mut out, bits);
         out.into()
     }
 
     /// Extracts the consistency check from an encoded request that sets a member's attributes; `None` if it carries no
     /// check.
     pub fn of(mut request: &[u8]) -> Option<Self> {
-        std::iter::from_fn(|| take_field(&mut request)).find_map(|field| match field {
-            (FIELD, Field::Number(bits)) => {
-                Some(Self { restarts_hash: bits & RESTARTS_HASH != 0, urgent: bits & URGENT != 0 })
+        while let Some(field) = take_field(&mut request) {
+            if let (FIELD, Field::Number(bits)) = field {
+                return Some(Self { restarts_hash: bits & RESTARTS_HASH != 0, urgent: bits & URGENT != 0 });
             }
-            _ => None,
-        })
+        }
+        None
     }
 }

@@ -27,27 +27,38 @@ pub struct Digest {
     /// The revisions at or below the compact revision that the compaction keeps, sorted. Only these and later revisions
     /// enter the digest.
     kept: Vec<SubRevision>,
-    /// Where reading resumes: a table's position in [`Table::ALL`], and the first unread key in that table.
-    next: (usize, Vec<u8>),
+    /// The position in [`Table::ALL`] of the table in which reading resumes.
+    next_table: usize,
+    /// The first unread key in that table.
+    next_key: Vec<u8>,
 }
 
 impl Digest {
     /// Starts the digest of a backend whose compact revision is `compacted`. `kept` lists, sorted, the revisions at or
     /// below it that the compaction keeps.
     pub fn new(compacted: Revision, kept: Vec<SubRevision>) -> Self {
-        Self { hasher: Xxh3::with_seed(compacted.0.cast_unsigned()), compacted, kept, next: (0, Vec::new()) }
+        Self {
+            hasher: Xxh3::with_seed(compacted.0.cast_unsigned()),
+            compacted,
+            kept,
+            next_table: 0,
+            next_key: Vec::new(),
+        }
     }
 
     /// Returns the finished digest, or `None` while rows remain to be read.
     pub fn result(&self) -> Option<u64> {
-        (self.next.0 == Table::ALL.len()).then(|| self.hasher.digest())
+        if self.next_table < Table::ALL.len() {
+            return None;
+        }
+        Some(self.hasher.digest())
     }
 
     /// Adds about `bytes_max` more bytes of backend rows to the digest. Returns the number of bytes read.
     pub fn advance(&mut self, view: &impl OneMoment, bytes_max: usize) -> Result<usize, Fault> {
         let mut read = 0;
-        while let Some(table) = Table::ALL.get(self.next.0).copied() {
-            let start = std::mem::take(&mut self.next.1);
+        while let Some(table) = Table::ALL.get(self.next_table).copied() {
+            let start = std::mem::take(&mut self.next_key);
             let mut rest = None;
             view.scan(table, &start, None, &mut |key, value| {
                 if read > bytes_max {
@@ -55,23 +66,26 @@ impl Digest {
                     return Ok(Scan::Stop);
                 }
                 read += key.len() + value.len();
-                self.row(table, key, value).map(|()| Scan::Continue)
+                self.add_row(table, key, value)?;
+                Ok(Scan::Continue)
             })?;
             if let Some(rest) = rest {
-                self.next.1 = rest;
+                self.next_key = rest;
                 break;
             }
-            self.next.0 += 1;
+            self.next_table += 1;
         }
         Ok(read)
     }
 
-    fn row(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), Fault> {
+    fn add_row(&mut self, table: Table, key: &[u8], value: &[u8]) -> Result<(), Fault> {
         match table {
             Table::Rev => {
                 let (at, tombstone) =
                     SubRevision::from_key(key).ok_or_else(|| table.unreadable(key, "invalid revision"))?;
-                if at.main > self.compacted || !tombstone && self.kept.binary_search(&at).is_ok() {
+                let survives_compaction =
+                    at.main > self.compacted || (!tombstone && self.kept.binary_search(&at).is_ok());
+                if survives_compaction {
                     self.add(table, [key, value]);
                 }
             }

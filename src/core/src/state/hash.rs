@@ -15,10 +15,11 @@ pub fn hash_tables(view: &impl OneMoment) -> Result<u32, Fault> {
         hash = crc32c::crc32c_append(hash, table.name().as_bytes());
         view.scan(table, b"", None, &mut |key, value| {
             // A member whose data came from etcd has no state hash for a while, which must not count as a difference.
-            let own = table == Table::Meta
+            let may_differ = table == Table::Meta
                 && (matches!(key, b"consistent_index" | b"term") || key.starts_with(OWN_META_PREFIX));
-            if !own {
-                hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, key), value);
+            if !may_differ {
+                hash = crc32c::crc32c_append(hash, key);
+                hash = crc32c::crc32c_append(hash, value);
             }
             Ok(Scan::Continue)
         })?;

@@ -4,26 +4,25 @@
 
 #[cfg(feature = "internals")]
 mod audit;
+mod dispatch;
 
 use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
 use super::{
-    Alarms, Applied, Check, Command, ConfChange, Replied, Reply, Request, STATE_HASH_EVERY, State, index_in,
+    Alarms, Applied, Check, Command, Request, STATE_HASH_EVERY, State, index_in,
     meta::Meta,
-    permits::{check_alarms, needs_of},
     quota::{self, QuotaChange},
-    task::{Task, at},
+    task::Task,
 };
-use crate::lease::LeaseChange;
 use crate::{
-    auth::{AuthStore, Who},
-    error::{Fault, Refusal},
+    auth::AuthStore,
+    error::Fault,
     knob::Knob,
     lease::Book,
-    membership::{Change, ChangeKind, ChangeStep, Configuration, Roster},
-    mvcc::{self, DeferredRead, Store, StoreOptions, Writer},
+    membership::{Configuration, Roster},
+    mvcc::{self, DeferredRead, Store, StoreOptions},
     raft::{Entry, StateHash},
     table::{Batch, Tables},
     types::{Index, LeaseId, Term},
@@ -106,7 +105,8 @@ impl Core {
 impl<T: Tables> Machine<T> {
     /// Opens a state machine, loading its state from the backend.
     pub fn open(tables: T, options: MachineOptions) -> Result<Self, Fault> {
-        Ok(Self::open_from(tables, options, None)?.0)
+        let (machine, _) = Self::open_from(tables, options, None)?;
+        Ok(machine)
     }
 
     /// Opens a state machine like [`Machine::open`], but loads the key index from a `saved` index; see
@@ -193,11 +193,12 @@ impl<T: Tables> Machine<T> {
         })
     }
 
+    /// Applies `entries` as one apply batch. An entry for which `needs_own_batch` returns true shares it with no other.
     fn apply_batch(
         &mut self,
         entries: &[Entry],
         decode: &dyn Fn(&Bytes) -> Result<Request, Fault>,
-        alone: &dyn Fn(&Command, Option<Check>) -> bool,
+        needs_own_batch: &dyn Fn(&Command, Option<Check>) -> bool,
     ) -> Result<(Batch, Applied), Fault> {
         let mut batch = Batch::default();
         let mut applied = Applied::default();
@@ -209,7 +210,8 @@ impl<T: Tables> Machine<T> {
         self.core.v2_effects.outcomes.clear();
         self.core.meta.check_written(&self.tables)?;
         assert!(writer.revision() == self.store.revision(), "previous batch is not published");
-        let mut bytes = 0;
+
+        let mut event_bytes = 0;
         for entry in entries {
             if entry.index <= self.core.meta.applied {
                 continue;
@@ -217,53 +219,71 @@ impl<T: Tables> Machine<T> {
             let due = self.core.meta.applied.next();
             assert!(entry.index == due, "applying entry {}, expected {due}", entry.index);
             self.core.meta.check_term(entry)?;
+
             let task = Task::of(entry, decode)?;
             let attributes_request = task.attributes_request(entry);
             let check = attributes_request.and_then(Check::of);
-            let alone = matches!(&task, Task::Request(request) if alone(&request.command, check));
-            if alone && self.core.meta.applied > before {
+            let is_alone =
+                matches!(&task, Task::Request(request) if needs_own_batch(&request.command, check));
+            if is_alone && self.core.meta.applied > before {
                 break;
             }
-            let first = batch.writes.len();
-            let events = applied.events.len();
-            let outcomes = self.core.v2_effects.outcomes.len();
+
+            let first_write = batch.writes.len();
+            let first_event = applied.events.len();
+            let first_outcome = self.core.v2_effects.outcomes.len();
             self.core.apply_entry(entry.index, task, &mut writer, &mut batch, &mut applied)?;
-            self.core.meta.extend(entry.index, entry.term, &batch.writes[first..]);
+            self.core.meta.extend(entry.index, entry.term, &batch.writes[first_write..]);
             self.core.check = check;
             if check.is_some_and(|check| check.restarts_hash) {
                 self.core.meta.restart_hash(&mut batch);
             }
-            attributes_request
-                .and_then(QuotaChange::of)
-                .inspect(|change| change.apply(&self.store, &mut batch));
+            // A quota's row is written after the state hash is extended, because the hash must not cover it.
+            if let Some(change) = attributes_request.and_then(QuotaChange::of) {
+                change.apply(&self.store, &mut batch);
+            }
             if entry.index.0.is_multiple_of(STATE_HASH_EVERY) {
                 applied.state_hashes.extend(self.state_hash());
             }
-            bytes += applied.events[events..].iter().map(|event| event.kv.0.len()).sum::<usize>();
-            bytes += self.core.v2_effects.outcomes[outcomes..].iter().map(v2::Outcome::bytes).sum::<usize>();
-            if alone || bytes > RUN_BYTES_MAX.get() && self.core.deferred.is_some() {
+            if is_alone {
+                break;
+            }
+
+            let events = &applied.events[first_event..];
+            let outcomes = &self.core.v2_effects.outcomes[first_outcome..];
+            event_bytes += events.iter().map(|event| event.kv.0.len()).sum::<usize>();
+            event_bytes += outcomes.iter().map(v2::Outcome::bytes).sum::<usize>();
+            if event_bytes > RUN_BYTES_MAX.get() && self.core.deferred.is_some() {
                 break;
             }
         }
+
+        self.finish_batch(before, &mut batch, &mut applied);
+        Ok((batch, applied))
+    }
+
+    /// Ends an apply batch that began after entry `before`: adds the v2 store's rows and the meta rows to `batch`, and
+    /// the machine's new position to `applied`.
+    fn finish_batch(&mut self, before: Index, batch: &mut Batch, applied: &mut Applied) {
         let meta = &self.core.meta;
         if meta.applied > before {
             batch.writes.append(&mut self.core.v2_effects.batch.writes);
             if before == Index(0) {
                 // Tables without this row count as those of a release without the v2 store.
-                self.core.v2.read().put_head(&mut batch);
+                self.core.v2.read().put_head(batch);
             }
-            meta.store(!applied.changes.is_empty(), &mut batch);
+            meta.store(!applied.changes.is_empty(), batch);
         }
         assert!(
-            batch.is_empty() || index_in(&batch) == Some(meta.applied),
+            batch.is_empty() || index_in(batch) == Some(meta.applied),
             "write batch lacks the applied index"
         );
+
         applied.index = meta.applied;
         applied.term = meta.term;
-        applied.revision = writer.revision();
+        applied.revision = self.store.writer().revision();
         applied.state_hash = self.state_hash();
         applied.check(self.store.revision());
-        Ok((batch, applied))
     }
 
     /// Makes the applied entries visible to readers of the store. The caller must first have written their batch to the
@@ -362,226 +382,5 @@ impl<T: Tables> Machine<T> {
     pub fn state_hash(&self) -> Option<StateHash> {
         let meta = &self.core.meta;
         meta.hash.map(|hash| StateHash { index: meta.applied, hash })
-    }
-}
-
-impl Core {
-    fn apply_entry<T: Tables>(
-        &mut self,
-        index: Index,
-        task: Task<'_>,
-        writer: &mut Writer<'_, T>,
-        batch: &mut Batch,
-        applied: &mut Applied,
-    ) -> Result<(), Fault> {
-        let before = writer.revision();
-        let writes = batch.writes.len();
-        let events = applied.events.len();
-        let (id, command, reply) = match task {
-            Task::Nothing => return Ok(()),
-            Task::Change(change) => {
-                let id = match change {
-                    Change::Single { id, .. } => *id,
-                    Change::Joint { .. } => 0,
-                };
-                (id, "ConfChange", self.apply_change(index, change, batch, applied))
-            }
-            Task::V2(entry) => {
-                self.v2.write().apply(index.0, &entry, &mut self.v2_effects);
-                (entry.id, Command::Nothing.name(), Ok(Reply::Done))
-            }
-            Task::Request(Request { id, user, auth_revision, command }) => {
-                let who = Who { user, revision: auth_revision };
-                let reply = match self.check(&who, &command) {
-                    Ok(()) => self
-                        .apply_command(index, &command, writer, batch, applied)
-                        .map_err(|fault| at(index, fault))?,
-                    Err(refusal) => Err(refusal),
-                };
-                (id, command.name(), reply)
-            }
-        };
-        let revision = writer.revision();
-        let writes = &batch.writes[writes..];
-        let events = &applied.events[events..];
-        let due = if events.is_empty() { before } else { before.next() };
-        assert!(revision == due, "{command} at {index} produced the wrong revision");
-        assert!(writes.len() >= events.len(), "fewer writes than events");
-        match &reply {
-            Ok(reply) => reply.check(revision, events),
-            Err(_) => {
-                assert!(writes.is_empty(), "{command} at {index} was rejected but changed state")
-            }
-        }
-        if let Some(deferred) = &mut self.deferred {
-            deferred.extend(Some((id, writer.take_deferred())).filter(|(_, reads)| !reads.is_empty()));
-        }
-        if id != 0 {
-            applied.replies.push(Replied { id, command, revision, reply });
-        }
-        Ok(())
-    }
-
-    fn apply_change(
-        &mut self,
-        index: Index,
-        change: &Change,
-        batch: &mut Batch,
-        applied: &mut Applied,
-    ) -> Result<Reply, Refusal> {
-        let (members, change) = self.roster.apply_change(change, self.options.learners_max, batch);
-        // Raft ignores a change that is illegal in its present configuration. This copy of the configuration does the
-        // same.
-        if let Ok(config) = self.meta.config.apply(&change) {
-            self.meta.config = config;
-            if members.is_ok() {
-                self.check_changed(&change);
-            }
-        }
-        if members.is_ok() {
-            applied.members_changed = true;
-            self.v2.write().count_change(&change, &mut self.v2_effects);
-        }
-        applied.changes.push(ConfChange { index, change });
-        members.map(Reply::Members)
-    }
-
-    /// Asserts that after a configuration change, the member list and Raft's configuration agree on whether the changed
-    /// member is a voter, a learner or absent. An update is skipped, since it changes only the list.
-    fn check_changed(&self, change: &Change) {
-        let Change::Single { step: ChangeStep { kind, node }, .. } = change else { return };
-        if *kind == ChangeKind::Update {
-            return;
-        }
-        assert!(
-            *kind != ChangeKind::Remove || self.roster.is_removed(*node),
-            "removed member ID is not marked as removed"
-        );
-        let listed = self.roster.member(*node).map(|member| member.learner);
-        let config = &self.meta.config;
-        let configured = config.contains(*node).then(|| config.is_learner(*node));
-        assert!(
-            listed == configured,
-            "learner status of {node} differs: {listed:?} in the member list, {configured:?} in the \
-             configuration"
-        );
-    }
-
-    /// Applies a command that has passed the alarm and permission checks. The outer error is fatal and stops the
-    /// member; the inner one is the client's error response.
-    fn apply_command<T: Tables>(
-        &mut self,
-        index: Index,
-        command: &Command,
-        writer: &mut Writer<'_, T>,
-        batch: &mut Batch,
-        applied: &mut Applied,
-    ) -> Result<Result<Reply, Refusal>, Fault> {
-        let leases = &mut self.leases;
-        let events = &mut applied.events;
-        let reply = match command {
-            Command::Range(request) => writer.range(request).map(Reply::Range),
-            Command::Put(request) => writer.put(request, leases, batch, events).map(Reply::Put),
-            Command::Delete(request) => writer.delete(request, leases, batch, events).map(Reply::Delete),
-            Command::Txn(request) => writer.txn(request, leases, batch, events).map(Reply::Txn),
-            Command::Compact { revision } => match writer.compact(*revision, batch) {
-                Ok(()) => {
-                    applied.compacted = Some(*revision);
-                    Ok(Reply::Compact)
-                }
-                Err(refusal) => Err(refusal.into()),
-            },
-            Command::LeaseGrant { id, ttl } => match leases.grant(*id, *ttl, batch) {
-                Ok(ttl) => {
-                    self.grants.insert(*id, index);
-                    applied.leases.push(LeaseChange::Granted(*id, ttl));
-                    Ok(Reply::LeaseGrant { id: *id, ttl })
-                }
-                Err(refusal) => Err(refusal.into()),
-            },
-            Command::LeaseRevoke { id } => self.revoke(*id, writer, batch, applied),
-            Command::LeaseCheckpoint(checkpoints) => {
-                for (id, remaining) in checkpoints {
-                    if leases.checkpoint(*id, *remaining, batch) {
-                        applied.leases.push(LeaseChange::Checkpointed(*id, *remaining));
-                    }
-                }
-                Ok(Reply::LeaseCheckpoint)
-            }
-            Command::Alarm { action, alarm } => {
-                let (alarms, changed) = self.alarms.act(*action, *alarm, batch);
-                applied.alarms_changed |= changed;
-                Ok(Reply::Alarms(alarms))
-            }
-            Command::SetClusterVersion(version) => {
-                self.roster.set_version(version, batch);
-                Ok(self.note_cluster_change(true, applied))
-            }
-            Command::SetMemberAttributes { id, name, client_urls } => {
-                let listed = self.roster.set_attributes(*id, name, client_urls, batch);
-                Ok(self.note_cluster_change(listed, applied))
-            }
-            Command::SetDowngrade { enabled, version } => {
-                self.roster.set_downgrade(version, *enabled, batch);
-                applied.members_changed = true;
-                Ok(Reply::Done)
-            }
-            Command::Auth(action) => {
-                let writes = batch.writes.len();
-                let done = AuthStore::act(&mut self.auth, action, index, batch);
-                assert!(
-                    action.changes() || batch.writes.len() == writes,
-                    "read-only auth request changed state"
-                );
-                applied.auth_changed |= done.is_ok() && action.changes();
-                let done = done.map(|(outcome, session)| {
-                    applied.sessions.extend(session);
-                    Reply::Auth(outcome)
-                });
-                done.map_err(Into::into)
-            }
-            Command::Nothing => Ok(Reply::Done),
-        };
-        mvcc::Error::split(reply)
-    }
-
-    /// Records that the cluster version or a member's attributes changed, if `set` is true. As in etcd, such a change
-    /// consumes an index of the v2 store.
-    fn note_cluster_change(&mut self, set: bool, applied: &mut Applied) -> Reply {
-        if set {
-            applied.members_changed = true;
-            self.v2.write().count(v2::Action::Set, &mut self.v2_effects);
-        }
-        Reply::Done
-    }
-
-    fn revoke<T: Tables>(
-        &mut self,
-        id: LeaseId,
-        writer: &mut Writer<'_, T>,
-        batch: &mut Batch,
-        applied: &mut Applied,
-    ) -> Result<Reply, mvcc::Error> {
-        let keys = self.leases.revoke(id, batch)?;
-        let deleted = writer.delete_keys(&keys, &mut self.leases, batch, &mut applied.events)?;
-        assert!(
-            deleted == keys.len() as i64,
-            "lease {id} had {} keys, but {deleted} were deleted",
-            keys.len()
-        );
-        assert!(self.leases.get(id).is_none(), "lease {id} still exists after revocation");
-        self.grants.remove(&id);
-        applied.leases.push(LeaseChange::Revoked(id));
-        Ok(Reply::LeaseRevoke)
-    }
-
-    /// Checks that the active alarms and the user's permissions allow a command. As in etcd, the alarms are checked
-    /// first.
-    fn check(&self, who: &Who, command: &Command) -> Result<(), Refusal> {
-        check_alarms(&self.alarms, command)?;
-        if !self.auth.enabled() {
-            return Ok(());
-        }
-        self.auth.permits(who, &needs_of(command), &self.leases)
     }
 }

@@ -48,17 +48,18 @@ impl Meta {
     pub fn load(tables: &impl Tables) -> Result<Self, Fault> {
         let applied = Index(number(tables, INDEX_KEY)?.unwrap_or_default());
         let term = Term(number(tables, TERM_KEY)?.unwrap_or_default());
-        let hash = number(tables, HASH_KEY)?;
+        let stored_hash = number(tables, HASH_KEY)?;
         let config = match tables.get(Table::Meta, CONFIG_KEY)? {
             Some(json) => parse_config(&json)?,
             None => Configuration::default(),
         };
+
+        if let Some(hash) = restarted_hash(tables, applied)? {
+            return Ok(Self { applied, term, hash: Some(hash), restarted: true, config });
+        }
         // The state hash of an empty backend is 0.
-        let hash = hash.or((applied == Index(0)).then_some(0));
-        let restarted = tables.get(Table::Meta, RESTARTED_HASH_KEY)?.and_then(|row| {
-            row.strip_prefix(&applied.0.to_be_bytes())?.try_into().ok().map(u64::from_be_bytes)
-        });
-        Ok(Self { applied, term, hash: restarted.or(hash), restarted: restarted.is_some(), config })
+        let hash = if stored_hash.is_none() && applied == Index(0) { Some(0) } else { stored_hash };
+        Ok(Self { applied, term, hash, restarted: false, config })
     }
 
     /// Restarts the state hash at the last applied entry, seeding it with that entry's index so that all members agree.
@@ -108,9 +109,9 @@ impl Meta {
         }
         if config_changed {
             let json = config_json(&self.config);
-            let read = parse_config(&json);
+            let decoded = parse_config(&json);
             assert!(
-                read.is_ok_and(|read| read == self.config),
+                decoded.is_ok_and(|decoded| decoded == self.config),
                 "configuration does not decode to what was encoded"
             );
             batch.put(Table::Meta, CONFIG_KEY, json);
@@ -149,6 +150,15 @@ impl Meta {
     }
 }
 
+/// Reads the state hash from the row [`RESTARTED_HASH_KEY`]. Returns `None` if there is no such row, or if it was not
+/// written at the index `applied`.
+fn restarted_hash(tables: &impl Tables, applied: Index) -> Result<Option<u64>, Fault> {
+    let Some(row) = tables.get(Table::Meta, RESTARTED_HASH_KEY)? else { return Ok(None) };
+    let Some(hash) = row.strip_prefix(&applied.0.to_be_bytes()) else { return Ok(None) };
+    let Ok(hash) = hash.try_into() else { return Ok(None) };
+    Ok(Some(u64::from_be_bytes(hash)))
+}
+
 fn number(tables: &impl Tables, key: &[u8]) -> Result<Option<u64>, Fault> {
     let Some(bytes) = tables.get(Table::Meta, key)? else { return Ok(None) };
     match bytes.as_ref().try_into() {
@@ -172,13 +182,20 @@ struct ConfigJson {
     auto_leave: bool,
 }
 
+fn ids_to_json(ids: &BTreeSet<NodeId>) -> Vec<u64> {
+    ids.iter().map(|id| id.0).collect()
+}
+
+fn ids_from_json(ids: Vec<u64>) -> BTreeSet<NodeId> {
+    ids.into_iter().map(NodeId).collect()
+}
+
 fn config_json(config: &Configuration) -> Vec<u8> {
-    let ids = |set: &BTreeSet<NodeId>| set.iter().map(|id| id.0).collect();
     let json = ConfigJson {
-        voters: ids(config.incoming()),
-        learners: ids(config.learners()),
-        voters_outgoing: ids(config.outgoing()),
-        learners_next: ids(config.learners_next()),
+        voters: ids_to_json(config.incoming()),
+        learners: ids_to_json(config.learners()),
+        voters_outgoing: ids_to_json(config.outgoing()),
+        learners_next: ids_to_json(config.learners_next()),
         auto_leave: config.auto_leave(),
     };
     serde_json::to_vec(&json).expect("failed to encode the configuration as JSON")
@@ -187,12 +204,11 @@ fn config_json(config: &Configuration) -> Vec<u8> {
 fn parse_config(json: &[u8]) -> Result<Configuration, Fault> {
     let json: ConfigJson = serde_json::from_slice(json)
         .map_err(|error| Table::Meta.unreadable(CONFIG_KEY, &error.to_string()))?;
-    let ids = |list: Vec<u64>| list.into_iter().map(NodeId).collect();
     Configuration::new(
-        ids(json.voters),
-        ids(json.voters_outgoing),
-        ids(json.learners),
-        ids(json.learners_next),
+        ids_from_json(json.voters),
+        ids_from_json(json.voters_outgoing),
+        ids_from_json(json.learners),
+        ids_from_json(json.learners_next),
         json.auto_leave,
     )
     .map_err(|error| Table::Meta.unreadable(CONFIG_KEY, &error.to_string()))

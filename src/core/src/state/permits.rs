@@ -14,7 +14,7 @@ pub(super) fn check_alarms(alarms: &Alarms, command: &Command) -> Result<(), Ref
     // Whether a CORRUPT alarm blocks the command, and whether a NOSPACE alarm does.
     let (corrupt, no_space) = match command {
         Command::Put(_) | Command::LeaseGrant { .. } => (true, true),
-        Command::Txn(request) => (true, puts(request)),
+        Command::Txn(request) => (true, has_put(request)),
         Command::Range(_) | Command::Delete(_) | Command::Compact { .. } | Command::LeaseRevoke { .. } => {
             (true, false)
         }
@@ -59,10 +59,10 @@ pub fn needs_of(command: &Command) -> Vec<Need> {
 }
 
 /// Whether a transaction has a put in either branch, or in one nested there.
-fn puts(request: &TxnRequest) -> bool {
+fn has_put(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match op {
         Op::Put(_) => true,
-        Op::Txn(nested) => puts(nested),
+        Op::Txn(nested) => has_put(nested),
         Op::Range(_) | Op::Delete(_) | Op::Missing => false,
     })
 }

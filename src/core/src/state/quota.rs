@@ -23,6 +23,9 @@ use crate::{
 /// The number of the field that Kontiki appends to etcd's `InternalRaftRequest` to carry a [`QuotaChange`].
 const FIELD: u64 = 1_000_011;
 
+/// The encoding of a limit that is not set.
+const NO_LIMIT: u64 = u64::MAX;
+
 /// The key prefix of the rows in [`Table::Meta`] that store prefix quotas. The quota's own prefix follows it.
 #[doc(hidden)]
 pub const QUOTA_ROWS: &[u8] = b"kontikiQuota/";
@@ -36,12 +39,17 @@ pub struct QuotaChange {
 }
 
 fn encode(limits: QuotaLimits) -> Vec<u8> {
-    [limits.keys, limits.bytes].map(|limit| limit.unwrap_or(u64::MAX).to_be_bytes()).concat()
+    [limits.keys, limits.bytes].map(|limit| limit.unwrap_or(NO_LIMIT).to_be_bytes()).concat()
 }
 
 fn take_limits(bytes: &mut &[u8]) -> Option<QuotaLimits> {
-    let mut next = || bytes.try_get_u64().ok().map(|limit| (limit != u64::MAX).then_some(limit));
-    Some(QuotaLimits { keys: next()?, bytes: next()? })
+    let keys_max = bytes.try_get_u64().ok()?;
+    let bytes_max = bytes.try_get_u64().ok()?;
+    Some(QuotaLimits { keys: decode_limit(keys_max), bytes: decode_limit(bytes_max) })
+}
+
+fn decode_limit(stored: u64) -> Option<u64> {
+    if stored == NO_LIMIT { None } else { Some(stored) }
 }
 
 impl QuotaChange {
@@ -58,15 +66,21 @@ impl QuotaChange {
     /// Extracts the quota change from an encoded request that sets a member's attributes; `None` if it carries none.
     pub fn of(request: &[u8]) -> Option<Self> {
         let mut bytes = find_bytes(request, FIELD)?;
-        Some(Self { limits: take_limits(&mut bytes)?, prefix: Bytes::copy_from_slice(bytes) })
+        let limits = take_limits(&mut bytes)?;
+        Some(Self { limits, prefix: Bytes::copy_from_slice(bytes) })
     }
 
     pub(super) fn apply(&self, store: &Store<impl Tables>, batch: &mut Batch) {
+        let is_accepted = store.set_quota(&self.prefix, self.limits);
+        if !is_accepted {
+            return;
+        }
+
         let key = [QUOTA_ROWS, &self.prefix].concat();
-        match store.set_quota(&self.prefix, self.limits) {
-            true if self.limits == QuotaLimits::default() => batch.delete(Table::Meta, key),
-            true => batch.put(Table::Meta, key, encode(self.limits)),
-            false => {}
+        if self.limits == QuotaLimits::default() {
+            batch.delete(Table::Meta, key);
+        } else {
+            batch.put(Table::Meta, key, encode(self.limits));
         }
     }
 }
@@ -76,10 +90,8 @@ pub(super) fn load(tables: &impl Tables, store: &Store<impl Tables>) -> Result<(
     let mut quotas = Vec::new();
     tables.scan(Table::Meta, QUOTA_ROWS, None, &mut |key, mut row| {
         let Some(prefix) = key.strip_prefix(QUOTA_ROWS) else { return Ok(Scan::Stop) };
-        quotas.push((
-            prefix.to_vec(),
-            take_limits(&mut row).ok_or_else(|| Table::Meta.unreadable(key, "invalid quota"))?,
-        ));
+        let limits = take_limits(&mut row).ok_or_else(|| Table::Meta.unreadable(key, "invalid quota"))?;
+        quotas.push((prefix.to_vec(), limits));
         Ok(Scan::Continue)
     })?;
     for (prefix, limits) in quotas {

@@ -48,10 +48,12 @@ impl Receipts {
         if self.0.len() > PROPOSERS_MAX {
             self.0.clear();
         }
+
         let mut outline = Vec::new();
-        for Replied { id, revision, reply, .. } in
-            replies.iter().filter(|replied| proposer(replied.id) != me.0 as u16)
-        {
+        for Replied { id, revision, reply, .. } in replies {
+            if proposer(*id) == me.0 as u16 {
+                continue;
+            }
             let has_changed = match reply {
                 Ok(Reply::Put(_)) => true,
                 Ok(Reply::Txn(txn)) => txn.outline(&mut outline),
@@ -68,16 +70,14 @@ impl Receipts {
                 | Ok(Reply::Members(_) | Reply::Auth(_) | Reply::Done)
                 | Err(_) => continue,
             };
+
+            let revision_before = if has_changed { revision.0 - 1 } else { revision.0 };
             let numbers = self.0.entry(proposer(*id)).or_default();
-            numbers.extend([
-                outline.len() as i64,
-                *id as i64,
-                revision.0 - i64::from(has_changed),
-                revision.0,
-            ]);
+            numbers.extend([outline.len() as i64, *id as i64, revision_before, revision.0]);
             numbers.extend(outline.drain(..));
             while numbers.len() > NUMBERS_MAX {
-                numbers.drain(..HEAD + numbers[0] as usize);
+                let oldest_receipt_len = HEAD + numbers[0] as usize;
+                numbers.drain(..oldest_receipt_len);
             }
         }
     }
@@ -86,13 +86,19 @@ impl Receipts {
     /// receipt, or it does not match the command.
     pub fn find(&self, id: u64, command: &Command) -> Option<Receipt> {
         let numbers = self.0.get(&proposer(id))?;
-        let mut at = 0;
-        while *numbers.get(at + 1)? != id as i64 {
-            at += HEAD + numbers[at] as usize;
-        }
-        let outline: Vec<i64> = numbers.range(at + HEAD..).take(numbers[at] as usize).copied().collect();
-        let before = Revision(numbers[at + 2]);
-        let after = Revision(numbers[at + 3]);
+        let mut start = 0;
+        let outline_len = loop {
+            let outline_len = *numbers.get(start)? as usize;
+            let request_id = numbers[start + 1] as u64;
+            if request_id == id {
+                break outline_len;
+            }
+            start += HEAD + outline_len;
+        };
+        let before = Revision(numbers[start + 2]);
+        let after = Revision(numbers[start + 3]);
+        let outline: Vec<i64> = numbers.range(start + HEAD..).take(outline_len).copied().collect();
+
         let write = match (command.clone(), &outline[..]) {
             (Command::Put(put), _) => Op::Put(put),
             (Command::Delete(delete), _) => Op::Delete(delete),

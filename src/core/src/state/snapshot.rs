@@ -43,7 +43,8 @@ pub fn put_position(at: &SnapshotMeta, hash: Option<u64>, batch: &mut Batch) {
 pub fn index_in(batch: &Batch) -> Option<Index> {
     batch.writes.iter().rev().find_map(|write| match write {
         Write::Put(Table::Meta, key, value) if key == INDEX_KEY => {
-            Some(Index(u64::from_be_bytes(value.as_ref().try_into().ok()?)))
+            let bytes = value.as_ref().try_into().ok()?;
+            Some(Index(u64::from_be_bytes(bytes)))
         }
         Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => None,
     })
@@ -81,13 +82,16 @@ impl<'t, T: Tables> Rows<'t, T> {
         self.next
     }
 
-    fn fill(&mut self, at: usize, start: &[u8], batch: &mut Batch) -> Result<(), Fault> {
-        let Some(table) = Table::ALL.get(at).copied() else {
+    /// Fills `batch` with the rows from key `start` on of the table at `position` in [`Table::ALL`].
+    fn fill(&mut self, position: usize, start: &[u8], batch: &mut Batch) -> Result<(), Fault> {
+        let Some(table) = Table::ALL.get(position).copied() else {
+            // The applied index comes after all tables, and marks the copy as complete.
             if let Some(index) = self.tables.get(Table::Meta, INDEX_KEY)? {
                 batch.put(Table::Meta, INDEX_KEY, index);
             }
             return Ok(());
         };
+
         let mut bytes = 0;
         let mut rest = None;
         self.tables.scan(table, start, None, &mut |key, value| {
@@ -95,7 +99,8 @@ impl<'t, T: Tables> Rows<'t, T> {
                 rest = Some(key.to_vec());
                 return Ok(Scan::Stop);
             }
-            if table != Table::Meta || key != INDEX_KEY && !key.starts_with(SAVED_INDEX_KEY) {
+            let is_omitted = table == Table::Meta && (key == INDEX_KEY || key.starts_with(SAVED_INDEX_KEY));
+            if !is_omitted {
                 bytes += key.len() + value.len();
                 batch.put(table, Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
             }
@@ -103,10 +108,11 @@ impl<'t, T: Tables> Rows<'t, T> {
         })?;
         assert!(rest.as_deref().is_none_or(|rest| rest > start), "snapshot batch made no progress");
         assert!(index_in(batch).is_none(), "applied index appears before the last snapshot batch");
-        self.next = Some(match rest {
-            Some(key) => (at, key),
-            None => (at + 1, Vec::new()),
-        });
+
+        self.next = match rest {
+            Some(key) => Some((position, key)),
+            None => Some((position + 1, Vec::new())),
+        };
         Ok(())
     }
 }
@@ -117,8 +123,8 @@ impl<T: Tables> Iterator for Rows<'_, T> {
     fn next(&mut self) -> Option<Self::Item> {
         let mut batch = Batch::default();
         while batch.is_empty() {
-            let (at, start) = self.next.take()?;
-            if let Err(fault) = self.fill(at, &start, &mut batch) {
+            let (position, start) = self.next.take()?;
+            if let Err(fault) = self.fill(position, &start, &mut batch) {
                 self.next = None;
                 return Some(Err(fault));
             }
@@ -132,11 +138,14 @@ const ROW_BYTES: usize = 9;
 
 /// Appends a batch from [`Rows`] to `out`, encoded as the payload of one snapshot frame.
 pub fn encode_rows(batch: &Batch, out: &mut BytesMut) {
-    let size = |write: &Write| match write {
-        Write::Put(_, key, value) => ROW_BYTES + key.len() + value.len(),
-        _ => 0,
-    };
-    out.reserve(batch.writes.iter().map(size).sum());
+    let mut encoded_bytes = 0;
+    for write in &batch.writes {
+        if let Write::Put(_, key, value) = write {
+            encoded_bytes += ROW_BYTES + key.len() + value.len();
+        }
+    }
+    out.reserve(encoded_bytes);
+
     for write in &batch.writes {
         let Write::Put(table, key, value) = write else {
             unreachable!("snapshot batch contains a write other than a put")
@@ -171,5 +180,8 @@ fn take_rows(mut payload: Bytes) -> Option<Batch> {
 
 fn take_bytes(payload: &mut Bytes) -> Option<Bytes> {
     let length = payload.try_get_u32_le().ok()? as usize;
-    (length <= payload.len()).then(|| payload.split_to(length))
+    if length > payload.len() {
+        return None;
+    }
+    Some(payload.split_to(length))
 }
