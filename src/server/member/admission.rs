@@ -108,55 +108,69 @@ fn already_bootstrapped(id: NodeId) -> String {
 
 /// Returns how many more of the other voters must respond, so that at least one response comes from a member that would
 /// know whether `me` has started before.
-fn missing(me: NodeId, members: &[Member], has_answered: impl Fn(&Urls) -> bool) -> usize {
+fn missing(me: NodeId, members: &[Member], has_responded: impl Fn(&Urls) -> bool) -> usize {
     let others: Vec<&Member> = members.iter().filter(|member| member.id != me && !member.learner).collect();
-    let answered = others.iter().filter(|member| has_answered(&sorted(&member.peer_urls))).count();
+    let responded = others.iter().filter(|member| has_responded(&sorted(&member.peer_urls))).count();
     let voters = others.len() + 1;
     // Enough responses to overlap with every majority: one more than the voters outside a majority.
-    (voters - majority(voters) + 1).saturating_sub(answered)
+    (voters - majority(voters) + 1).saturating_sub(responded)
 }
 
 impl InitialMember {
     /// Returns the peer URLs of the members to query: the other initial members and those that joined later. URLs from
-    /// the responses in `heard` override the initial ones.
-    pub fn peers_to_query(&self, heard: &PeerResponses) -> Vec<Urls> {
-        let lists = heard.values().filter(|(cluster, _)| *cluster == self.cluster);
-        let members = self.members.iter().chain(lists.flat_map(|(_, members)| members));
-        let urls: BTreeMap<NodeId, Urls> =
-            members.filter(|m| m.id != self.id).map(|m| (m.id, sorted(&m.peer_urls))).collect();
+    /// the responses in `responses` override the initial ones.
+    pub fn peers_to_query(&self, responses: &PeerResponses) -> Vec<Urls> {
+        let reported = self.member_lists(responses).flatten();
+        let mut urls = BTreeMap::new();
+        for member in self.members.iter().chain(reported) {
+            if member.id != self.id {
+                urls.insert(member.id, sorted(&member.peer_urls));
+            }
+        }
         urls.into_values().collect()
+    }
+
+    /// Returns the member lists from the peers that belong to this member's cluster.
+    fn member_lists<'a>(&self, responses: &'a PeerResponses) -> impl Iterator<Item = &'a Vec<Member>> {
+        responses.values().filter(|(cluster, _)| *cluster == self.cluster).map(|(_, members)| members)
     }
 
     /// Decides whether this initial member may take part, from all peer responses since its log was created. Responses
     /// never expire, because anything that the member may have forgotten happened before the log was created.
-    pub fn judge(&self, heard: &PeerResponses) -> Verdict {
-        let is_ours = |urls: &Urls| heard.get(urls).is_some_and(|(cluster, _)| *cluster == self.cluster);
-        let lists: Vec<&Vec<Member>> = heard
-            .values()
-            .filter(|(cluster, _)| *cluster == self.cluster)
-            .map(|(_, members)| members)
-            .collect();
+    pub fn judge(&self, responses: &PeerResponses) -> Verdict {
+        let lists: Vec<&Vec<Member>> = self.member_lists(responses).collect();
         if lists.iter().any(|list| list.iter().any(|member| member.id == self.id && member.has_published())) {
             return Verdict::Refused(already_bootstrapped(self.id));
         }
-        let alive: Vec<_> = lists.iter().filter(|list| list.iter().any(Member::has_published)).collect();
-        if alive.iter().any(|list| list.iter().all(|member| member.id != self.id)) {
+
+        // A list in which a member has published its client URLs comes from a cluster that has had a leader.
+        let established: Vec<_> =
+            lists.iter().filter(|list| list.iter().any(Member::has_published)).collect();
+        if established.iter().any(|list| list.iter().all(|member| member.id != self.id)) {
             return Verdict::Refused(format!(
                 "member {} has been removed from the cluster: {ADD_AGAIN}",
                 self.id
             ));
         }
-        let majority = majority(self.members.iter().filter(|member| !member.learner).count());
-        let to_bootstrap = majority.saturating_sub(lists.len() + 1);
-        match alive.iter().map(|list| missing(self.id, list, is_ours)).max().unwrap_or(to_bootstrap) {
-            0 => Verdict::Admitted,
-            missing => Verdict::Waits(missing),
+
+        let mut missing_responses = 0;
+        if established.is_empty() {
+            // The cluster is new, so a majority that includes this member is enough.
+            let voters = self.members.iter().filter(|member| !member.learner).count();
+            missing_responses = majority(voters).saturating_sub(lists.len() + 1);
         }
+        for list in established {
+            let missing_for_list = missing(self.id, list, |urls| {
+                responses.get(urls).is_some_and(|(cluster, _)| *cluster == self.cluster)
+            });
+            missing_responses = missing_responses.max(missing_for_list);
+        }
+        if missing_responses == 0 { Verdict::Admitted } else { Verdict::Waits(missing_responses) }
     }
 
     /// Returns the URLs and the cluster id of a peer that responded with a different cluster id, if there is one.
-    pub fn foreign_peer<'a>(&self, heard: &'a PeerResponses) -> Option<(&'a Urls, ClusterId)> {
-        heard
+    pub fn foreign_peer<'a>(&self, responses: &'a PeerResponses) -> Option<(&'a Urls, ClusterId)> {
+        responses
             .iter()
             .map(|(urls, (cluster, _))| (urls, *cluster))
             .find(|(_, cluster)| *cluster != self.cluster)
@@ -181,13 +195,12 @@ pub(super) fn join(
     name: &str,
     has_client_urls: bool,
     cluster: &BTreeMap<String, Vec<String>>,
-    heard: &PeerResponses,
+    responses: &PeerResponses,
     lagging: &Lagging,
 ) -> Result<Joined, String> {
     let mut has_run = None;
     let mut refused = None;
-    let listed = || heard.values().flat_map(|(_, members)| members);
-    for (id, members) in heard.values() {
+    for (id, members) in responses.values() {
         let me = match own_id(name, cluster, members) {
             Ok(me) => me,
             Err(why) => {
@@ -195,25 +208,27 @@ pub(super) fn join(
                 continue;
             }
         };
-        let is_named = listed().any(|member| member.id == me && member.is_started());
-        let has_published = listed().any(|member| member.id == me && member.has_published());
-        if has_published || is_named && !has_client_urls {
+        let is_named = all_listed(responses).any(|member| member.id == me && member.is_started());
+        let has_published = all_listed(responses).any(|member| member.id == me && member.has_published());
+        if has_published || (is_named && !has_client_urls) {
             // The listed member may be a predecessor at the same URLs, so try the other responses.
             has_run.get_or_insert(me);
             continue;
         }
-        if is_named && !listed().any(Member::has_published) {
+        if is_named && !all_listed(responses).any(Member::has_published) {
             // The others may have lost their disks, and `existing` must never help to bootstrap a cluster.
             refused = Some("cannot fetch cluster info from peer urls: the members that respond have never had a leader, \
                  so there is no existing cluster to join".into());
             continue;
         }
         // A list without this id may be from after the id's removal, and then does not show whether the member has run.
-        if missing(me, members, |urls| lists(heard, urls, me) || lagging.contains(&(urls.clone(), me))) == 0 {
+        let unconfirmed =
+            missing(me, members, |urls| lists(responses, urls, me) || lagging.contains(&(urls.clone(), me)));
+        if unconfirmed == 0 {
             let others = members.iter().filter(|member| member.id != me).cloned().collect();
             return Ok(Joined { id: me, cluster: *id, others });
         }
-        refused = Some(match missing(me, members, |urls| heard.contains_key(urls)) {
+        refused = Some(match missing(me, members, |urls| responses.contains_key(urls)) {
             0 => format!(
                 "error validating peerURLs: too few of the other members list member {me}: it has probably \
                  been removed. Add it again (member add); if the cluster still has it, start more of the others first"
@@ -225,8 +240,17 @@ pub(super) fn join(
             ),
         });
     }
+
+    if let Some(me) = has_run {
+        return Err(already_bootstrapped(me));
+    }
     let silence = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs";
-    Err(has_run.map(already_bootstrapped).or(refused).unwrap_or_else(|| silence.into()))
+    Err(refused.unwrap_or_else(|| silence.into()))
+}
+
+/// Returns the members of all peers' lists. A member appears once for each list that has it.
+fn all_listed(responses: &PeerResponses) -> impl Iterator<Item = &Member> {
+    responses.values().flat_map(|(_, members)| members)
 }
 
 /// Returns the peers whose member lists lack an id that another peer's list assigns to this member. The keys are the
@@ -234,41 +258,46 @@ pub(super) fn join(
 pub(super) fn peers_missing_id(
     name: &str,
     cluster: &BTreeMap<String, Vec<String>>,
-    heard: &PeerResponses,
+    responses: &PeerResponses,
 ) -> BTreeMap<(Urls, NodeId), ClusterId> {
     let mut found = BTreeMap::new();
-    for (id, members) in heard.values() {
+    for (id, members) in responses.values() {
         let Ok(node) = own_id(name, cluster, members) else { continue };
-        let lacking = heard.keys().filter(|urls| !lists(heard, urls, node));
-        found.extend(lacking.map(|urls| ((urls.clone(), node), *id)));
+        for urls in responses.keys() {
+            if !lists(responses, urls, node) {
+                found.insert((urls.clone(), node), *id);
+            }
+        }
     }
     found
 }
 
 /// Returns whether the peer at `urls` has responded with a member list that contains `id`.
-pub(crate) fn lists(heard: &PeerResponses, urls: &Urls, id: NodeId) -> bool {
-    heard.get(urls).is_some_and(|(_, members)| members.iter().any(|member| member.id == id))
+pub(crate) fn lists(responses: &PeerResponses, urls: &Urls, id: NodeId) -> bool {
+    responses.get(urls).is_some_and(|(_, members)| members.iter().any(|member| member.id == id))
 }
 
 /// Returns whether all peers have reported the same set of members. If not, some of them are lagging.
-pub(super) fn agree(heard: &PeerResponses) -> bool {
-    let mut listed = heard.values().flat_map(|(_, members)| members);
-    listed.all(|member| heard.keys().all(|urls| lists(heard, urls, member.id)))
+pub(super) fn agree(responses: &PeerResponses) -> bool {
+    all_listed(responses).all(|member| responses.keys().all(|urls| lists(responses, urls, member.id)))
 }
 
 /// Returns this member's id in a peer's member list, if that list matches the flags.
 fn own_id(name: &str, cluster: &BTreeMap<String, Vec<String>>, members: &[Member]) -> Result<NodeId, String> {
-    let mine = sorted(cluster.get(name).map_or(&[], Vec::as_slice));
-    let me = listed_at(members, &mine)
-        .map(|me| me.id)
-        .ok_or_else(|| format!("the cluster has no member at {}: add it first (member add)", mine.join(",")));
+    let own_urls = sorted(cluster.get(name).map_or(&[], Vec::as_slice));
+    let me = listed_at(members, &own_urls).map(|me| me.id).ok_or_else(|| {
+        format!("the cluster has no member at {}: add it first (member add)", own_urls.join(","))
+    });
     if members.len() != cluster.len() {
-        let advice = me.err().filter(|_| members.len() < cluster.len()).map(|text| format!("; {text}"));
+        let advice = match me {
+            Err(text) if members.len() < cluster.len() => format!("; {text}"),
+            Ok(_) | Err(_) => String::new(),
+        };
         return Err(format!(
             "error validating peerURLs: member count is unequal: --initial-cluster has {}, the cluster has {}{}",
             cluster.len(),
             members.len(),
-            advice.unwrap_or_default()
+            advice
         ));
     }
     for (name, urls) in cluster {
@@ -316,17 +345,17 @@ mod tests {
         text.split(',').map(member).collect()
     }
 
-    fn heard(answers: &[Argument]) -> Result<PeerResponses, Box<dyn Error>> {
-        let mut heard = PeerResponses::new();
+    fn responses(answers: &[Argument]) -> Result<PeerResponses, Box<dyn Error>> {
+        let mut responses = PeerResponses::new();
         for answer in answers {
             let from = answer.key.as_deref().ok_or("who answers?")?.parse()?;
             let said = match answer.value.as_str() {
                 "other" => (ClusterId(2), members("9*")?),
                 list => (ClusterId(1), members(list)?),
             };
-            heard.insert(url(from), said);
+            responses.insert(url(from), said);
         }
-        Ok(heard)
+        Ok(responses)
     }
 
     impl goldenscript::Runner for Runner {
@@ -336,24 +365,24 @@ mod tests {
             };
             let id = NodeId(me.value.parse()?);
             let list = members(&list.value)?;
-            let heard = heard(answers)?;
+            let responses = responses(answers)?;
             if command.name.starts_with("join") {
                 let has_client_urls = command.name == "join";
                 let cluster = list.iter().map(|m| (format!("m{}", m.id), m.peer_urls.clone())).collect();
                 return Ok(
-                    match join(&format!("m{id}"), has_client_urls, &cluster, &heard, &Lagging::new()) {
+                    match join(&format!("m{id}"), has_client_urls, &cluster, &responses, &Lagging::new()) {
                         Ok(joined) => {
                             format!("joins as {}, and knows {} others", joined.id, joined.others.len())
                         }
-                        Err(why) if agree(&heard) => format!("refused: {why}"),
+                        Err(why) if agree(&responses) => format!("refused: {why}"),
                         Err(why) => format!("asks again, or is refused: {why}"),
                     },
                 );
             }
             let initial_member = InitialMember { id, cluster: ClusterId(1), members: list };
             let asks: Vec<String> =
-                initial_member.peers_to_query(&heard).iter().map(|urls| urls.join(",")).collect();
-            Ok(match initial_member.judge(&heard) {
+                initial_member.peers_to_query(&responses).iter().map(|urls| urls.join(",")).collect();
+            Ok(match initial_member.judge(&responses) {
                 Verdict::Admitted => "takes part".into(),
                 Verdict::Refused(why) => format!("refused: {why}"),
                 Verdict::Waits(more) => format!("waits for {more} more, and asks {}", asks.join(" ")),

@@ -15,43 +15,58 @@ type Cluster = BTreeMap<String, Urls>;
 
 /// Returns the host names that must be resolved to match `--initial-cluster` with the peers' member lists. The result
 /// is empty if the URLs are spelled alike.
-pub(super) fn names_to_resolve(cluster: &Cluster, heard: &PeerResponses) -> Vec<String> {
-    let (given, known) = unmatched(cluster, heard);
-    let pairs = given.iter().flat_map(|given| known.iter().map(move |known| (parse(given), parse(known))));
-    let names: BTreeSet<String> =
-        pairs.flat_map(|(given, known)| resolved::names_to_resolve(&given, &known)).collect();
+pub(super) fn names_to_resolve(cluster: &Cluster, responses: &PeerResponses) -> Vec<String> {
+    let Unmatched { given, known } = unmatched(cluster, responses);
+    let mut names = BTreeSet::new();
+    for given_urls in &given {
+        for known_urls in &known {
+            names.extend(resolved::names_to_resolve(&parse(given_urls), &parse(known_urls)));
+        }
+    }
     names.into_iter().collect()
 }
 
 /// Replaces each member's URLs in `--initial-cluster` with the URLs from the peers' member lists that resolve to the
-/// same addresses. The keys of `heard` are rewritten in the same way.
+/// same addresses. The keys of `responses` are rewritten in the same way.
 pub(super) fn respell(
     cluster: &Cluster,
-    heard: PeerResponses,
+    responses: PeerResponses,
     resolved: &Resolved,
 ) -> (Cluster, PeerResponses) {
-    let (given, mut known) = unmatched(cluster, &heard);
+    let Unmatched { given, mut known } = unmatched(cluster, &responses);
     let mut aliases = BTreeMap::new();
     for urls in given {
-        let same = |other: &&Urls| resolved::compare(&parse(&urls), &parse(other), resolved).is_ok();
-        if let Some(other) = known.iter().find(same).cloned() {
+        let same =
+            known.iter().find(|other| resolved::compare(&parse(&urls), &parse(other), resolved).is_ok());
+        if let Some(other) = same.cloned() {
             // Each listed member is matched at most once.
             known.remove(&other);
             aliases.insert(urls, other);
         }
     }
-    let respell = |urls: &Urls| aliases.get(&sorted(urls)).unwrap_or(urls).clone();
-    let cluster = cluster.iter().map(|(name, urls)| (name.clone(), respell(urls))).collect();
-    (cluster, heard.into_iter().map(|(urls, answer)| (respell(&urls), answer)).collect())
+
+    let listed_spelling = |urls: &Urls| aliases.get(&sorted(urls)).unwrap_or(urls).clone();
+    let cluster = cluster.iter().map(|(name, urls)| (name.clone(), listed_spelling(urls))).collect();
+    let responses =
+        responses.into_iter().map(|(urls, response)| (listed_spelling(&urls), response)).collect();
+    (cluster, responses)
 }
 
-/// Returns the members' URLs that appear only in `--initial-cluster`, and those that appear only in the peers' member
-/// lists. Lists of another length than `--initial-cluster` are ignored.
-fn unmatched(cluster: &Cluster, heard: &PeerResponses) -> (BTreeSet<Urls>, BTreeSet<Urls>) {
+/// The members' URLs that are spelled in only one of the two sources.
+struct Unmatched {
+    /// Those that appear only in `--initial-cluster`.
+    given: BTreeSet<Urls>,
+    /// Those that appear only in the peers' member lists.
+    known: BTreeSet<Urls>,
+}
+
+/// Compares `--initial-cluster` with the peers' member lists. Lists of another length are ignored.
+fn unmatched(cluster: &Cluster, responses: &PeerResponses) -> Unmatched {
     let given: BTreeSet<Urls> = cluster.values().map(|urls| sorted(urls)).collect();
-    let lists = heard.values().map(|(_, members)| members).filter(|members| members.len() == cluster.len());
+    let lists =
+        responses.values().map(|(_, members)| members).filter(|members| members.len() == cluster.len());
     let known: BTreeSet<Urls> = lists.flatten().map(|member| sorted(&member.peer_urls)).collect();
-    (&given - &known, &known - &given)
+    Unmatched { given: &given - &known, known: &known - &given }
 }
 
 /// Parses a member's peer URLs. If any is malformed, the result is empty and so matches no member of
@@ -75,17 +90,17 @@ mod tests {
         let urls = |host: &str| vec![format!("http://{host}:2380")];
         let cluster = Cluster::from([("1".into(), urls(given[0])), ("2".into(), urls(given[1]))]);
         let member = |id, host| Member { id: NodeId(id), peer_urls: urls(host), ..Member::default() };
-        let heard = PeerResponses::from([(
+        let responses = PeerResponses::from([(
             urls(given[0]),
             (ClusterId(9), vec![member(1, known[0]), member(2, known[1])]),
         )]);
         let address = |name: &str| Ok(vec![if name == "b" { "10.0.0.2" } else { "10.0.0.1" }.to_owned()]);
-        let resolved = names_to_resolve(&cluster, &heard)
+        let resolved = names_to_resolve(&cluster, &responses)
             .into_iter()
             .map(|name| (name.clone(), address(&name)))
             .collect();
-        let (cluster, heard) = respell(&cluster, heard, &resolved);
-        join("2", true, &cluster, &heard, &BTreeSet::new()).map(|joined| joined.id)
+        let (cluster, responses) = respell(&cluster, responses, &resolved);
+        join("2", true, &cluster, &responses, &BTreeSet::new()).map(|joined| joined.id)
     }
 
     #[test]

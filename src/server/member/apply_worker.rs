@@ -58,7 +58,7 @@ pub(crate) struct PendingInstall<R: Runtime> {
 impl<R: Runtime> ApplyWorker<R> {
     /// Runs the apply worker's jobs in order, and merges consecutive entries into one apply batch.
     pub fn work(&mut self, jobs: Vec<ApplyJob<R>>) {
-        let mut run = Vec::new();
+        let mut batch = Vec::new();
         let mut jobs = VecDeque::from(jobs);
         while let Some(job) = jobs.pop_front() {
             if let Some(pending) = &mut self.pending_install
@@ -69,19 +69,19 @@ impl<R: Runtime> ApplyWorker<R> {
             }
             match job {
                 ApplyJob::Apply(entries) => {
-                    run.extend(entries);
-                    if run.len() < self.run_entries_max {
+                    batch.extend(entries);
+                    if batch.len() < self.run_entries_max {
                         continue;
                     }
-                    self.guarded(|a| a.apply(&std::mem::take(&mut run)));
+                    self.guarded(|worker| worker.apply(&std::mem::take(&mut batch)));
                 }
                 ApplyJob::Install(snapshot) => {
-                    self.guarded(|a| a.apply(&std::mem::take(&mut run)));
+                    self.guarded(|worker| worker.apply(&std::mem::take(&mut batch)));
                     self.begin_install(snapshot);
                 }
                 ApplyJob::Resume => {
                     let mut pending = self.pending_install.take().expect("no install to resume");
-                    self.guarded(|a| a.install(&pending.snapshot));
+                    self.guarded(|worker| worker.install(&pending.snapshot));
                     pending.later_jobs.append(&mut jobs);
                     jobs = pending.later_jobs;
                 }
@@ -96,18 +96,19 @@ impl<R: Runtime> ApplyWorker<R> {
                     }
                     let _ = done.send(waiting);
                 }
-                ApplyJob::Inspect(look) => {
-                    self.guarded(|a| a.apply(&std::mem::take(&mut run)));
+                ApplyJob::Inspect(inspect) => {
+                    self.guarded(|worker| worker.apply(&std::mem::take(&mut batch)));
                     // After a fatal error the state machine may be in the middle of a batch.
                     if !self.failed {
-                        look(&self.machine);
+                        inspect(&self.machine);
                     }
                 }
             }
         }
-        self.guarded(|a| a.apply(&run));
+        self.guarded(|worker| worker.apply(&batch));
     }
 
+    /// Runs `act`, unless the worker has already failed. An error from `act` stops the member.
     fn guarded(&mut self, act: impl FnOnce(&mut Self) -> Result<(), Fault>) {
         if self.failed {
             return;
@@ -128,7 +129,7 @@ impl<R: Runtime> ApplyWorker<R> {
             let start = clock.micros();
             let before = self.machine.applied();
             let begun = self.shared.stats.logged.now();
-            let (batch, mut applied) = self.run(entries)?;
+            let (batch, mut applied) = self.apply_batch(entries)?;
             let Shared { stats, runtime, .. } = &*self.shared;
             stats.commit_time.time(&runtime.clock(), || self.machine.tables().write(batch))?;
             let check = self.machine.take_check();
@@ -146,6 +147,7 @@ impl<R: Runtime> ApplyWorker<R> {
             if let Some(begun) = begun {
                 self.shared.stats.logged.applied(begun, applied.replies.iter().map(|replied| replied.id));
             }
+
             let took = Duration::from_micros(clock.micros().saturating_sub(start));
             stats.apply_time.observe_batch(&applied.replies, took);
             stats.logged.ran(start..start + took.as_micros() as u64);
@@ -163,24 +165,25 @@ impl<R: Runtime> ApplyWorker<R> {
 
     /// Applies one batch of `entries` to the state machine, and returns the backend writes and the results. Range reads
     /// in the batch are not executed: their cursors go to the requests that wait on this member, if any.
-    fn run(&mut self, entries: &[Entry]) -> Result<(Batch, Applied), Fault> {
+    fn apply_batch(&mut self, entries: &[Entry]) -> Result<(Batch, Applied), Fault> {
         self.machine.defer_reads();
-        let ran = self.machine.apply_until_auth(entries, &wire::command::decode)?;
+        let outcome = self.machine.apply_until_auth(entries, &wire::command::decode)?;
         for (id, reads) in self.machine.take_deferred() {
             let cursors = reads.iter().map(|read| (read.slot, self.machine.store().deferred_cursor(read)));
             self.shared
                 .deferred
                 .deliver(id, || Reads { state: self.shared.state(), cursors: cursors.collect() });
         }
-        Ok(ran)
+        Ok(outcome)
     }
 
     /// Passes a backend view to the scrubber if a consistency check entry was just applied. Also marks the state hashes
     /// in `applied` if a check has restarted the state hash.
     fn serve_checks(&self, check: Option<Check>, applied: &mut Applied) -> Result<(), Fault> {
         if self.machine.is_hash_restarted() {
-            let all = applied.state_hash.iter_mut().chain(&mut applied.state_hashes);
-            all.for_each(|state_hash| *state_hash = state_hash.marked_restarted());
+            for state_hash in applied.state_hash.iter_mut().chain(&mut applied.state_hashes) {
+                *state_hash = state_hash.marked_restarted();
+            }
         }
         let Some(check) = check else { return Ok(()) };
         let integrity = &self.shared.integrity;
@@ -199,6 +202,7 @@ impl<R: Runtime> ApplyWorker<R> {
         Ok(())
     }
 
+    /// Passes the results of an apply batch to the sessions, the metrics, the watch worker and finally the driver.
     fn report(&mut self, applied: Applied) {
         let Applied {
             index,
@@ -212,11 +216,14 @@ impl<R: Runtime> ApplyWorker<R> {
             changes,
             ..
         } = applied;
+
+        // Tokens are invalidated before readers see the changed users.
         self.shared.sessions.note(applied.sessions, self.shared.runtime.clock().now());
         if applied.auth_changed {
             self.show_state();
             let _ = self.shared.hub.send(HubJob::Users(self.machine.auth().clone()));
         }
+
         let stats = &self.shared.stats;
         stats.note_batch(replies.iter().filter_map(|replied| replied.reply.as_ref().ok()), &events);
         stats.note_leases(&leases);
@@ -232,6 +239,7 @@ impl<R: Runtime> ApplyWorker<R> {
             self.shared.v2.deliver(outcomes);
         }
         self.shared.facts.note_applied(index);
+
         // Sending fails if the member is stopping and the watch hub has already exited.
         if !events.is_empty() && self.shared.watch_activity.has_watchers() {
             let bytes_max = self.shared.settings.memory.share(Part::Watches) / 2;
@@ -241,7 +249,8 @@ impl<R: Runtime> ApplyWorker<R> {
             let _ = self.shared.hub.send(HubJob::Compacted(revision));
             self.shared.facts.compact.send_replace(revision);
         }
-        let changes = changes.into_iter().map(|c| (c.index, c.change)).collect();
+
+        let changes = changes.into_iter().map(|applied| (applied.index, applied.change)).collect();
         let route = ReportRoute::of(replies.len());
         let report =
             Report { index, state_hash, state_hashes, replies, leases, changes, ..Report::default() };
@@ -292,7 +301,7 @@ impl<R: Runtime> ApplyWorker<R> {
     fn install(&mut self, snapshot: &Snapshot) -> Result<(), Fault> {
         let index = snapshot.meta.last.index;
         let shared = self.shared.clone();
-        let _under_way = GaugeGuard::of(&shared.stats.snapshot_applies);
+        let _in_flight = GaugeGuard::of(&shared.stats.snapshot_applies);
         shared.note_skipped_entries();
         let disk = shared.runtime.disk();
         let old = self.machine.tables();
@@ -306,6 +315,7 @@ impl<R: Runtime> ApplyWorker<R> {
         if let Some(backup) = &shared.backup {
             backup.installed(index, &shared.runtime.clock());
         }
+
         // The entries that the snapshot replaces may have changed passwords, and so invalidated tokens.
         shared.sessions.end_all();
         self.renew_view();
@@ -321,6 +331,7 @@ impl<R: Runtime> ApplyWorker<R> {
         let _ = self.shared.hub.send(HubJob::Restored(users));
         // The watch worker gets its job first, because a reader may go on to watch from the revision that it has read.
         shared.facts.installed.notify_waiters();
+
         tracing::info!(incoming_leader_snapshot_index = index.0, "applied snapshot");
         let report = Report {
             index,
@@ -337,8 +348,8 @@ impl<R: Runtime> ApplyWorker<R> {
         // The purge in `retirement` skips an arena on which the allocator's own thread is working at that moment.
         purge_allocator();
         let mut saved = index_file::open(&self.shared.runtime.disk(), &self.shared.paths, &backend)?;
-        let pieces = saved.as_mut().map(|pieces| pieces as &mut dyn Iterator<Item = _>);
-        let (machine, unusable) = Machine::open_from(backend.clone(), self.machine.options(), pieces)?;
+        let chunks = saved.as_mut().map(|chunks| chunks as &mut dyn Iterator<Item = _>);
+        let (machine, unusable) = Machine::open_from(backend.clone(), self.machine.options(), chunks)?;
         if let Some(why) = &unusable {
             tracing::info!(%why, "cannot use the snapshot's key index; rebuilt it from the backend");
         }
@@ -362,10 +373,13 @@ pub(super) fn update_peer_links(
     unlisted: &[Member],
     removed: &[NodeId],
 ) {
-    let is_peer = |member: &&Member| member.id != me && !removed.contains(&member.id);
-    for member in roster.members().chain(unlisted).filter(is_peer) {
-        peers.add_peer(member.id, member.peer_urls.clone());
+    for member in roster.members().chain(unlisted) {
+        if member.id != me && !removed.contains(&member.id) {
+            peers.add_peer(member.id, member.peer_urls.clone());
+        }
     }
     let unapplied = removed.iter().copied().filter(|id| !roster.is_removed(*id));
-    roster.removed().chain(unapplied).for_each(|id| peers.remove_peer(id));
+    for id in roster.removed().chain(unapplied) {
+        peers.remove_peer(id);
+    }
 }

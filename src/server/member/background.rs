@@ -16,9 +16,12 @@ use crate::{
     mvcc::Hashing,
     node::{Compactor, Retention},
     runtime::{Clock, PeerNet, Runtime},
-    server::api::{
-        Asker, LocalMember as _,
-        version::{self, Step, Version},
+    server::{
+        api::{
+            Asker, LocalMember as _,
+            version::{self, Step, Version},
+        },
+        settings::MemberOptions,
     },
     state::{Command, State},
     storage::Backend,
@@ -35,16 +38,20 @@ pub(crate) const CLUSTER_VERSION: &str = "3.5.0";
 /// not enough: the log may hold values that an earlier start published with other flags, and those are applied later.
 pub(crate) async fn publish<R: Runtime>(handle: Handle<R>) {
     let id = handle.shared.me;
-    let own = &handle.shared.settings;
+    let settings = &handle.shared.settings;
     let mut views = handle.shared.facts.views();
-    let is_stale = |roster: &Roster| match roster.member(id) {
-        Some(listed) => listed.name != own.name || listed.client_urls != own.client_urls,
-        None => !roster.is_removed(id),
-    };
-    while views.wait_for(|view| is_stale(&view.roster)).await.is_ok() {
+    while views.wait_for(|view| must_publish(&view.roster, id, settings)).await.is_ok() {
         // A rejected proposal is retried. There may be no leader, or a learner may not be known yet.
         handle.announce().await;
         handle.sleep(RETRY).await;
+    }
+}
+
+/// Returns whether `roster` lacks the current name and client URLs of the member `me`, which is not removed.
+fn must_publish(roster: &Roster, me: NodeId, options: &MemberOptions) -> bool {
+    match roster.member(me) {
+        Some(listed) => listed.name != options.name || listed.client_urls != options.client_urls,
+        None => !roster.is_removed(me),
     }
 }
 
@@ -56,8 +63,7 @@ pub(crate) async fn decide_version<R: Runtime>(handle: Handle<R>) {
 /// Proposes the cluster's version whenever this member leads and no version is set.
 async fn set_initial_version<R: Runtime>(handle: &Handle<R>) {
     let mut leader = handle.shared.facts.leader.subscribe();
-    let leads = |leader: &Option<NodeId>| *leader == Some(handle.shared.me);
-    while leader.wait_for(leads).await.is_ok() {
+    while leader.wait_for(|leader| *leader == Some(handle.shared.me)).await.is_ok() {
         if handle.shared.facts.view().roster.version().is_some() {
             return;
         }
@@ -66,24 +72,35 @@ async fn set_initial_version<R: Runtime>(handle: &Handle<R>) {
     }
 }
 
+fn cluster_version(roster: &Roster) -> Option<Version> {
+    roster.version().and_then(Version::of_target)
+}
+
+/// Returns whether a downgrade is enabled, or has left the cluster version below the oldest supported one.
+fn is_downgrading(roster: &Roster) -> bool {
+    roster.downgrade_target().is_some()
+        || cluster_version(roster).is_some_and(|version| version < Version::OLDEST)
+}
+
 /// Advances an enabled cluster downgrade, by proposing the lower cluster version and then the end of the downgrade.
 /// Followers run this, too, because their leader may run etcd: see [`version::next_step`].
 async fn monitor_downgrade<R: Runtime>(handle: &Handle<R>) {
     const WARN_EVERY_MS: u64 = 60_000;
     let Shared { facts, peers, me, runtime, .. } = &*handle.shared;
-    let cluster_version = |roster: &Roster| roster.version().and_then(Version::of_target);
-    let is_due = |roster: &Roster| {
-        roster.downgrade_target().is_some() || cluster_version(roster).is_some_and(|v| v < Version::OLDEST)
-    };
     let mut views = facts.views();
     let mut warn_at = runtime.clock().now();
-    while views.wait_for(|view| is_due(&view.roster)).await.is_ok() {
+    while views.wait_for(|view| is_downgrading(&view.roster)).await.is_ok() {
         handle.sleep(RETRY).await;
         let others: Vec<NodeId> = facts.view().roster.members().map(|m| m.id).filter(|id| id != me).collect();
-        let mut etcd = Vec::new();
-        for id in others.into_iter().filter(|id| !peers.capabilities(*id).runs_kontiki) {
-            etcd.push(peers.server_version(id).await.as_deref().and_then(Version::of_target));
+        let mut etcd_versions = Vec::new();
+        for id in others {
+            if peers.capabilities(id).runs_kontiki {
+                continue;
+            }
+            let version = peers.server_version(id).await;
+            etcd_versions.push(version.as_deref().and_then(Version::of_target));
         }
+
         // A member that is replaying its log sees downgrades that have already finished.
         if handle.read_barrier().await.is_err() {
             continue;
@@ -91,7 +108,7 @@ async fn monitor_downgrade<R: Runtime>(handle: &Handle<R>) {
         let view = facts.view();
         let Some(cluster) = cluster_version(&view.roster) else { continue };
         let target = view.roster.downgrade_target().and_then(Version::of_target);
-        let (command, done) = match version::next_step(cluster, target, &etcd) {
+        let (command, message) = match version::next_step(cluster, target, &etcd_versions) {
             Step::Set(version) => {
                 (Command::SetClusterVersion(version.to_string()), "updated cluster version")
             }
@@ -109,7 +126,7 @@ async fn monitor_downgrade<R: Runtime>(handle: &Handle<R>) {
             Step::Unsupported | Step::Wait => continue,
         };
         if handle.propose(Who::default(), command).await.is_ok() {
-            tracing::info!(cluster_version = facts.view().roster.version(), "{done}");
+            tracing::info!(cluster_version = facts.view().roster.version(), "{message}");
         }
     }
 }
@@ -136,7 +153,7 @@ pub(crate) async fn auto_compact<R: Runtime>(handle: Handle<R>, retention: Reten
 /// Removes compacted revisions from the backend, step by step. Revisions that a reader still needs stay until the
 /// reader is done.
 pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
-    let mut asked = shared.facts.compact.subscribe();
+    let mut requested_revision = shared.facts.compact.subscribe();
     let clock = shared.runtime.clock();
     let mut began = clock.micros();
     // A step blocks: the backend reads each row that it deletes, to count its bytes.
@@ -162,13 +179,14 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
                 let compactable = std::future::poll_fn(|context| store.poll_compactable(context));
                 tokio::select! {
                     biased;
-                    asked = asked.changed() => if asked.is_err() { return },
+                    changed = requested_revision.changed() => if changed.is_err() { return },
                     () = compactable => {}
                 }
             }
             Ok(Progress::Idle) => {
                 let finished = store.compaction_finished();
-                if shared.facts.compacted.send_replace(finished) < finished {
+                let finished_before = shared.facts.compacted.send_replace(finished);
+                if finished > finished_before {
                     let took = clock.micros().saturating_sub(began);
                     shared.stats.compaction_total_time.observe(took as f64);
                     shared.stats.compaction_last.set(clock.unix_millis() / 1000);
@@ -180,12 +198,15 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
                     let _ = shared.maintenance.send(MaintenanceJob::Compacted);
                 }
                 drop(state);
-                if asked.changed().await.is_err() {
+                if requested_revision.changed().await.is_err() {
                     return;
                 }
                 began = clock.micros();
             }
-            Err(fault) => return shared.exits.report(StopReason::of_backend(fault)),
+            Err(fault) => {
+                shared.exits.report(StopReason::of_backend(fault));
+                return;
+            }
         }
     }
 }
@@ -208,7 +229,8 @@ fn compact_step<R: Runtime>(shared: &Shared<R>, state: &State<R::Backend>) -> Re
         Some((batch, lengths)) => {
             shared.stats.index_compaction_time.observe(clock.micros().saturating_sub(start) as f64);
             shared.stats.compaction_keys.add(batch.deletes());
-            state.tables().write_with_lengths(batch, &lengths).map(|()| Progress::Removed)
+            state.tables().write_with_lengths(batch, &lengths)?;
+            Ok(Progress::Removed)
         }
     }
 }

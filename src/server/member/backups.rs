@@ -34,16 +34,17 @@ type Planned<R> = Plan<<<R as Runtime>::Backend as Backend>::View>;
 /// The state of the worker that reads the backend for all backups that are being streamed to clients.
 pub(crate) struct Backups<R: Runtime> {
     shared: Arc<Shared<R>>,
-    /// The applied index and the file layout of the most recent backup. While that backup is in progress, a new backup
-    /// at the same index reuses the layout.
-    last: (Index, Weak<Planned<R>>),
+    /// The file layout of the most recent backup. While that backup is in progress, a new backup at the same applied
+    /// index, `last_index`, reuses the layout.
+    last_plan: Weak<Planned<R>>,
+    last_index: Index,
     /// The maximum number of bytes that the worker reads for a backup in one step.
     chunk_bytes_max: usize,
 }
 
 impl<R: Runtime> Backups<R> {
     pub fn new(shared: Arc<Shared<R>>, chunk_bytes_max: usize) -> Self {
-        Self { shared, last: Default::default(), chunk_bytes_max }
+        Self { shared, last_plan: Weak::new(), last_index: Index(0), chunk_bytes_max }
     }
 
     pub fn work(&mut self, jobs: Vec<BackupJob<R>>) {
@@ -52,14 +53,14 @@ impl<R: Runtime> Backups<R> {
             match job {
                 BackupJob::Begin(reply) if reply.is_closed() => {}
                 BackupJob::Begin(reply) => {
-                    let begun = self.begin().map(BackupStream::new);
-                    drop(reply.send(begun.map_err(|fault| refusal_for(&self.shared, &fault))));
+                    let result = self.begin().map(BackupStream::new);
+                    drop(reply.send(result.map_err(|fault| refusal_for(&self.shared, &fault))));
                 }
                 BackupJob::Read(mut backup, reply) => {
-                    let piece = backup
+                    let chunk = backup
                         .next_piece(self.chunk_bytes_max)
                         .map_err(|fault| refusal_for(&self.shared, &fault));
-                    drop(reply.send((backup, piece.unwrap_or_default())));
+                    drop(reply.send((backup, chunk.unwrap_or_default())));
                 }
             }
         }
@@ -69,16 +70,17 @@ impl<R: Runtime> Backups<R> {
         let Shared { stats, runtime, .. } = &*self.shared;
         let state = self.shared.state();
         let view = state.tables().snapshot()?;
-        let at = snapshot_body::applied_index(&view)?;
-        if let (last, Some(plan)) = (self.last.0, self.last.1.upgrade())
-            && last == at
+        let applied = snapshot_body::applied_index(&view)?;
+        if self.last_index == applied
+            && let Some(plan) = self.last_plan.upgrade()
         {
             return Ok(plan);
         }
         let plan =
             stats.backend_snapshot_time.time(&runtime.clock(), || Plan::of_store(view, state.store()))?;
         let plan = Arc::new(plan);
-        self.last = (at, Arc::downgrade(&plan));
+        self.last_plan = Arc::downgrade(&plan);
+        self.last_index = applied;
         Ok(plan)
     }
 }
@@ -96,26 +98,27 @@ fn refusal_for<R: Runtime>(shared: &Shared<R>, fault: &Fault) -> Refusal {
 pub(crate) async fn stream_to_client<R: Runtime>(
     shared: Arc<Shared<R>>,
     mut backup: Backup<R>,
-    pieces: mpsc::Sender<Bytes>,
+    chunks: mpsc::Sender<Bytes>,
 ) {
     let clock = shared.runtime.clock();
     loop {
         // Wait for channel capacity first, so that nothing is read before the client can receive it.
-        let room = tokio::select! {
+        let permit = tokio::select! {
             biased;
-            room = pieces.reserve() => room,
+            permit = chunks.reserve() => permit,
             () = clock.sleep(IDLE_MAX) => {
                 Limit::StalledClient.reached();
-                return tracing::warn!("aborted sending database snapshot: the client has stopped reading");
+                tracing::warn!("aborted sending database snapshot: the client has stopped reading");
+                return;
             }
         };
         let (reply, read) = oneshot::channel();
-        let Ok(room) = room else { return };
+        let Ok(permit) = permit else { return };
         if shared.backups.send(BackupJob::Read(backup, reply)).is_err() {
             return;
         }
-        let Ok((rest, Some(piece))) = read.await else { return };
+        let Ok((rest, Some(chunk))) = read.await else { return };
         backup = rest;
-        room.send(piece);
+        permit.send(chunk);
     }
 }

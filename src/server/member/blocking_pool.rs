@@ -156,25 +156,26 @@ impl Waiting {
     fn add(&mut self, job: Job) -> bool {
         if self.jobs >= self.jobs_max {
             let Asker { user, connection } = &job.asker;
-            let own = self.rounds.get(user).and_then(|lines| lines.get(connection)).map_or(0, VecDeque::len);
-            let connections = self.rounds.0.iter().map(|(_, lines)| lines.0.len()).sum();
+            let own =
+                self.rounds.get(user).and_then(|queues| queues.get(connection)).map_or(0, VecDeque::len);
+            let connections = self.rounds.0.iter().map(|(_, queues)| queues.0.len()).sum();
             if !fits(self.jobs + 1, own + 1, connections, self.jobs_max) {
                 return false;
             }
         }
         self.jobs += 1;
-        self.line(&job.asker).push_back(job);
+        self.queue(&job.asker).push_back(job);
         true
     }
 
     /// Requeues an unfinished job for its next step, ahead of later jobs of the same connection.
     fn put_back(&mut self, job: Job) {
         self.jobs += 1;
-        self.line(&job.asker).push_front(job);
+        self.queue(&job.asker).push_front(job);
     }
 
-    fn line(&mut self, Asker { user, connection }: &Asker) -> &mut VecDeque<Job> {
-        self.rounds.line(user).line(connection)
+    fn queue(&mut self, Asker { user, connection }: &Asker) -> &mut VecDeque<Job> {
+        self.rounds.queue(user).queue(connection)
     }
 
     fn next(&mut self) -> Option<Job> {
@@ -185,13 +186,13 @@ impl Waiting {
 }
 
 /// A source of queued items: either a plain FIFO queue, or a round-robin set of such sources.
-trait Line: Default {
+trait Queue: Default {
     type Item;
     fn next(&mut self) -> Option<Self::Item>;
     fn is_empty(&self) -> bool;
 }
 
-impl<T> Line for VecDeque<T> {
+impl<T> Queue for VecDeque<T> {
     type Item = T;
 
     fn next(&mut self) -> Option<T> {
@@ -212,30 +213,34 @@ impl<K, L> Default for Rounds<K, L> {
     }
 }
 
-impl<K: Clone + PartialEq, L: Line> Rounds<K, L> {
+impl<K: Clone + PartialEq, L: Queue> Rounds<K, L> {
     fn get(&self, key: &K) -> Option<&L> {
-        self.0.iter().find(|(of, _)| of == key).map(|(_, line)| line)
+        self.0.iter().find(|(other, _)| other == key).map(|(_, queue)| queue)
     }
 
     /// Returns the queue for `key`, and creates it if it is missing. The caller must push an item immediately, because
     /// no queue may be empty.
-    fn line(&mut self, key: &K) -> &mut L {
-        let at = self.0.iter().position(|(of, _)| of == key).unwrap_or_else(|| {
-            self.0.push_back((key.clone(), L::default()));
-            self.0.len() - 1
-        });
-        &mut self.0[at].1
+    fn queue(&mut self, key: &K) -> &mut L {
+        let position = match self.0.iter().position(|(other, _)| other == key) {
+            Some(position) => position,
+            None => {
+                self.0.push_back((key.clone(), L::default()));
+                self.0.len() - 1
+            }
+        };
+        let (_, queue) = &mut self.0[position];
+        queue
     }
 }
 
-impl<K, L: Line> Line for Rounds<K, L> {
+impl<K, L: Queue> Queue for Rounds<K, L> {
     type Item = L::Item;
 
     fn next(&mut self) -> Option<L::Item> {
-        let (key, mut line) = self.0.pop_front()?;
-        let next = line.next();
-        if !line.is_empty() {
-            self.0.push_back((key, line));
+        let (key, mut queue) = self.0.pop_front()?;
+        let next = queue.next();
+        if !queue.is_empty() {
+            self.0.push_back((key, queue));
         }
         next
     }

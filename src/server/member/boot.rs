@@ -1,7 +1,7 @@
 //! Boots a member from its data directory: bootstraps a new cluster, joins one, or restarts. It validates and opens the
 //! WAL and the backend, and returns a [`Booted`], from which `start` launches the workers.
 
-use std::path::Path;
+use std::{io, path::Path};
 
 use super::{
     admission::{FORCE_SURVIVOR, InitialMember, Joined},
@@ -75,10 +75,13 @@ pub(crate) async fn boot<R: Runtime>(
     let contents = inspect_dir(&disk, paths)?;
     let begin = directory::begin(contents).map_err(|unusable_dir| unusable_dir.explain(paths))?;
     prepare_dirs(&disk, paths, contents)?;
-    if begin == Begin::Restart && !(contents.may_start_over() && is_only_bootstrapped(&disk, options, paths)?)
-    {
-        return restart(runtime, options, paths, contents.bootstrapping).await;
+    if begin == Begin::Restart {
+        let starts_over = contents.may_start_over() && is_only_bootstrapped(&disk, options, paths)?;
+        if !starts_over {
+            return restart(runtime, options, paths, contents.bootstrapping).await;
+        }
     }
+
     // Otherwise a member that has lost its disk would remove the members that have the data, and skip admission.
     if options.force_new_cluster {
         tracing::warn!(
@@ -86,7 +89,7 @@ pub(crate) async fn boot<R: Runtime>(
              {FORCE_SURVIVOR}"
         );
     }
-    let (joined, first) =
+    let (joined, initial_changes) =
         if options.existing { (join(runtime, options).await?, Vec::new()) } else { new_cluster(options)? };
     if contents.bootstrapping {
         // The member never took part, so it starts over: its flags may have changed. The bootstrap marker stays until
@@ -95,13 +98,14 @@ pub(crate) async fn boot<R: Runtime>(
     }
     forget_previous_wal(&disk, paths)?;
     // A sole initial member has no peer to ask. It needs the marker, too: a crash may leave its WAL empty.
-    let bootstraps = !first.is_empty();
+    let bootstraps = !initial_changes.is_empty();
     if bootstraps {
         bootstrap::begin(&disk, paths)?;
     }
+
     let identity = wal::Identity { node: joined.id, cluster: joined.cluster };
     let mut wal = Wal::create(disk.clone(), &paths.wal, identity, wal_options(options))?;
-    let entries: Vec<Entry> = first
+    let entries: Vec<Entry> = initial_changes
         .into_iter()
         .zip(1..)
         .map(|(change, index)| Entry { term: Term(1), index: Index(index), payload: Payload::Change(change) })
@@ -113,6 +117,7 @@ pub(crate) async fn boot<R: Runtime>(
     } else if contents.bootstrapping {
         bootstrap::end(&disk, paths)?;
     }
+
     tracing::info!(local_member_id = %joined.id, cluster_id = %joined.cluster, "starting local member");
     let backend = runtime.open_backend(&paths.backend).map_err(StopReason::of_backend)?;
     let found = Found {
@@ -164,8 +169,12 @@ enum Log {
     Stored(Box<StoredLog>, MemoryBudget),
 }
 
-/// An opened state machine, and the reason why the saved key index was unusable, if it was.
-type Opened<B> = (Machine<B>, Option<Unusable>);
+/// An opened state machine.
+struct Opened<B: Backend> {
+    machine: Machine<B>,
+    /// The reason why the saved key index was unusable, if it was.
+    unusable_index: Option<Unusable>,
+}
 
 pub(crate) fn wal_options(options: &MemberOptions) -> WalOptions {
     WalOptions { segment_bytes: options.segment_bytes, wals_max: options.wals_max, ..WalOptions::default() }
@@ -178,12 +187,8 @@ fn prepare_dirs(disk: &impl Disk, paths: &Paths, contents: Contents) -> Result<(
     snapshot_file::remove_leftovers(disk, &paths.snap)?;
     snapshot_dir::remove_all_outgoing(disk, paths)?;
     for dir in [&paths.data, &paths.member, &paths.snap] {
-        let fault = |e| Fault::io(format!("cannot access data directory {}", dir.display()), e);
-        disk.create_dir_all(dir).map_err(fault)?;
-        let touch = dir.join(".touch");
-        drop(disk.open(&touch, OpenMode::Truncate).map_err(fault)?);
-        disk.remove_file(&touch).map_err(fault)?;
-        disk.sync_dir(dir).map_err(fault)?;
+        prepare_dir(disk, dir)
+            .map_err(|e| Fault::io(format!("cannot access data directory {}", dir.display()), e))?;
     }
     if contents.log {
         disk.sync_dir(&paths.wal).map_err(|e| Fault::io(format!("sync {}", paths.wal.display()), e))?;
@@ -191,9 +196,21 @@ fn prepare_dirs(disk: &impl Disk, paths: &Paths, contents: Contents) -> Result<(
     Ok(())
 }
 
+/// Creates `dir`, checks that a file can be created in it, and syncs it.
+fn prepare_dir(disk: &impl Disk, dir: &Path) -> io::Result<()> {
+    disk.create_dir_all(dir)?;
+    let touch = dir.join(".touch");
+    drop(disk.open(&touch, OpenMode::Truncate)?);
+    disk.remove_file(&touch)?;
+    disk.sync_dir(dir)
+}
+
+fn exists(disk: &impl Disk, path: &Path) -> Result<bool, Fault> {
+    disk.exists(path).map_err(|e| Fault::io(format!("stat {}", path.display()), e))
+}
+
 /// Inspects which kinds of files the data directory holds, without modifying it.
 fn inspect_dir(disk: &impl Disk, paths: &Paths) -> Result<Contents, Fault> {
-    let has = |path: &Path| disk.exists(path).map_err(|e| Fault::io(format!("stat {}", path.display()), e));
     let db = SnapDb::of(disk, paths)
         .map_err(|e| Fault::io(format!("stat {}", paths.snap.join("db").display()), e))?;
     Ok(Contents {
@@ -201,9 +218,9 @@ fn inspect_dir(disk: &impl Disk, paths: &Paths) -> Result<Contents, Fault> {
         backend: BackendState::of(disk, paths)? == BackendState::Current,
         etcd: db == SnapDb::Etcd,
         backup: db == SnapDb::Backup,
-        bootstrapping: has(&paths.founding)?,
+        bootstrapping: exists(disk, &paths.founding)?,
         snapshot: !snapshot_file::list_snapshots(disk, &paths.snap)?.is_empty(),
-        restoring: has(&paths.restoring)?,
+        restoring: exists(disk, &paths.restoring)?,
     })
 }
 
@@ -211,13 +228,13 @@ fn inspect_dir(disk: &impl Disk, paths: &Paths) -> Result<Contents, Fault> {
 fn new_cluster(options: &MemberOptions) -> Result<(Joined, Vec<Change>), Fault> {
     let roster =
         Roster::initial(&options.cluster, &options.token).map_err(|e| Fault::Refused(e.to_string()))?;
-    let id = roster.members().find(|m| m.name == options.name).map(|m| m.id).ok_or_else(|| {
-        Fault::Refused(format!(
+    let Some(me) = roster.members().find(|member| member.name == options.name) else {
+        return Err(Fault::Refused(format!(
             "couldn't find local name \"{}\" in the initial cluster configuration",
             options.name
-        ))
-    })?;
-    let joined = Joined { id, cluster: roster.initial_cluster_id(), others: Vec::new() };
+        )));
+    };
+    let joined = Joined { id: me.id, cluster: roster.initial_cluster_id(), others: Vec::new() };
     let roster = if options.own_names { roster.without_names() } else { roster };
     Ok((joined, roster.bootstrap_changes()))
 }
@@ -236,18 +253,22 @@ async fn restart<R: Runtime>(
     let opening = Opening::read(&disk, &paths.wal);
     let history = Known::read(&disk, paths, applied);
     let from = recovery::read_from(&snapshot_file::list_snapshots(&disk, &paths.snap)?, applied);
-    let read =
-        |start| Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..wal_options(options) });
-    let (locked, log) = stored::read_log(&disk, paths, &dir, read)?;
+    let (locked, log) = stored::read_log(&disk, paths, &dir, |start| {
+        Wal::lock(disk.clone(), &paths.wal, WalOptions { from, start, ..wal_options(options) })
+    })?;
     let base = log.base();
     let recovered = &log.summary;
     let machine = if applied < base {
         check_received(runtime, paths, base).map_err(StopReason::unchanged)?;
         drop(read_only);
         None
+    } else if let Some(backend) = read_only {
+        Some(open_machine(&disk, options, paths, &backend)?)
     } else {
-        read_only.map(|backend| open_machine(&disk, options, paths, &backend)).transpose()?
+        None
     };
+
+    // The validation is done, so the directory may be written from here on.
     let backend = runtime.open_backend(&paths.backend).map_err(StopReason::of_backend)?;
     let wal = locked.repair()?;
     if let Some(repaired) = &recovered.repaired {
@@ -262,6 +283,7 @@ async fn restart<R: Runtime>(
         local_member_id = %me, cluster_id = %cluster, commit_index = %hard.commit, "restarting local member"
     );
     warn_of_ignored(options, me, cluster);
+
     let wal_id = match WalId::read(&disk, paths) {
         // The first command is gone, but the file can still tell it from that of another WAL.
         Some(stored) if opening.is_purged => stored,
@@ -280,8 +302,9 @@ fn check_received<R: Runtime>(runtime: &R, paths: &Paths, index: Index) -> Resul
         return snapshot_body::check_received(&runtime.disk(), paths, index);
     }
     let dir = snapshot_dir::received(&paths.backend, index);
-    let found = runtime.read_backend(&dir)?.as_ref().map(snapshot_body::applied_index).transpose()?;
-    if found == Some(index) {
+    if let Some(backend) = runtime.read_backend(&dir)?
+        && snapshot_body::applied_index(&backend)? == index
+    {
         return Ok(());
     }
     Err(Fault::corrupt(format!(
@@ -345,9 +368,12 @@ async fn finish<R: Runtime>(
     if is_forced {
         let changes = force(runtime, options, paths, &joined, &machine, &mut entries, &mut hard).await?;
         wal.append(&changes, Some(hard), true)?;
-        history = history.id().map_or(history, |id| Known::Id(id.forked(runtime.entropy().next_u64())));
+        if let Known::Id(id) = history {
+            history = Known::Id(id.forked(runtime.entropy().next_u64()));
+        }
     }
     history_file::store(&runtime.disk(), paths, history.id())?;
+
     let start = Start {
         now: runtime.clock().now(),
         leases: machine.leases().seconds().collect(),
@@ -356,8 +382,11 @@ async fn finish<R: Runtime>(
     let log_membership =
         UnappliedMembership::of(machine.roster(), applied, hard.commit, &entries, options.learners_max);
     let Joined { id: me, cluster, others: remotes } = joined;
-    let initial_member =
-        bootstraps.then(|| InitialMember { id: me, cluster, members: log_membership.members.clone() });
+    let initial_member = if bootstraps {
+        Some(InitialMember { id: me, cluster, members: log_membership.members.clone() })
+    } else {
+        None
+    };
     let restored = Restored { hard, snapshot, entries, applied, config };
     let end = wal::EndMark::open(&runtime.disk(), paths)?;
     let files = SnapshotFiles { disk: runtime.disk(), dir: paths.snap.clone(), max: options.snapshots_max };
@@ -416,12 +445,12 @@ fn machine_from<B: Backend>(
     }
     // The WAL refers to no other received snapshot, and a crash may have left one half removed.
     snapshot_dir::remove_received(disk, paths, |_| true)?;
-    let (mut machine, unusable) = match machine {
+    let Opened { mut machine, unusable_index } = match machine {
         Some(opened) => opened,
         None => open_machine(disk, options, paths, &backend)?,
     };
     machine.rebind(backend.clone());
-    if let Some(why) = unusable {
+    if let Some(why) = unusable_index {
         tracing::warn!(%why, "failed to load the saved key index; rebuilt it from the backend, which takes longer");
         backend.write(SavedIndexName::forget())?;
     }
@@ -437,6 +466,8 @@ fn open_machine<B: Backend>(
 ) -> Result<Opened<B>, StopReason> {
     let config = MachineOptions { learners_max: options.learners_max, store: options.tuning.store() };
     let mut saved = index_file::open(disk, paths, backend)?;
-    let pieces = saved.as_mut().map(|pieces| pieces as &mut dyn Iterator<Item = _>);
-    Machine::open_from(backend.clone(), config, pieces).map_err(StopReason::of_backend)
+    let chunks = saved.as_mut().map(|chunks| chunks as &mut dyn Iterator<Item = _>);
+    let (machine, unusable_index) =
+        Machine::open_from(backend.clone(), config, chunks).map_err(StopReason::of_backend)?;
+    Ok(Opened { machine, unusable_index })
 }

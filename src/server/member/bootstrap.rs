@@ -5,7 +5,7 @@
 //! with a marker holds no vote or acknowledgement, and a start that finds the marker asks the peers again. Until it is
 //! admitted, the member serves requests for its member list, but neither votes nor campaigns.
 
-use std::time::Duration;
+use std::{io, time::Duration};
 
 use futures_util::future::join_all;
 
@@ -24,19 +24,23 @@ use crate::{
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The initial and the maximum pause between two rounds of member list requests, in milliseconds.
-const PAUSE_MS: (u64, u64) = (50, 1_000);
+const FIRST_PAUSE_MS: u64 = 50;
+const PAUSE_MAX_MS: u64 = 1_000;
 
 /// The delay before the wait for peers is first logged, and the maximum interval between later log messages, in
 /// milliseconds.
-const LOG_AFTER_MS: (u64, u64) = (5_000, 60_000);
+const FIRST_LOG_AFTER_MS: u64 = 5_000;
+const LOG_INTERVAL_MAX_MS: u64 = 60_000;
 
 /// Durably creates the bootstrap marker file, which records that this initial member has not taken part in Raft yet.
 pub(super) fn begin(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-    let write = || {
-        disk.open(&paths.founding, OpenMode::Truncate)?.sync()?;
-        disk.sync_dir(&paths.member)
-    };
-    write().map_err(|error| Fault::io(format!("writing {}", paths.founding.display()), error))
+    create_marker(disk, paths)
+        .map_err(|error| Fault::io(format!("writing {}", paths.founding.display()), error))
+}
+
+fn create_marker(disk: &impl Disk, paths: &Paths) -> io::Result<()> {
+    disk.open(&paths.founding, OpenMode::Truncate)?.sync()?;
+    disk.sync_dir(&paths.member)
 }
 
 /// Durably removes the bootstrap marker file. After this the member takes part in Raft, and its WAL may hold votes and
@@ -47,23 +51,27 @@ pub(super) fn end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 }
 
 /// Requests the cluster id and the member list from the given peers concurrently. Peers that don't respond within
-/// `response_max` are left out of the result.
-pub(crate) async fn ask<R: Runtime>(
+/// `timeout` are left out of the result.
+pub(crate) async fn fetch_clusters<R: Runtime>(
     runtime: &R,
     peers_to_query: impl IntoIterator<Item = Urls>,
-    response_max: Duration,
+    timeout: Duration,
 ) -> PeerResponses {
     let requests = peers_to_query.into_iter().map(|urls| {
         let runtime = runtime.clone();
         let clock = runtime.clock();
         async move {
-            let said = tokio::select! {
+            let response = tokio::select! {
                 biased;
-                said = runtime.fetch_cluster(urls.clone()) => said,
-                () = clock.sleep(response_max) => None,
+                response = runtime.fetch_cluster(urls.clone()) => response,
+                () = clock.sleep(timeout) => None,
             };
+            let (cluster, members) = response?;
             // An empty list says nothing: that member does not know its cluster yet.
-            said.filter(|(_, members)| !members.is_empty()).map(|said| (urls, said))
+            if members.is_empty() {
+                return None;
+            }
+            Some((urls, (cluster, members)))
         }
     });
     join_all(requests).await.into_iter().flatten().collect()
@@ -78,28 +86,30 @@ pub(super) async fn admit<R: Runtime>(
 ) -> Result<(), StopReason> {
     let clock = runtime.clock();
     let began = clock.now();
-    let mut pause = PAUSE_MS.0;
-    let mut log_after = LOG_AFTER_MS.0;
-    let mut heard = PeerResponses::new();
+    let mut pause = FIRST_PAUSE_MS;
+    let mut log_after = FIRST_LOG_AFTER_MS;
+    let mut responses = PeerResponses::new();
     loop {
-        heard.extend(ask(runtime, initial_member.peers_to_query(&heard), RESPONSE_TIMEOUT).await);
-        let missing = match initial_member.judge(&heard) {
+        responses.extend(
+            fetch_clusters(runtime, initial_member.peers_to_query(&responses), RESPONSE_TIMEOUT).await,
+        );
+        let missing = match initial_member.judge(&responses) {
             Verdict::Admitted => return Ok(end(&runtime.disk(), paths)?),
             Verdict::Refused(why) => return Err(StopReason::NotAdmitted(why)),
             Verdict::Waits(missing) => missing,
         };
         let waited = clock.now().since(began);
         if waited >= log_after {
-            log_after = waited + log_after.min(LOG_AFTER_MS.1);
-            log_waiting(initial_member, &heard, missing, waited / 1_000);
+            log_after = waited + log_after.min(LOG_INTERVAL_MAX_MS);
+            log_waiting(initial_member, &responses, missing, waited / 1_000);
         }
         clock.sleep(Duration::from_millis(pause)).await;
-        pause = (2 * pause).min(PAUSE_MS.1);
+        pause = (2 * pause).min(PAUSE_MAX_MS);
     }
 }
 
-fn log_waiting(initial_member: &InitialMember, heard: &PeerResponses, missing: usize, seconds: u64) {
-    if let Some((urls, cluster)) = initial_member.foreign_peer(heard) {
+fn log_waiting(initial_member: &InitialMember, responses: &PeerResponses, missing: usize, seconds: u64) {
+    if let Some((urls, cluster)) = initial_member.foreign_peer(responses) {
         tracing::warn!(
             peer = urls.join(","), its_cluster = %cluster, our_cluster = %initial_member.cluster,
             error = "cluster ID mismatch",
@@ -108,9 +118,9 @@ fn log_waiting(initial_member: &InitialMember, heard: &PeerResponses, missing: u
         );
     }
     let silent: Vec<String> = initial_member
-        .peers_to_query(heard)
+        .peers_to_query(responses)
         .iter()
-        .filter(|urls| !heard.contains_key(*urls))
+        .filter(|urls| !responses.contains_key(*urls))
         .map(|urls| urls.join(","))
         .collect();
     tracing::warn!(

@@ -19,7 +19,7 @@ use super::{
     heartbeat_read::HeartbeatRead,
     history_file::Known,
     hooks::{BackupHooks, IntegrityHooks},
-    jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, PendingAnswer, Waiter},
+    jobs::{ApplyJob, BackupJob, LogJob, MaintenanceJob, PendingResponse, Waiter},
     probe::Probe,
     quota_writes::QuotaWrites,
     recovery::UnappliedMembership,
@@ -241,12 +241,13 @@ impl Facts {
     /// Returns an error while this member is blocked on an entry from the leader that it does not support. Reads don't
     /// reveal this state, because they still succeed while that entry is uncommitted.
     pub fn check_progress(&self) -> Result<(), String> {
-        match Index(self.rejected.load(Relaxed)) {
-            index if index > self.applied() => {
-                Err(format!("cannot apply entry {index} from the leader; see the server log for the cause"))
-            }
-            _ => Ok(()),
+        let index = Index(self.rejected.load(Relaxed));
+        if index > self.applied() {
+            return Err(format!(
+                "cannot apply entry {index} from the leader; see the server log for the cause"
+            ));
         }
+        Ok(())
     }
 
     pub fn note_applied(&self, index: Index) {
@@ -311,22 +312,26 @@ impl<R: Runtime> Shared<R> {
             return BTreeMap::new();
         }
         let leads = *self.facts.leader.borrow() == Some(self.me);
-        let is_damaged =
-            |id| lock(&self.facts.damaged_peers).get(&id).is_some_and(|at| now.since(*at) < DAMAGE_REPORT_MS);
-        let of = |id| {
-            if id == self.me {
+        let mut priorities = BTreeMap::new();
+        for voter in view.roster.voters() {
+            let priority = if voter.id == self.me {
                 self.settings.leader_priority
-            } else if leads && is_damaged(id) {
+            } else if leads && self.has_reported_damage(voter.id, now) {
                 i64::MIN
             } else {
-                self.peers.capabilities(id).leader_priority
+                self.peers.capabilities(voter.id).leader_priority
+            };
+            if priority != 0 {
+                priorities.insert(voter.id, priority);
             }
-        };
-        view.roster
-            .voters()
-            .map(|voter| (voter.id, of(voter.id)))
-            .filter(|(_, priority)| *priority != 0)
-            .collect()
+        }
+        priorities
+    }
+
+    /// Returns whether `peer` has recently reported that its data is damaged.
+    fn has_reported_damage(&self, peer: NodeId, now: Instant) -> bool {
+        let damaged_peers = lock(&self.facts.damaged_peers);
+        damaged_peers.get(&peer).is_some_and(|reported_at| now.since(*reported_at) < DAMAGE_REPORT_MS)
     }
 
     /// The command that publishes this member's name and client URLs.
@@ -357,11 +362,11 @@ impl<R: Runtime> Shared<R> {
 
     /// Queues a request for the node without waiting, and returns the receiver for the response. The receiver fails if
     /// the driver exits before it responds.
-    pub fn send_request(&self, request: impl FnOnce(Waiter) -> Request<Waiter>) -> PendingAnswer {
-        let (waiter, answer) = Waiter::new();
+    pub fn send_request(&self, request: impl FnOnce(Waiter) -> Request<Waiter>) -> PendingResponse {
+        let (waiter, response) = Waiter::new();
         // A failed send drops the waiter, which closes the channel.
         drop(self.driver.send(Event::Request(request(waiter))));
-        answer
+        response
     }
 
     /// Initializes the metrics for the key count and the v2 store from a state that was just opened.

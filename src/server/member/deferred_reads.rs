@@ -39,7 +39,10 @@ impl<R: Runtime> Reads<R> {
 pub(super) struct DeferredReads<T>(Mutex<BTreeMap<u64, Option<T>>>);
 
 /// A request's registration in [`DeferredReads`]. Dropping it removes the registration.
-pub(super) struct Expected<'a, T>(&'a DeferredReads<T>, u64);
+pub(super) struct Expected<'a, T> {
+    reads: &'a DeferredReads<T>,
+    id: u64,
+}
 
 impl<T> DeferredReads<T> {
     pub fn new() -> Self {
@@ -54,7 +57,7 @@ impl<T> DeferredReads<T> {
 
     pub fn expect(&self, id: u64) -> Expected<'_, T> {
         lock(&self.0).insert(id, None);
-        Expected(self, id)
+        Expected { reads: self, id }
     }
 
     /// Stores the result of `open` for the request `id`, if that request waits on this member. If the request is
@@ -68,7 +71,7 @@ impl<T> DeferredReads<T> {
 
 impl<T> Expected<'_, T> {
     pub fn take(&self) -> Option<T> {
-        lock(&self.0.0).remove(&self.1)?
+        lock(&self.reads.0).remove(&self.id)?
     }
 }
 

@@ -31,7 +31,6 @@ use crate::{
     auth::Who,
     error::{Advice, Fault},
     knob::Knob,
-    membership::Member,
     node::{Condition, Effect, Event, HashMismatch, Lead, LostEntries, Node, PendingLeases, Request},
     raft::{Body, Message, Payload, StepError},
     runtime::{Clock, PeerEvent, PeerNet, Runtime, task::behind_others},
@@ -147,9 +146,9 @@ impl<R: Runtime> Driver<R> {
         mut stop: oneshot::Receiver<()>,
     ) {
         let mut events = Vec::with_capacity(EVENTS_MAX.get());
-        let mut heard = Vec::with_capacity(EVENTS_MAX.get());
+        let mut peer_batch = Vec::with_capacity(EVENTS_MAX.get());
         let mut next_tick = clock.now();
-        let mut crowded = false;
+        let mut is_under_load = false;
         // One timer serves all rounds of a tick, because setting a timer takes a lock and may wake another thread.
         let mut timer = pin!(Fuse::terminated());
         loop {
@@ -159,21 +158,21 @@ impl<R: Runtime> Driver<R> {
             tokio::select! {
                 biased;
                 _ = &mut stop => break,
-                n = peer_events.recv_many(&mut heard, EVENTS_MAX.get()) => if n == 0 { return },
-                n = inbox.recv_many(&mut events, EVENTS_MAX.get()) => if n == 0 { return },
+                count = peer_events.recv_many(&mut peer_batch, EVENTS_MAX.get()) => if count == 0 { return },
+                count = inbox.recv_many(&mut events, EVENTS_MAX.get()) => if count == 0 { return },
                 () = self.reported.notified() => {}
                 () = &mut timer => {}
             }
             // Under load, yield so that other tasks can add their events to the batch. For a lone client, that would
             // only wake another thread.
-            if crowded {
+            if is_under_load {
                 behind_others().await;
             }
             // Both queues are read, whichever woke the task: neither peers nor clients can keep the other waiting.
-            while heard.len() < EVENTS_MAX.get()
+            while peer_batch.len() < EVENTS_MAX.get()
                 && let Ok(event) = peer_events.try_recv()
             {
-                heard.push(event);
+                peer_batch.push(event);
             }
             while events.len() < EVENTS_MAX.get()
                 && let Ok(event) = inbox.try_recv()
@@ -190,8 +189,8 @@ impl<R: Runtime> Driver<R> {
             };
             let reports = self.shared.take();
             // A report that is routed to this task covers many entries, so it indicates load.
-            crowded = heard.len() + events.len() > 1 || !reports.is_empty();
-            core.round(heard.drain(..), reports.into_iter().chain(events.drain(..)));
+            is_under_load = peer_batch.len() + events.len() > 1 || !reports.is_empty();
+            core.round(peer_batch.drain(..), reports.into_iter().chain(events.drain(..)));
             next_tick = core.next_tick;
             drop(core);
             self.turn();
@@ -234,7 +233,7 @@ impl<R: Runtime> Core<R> {
     /// effects.
     fn round(
         &mut self,
-        heard: impl IntoIterator<Item = PeerEvent>,
+        peer_events: impl IntoIterator<Item = PeerEvent>,
         events: impl IntoIterator<Item = Event<Waiter>>,
     ) {
         // Every round checks the time, so that a full inbox does not delay ticks. It does so first, so that after a
@@ -244,12 +243,12 @@ impl<R: Runtime> Core<R> {
             self.next_tick = self.clock.now().after(self.tick_ms);
             return;
         }
-        self.next_tick = self.ticks(due);
+        self.next_tick = self.tick_if_due(due);
         // Propose the tick's lease decisions before a report from the apply worker can make them outdated.
         if self.next_tick != due && self.leads() {
             self.flush();
         }
-        for event in heard {
+        for event in peer_events {
             self.peer_event(event);
         }
         if self.node.has_left_raft() {
@@ -261,7 +260,8 @@ impl<R: Runtime> Core<R> {
         self.flush();
     }
 
-    fn ticks(&mut self, next: Instant) -> Instant {
+    /// Runs the tick that is due at `next`, if that time has come. Returns when the next tick is due.
+    fn tick_if_due(&mut self, next: Instant) -> Instant {
         let now = self.clock.now();
         if now < next {
             return next;
@@ -307,7 +307,9 @@ impl<R: Runtime> Core<R> {
         let is_led = self.node.raft().leader().is_some_and(|leader| !foreign.contains(&leader));
         self.leaderless_ticks = if is_led || foreign.is_empty() { 0 } else { self.leaderless_ticks + 1 };
         if self.shared.is_known_removed(self.shared.me) {
-            foreign.into_iter().for_each(|peer| self.rejected_as_removed(peer));
+            for peer in foreign {
+                self.rejected_as_removed(peer);
+            }
         } else if self.shared.exits_for_foreign_peers(foreign, self.leaderless_ticks) {
             self.node.leave_raft();
         }
@@ -350,9 +352,8 @@ impl<R: Runtime> Core<R> {
     fn introduce_leader(&mut self) {
         let term = self.node.raft().term();
         let Some(leader) = self.node.raft().leader() else { return };
-        if std::mem::replace(&mut self.introduced, term) != term
-            && self.shared.peers.capabilities(leader).takes_bound_proposals
-        {
+        let is_new_term = std::mem::replace(&mut self.introduced, term) != term;
+        if is_new_term && self.shared.peers.capabilities(leader).takes_bound_proposals {
             self.node.leader_takes_bound_proposals();
         }
     }
@@ -408,6 +409,7 @@ impl<R: Runtime> Core<R> {
         }
     }
 
+    /// Carries out the node's effects until it has none left, and publishes its Raft status.
     fn flush(&mut self) {
         self.introduce_leader();
         // Carrying out an effect may give the node new effects at once.
@@ -461,9 +463,9 @@ impl<R: Runtime> Core<R> {
             }
             Effect::Checkpoint => drop(self.shared.maintenance.send(MaintenanceJob::Checkpoint)),
             Effect::RevokeLeases(term, ids) => self.revoke(term, ids),
-            Effect::CheckpointLeases(term, left) => self.checkpoint_leases(term, left),
+            Effect::CheckpointLeases(term, remaining) => self.checkpoint_leases(term, remaining),
             Effect::Corrupt(term, member) => self.alarm(term, member),
-            Effect::Answer(waiter, answer) => waiter.answer(answer),
+            Effect::Answer(waiter, response) => waiter.answer(response),
             Effect::Unfit(leader, index) => self.warn_unsupported(leader, index),
             Effect::Diverged(how) => self.diverged(&how),
             Effect::Lead(lead) => {
@@ -487,22 +489,26 @@ impl<R: Runtime> Core<R> {
         }))
     }
 
-    /// Proposes a lease checkpoint, which records the remaining TTLs in `left`, in seconds.
-    fn checkpoint_leases(&mut self, term: Term, mut left: Vec<(LeaseId, i64)>) {
+    /// Proposes a lease checkpoint, which records the remaining TTLs in `remaining`, in seconds.
+    fn checkpoint_leases(&mut self, term: Term, mut remaining: Vec<(LeaseId, i64)>) {
         let Shared { me, peers, facts, .. } = &*self.shared;
-        let runs_kontiki = |member: &Member| member.id == *me || peers.capabilities(member.id).runs_kontiki;
-        let all_run_kontiki = facts.view().roster.members().all(runs_kontiki);
-        PendingLeases::retain_checkpoints(&mut left, all_run_kontiki, || self.pending_leases());
-        if left.is_empty() {
+        let all_run_kontiki = facts
+            .view()
+            .roster
+            .members()
+            .all(|member| member.id == *me || peers.capabilities(member.id).runs_kontiki);
+        PendingLeases::retain_checkpoints(&mut remaining, all_run_kontiki, || self.pending_leases());
+        if remaining.is_empty() {
             return;
         }
         if self.node.raft().leader() == Some(self.shared.me) {
-            return self.propose_own(term, Command::LeaseCheckpoint(left));
+            self.propose_own(term, Command::LeaseCheckpoint(remaining));
+            return;
         }
         // A follower may clear checkpoints under any leader. The node repeats the request if this proposal is lost, so
         // nobody waits for it.
-        if left.iter().all(|(_, seconds)| *seconds == 0) {
-            let (id, payload) = self.shared.encode(Who::member(), Command::LeaseCheckpoint(left));
+        if remaining.iter().all(|(_, seconds)| *seconds == 0) {
+            let (id, payload) = self.shared.encode(Who::member(), Command::LeaseCheckpoint(remaining));
             let waiter = Waiter::NOBODY;
             self.node.step(Event::Request(Request::Propose { id, payload, waiter }));
         }
@@ -546,15 +552,18 @@ impl<R: Runtime> Core<R> {
         let Shared { me, peers, integrity, .. } = &*self.shared;
         // A leader that can't repair itself proposes its own alarm at once: it transfers leadership at the next tick,
         // and accepts no proposal then.
-        let decides = if member == *me {
+        let member_decides = if member == *me {
             integrity.can_repair(&self.shared.handle())
         } else {
             peers.capabilities(member).answers_calls
         };
         let alarm = Alarm { member, kind: AlarmKind::Corrupt };
-        let is_accused = self.shared.facts.view().alarms.contains(&alarm);
-        match HashMismatch::of(self.node.outvoted_at(member), decides, is_accused) {
-            HashMismatch::Outvoted(index) => return integrity.outvoted(member, index),
+        let has_alarm = self.shared.facts.view().alarms.contains(&alarm);
+        match HashMismatch::of(self.node.outvoted_at(member), member_decides, has_alarm) {
+            HashMismatch::Outvoted(index) => {
+                integrity.outvoted(member, index);
+                return;
+            }
             HashMismatch::Known => return,
             HashMismatch::Alarm => {}
         }

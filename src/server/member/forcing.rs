@@ -68,7 +68,7 @@ async fn reach<R: Runtime>(runtime: &R, urls: Urls) -> PeerResponses {
     let clock = runtime.clock();
     let attempts = async {
         loop {
-            let response = bootstrap::ask(runtime, [urls.clone()], REACH_TIMEOUT).await;
+            let response = bootstrap::fetch_clusters(runtime, [urls.clone()], REACH_TIMEOUT).await;
             if !response.is_empty() {
                 return response;
             }

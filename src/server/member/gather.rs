@@ -80,11 +80,11 @@ impl<R: Runtime> Gathering<R> {
     ) -> Result<(T, Box<Self>), Refusal> {
         loop {
             let (opened, reads) = open().await?;
-            let (mut new, bytes) = Self::counted(handle, reads, reservation.take(), form).await?;
-            if new.reservation.plan.is_some() || new.reservation.try_reserve(bytes) {
-                return Ok((opened, new));
+            let (mut gathering, bytes) = Self::counted(handle, reads, reservation.take(), form).await?;
+            if gathering.reservation.plan.is_some() || gathering.reservation.try_reserve(bytes) {
+                return Ok((opened, gathering));
             }
-            drop(new);
+            drop(gathering);
             Box::pin(reservation.reserve(user, bytes)).await;
         }
     }
@@ -97,14 +97,14 @@ impl<R: Runtime> Gathering<R> {
         user: &str,
         reservation: Reservation,
     ) -> Result<Box<Self>, Refusal> {
-        let (mut new, bytes) = Self::counted(handle, reads, reservation, Form::Response).await?;
-        if new.reservation.try_reserve(bytes) {
-            return Ok(new);
+        let (mut gathering, bytes) = Self::counted(handle, reads, reservation, Form::Response).await?;
+        if gathering.reservation.try_reserve(bytes) {
+            return Ok(gathering);
         }
         let clock = handle.shared.runtime.clock();
         tokio::select! {
             biased;
-            () = Box::pin(new.reservation.reserve(user, bytes)) => Ok(new),
+            () = Box::pin(gathering.reservation.reserve(user, bytes)) => Ok(gathering),
             () = clock.sleep(WAIT_MAX) => Err(Refusal::TooManyRequests),
         }
     }
@@ -116,30 +116,38 @@ impl<R: Runtime> Gathering<R> {
         reservation: Reservation,
         form: Form,
     ) -> Result<(Box<Self>, usize), Refusal> {
-        let (counted, loaded_bytes, found, current) = Default::default();
-        let new = Box::new(Self {
+        let gathering = Box::new(Self {
             handle: handle.clone(),
             reads,
             reservation,
-            counted,
-            loaded_bytes,
-            found,
-            current,
+            counted: Vec::new(),
+            loaded_bytes: 0,
+            found: Vec::new(),
+            current: RangeResponse::default(),
             source: None,
         });
-        let Some(share) = new.reservation.budget.as_ref().map(|budget| budget.bytes_max) else {
-            return Ok((new, 0));
+        let Some(share) = gathering.reservation.budget.as_ref().map(|budget| budget.bytes_max) else {
+            return Ok((gathering, 0));
         };
-        let new = new.run(Self::count).await?;
-        let places = new.counted.iter().map(|memory| if form == Form::Stream { 0 } else { memory.places });
+        let gathering = gathering.run(Self::count).await?;
+
+        let mut locator_bytes = 0;
+        let mut largest_locator_bytes = 0;
+        let mut working_bytes = 0;
+        for memory in &gathering.counted {
+            if form == Form::Response {
+                locator_bytes += memory.places;
+                largest_locator_bytes = largest_locator_bytes.max(memory.places);
+            }
+            // The cursors are read one after the other.
+            working_bytes = working_bytes.max(memory.working);
+        }
         // The row locators of one range are smaller than its keys in the index, but a transaction can repeat a range
         // many times.
-        if places.clone().sum::<usize>() > share.max(places.clone().max().unwrap_or(0)) {
+        if locator_bytes > share.max(largest_locator_bytes) {
             return Err(Limit::Memory.refuse());
         }
-        let bytes =
-            places.sum::<usize>() + new.counted.iter().map(|memory| memory.working).max().unwrap_or(0);
-        Ok((new, bytes))
+        Ok((gathering, locator_bytes + working_bytes))
     }
 
     /// Reads all ranges to the end, and returns each response with the slot of its operation. `reservation` receives the
@@ -150,16 +158,16 @@ impl<R: Runtime> Gathering<R> {
     ) -> Result<Vec<(usize, RangeResponse)>, Refusal> {
         let done = self.run(Self::read).await?;
         *reservation = done.reservation;
-        let places = reservation
-            .deferred
-            .iter()
-            .flat_map(|remainder| &remainder.chunks)
-            .map(RowLocators::memory)
-            .sum();
-        reservation.plan.take_if(|plan| {
-            plan.shrink_to(places);
-            places == 0
-        });
+
+        // The cursors are closed, so only the row locators still need their permit.
+        let locator_bytes =
+            reservation.deferred.iter().flat_map(|values| &values.chunks).map(RowLocators::memory).sum();
+        if let Some(permit) = &mut reservation.plan {
+            permit.shrink_to(locator_bytes);
+        }
+        if locator_bytes == 0 {
+            reservation.plan = None;
+        }
         Ok(done.found)
     }
 
@@ -181,16 +189,23 @@ impl<R: Runtime> Gathering<R> {
         let handle = self.handle.clone();
         let asker = self.reservation.connection().clone().into();
         let mut job = Some(self);
-        let next = move || step(job.as_mut()?).map(|is_done| job.take_if(|_| is_done)).transpose();
-        handle.checked(handle.shared.readers.chunked.run(asker, next).await?)
+        let next_step = move || match step(job.as_mut()?) {
+            Ok(false) => None,
+            Ok(true) => job.take().map(Ok),
+            Err(error) => Some(Err(error)),
+        };
+        let result = handle.shared.readers.chunked.run(asker, next_step).await?;
+        handle.checked(result)
     }
 
+    /// Measures the memory needs of the next few cursors. Returns whether all are measured.
     fn count(&mut self) -> Result<bool, mvcc::Error> {
         let uncounted = self.reads.cursors.range_mut(self.counted.len()..);
         self.counted.extend(uncounted.take(STEP_RANGES_MAX.get()).map_while(|(_, cursor)| cursor.memory()));
         Ok(self.counted.len() == self.reads.cursors.len())
     }
 
+    /// Reads one chunk, or a few short ranges. Returns whether all ranges are finished.
     fn read(&mut self) -> Result<bool, mvcc::Error> {
         for _ in 0..STEP_RANGES_MAX.get() {
             if !self.read_chunk()? {
@@ -211,6 +226,7 @@ impl<R: Runtime> Gathering<R> {
         let Some((slot, cursor)) = self.reads.cursors.front_mut() else { return Ok(false) };
         cursor.read_values(self.source.is_none());
         let chunk = cursor.next_chunk()?.expect("range cursor is read past its end");
+
         let bytes = memory_of(&chunk.kvs);
         let chunk_bytes = self.handle.shared.settings.tuning.chunk_bytes_max;
         self.loaded_bytes += cursor.take_loaded_bytes().min(bytes);
@@ -222,28 +238,37 @@ impl<R: Runtime> Gathering<R> {
             let view = Arc::new(self.reads.state.tables().snapshot()?);
             self.source = Some(self.handle.source(view, self.reservation.connection()));
         }
-        match (&self.source, self.source.as_ref().map(|_| cursor.places())) {
-            (Some(source), Some(places)) if places.unread() > 0 => match self.reservation.deferred.last_mut()
-            {
-                Some(last) if last.slot == *slot => last.chunks.push_back(places),
-                _ => self.reservation.deferred.push(DeferredValues {
-                    slot: *slot,
-                    chunks: [places].into(),
-                    source: source.clone(),
-                }),
-            },
-            (Some(_), _) => {}
-            (None, _) if self.current.kvs.is_empty() => self.current.kvs = chunk.kvs,
-            (None, _) => self.current.kvs.extend(chunk.kvs),
+
+        if let Some(source) = &self.source {
+            defer_values(&mut self.reservation.deferred, *slot, cursor.places(), source);
+        } else if self.current.kvs.is_empty() {
+            self.current.kvs = chunk.kvs;
+        } else {
+            self.current.kvs.extend(chunk.kvs);
         }
+
         let Some(tail) = chunk.tail else { return Ok(false) };
         let kvs = std::mem::take(&mut self.current.kvs);
-        self.found.push((
-            *slot,
-            RangeResponse { revision: tail.revision, kvs, more: tail.more, count: tail.count },
-        ));
+        let response = RangeResponse { revision: tail.revision, kvs, more: tail.more, count: tail.count };
+        self.found.push((*slot, response));
         self.reads.cursors.pop_front();
         Ok(self.source.is_none() && bytes <= chunk_bytes / STEP_RANGES_MAX.get())
+    }
+}
+
+/// Adds the row locators of one chunk to the deferred values of the operation at `slot`.
+fn defer_values(
+    deferred: &mut Vec<DeferredValues>,
+    slot: usize,
+    locators: RowLocators,
+    source: &Arc<dyn Source>,
+) {
+    if locators.unread() == 0 {
+        return;
+    }
+    match deferred.last_mut() {
+        Some(last) if last.slot == slot => last.chunks.push_back(locators),
+        _ => deferred.push(DeferredValues { slot, chunks: [locators].into(), source: source.clone() }),
     }
 }
 
@@ -264,17 +289,18 @@ struct ViewSource<R: Runtime> {
 impl<R: Runtime> Source for ViewSource<R> {
     fn read(
         &self,
-        mut places: RowLocators,
+        mut locators: RowLocators,
         number: u8,
         bytes_max: usize,
     ) -> BoxFuture<'_, Result<(RowLocators, Bytes), Refusal>> {
         let view = self.view.clone();
         let read = move || {
-            Some(places.read(&*view, number, bytes_max).map(|bytes| (std::mem::take(&mut places), bytes)))
+            let result = locators.read(&*view, number, bytes_max);
+            Some(result.map(|bytes| (std::mem::take(&mut locators), bytes)))
         };
         Box::pin(async move {
-            let read = self.handle.shared.readers.chunked.run(self.connection.clone().into(), read).await?;
-            self.handle.checked(read.map_err(Into::into))
+            let result = self.handle.shared.readers.chunked.run(self.connection.clone().into(), read).await?;
+            self.handle.checked(result.map_err(Into::into))
         })
     }
 }

@@ -13,7 +13,13 @@ mod tokens;
 
 pub(crate) use features::WeakHandle;
 
-use std::{cmp::Reverse, collections::BTreeMap, future::Future, sync::Arc, time::Duration};
+use std::{
+    cmp::Reverse,
+    collections::{BTreeMap, BTreeSet},
+    future::Future,
+    sync::Arc,
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
@@ -44,7 +50,7 @@ use crate::{
     },
     state::{Command, Machine, Reply},
     storage::Backend,
-    types::{LeaseId, NodeId, Revision},
+    types::{Instant, LeaseId, NodeId, Revision},
 };
 
 impl<R: Runtime> Handle<R> {
@@ -150,24 +156,23 @@ impl<R: Runtime> Handle<R> {
         self.shared.exits.check(mvcc::Error::split(result)).ok_or(Refusal::Stopped)?
     }
 
-    /// Runs `inspect_machine` with the state machine on the apply worker, between two apply batches, and returns its result.
+    /// Runs `inspect` with the state machine on the apply worker, between two apply batches, and returns its result.
     pub(crate) async fn inspect_machine<T: Send + 'static>(
         &self,
-        inspect_machine: impl FnOnce(&Machine<R::Backend>) -> T + Send + 'static,
+        inspect: impl FnOnce(&Machine<R::Backend>) -> T + Send + 'static,
     ) -> Result<T, Refusal> {
         let (sender, receiver) = oneshot::channel();
-        let inspect_machine =
-            Box::new(move |machine: &Machine<R::Backend>| drop(sender.send(inspect_machine(machine))));
-        self.shared.applier.send(ApplyJob::Inspect(inspect_machine)).map_err(|_| Refusal::Stopped)?;
+        let job = Box::new(move |machine: &Machine<R::Backend>| drop(sender.send(inspect(machine))));
+        self.shared.applier.send(ApplyJob::Inspect(job)).map_err(|_| Refusal::Stopped)?;
         receiver.await.map_err(|_| Refusal::Stopped)
     }
 
-    /// Sends `question` to the current leader, which may be this member, and retries until `is_final` accepts a
+    /// Sends `request` to the current leader, which may be this member, and retries until `is_final` accepts a
     /// response. The second argument of `is_final` is whether an earlier attempt got no response, and so may have taken
     /// effect.
     async fn request_from_leader(
         &self,
-        question: Question,
+        request: Question,
         token: Option<&str>,
         mut is_final: impl FnMut(&Result<PeerAnswer, Refusal>, bool) -> bool,
     ) -> Result<PeerAnswer, Refusal> {
@@ -179,22 +184,22 @@ impl<R: Runtime> Handle<R> {
                 leader.changed().await.map_err(|_| Refusal::Stopped)?;
                 continue;
             };
-            let answer = if known == self.shared.me {
-                Some(self.answer_as_leader(&question).await)
+            let response = if known == self.shared.me {
+                Some(self.answer_as_leader(&request).await)
             } else {
                 // Give up when the leader changes: a frozen leader would block the request for longer than a short
                 // lease lasts.
                 let mut next = leader.clone();
                 tokio::select! {
                     biased;
-                    answer = self.shared.peers.ask_with_token(known, question.clone(), token) => answer,
+                    response = self.shared.peers.ask_with_token(known, request.clone(), token) => response,
                     _ = next.wait_for(|leader| *leader != Some(known)) => None,
                 }
             };
-            match answer {
+            match response {
                 None | Some(Err(Refusal::Timeout)) => is_repeated = true,
                 Some(Err(Refusal::NotLeader | Refusal::NoLeader)) => {}
-                Some(answer) if is_final(&answer, is_repeated) => return answer,
+                Some(response) if is_final(&response, is_repeated) => return response,
                 Some(_) => {}
             }
             let pause = api::LocalMember::sleep(self, Duration::from_millis(LEADER_RETRY_MS));
@@ -214,14 +219,17 @@ impl<R: Runtime> Handle<R> {
         &self,
         request: impl Future<Output = Result<T, Refusal>>,
     ) -> Result<T, Refusal> {
-        let late = || self.known_leader().map_or(Refusal::NoLeader, |_| Refusal::Timeout);
-        self.timeout(request).await.ok_or_else(late)?
+        match self.timeout(request).await {
+            Some(result) => result,
+            None if self.known_leader().is_some() => Err(Refusal::Timeout),
+            None => Err(Refusal::NoLeader),
+        }
     }
 
     /// Serves a lease renewal, a lease lookup or a promotion, which only the leader can do. The request may have been
     /// forwarded by another member.
-    pub async fn answer_as_leader(&self, question: &Question) -> Result<PeerAnswer, Refusal> {
-        match question {
+    pub async fn answer_as_leader(&self, request: &Question) -> Result<PeerAnswer, Refusal> {
+        match request {
             Question::RenewLease(id) => {
                 let renewed = self.renew_here(vec![*id]).await?;
                 Ok(PeerAnswer::Renewed(renewed.into_iter().next().flatten()))
@@ -246,17 +254,20 @@ impl<R: Runtime> Handle<R> {
     fn connectivity(&self) -> Connectivity {
         let shared = &self.shared;
         let now = shared.runtime.clock().now();
-        let since = |id: &NodeId| shared.peers.active_since(*id);
-        let ids = || shared.facts.view().roster.members().map(|m| m.id).collect::<Vec<_>>();
         let healthy_after = membership::HEALTHY_AFTER_MS - CONNECT_MARGIN_MS;
-        Connectivity {
-            local: shared.me,
-            connected: ids().into_iter().filter(|id| since(id).is_some()).collect(),
-            healthy: ids()
-                .into_iter()
-                .filter(|id| since(id).is_some_and(|then| now.since(then) >= healthy_after))
-                .collect(),
-        }
+        let connected = self.peers_connected_for(0, now);
+        let healthy = self.peers_connected_for(healthy_after, now);
+        Connectivity { local: shared.me, connected, healthy }
+    }
+
+    /// Returns the members that have been connected for at least `millis` at `now`.
+    fn peers_connected_for(&self, millis: u64, now: Instant) -> BTreeSet<NodeId> {
+        let view = self.shared.facts.view();
+        view.roster
+            .members()
+            .map(|member| member.id)
+            .filter(|id| self.shared.peers.active_since(*id).is_some_and(|then| now.since(then) >= millis))
+            .collect()
     }
 }
 
@@ -368,13 +379,13 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
     }
 
     async fn read_barrier(&self) -> Result<(), Refusal> {
-        let answer = self.shared.ask(|waiter| Request::Read { waiter }).await;
-        match answer {
+        let result = self.shared.ask(|waiter| Request::Read { waiter }).await;
+        match result {
             Ok(_) => {}
             Err(Refusal::Timeout) => self.shared.stats.slow_reads.add(1),
             Err(_) => self.shared.stats.failed_reads.add(1),
         }
-        answer.map(drop)
+        result.map(drop)
     }
 
     async fn range(
@@ -387,14 +398,14 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         stats.ranges.add(1);
         let clock = self.shared.runtime.clock();
         let start = clock.micros();
-        let found = self.read_range(request, &user, reservation).await;
+        let result = self.read_range(request, &user, reservation).await;
         let took = clock.micros().saturating_sub(start) as f64;
-        if found.is_ok() {
+        if result.is_ok() {
             stats.range_time.observe(took)
         } else {
             stats.failed_range_time.observe(took)
         }
-        found
+        result
     }
 
     async fn range_chunks(
@@ -420,10 +431,10 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         reservation: &mut Reservation,
     ) -> Result<TxnResponse, Refusal> {
         let timer = RequestTimer::request(self, "ReadonlyTxn");
-        let done = self.read_ops(request, &user, reservation).await?;
+        let response = self.read_ops(request, &user, reservation).await?;
         timer.succeeded();
-        self.shared.stats.note_txn(&done);
-        Ok(done)
+        self.shared.stats.note_txn(&response);
+        Ok(response)
     }
 
     async fn write(
@@ -438,7 +449,7 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
 
     fn auth_revision(&self) -> Option<u64> {
         let state = self.shared.state();
-        state.users().enabled().then(|| state.users().revision())
+        if state.users().enabled() { Some(state.users().revision()) } else { None }
     }
 
     async fn users(&self) -> Arc<AuthStore> {
@@ -508,14 +519,15 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
             Err(refusal) => return Err(refusal),
             Ok(_) => return Err(Refusal::Stopped),
         };
-        let places: BTreeMap<_, _> = order.into_iter().zip(0..).collect();
-        let leases = self.inspect_machine(|machine| {
-            machine.leases().iter().map(|(id, lease)| (id, lease.left())).collect()
-        });
-        let mut leases: Vec<(LeaseId, i64)> = leases.await?;
+        let positions: BTreeMap<_, _> = order.into_iter().zip(0..).collect();
+        let mut leases: Vec<(LeaseId, i64)> = self
+            .inspect_machine(|machine| {
+                machine.leases().iter().map(|(id, lease)| (id, lease.left())).collect()
+            })
+            .await?;
         // Leases granted since then are not in the leader's order yet. A follower has no such order: it sorts by the
         // remaining time that the leader reported last.
-        leases.sort_by_cached_key(|(id, left)| (places.get(id).copied().unwrap_or(usize::MAX), *left, *id));
+        leases.sort_by_cached_key(|(id, ttl)| (positions.get(id).copied().unwrap_or(usize::MAX), *ttl, *id));
         Ok(leases.into_iter().map(|(id, _)| id).collect())
     }
 
@@ -570,14 +582,14 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
     }
 
     async fn snapshot(&self) -> Result<SnapshotBody, Refusal> {
-        let (reply, begun) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.shared.backups.send(BackupJob::Begin(reply)).map_err(|_| Refusal::Stopped)?;
-        let backup = begun.await.map_err(|_| Refusal::Stopped)??;
+        let backup = response.await.map_err(|_| Refusal::Stopped)??;
         self.warn_of_v2_keys("the snapshot");
-        let (sender, pieces) = mpsc::channel(BACKUP_CHUNKS_MAX.get());
+        let (sender, chunks) = mpsc::channel(BACKUP_CHUNKS_MAX.get());
         let bytes = backup.bytes();
         self.shared.runtime.spawn(backups::stream_to_client(self.shared.clone(), backup, sender));
-        Ok(SnapshotBody { bytes, pieces })
+        Ok(SnapshotBody { bytes, pieces: chunks })
     }
 }
 

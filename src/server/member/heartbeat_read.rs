@@ -3,7 +3,7 @@
 //! A leader confirms the barrier with the heartbeats that it sends anyway. A follower sends its request for a read index
 //! in the same write as its response to a heartbeat.
 
-use super::jobs::{PendingAnswer, Waiter};
+use super::jobs::{PendingResponse, Waiter};
 use crate::{
     sync::{Mutex, lock},
     types::Instant,
@@ -21,10 +21,10 @@ struct HeldRead {
 impl HeartbeatRead {
     /// Holds a read barrier until the first heartbeat at or after `not_before`, and returns the receiver for its
     /// result. It replaces any barrier that is still held.
-    pub fn hold(&self, not_before: Instant) -> PendingAnswer {
-        let (waiter, answer) = Waiter::new();
+    pub fn hold(&self, not_before: Instant) -> PendingResponse {
+        let (waiter, response) = Waiter::new();
         *lock(&self.0) = Some(HeldRead { not_before, waiter });
-        answer
+        response
     }
 
     /// Returns the waiter of the held barrier, if that is due at `now` and its caller still waits.

@@ -70,17 +70,19 @@ impl<R: Runtime> Shared<R> {
     /// just before it applies them.
     pub(super) fn note_first_command(&self, entries: &[Entry]) -> Result<(), Fault> {
         let mut known = lock(&self.history);
+        if *known != Known::Pending {
+            return Ok(());
+        }
         let first = entries.iter().find_map(|entry| match &entry.payload {
             Payload::Command(command) => Some(command),
             Payload::Empty | Payload::Change(_) => None,
         });
-        let Some(command) = first.filter(|_| *known == Known::Pending) else { return Ok(()) };
+        let Some(command) = first else { return Ok(()) };
+
         let identity = wal::Identity { node: self.me, cluster: self.cluster };
         WalId::new(identity, Some(command)).store(&self.runtime.disk(), &self.paths)?;
-        self.set_history(
-            &mut known,
-            HistoryId::of_first_command(self.current.get().store().revision(), command),
-        )
+        let revision = self.current.get().store().revision();
+        self.set_history(&mut known, HistoryId::of_first_command(revision, command))
     }
 
     /// Records that the member will never see the cluster's first command, if it has not yet, and so must get the
@@ -114,14 +116,14 @@ impl<R: Runtime> Shared<R> {
         if foreign.is_empty() {
             return false;
         }
-        let refuse = |cause: &str| self.exits.report(Fault::Refused(Advice::KeepHistory.after(cause)));
         if let Some(peer) = self.peers.foreign_removers().iter().find(|peer| foreign.contains(peer)) {
             let me = self.me;
-            refuse(&other_history(&format!(
-                "in that of {peer}, member {me} has been removed from the cluster"
-            )));
+            let cause =
+                other_history(&format!("in that of {peer}, member {me} has been removed from the cluster"));
+            self.stop_without_fence(&cause);
             return true;
         }
+
         let members = self.members_known();
         let voters: Vec<_> =
             members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
@@ -131,9 +133,14 @@ impl<R: Runtime> Shared<R> {
         match HistoryConflict::of(&voters, &foreign) {
             HistoryConflict::Ignores => return false,
             HistoryConflict::LacksQuorum if may_catch_up => return false,
-            HistoryConflict::LacksQuorum => refuse(&cause),
+            HistoryConflict::LacksQuorum => self.stop_without_fence(&cause),
             HistoryConflict::Outnumbered => self.stop_in(Condition::OtherHistory, cause, Advice::KeepHistory),
         }
         true
+    }
+
+    /// Stops the member because of peers with another history. Unlike [`Self::stop_in`], it records no damage state.
+    fn stop_without_fence(&self, cause: &str) {
+        self.exits.report(Fault::Refused(Advice::KeepHistory.after(cause)));
     }
 }

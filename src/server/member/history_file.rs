@@ -32,12 +32,14 @@ impl Known {
     /// Reads the history id from `member/kontiki-history`, or else derives it from the first command in the WAL. Must
     /// be called before the WAL is locked.
     pub fn read(disk: &impl Disk, paths: &Paths, applied: Index) -> Self {
-        let of_log = || match wal::first_command(disk, &paths.wal, applied) {
+        if let Some(id) = read(disk, paths) {
+            return Self::Id(id);
+        }
+        match wal::first_command(disk, &paths.wal, applied) {
             FirstCommand::Committed(command) => Self::Id(HistoryId::of_first_command(Revision(1), &command)),
             FirstCommand::Pending => Self::Pending,
             FirstCommand::Unknown => Self::Missed,
-        };
-        read(disk, paths).map_or_else(of_log, Self::Id)
+        }
     }
 
     pub fn id(self) -> Option<HistoryId> {
@@ -56,17 +58,22 @@ fn encode(HistoryId { origin: Origin(origin), forks, branch }: HistoryId) -> Str
 pub(super) fn read(disk: &impl Disk, paths: &Paths) -> Option<HistoryId> {
     let bytes = disk.open(&paths.member.join(NAME), OpenMode::Read).and_then(|file| read_all(&file)).ok()?;
     let text = String::from_utf8(bytes).ok()?;
-    let mut numbers = text.split(' ').map(|hex| u64::from_str_radix(hex, 16).ok());
-    let id =
-        HistoryId { origin: Origin(numbers.next()??), forks: numbers.next()??, branch: numbers.next()?? };
-    (encode(id) == text).then_some(id)
+    let mut fields = text.split(' ');
+    let origin = u64::from_str_radix(fields.next()?, 16).ok()?;
+    let forks = u64::from_str_radix(fields.next()?, 16).ok()?;
+    let branch = u64::from_str_radix(fields.next()?, 16).ok()?;
+    let id = HistoryId { origin: Origin(origin), forks, branch };
+    // Encoding the id again verifies the checksum.
+    if encode(id) == text { Some(id) } else { None }
 }
 
 /// Writes `id` to the history file, or removes the file if `id` is `None`. The change is durable on return.
 pub(crate) fn store(disk: &impl Disk, paths: &Paths, id: Option<HistoryId>) -> Result<(), Fault> {
+    if read(disk, paths) == id {
+        return Ok(());
+    }
     let path = paths.member.join(NAME);
     let stored: io::Result<()> = match id {
-        _ if read(disk, paths) == id => Ok(()),
         Some(id) => StagedFile::replace(disk, &paths.member, NAME, encode(id).as_bytes()),
         None => remove_durably(disk, &path),
     };

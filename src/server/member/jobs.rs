@@ -24,23 +24,23 @@ use crate::{
 /// The sending half of the channel that carries the node's response to the task that made a request.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    answer: Option<oneshot::Sender<Result<Answer, Refusal>>>,
+    sender: Option<oneshot::Sender<Result<Answer, Refusal>>>,
     /// Set if a task waits for the response on behalf of a client. The reference becomes dead when that client goes
     /// away.
     client: Option<std::sync::Weak<()>>,
 }
 
 /// Receives the node's response to the request that carries the matching [`Waiter`].
-pub(crate) type PendingAnswer = oneshot::Receiver<Result<Answer, Refusal>>;
+pub(crate) type PendingResponse = oneshot::Receiver<Result<Answer, Refusal>>;
 
 impl Waiter {
     /// A waiter with no receiver, for a proposal of the member itself. Such a proposal needs no response, and is never
     /// dropped as abandoned.
-    pub const NOBODY: Self = Self { answer: None, client: None };
+    pub const NOBODY: Self = Self { sender: None, client: None };
 
-    pub fn new() -> (Self, PendingAnswer) {
-        let (answer, answered) = oneshot::channel();
-        (Self { answer: Some(answer), client: None }, answered)
+    pub fn new() -> (Self, PendingResponse) {
+        let (sender, receiver) = oneshot::channel();
+        (Self { sender: Some(sender), client: None }, receiver)
     }
 
     pub fn on_behalf_of(self, client: Option<std::sync::Weak<()>>) -> Self {
@@ -48,16 +48,18 @@ impl Waiter {
     }
 
     pub fn is_gone(&self) -> bool {
-        self.answer.as_ref().is_some_and(oneshot::Sender::is_closed)
+        self.sender.as_ref().is_some_and(oneshot::Sender::is_closed)
             || self.client.as_ref().is_some_and(|client| client.strong_count() == 0)
     }
 
     /// Sends the response to the waiting task. Does nothing if the task no longer waits.
-    pub fn answer(self, answer: Result<Answer, Refusal>) {
-        if matches!(answer, Err(Refusal::TooManyRequests)) {
+    pub fn answer(self, response: Result<Answer, Refusal>) {
+        if matches!(response, Err(Refusal::TooManyRequests)) {
             Limit::Backlog.reached();
         }
-        drop(self.answer.map(|sender| sender.send(answer)));
+        if let Some(sender) = self.sender {
+            let _ = sender.send(response);
+        }
     }
 }
 
@@ -68,7 +70,7 @@ pub(crate) enum LogJob {
     /// Record this snapshot in the WAL, and release older segments. The backend is already durable up to the snapshot's
     /// index, and so is its `.snap` file.
     Checkpoint(SnapshotMeta),
-    /// A checkpoint was not made, because the disk has no room for the flush. Request it again when there is.
+    /// A checkpoint was not made, because the disk has no space for the flush. Request it again when there is.
     CheckpointPostponed,
     /// Measure the free disk space, and continue with the appends that wait for it.
     MeasureSpace,

@@ -23,36 +23,46 @@ const PAUSE: Duration = Duration::from_millis(100);
 
 /// Fetches the peers' member lists, and returns this member's identity in the cluster if it may join.
 pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Result<Joined, StopReason> {
-    let others = options.cluster.iter().filter(|(name, _)| **name != options.name);
-    let others: Vec<_> = others.map(|(_, urls)| sorted(urls)).collect();
+    let others: Vec<_> = options
+        .cluster
+        .iter()
+        .filter(|(name, _)| **name != options.name)
+        .map(|(_, urls)| sorted(urls))
+        .collect();
     // The join fails if no peer responds to the first request, so its timeout must not go to a slow name server.
     runtime.look_up_ahead(others.concat()).await;
-    let ask = || bootstrap::ask(runtime, others.clone(), RESPONSE_TIMEOUT);
+
     let clock = runtime.clock();
-    let mut answers = ask().await;
-    let until = clock.now().after(LAG_MAX_MS);
+    let mut responses = bootstrap::fetch_clusters(runtime, others.clone(), RESPONSE_TIMEOUT).await;
+    let deadline = clock.now().after(LAG_MAX_MS);
     loop {
-        let resolved = runtime.resolve_hosts(aliases::names_to_resolve(&options.cluster, &answers)).await;
-        let (cluster, heard) = aliases::respell(&options.cluster, answers.clone(), &resolved);
-        let is_last = clock.now() >= until;
+        let resolved = runtime.resolve_hosts(aliases::names_to_resolve(&options.cluster, &responses)).await;
+        let (cluster, respelled) = aliases::respell(&options.cluster, responses.clone(), &resolved);
+        let is_last = clock.now() >= deadline;
         let mut lagging = Lagging::new();
         if is_last {
             // Accept lagging peers now: without this member there may be no leader for them to catch up from.
-            for ((urls, me), cluster) in admission::peers_missing_id(&options.name, &cluster, &heard) {
+            for ((urls, me), cluster) in admission::peers_missing_id(&options.name, &cluster, &respelled) {
                 if runtime.fetch_absence(urls.clone(), cluster, me).await == Some(Absence::Unknown) {
                     lagging.insert((urls, me));
                 }
             }
         }
+
         let has_client_urls = !options.client_urls.is_empty();
-        let joined = admission::join(&options.name, has_client_urls, &cluster, &heard, &lagging);
-        if joined.is_ok() || is_last || admission::agree(&heard) {
-            return joined.map_err(|why| {
-                let unresolved = resolved.values().filter_map(|addresses| addresses.as_ref().err());
-                StopReason::NotAdmitted(unresolved.fold(why, |text, error| format!("{text} ({error})")))
-            });
+        let mut why = match admission::join(&options.name, has_client_urls, &cluster, &respelled, &lagging) {
+            Ok(joined) => return Ok(joined),
+            Err(why) => why,
+        };
+        // If the peers agree, none of them lags, so there is nothing to wait for.
+        if is_last || admission::agree(&respelled) {
+            for error in resolved.values().filter_map(|addresses| addresses.as_ref().err()) {
+                why = format!("{why} ({error})");
+            }
+            return Err(StopReason::NotAdmitted(why));
         }
+
         clock.sleep(PAUSE).await;
-        answers.extend(ask().await);
+        responses.extend(bootstrap::fetch_clusters(runtime, others.clone(), RESPONSE_TIMEOUT).await);
     }
 }

@@ -26,14 +26,23 @@ const TTL_DEFAULT: Duration = Duration::from_secs(300);
 
 /// Parses the value of `--auth-token`, and returns the token signer that it selects. Returns `None` for simple tokens.
 pub(crate) fn of_flag(value: &str) -> Result<Option<Arc<dyn TokenSigner>>, Fault> {
-    let refused = |why: String| Fault::Refused(format!("--auth-token: {why}"));
-    match value.split_once(',').unwrap_or((value, "")) {
-        ("", options) => {
-            pairs(options).map(|_| Some(Arc::new(NoTokens) as Arc<dyn TokenSigner>)).map_err(refused)
+    parse_signer(value).map_err(|why| Fault::Refused(format!("--auth-token: {why}")))
+}
+
+fn parse_signer(value: &str) -> Result<Option<Arc<dyn TokenSigner>>, String> {
+    let (kind, options) = value.split_once(',').unwrap_or((value, ""));
+    // Only `jwt` uses its options. For the other types, only their syntax is checked.
+    match kind {
+        "" => {
+            pairs(options)?;
+            Ok(Some(Arc::new(NoTokens)))
         }
-        ("simple", options) => pairs(options).map(|_| None).map_err(refused),
-        ("jwt", options) => Ok(Some(Arc::new(Jwt::of_options(options).map_err(refused)?))),
-        (other, _) => Err(refused(format!("unknown token type {other:?}: use simple or jwt"))),
+        "simple" => {
+            pairs(options)?;
+            Ok(None)
+        }
+        "jwt" => Ok(Some(Arc::new(Jwt::of_options(options)?))),
+        other => Err(format!("unknown token type {other:?}: use simple or jwt")),
     }
 }
 
@@ -58,11 +67,13 @@ impl TokenSigner for NoTokens {
 
 /// Parses the comma-separated `name=value` options that follow the token type in `--auth-token`.
 fn pairs(options: &str) -> Result<Vec<(&str, &str)>, String> {
-    let options = options.split(',').filter(|option| !option.is_empty());
-    let pairs = options.map(|option| {
-        option.split_once('=').ok_or_else(|| format!("invalid option {option:?}: use name=value"))
-    });
-    pairs.collect()
+    options
+        .split(',')
+        .filter(|option| !option.is_empty())
+        .map(|option| {
+            option.split_once('=').ok_or_else(|| format!("invalid option {option:?}: use name=value"))
+        })
+        .collect()
 }
 
 /// Signs and verifies JWT auth tokens, with the keys and options from `--auth-token jwt,…`.
@@ -98,9 +109,8 @@ impl Jwt {
                 "aud" => audience = value,
                 "ttl" => {
                     let nanos = go::parse_nanoseconds(value).ok().and_then(|nanos| u64::try_from(nanos).ok());
-                    ttl = Duration::from_nanos(
-                        nanos.ok_or_else(|| format!("ttl: invalid duration {value:?}"))?,
-                    );
+                    let Some(nanos) = nanos else { return Err(format!("ttl: invalid duration {value:?}")) };
+                    ttl = Duration::from_nanos(nanos);
                 }
                 other => tracing::warn!(option = other, "unknown option of --auth-token jwt"),
             }
@@ -127,17 +137,19 @@ impl TokenSigner for Jwt {
     }
 
     fn verify(&self, token: &str, unix_seconds: u64) -> Option<(String, u64)> {
-        let verified = self.keys.verify(token, &self.audience, unix_seconds);
-        let log = |error: &TokenError| {
-            match error {
-            // etcd accepts these tokens, so the rejection would surprise their owner.
-            TokenError::Audience(_) if !self.audience_warning.is_completed() => self.audience_warning.call_once(|| {
-                tracing::warn!(%error, "rejected a JWT token; to accept its audience, add aud=NAME to --auth-token");
-            }),
-            _ => tracing::debug!(%error, "failed to parse a JWT token"),
-        }
+        let error = match self.keys.verify(token, &self.audience, unix_seconds) {
+            Ok(claims) => return Some(claims),
+            Err(error) => error,
         };
-        verified.inspect_err(log).ok()
+        if matches!(error, TokenError::Audience(_)) && !self.audience_warning.is_completed() {
+            // etcd accepts these tokens, so the rejection would surprise their owner.
+            self.audience_warning.call_once(|| {
+                tracing::warn!(%error, "rejected a JWT token; to accept its audience, add aud=NAME to --auth-token");
+            });
+        } else {
+            tracing::debug!(%error, "failed to parse a JWT token");
+        }
+        None
     }
 }
 

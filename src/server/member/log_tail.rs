@@ -38,9 +38,8 @@ pub(super) fn load<B: Backend>(
         tracing::info!(applied = %machine.applied(), until = %excess, "applying WAL entries that exceed the memory budget");
         let mut batch = Vec::new();
         let mut bytes = 0;
-        for entry in
-            log.entries_after(disk, machine.applied()).take((excess.0 - machine.applied().0) as usize)
-        {
+        let count = (excess.0 - machine.applied().0) as usize;
+        for entry in log.entries_after(disk, machine.applied()).take(count) {
             let entry = entry?;
             bytes += size_of::<Entry>() + entry.payload.size();
             let is_full = bytes >= BATCH_BYTES || entry.index == excess;
@@ -65,7 +64,9 @@ fn apply<B: Backend>(machine: &mut Machine<B>, entries: &[Entry]) -> Result<(), 
         let (batch, _) = machine.apply_until_auth(entries, &wire::command::decode)?;
         machine.tables().write(batch)?;
         machine.publish();
-        drop((machine.take_deferred(), machine.take_check(), machine.take_v2_outcomes()));
+        let _ = machine.take_deferred();
+        let _ = machine.take_check();
+        let _ = machine.take_v2_outcomes();
         machine.state().v2().write().shed_history();
         // Compact as the entries demand, or the key index would hold every revision in the WAL.
         while let Some((batch, lengths)) =

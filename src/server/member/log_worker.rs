@@ -100,16 +100,17 @@ impl<R: Runtime> LogWorker<R> {
         if jobs.iter().all(|job| matches!(job, LogJob::CheckpointPostponed | LogJob::MeasureSpace)) {
             return Ok(());
         }
-        let before = self.wal.extent();
-        let written = self.wal.written();
+
+        let extent_before = self.wal.extent();
+        let written_before = self.wal.written();
         let mut checkpoint = None;
         let mut rereads = Vec::new();
-        let mut done: Option<PersistId> = None;
+        let mut last_persist_id: Option<PersistId> = None;
         let mut entries = 0;
         for job in jobs {
             match job {
                 LogJob::Append(persist) => {
-                    done = persist.id.or(done);
+                    last_persist_id = persist.id.or(last_persist_id);
                     entries += persist.entries.len();
                     self.append(persist)?;
                 }
@@ -123,13 +124,15 @@ impl<R: Runtime> LogWorker<R> {
                 LogJob::SetAside(index, reply) => self.set_aside = Some((index, reply)),
             }
         }
-        if done.is_some() {
+
+        if last_persist_id.is_some() {
             self.stats.wal_fsync_time.time(&self.clock, || self.wal.sync())?;
         }
         self.stats.wal_bytes.set(self.wal.written());
-        if let Some(id) = done {
+        if let Some(id) = last_persist_id {
             self.driver.send(Event::Persisted(id), ReportRoute::of(entries));
         }
+
         if let Some(snapshot) = checkpoint {
             self.checkpoint(&snapshot)?;
         }
@@ -137,8 +140,11 @@ impl<R: Runtime> LogWorker<R> {
             // Sending fails if a newer consistency check has superseded the one that asked.
             let _ = reply.send(self.wal.reread(from, bytes_max));
         }
-        self.end.set(before, self.wal.extent())?;
-        if entries == 0 { Ok(()) } else { self.prepare_next_batch(entries, self.wal.written() - written) }
+        self.end.set(extent_before, self.wal.extent())?;
+        if entries > 0 {
+            self.prepare_next_batch(entries, self.wal.written() - written_before)?;
+        }
+        Ok(())
     }
 
     /// Prefills the WAL with zeros for the next batch, if the recent batches were all small. `entries` and `bytes` give
@@ -146,7 +152,10 @@ impl<R: Runtime> LogWorker<R> {
     fn prepare_next_batch(&mut self, entries: usize, bytes: u64) -> Result<(), Fault> {
         let is_small = entries <= SMALL_BATCH_ENTRIES_MAX && bytes <= SMALL_BATCH_BYTES_MAX;
         self.small_batches = if is_small { self.small_batches.saturating_add(1) } else { 0 };
-        if self.small_batches < SMALL_BATCHES_MIN.get() { Ok(()) } else { self.wal.write_zeros_ahead(bytes) }
+        if self.small_batches >= SMALL_BATCHES_MIN.get() {
+            self.wal.write_zeros_ahead(bytes)?;
+        }
+        Ok(())
     }
 
     fn append(&mut self, persist: Persist) -> Result<(), Fault> {

@@ -56,11 +56,16 @@ impl<R: Runtime> MaintenanceWorker<R> {
         match job {
             MaintenanceJob::Checkpoint => self.checkpoint(),
             MaintenanceJob::Purge(segments, index) => {
-                segments.remove(&self.files.disk).and_then(|()| self.files.purge(index))
+                segments.remove(&self.files.disk)?;
+                self.files.purge(index)
             }
             MaintenanceJob::Compacted => self.compacted(),
-            // Sending fails if the caller has given up.
-            MaintenanceJob::Close(done) => self.close().map(|()| _ = done.send(())),
+            MaintenanceJob::Close(done) => {
+                self.close()?;
+                // Sending fails if the caller has given up.
+                let _ = done.send(());
+                Ok(())
+            }
             MaintenanceJob::BuildSnapshot(to) => self.build(to),
             MaintenanceJob::Verify { from, term, snapshot, body } => self.verify(from, term, snapshot, &body),
             MaintenanceJob::Discard(index) => self.discard(index),
@@ -93,9 +98,10 @@ impl<R: Runtime> MaintenanceWorker<R> {
 
     fn compacted(&mut self) -> Result<(), Fault> {
         let state = self.shared.state();
-        let had_one = SavedIndexName::load(state.tables())?.is_some();
+        let had_saved_index = SavedIndexName::load(state.tables())?.is_some();
+        let has_saved = self.save_index(&state, Occasion::Compaction)?;
         // The replaced key index file is deleted only after a flush.
-        if self.save_index(&state, Occasion::Compaction)? && had_one && self.can_flush()? {
+        if has_saved && had_saved_index && self.can_flush()? {
             self.flush(state.tables())?;
         }
         Ok(())
@@ -154,7 +160,8 @@ impl<R: Runtime> MaintenanceWorker<R> {
             Err(NotWritten::TooLarge) => {
                 tracing::info!("the disk has no room to save the key index; the next start will take longer");
                 self.too_small_for_index = bytes_max.max(1);
-                self.drop_saved_index(state).map(|()| false)
+                self.drop_saved_index(state)?;
+                Ok(false)
             }
             Err(NotWritten::Failed(error)) => {
                 tracing::warn!(%error, "failed to save the key index; the next start will take longer");
@@ -236,6 +243,7 @@ impl<R: Runtime> MaintenanceWorker<R> {
         {
             return Ok(snapshot);
         }
+
         let view = state.tables().snapshot()?;
         let for_kontiki = form != SnapshotForm::EtcdDatabase;
         let snapshot =
@@ -245,17 +253,15 @@ impl<R: Runtime> MaintenanceWorker<R> {
         let snap_dir = &self.shared.paths.snap;
         // Check for the whole body first, so that each retry does not write until the disk is nearly full.
         snapshot_body::check_free_space(&disk, snap_dir, state.tables().size_in_use()?)?;
-        let mut room = || snapshot_body::check_free_space(&disk, snap_dir, 0);
+        let mut check_space = || snapshot_body::check_free_space(&disk, snap_dir, 0);
         if for_kontiki {
             let frame_bytes_max = self.shared.settings.tuning.snapshot_frame_bytes_max;
-            snapshot_body::write_body(&disk, &path, &view, frame_bytes_max, &mut room)?;
+            snapshot_body::write_body(&disk, &path, &view, frame_bytes_max, &mut check_space)?;
         } else {
-            let fault = |error| Fault::io(format!("write {}", path.display()), error);
-            interchange::write_database_within(
-                disk.open(&path, OpenMode::Truncate).map_err(fault)?,
-                &ForEtcd(&view),
-                &mut room,
-            )?;
+            let file = disk
+                .open(&path, OpenMode::Truncate)
+                .map_err(|error| Fault::io(format!("write {}", path.display()), error))?;
+            interchange::write_database_within(file, &ForEtcd(&view), &mut check_space)?;
         }
         Ok(snapshot)
     }
@@ -272,10 +278,11 @@ impl<R: Runtime> MaintenanceWorker<R> {
         // The receiver opens the files like a member that restarts after a clean stop.
         self.save_index(state, Occasion::Stop)?;
         // A failed flush stops the member, even if it was only for a snapshot.
-        self.shared
-            .exits
-            .check(self.flush(state.tables()))
-            .ok_or_else(|| Fault::Refused("the member stops".into()))?;
+        let flushed = self.flush(state.tables());
+        if self.shared.exits.check(flushed).is_none() {
+            return Err(Fault::Refused("the member stops".into()));
+        }
+
         let Some(view) = snapshot_dir::build(&disk, paths, state.tables(), to)? else { return Ok(None) };
         let snapshot = snapshot_body::describe(&view)?;
         drop(view);
@@ -309,11 +316,20 @@ impl<R: Runtime> MaintenanceWorker<R> {
         self.remove_snapshots(|name| name.starts_with(&format!("tmp-{to}-")))
     }
 
-    fn remove_snapshots(&self, which: impl Fn(&str) -> bool) -> Result<(), Fault> {
+    fn remove_snapshots(&self, should_remove: impl Fn(&str) -> bool) -> Result<(), Fault> {
         let dir = &self.shared.paths.snap;
-        let names = self.shared.runtime.disk().list(dir);
-        let names = names.map_err(|e| Fault::io(format!("list {}", dir.display()), e))?;
-        names.iter().filter(|name| which(name)).try_for_each(|name| self.remove(&dir.join(name)))
+        let names = self
+            .shared
+            .runtime
+            .disk()
+            .list(dir)
+            .map_err(|e| Fault::io(format!("list {}", dir.display()), e))?;
+        for name in &names {
+            if should_remove(name) {
+                self.remove(&dir.join(name))?;
+            }
+        }
+        Ok(())
     }
 
     fn remove(&self, path: &Path) -> Result<(), Fault> {

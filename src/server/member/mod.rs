@@ -79,7 +79,7 @@ pub(super) use self::{
     admission::{PeerResponses, lists, sorted},
     blocking_pool::BlockingPool,
     boot::{Booted, boot, wal_options},
-    bootstrap::ask as fetch_clusters,
+    bootstrap::fetch_clusters,
     disk::{boot_with_room, until_stalled},
     handle::WeakHandle,
     recovery::{UnappliedMembership, is_only_bootstrapped},

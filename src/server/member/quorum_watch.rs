@@ -24,31 +24,31 @@ pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
     let mut warned = false;
     let mut has_had_leader = false;
     loop {
-        let now = *leader.borrow_and_update();
-        if let Some(text) = changed(shared.me, known, now, shared.facts.term()) {
-            if now == Some(shared.me) {
+        let current = *leader.borrow_and_update();
+        if let Some(text) = changed(shared.me, known, current, shared.facts.term()) {
+            if current == Some(shared.me) {
                 tracing::info!("{} became leader at term {}", shared.me, shared.facts.term());
             }
             let view = shared.facts.view();
-            let name = now.and_then(|id| Some(view.roster.member(id)?.name.as_str()));
+            let name = current.and_then(|id| Some(view.roster.member(id)?.name.as_str()));
             tracing::info!(leader = name, "{text}");
             let seconds = clock.now().since(since) / 1_000;
-            if warned && now.is_some() {
+            if warned && current.is_some() {
                 tracing::info!(seconds, "leader elected");
             }
             warned = false;
             since = clock.now();
             pause = shared.settings.limits.leaderless_max;
         }
-        known = now;
-        has_had_leader |= now.is_some();
+        known = current;
+        has_had_leader |= current.is_some();
+
         tokio::select! {
             biased;
             changed = leader.changed() => if changed.is_err() { return },
             () = clock.sleep(pause), if known.is_none() => {
                 let view = shared.facts.view();
-                let connected = |id: NodeId| id == shared.me || shared.peers.active_since(id).is_some();
-                let connected = view.roster.voters().map(|m| m.id).filter(|id| connected(*id)).collect();
+                let connected = connected_voters(&shared, &view.roster);
                 if let Some(text) = leaderless(&view.roster, &connected) {
                     let seconds = clock.now().since(since) / 1_000;
                     // Members rarely start at the same moment. If the wait lasts, the problem list warns of it.
@@ -63,6 +63,15 @@ pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
             }
         }
     }
+}
+
+/// Returns the voters that this member is connected to, itself included.
+fn connected_voters<R: Runtime>(shared: &Shared<R>, roster: &Roster) -> BTreeSet<NodeId> {
+    roster
+        .voters()
+        .map(|voter| voter.id)
+        .filter(|id| *id == shared.me || shared.peers.active_since(*id).is_some())
+        .collect()
 }
 
 /// Returns the log message that etcd's raft library prints for a leader change, or `None` if the leader has not
@@ -85,9 +94,11 @@ fn leaderless(roster: &Roster, connected: &BTreeSet<NodeId>) -> Option<String> {
     if voters == 0 {
         return None;
     }
-    let lost = roster.voters().filter(|member| !connected.contains(&member.id));
-    let lost: Vec<String> =
-        lost.map(|m| format!("{} ({}, {})", m.name, m.id, m.peer_urls.join(" "))).collect();
+    let lost: Vec<String> = roster
+        .voters()
+        .filter(|member| !connected.contains(&member.id))
+        .map(|member| format!("{} ({}, {})", member.name, member.id, member.peer_urls.join(" ")))
+        .collect();
     Some(if connected.len() < quorum {
         format!(
             "no leader: no quorum. {} of {voters} voters are connected and {quorum} are needed; not \

@@ -27,12 +27,21 @@ pub(super) struct Space {
 /// Returns the total unused bytes in the quotas that don't overlap `prefix`. A quota that is nested in another is not
 /// counted separately.
 pub(super) fn unused_by_other_quotas(prefix: &[u8], quotas: &BTreeMap<Bytes, Quota>) -> u64 {
-    let others = quotas.iter().filter(|(other, _)| !other.starts_with(prefix) && !prefix.starts_with(other));
-    let mut unused: Vec<_> = others
-        .filter_map(|(other, quota)| Some((other, quota.limits.bytes?.saturating_sub(quota.used.bytes))))
-        .collect();
-    unused.dedup_by(|(nested, _), (outer, _)| nested.starts_with(outer));
-    unused.into_iter().map(|(_, bytes)| bytes).fold(0, u64::saturating_add)
+    let mut unused: u64 = 0;
+    let mut last_counted: Option<&Bytes> = None;
+    for (other, quota) in quotas {
+        if other.starts_with(prefix) || prefix.starts_with(other) {
+            continue;
+        }
+        let Some(limit) = quota.limits.bytes else { continue };
+        // The prefixes are sorted, so nested ones directly follow the one that contains them.
+        if last_counted.is_some_and(|outer| other.starts_with(outer)) {
+            continue;
+        }
+        last_counted = Some(other);
+        unused = unused.saturating_add(limit.saturating_sub(quota.used.bytes));
+    }
+    unused
 }
 
 /// The limit of a prefix quota that a write would exceed, in keys or in bytes.
@@ -51,11 +60,13 @@ pub(super) fn check(
     space: impl FnOnce() -> Space,
 ) -> Result<Option<u64>, Excess> {
     let Growth { quota, adds, clean_up_bytes, deleted_bytes, .. } = *growth;
-    if let Some(limit) =
-        quota.limits.keys.filter(|limit| adds.keys > 0 && quota.used.keys + adds.keys > *limit)
+    if let Some(limit) = quota.limits.keys
+        && adds.keys > 0
+        && quota.used.keys + adds.keys > limit
     {
         return Err(Excess::Keys(limit));
     }
+
     let Some(limit) = quota.limits.bytes else { return Ok(None) };
     let needed = quota.used.bytes + adds.bytes;
     let is_update = adds.keys == 0;
@@ -68,9 +79,8 @@ pub(super) fn check(
         // ignored.
         let Space { free, promised } = space();
         let free_at_limit = free.saturating_add(quota.used.bytes.saturating_sub(limit));
-        reserve = for_clean_up
-            .min(limit.saturating_mul(CLEAN_UP_TIMES))
-            .min(free_at_limit.checked_sub(promised).unwrap_or(free_at_limit) / 2);
+        let unpromised = free_at_limit.checked_sub(promised).unwrap_or(free_at_limit);
+        reserve = for_clean_up.min(limit.saturating_mul(CLEAN_UP_TIMES)).min(unpromised / 2);
     }
     if needed <= limit + reserve { Ok(Some(limit + reserve)) } else { Err(Excess::Bytes(limit)) }
 }
@@ -103,13 +113,16 @@ pub(super) fn fits_share(
 ) -> bool {
     // A member that replays its log may know no voter yet.
     let shares = 2 * voters.max(1) - 1;
-    let fits = |limit: Option<u64>, used, in_flight, adds| {
-        adds == 0
-            || has_turn && in_flight == 0
-            || limit.is_none_or(|limit| in_flight + adds <= limit.saturating_sub(used) / shares)
+    let fits_limit = |limit: Option<u64>, used, in_flight, adds| {
+        if adds == 0 || (has_turn && in_flight == 0) {
+            return true;
+        }
+        let Some(limit) = limit else { return true };
+        let share = limit.saturating_sub(used) / shares;
+        in_flight + adds <= share
     };
-    fits(quota.limits.keys, quota.used.keys, in_flight.keys, adds.keys)
-        && fits(quota.limits.bytes, quota.used.bytes, in_flight.bytes, adds.bytes)
+    fits_limit(quota.limits.keys, quota.used.keys, in_flight.keys, adds.keys)
+        && fits_limit(quota.limits.bytes, quota.used.bytes, in_flight.bytes, adds.bytes)
 }
 
 #[cfg(test)]

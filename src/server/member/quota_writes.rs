@@ -58,18 +58,27 @@ impl Turn {
 /// A guard that counts a write as in flight under its prefix quotas until it is dropped.
 pub(super) struct Reservation {
     writes: Arc<QuotaWrites>,
-    /// For each quota that the write falls under: the prefix, the keys and bytes that the write may add, and the size
-    /// under which [`InFlight::sizes`] counts it.
-    parts: Vec<(Bytes, Amount, u64)>,
+    parts: Vec<ReservedPart>,
+}
+
+/// What a write has reserved under one of the quotas that it falls under.
+struct ReservedPart {
+    prefix: Bytes,
+    /// The keys and bytes that the write may add.
+    adds: Amount,
+    /// The size under which [`InFlight::sizes`] counts the write.
+    size: u64,
 }
 
 impl Drop for Reservation {
     fn drop(&mut self) {
         let mut by_prefix = lock(&self.writes.by_prefix);
-        for (prefix, adds, size) in &self.parts {
+        for ReservedPart { prefix, adds, size } in &self.parts {
             let Some(InFlight { adds: all, sizes, .. }) = by_prefix.get_mut(prefix) else { continue };
             *all = Amount { keys: all.keys - adds.keys, bytes: all.bytes - adds.bytes };
-            if *sizes.entry(*size).and_modify(|count| *count -= 1).or_default() == 0 {
+            let Some(count) = sizes.get_mut(size) else { continue };
+            *count -= 1;
+            if *count == 0 {
                 sizes.remove(size);
             }
         }
@@ -85,10 +94,13 @@ pub(super) enum Obstacle {
     Full(Bytes, Box<Growth>, Excess),
 }
 
+fn changes_a_quota(entry: &Entry) -> bool {
+    matches!(&entry.payload, Payload::Command(bytes) if QuotaChange::of(bytes).is_some())
+}
+
 impl QuotaWrites {
     /// Creates an empty set of reservations, and records whether the `restored` log has an unapplied quota change.
     pub fn new(restored: &Restored) -> Self {
-        let changes_a_quota = |entry: &Entry| matches!(&entry.payload, Payload::Command(bytes) if QuotaChange::of(bytes).is_some());
         let replays_a_quota =
             restored.entries.iter().filter(|entry| entry.index > restored.applied).any(changes_a_quota);
         Self {
@@ -107,10 +119,12 @@ impl QuotaWrites {
     /// Returns the number of prefixes under which a write is reserved or holds the exclusive permit.
     #[cfg(feature = "internals")]
     pub fn reservations(&self) -> usize {
-        let is_used = |prefix: &&InFlight| {
-            prefix.adds != Amount::default() || !prefix.sizes.is_empty() || prefix.turn.0.used() > 0
-        };
-        lock(&self.by_prefix).values().filter(is_used).count()
+        lock(&self.by_prefix)
+            .values()
+            .filter(|prefix| {
+                prefix.adds != Amount::default() || !prefix.sizes.is_empty() || prefix.turn.0.used() > 0
+            })
+            .count()
     }
 
     /// Reserves capacity for a write under all of its prefix quotas, or under none if one of them blocks it. Returns
@@ -139,13 +153,18 @@ impl QuotaWrites {
             if !fits_share(&growth, in_flight.adds, voters, has_turn) {
                 return Err(Obstacle::Share(in_flight.turn.clone()));
             }
-            parts.push((prefix, growth.adds, size));
+            parts.push(ReservedPart { prefix, adds: growth.adds, size });
         }
-        for (prefix, adds, size) in &parts {
+        if parts.is_empty() {
+            return Ok(None);
+        }
+
+        // The write fits all of its quotas, so now it is counted under each.
+        for ReservedPart { prefix, adds, size } in &parts {
             let in_flight = by_prefix.entry(prefix.clone()).or_default();
             in_flight.adds += *adds;
             *in_flight.sizes.entry(*size).or_default() += 1;
         }
-        Ok((!parts.is_empty()).then(|| Reservation { writes: self.clone(), parts }))
+        Ok(Some(Reservation { writes: self.clone(), parts }))
     }
 }

@@ -64,6 +64,7 @@ impl<R: Runtime> Handle<R> {
         loop {
             // The slot comes first, because a write may grow while it waits: an update may become a creation.
             let mut admitted = admit().await?;
+            // Created before the attempt, so that a release in between is not missed.
             let released = self.shared.quota_writes.released.notified();
             let finished = *self.shared.facts.compacted.borrow();
             let is_compacting = finished < self.shared.state().store().compacted();
@@ -75,18 +76,20 @@ impl<R: Runtime> Handle<R> {
                 Err(obstacle) => obstacle,
             };
             drop(admitted);
-            match obstacle {
-                _ if !has_caught_up => {
-                    // A write through another member may have freed or used up capacity.
-                    self.catch_up().await?;
-                    has_caught_up = true;
-                    // Check permissions first: the error reveals the prefix, and holding the exclusive permit delays
-                    // others.
-                    if self.auth_revision().is_some() {
-                        let who = Who { user: write.user.clone(), revision: write.auth_revision };
-                        self.permits(&who, &needs_of(&write.command)).await?;
-                    }
+
+            if !has_caught_up {
+                // A write through another member may have freed or used up capacity.
+                self.catch_up().await?;
+                has_caught_up = true;
+                // Check permissions first: the error reveals the prefix, and holding the exclusive permit delays
+                // others.
+                if self.auth_revision().is_some() {
+                    let who = Who { user: write.user.clone(), revision: write.auth_revision };
+                    self.permits(&who, &needs_of(&write.command)).await?;
                 }
+                continue;
+            }
+            match obstacle {
                 Obstacle::Share(queue) if turn.is_none() => {
                     turn = Some(queue.take(&write.user, connection).await)
                 }
@@ -113,10 +116,10 @@ impl<R: Runtime> Handle<R> {
             Command::Txn(txn) => state.store().growth_by_txn(txn),
             _ => BTreeMap::new(),
         };
-        let check = |prefix: &Bytes, growth: &Growth| {
+        let check_quota = |prefix: &Bytes, growth: &Growth| {
             check(growth, || is_terminating(command), || self.space_beside(prefix))
         };
-        self.shared.quota_writes.reserve(growths, check, voters, has_turn)
+        self.shared.quota_writes.reserve(growths, check_quota, voters, has_turn)
     }
 
     fn space_beside(&self, prefix: &[u8]) -> Space {

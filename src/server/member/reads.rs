@@ -20,6 +20,27 @@ use crate::{
     types::{RangeEnd, Revision},
 };
 
+/// Reads one chunk of a streamed range. Returns whether the stream's task must take over from the reader threads.
+fn stream_step<R: Runtime>(reading: &mut Gathering<R>) -> Result<bool, mvcc::Error> {
+    match reading.read_chunk() {
+        Ok(_) => {}
+        // The step ends without a chunk, and the stream continues on the state from the snapshot.
+        Err(mvcc::Error::Refused(Refusal::Compacted)) if reading.reads.state.store().is_retired() => {
+            return Ok(true);
+        }
+        Err(error) => return Err(error),
+    }
+    // A chunk without keys only serves to yield to other jobs, so it is not sent.
+    if !reading.has_results() {
+        return Ok(false);
+    }
+    // Unpin the revision here, because a client that stops reading may never have the stream polled again.
+    for (_, cursor) in &mut reading.reads.cursors {
+        cursor.rest();
+    }
+    Ok(true)
+}
+
 impl<R: Runtime> Handle<R> {
     /// Reads a range into one response.
     pub(super) async fn read_range(
@@ -39,8 +60,10 @@ impl<R: Runtime> Handle<R> {
         }
         // Boxed, so that the future of a read of one key is small.
         Box::pin(async {
-            let begun = self.begin_range(request, user, reservation.take(), Form::Response).await?;
-            Ok(begun.finish(reservation).await?.remove(0).1)
+            let gathering = self.begin_range(request, user, reservation.take(), Form::Response).await?;
+            let mut ranges = gathering.finish(reservation).await?;
+            let (_, response) = ranges.remove(0);
+            Ok(response)
         })
         .await
     }
@@ -54,11 +77,13 @@ impl<R: Runtime> Handle<R> {
     ) -> Result<Box<Gathering<R>>, Refusal> {
         let open = || {
             self.read_state(move |state| async move {
-                let cursors = [(0, self.checked(state.store().range_cursor(request))?)].into();
+                let cursor = self.checked(state.store().range_cursor(request))?;
+                let cursors = VecDeque::from([(0, cursor)]);
                 Ok(((), Reads { state, cursors }))
             })
         };
-        Ok(Gathering::of_read(self, open, user, reservation, form).await?.1)
+        let ((), gathering) = Gathering::of_read(self, open, user, reservation, form).await?;
+        Ok(gathering)
     }
 
     /// Reads a range as a stream of chunks. The revision is not pinned while the client receives a chunk, so a
@@ -70,39 +95,25 @@ impl<R: Runtime> Handle<R> {
         reservation: Reservation,
     ) -> Result<ReservedChunks, Refusal> {
         let mut reading = self.begin_range(request, user, reservation, Form::Stream).await?;
-        let step = |reading: &mut Gathering<R>| {
-            match reading.read_chunk() {
-                // The step ends without a chunk, and the stream continues on the state from the snapshot.
-                Err(mvcc::Error::Refused(Refusal::Compacted)) if reading.reads.state.store().is_retired() => {
-                    return Ok(true);
-                }
-                read => read?,
-            };
-            // A chunk without keys only serves to yield to other jobs, so it is not sent.
-            let is_ready = reading.has_results();
-            // Unpin the revision here, because a client that stops reading may never have the stream polled again.
-            reading.reads.cursors.iter_mut().filter(|_| is_ready).for_each(|(_, cursor)| cursor.rest());
-            Ok(is_ready)
-        };
         let handle = self.clone();
         Ok(Box::pin(async_stream::try_stream! {
-            let plan = reading.reservation.plan.take();
-            reading = reading.run(step).await?;
+            let cursor_permit = reading.reservation.plan.take();
+            reading = reading.run(stream_step).await?;
             loop {
                 while !reading.has_results() {
                     let state = handle.readable_state().await?;
                     reading.reads.move_to(state);
-                    reading = reading.run_on_readers(step).await?;
+                    reading = reading.run_on_readers(stream_step).await?;
                 }
                 let mut reservation = reading.reservation.take();
-                reservation.held_elsewhere = plan.as_ref().map_or(0, Permit::pooled_bytes);
+                reservation.held_elsewhere = cursor_permit.as_ref().map_or(0, Permit::pooled_bytes);
                 reading.source = None;
                 if let Some((_, RangeResponse { revision, kvs, more, count })) = reading.found.pop() {
                     yield (RangeChunk { kvs, tail: Some(RangeTail { revision, more, count }) }, reservation);
                     return;
                 }
                 yield (RangeChunk { kvs: std::mem::take(&mut reading.current.kvs), tail: None }, reservation);
-                reading = reading.run_on_readers(step).await?;
+                reading = reading.run_on_readers(stream_step).await?;
             }
         }))
     }
@@ -116,10 +127,13 @@ impl<R: Runtime> Handle<R> {
     ) -> Result<TxnResponse, Refusal> {
         // Clients' nested transactions go through the log.
         if !request.is_read_only() {
-            let read =
-                |state: Arc<State<R::Backend>>| ready(self.checked(state.store().txn_readonly(request)));
-            return Box::pin(self.read_state(read)).await;
+            return Box::pin(self.read_state(|state| {
+                let result = state.store().txn_readonly(request);
+                ready(self.checked(result))
+            }))
+            .await;
         }
+
         let taken = reservation.take();
         let connection = reservation.connection();
         let open = || async {
@@ -130,11 +144,12 @@ impl<R: Runtime> Handle<R> {
                 }
             }
         };
-        let (mut done, begun) = Gathering::of_read(self, open, user, taken, Form::Response).await?;
-        for (_, found) in begun.finish(reservation).await? {
-            done.responses.push(OpResponse::Range(RangeResponse { revision: done.revision, ..found }));
+        let (mut response, gathering) = Gathering::of_read(self, open, user, taken, Form::Response).await?;
+        for (_, found) in gathering.finish(reservation).await? {
+            let range = RangeResponse { revision: response.revision, ..found };
+            response.responses.push(OpResponse::Range(range));
         }
-        Ok(done)
+        Ok(response)
     }
 
     /// Evaluates the compares at one revision, then opens each range at that revision. Returns None if that
@@ -145,7 +160,7 @@ impl<R: Runtime> Handle<R> {
         request: &TxnRequest,
         connection: &Connection,
     ) -> Result<Option<(TxnResponse, Reads<R>)>, Refusal> {
-        let decide =
+        let compares_only =
             TxnRequest { compare: request.compare.clone(), success: Vec::new(), failure: Vec::new() };
         let store = state.store();
         let decided = if request.compare.iter().any(|compare| compare.range.end != RangeEnd::Single) {
@@ -153,26 +168,29 @@ impl<R: Runtime> Handle<R> {
             self.shared
                 .readers
                 .uninterruptible
-                .run(connection.clone().into(), move || Some(store.txn_readonly(&decide)))
+                .run(connection.clone().into(), move || Some(store.txn_readonly(&compares_only)))
                 .await?
         } else {
-            store.txn_readonly(&decide)
+            store.txn_readonly(&compares_only)
         };
-        let done = self.checked(decided)?;
+        let response = self.checked(decided)?;
+
+        let branch = if response.succeeded { &request.success } else { &request.failure };
         let mut cursors = VecDeque::new();
-        for op in if done.succeeded { &request.success } else { &request.failure } {
-            let Op::Range(asked) = op else { return Err(Refusal::KeyNotFound) };
-            let mut range = asked.clone();
-            mvcc::check_revision(range.revision, done.revision, store.compacted())?;
+        for op in branch {
+            let Op::Range(requested) = op else { return Err(Refusal::KeyNotFound) };
+            let mut range = requested.clone();
+            mvcc::check_revision(range.revision, response.revision, store.compacted())?;
             if range.revision.0 <= 0 {
-                range.revision = done.revision;
+                range.revision = response.revision;
             }
             match self.checked(store.range_cursor(&range)) {
-                Err(Refusal::Compacted) if asked.revision.0 <= 0 => return Ok(None),
-                cursor => cursors.push_back((cursors.len(), cursor?)),
+                Err(Refusal::Compacted) if requested.revision.0 <= 0 => return Ok(None),
+                Err(refusal) => return Err(refusal),
+                Ok(cursor) => cursors.push_back((cursors.len(), cursor)),
             }
         }
-        Ok(Some((done, Reads { state, cursors })))
+        Ok(Some((response, Reads { state, cursors })))
     }
 
     /// Hashes the revisions up to `revision`, as etcd's `HashKV` does.
@@ -185,10 +203,11 @@ impl<R: Runtime> Handle<R> {
         self.read_state(move |state| async move {
             let shared = self.shared.clone();
             let hash = move || {
-                let hash = || state.store().hash_kv(revision);
-                Some(shared.stats.hash_kv_time.time(&shared.runtime.clock(), hash))
+                let clock = shared.runtime.clock();
+                Some(shared.stats.hash_kv_time.time(&clock, || state.store().hash_kv(revision)))
             };
-            self.checked(self.shared.readers.uninterruptible.run(connection.clone().into(), hash).await?)
+            let hashed = self.shared.readers.uninterruptible.run(connection.clone().into(), hash).await?;
+            self.checked(hashed)
         })
         .await
     }
@@ -197,8 +216,8 @@ impl<R: Runtime> Handle<R> {
     pub(super) async fn hash_all(&self, connection: Connection) -> Result<u32, Refusal> {
         let shared = self.shared.clone();
         let hash = move || {
-            let hash = || hash_tables(&shared.state().tables().snapshot()?);
-            Some(shared.stats.hash_time.time(&shared.runtime.clock(), hash))
+            let clock = shared.runtime.clock();
+            Some(shared.stats.hash_time.time(&clock, || hash_tables(&shared.state().tables().snapshot()?)))
         };
         let hashed = self.shared.readers.uninterruptible.run(connection.into(), hash).await?;
         self.shared.exits.check(hashed).ok_or(Refusal::Stopped)

@@ -48,22 +48,23 @@ pub(super) fn backend_recovery(
     }
     // A restored member's log begins with a snapshot of term 1, whose data was never in the log. In a cluster that was
     // bootstrapped, term 1 has only the entries that add the initial members.
-    let restored = |record: &SnapshotMeta| record.last.term == Term(1) && record.last.index > applied;
-    if snapshot_records.iter().any(restored) {
+    if snapshot_records.iter().any(|record| record.last.term == Term(1) && record.last.index > applied) {
         return BackendRecovery::Lost;
     }
     let older = snapshot_records.iter().map(|record| record.last).filter(|last| last.index <= applied).max();
-    older.map_or(BackendRecovery::Lost, BackendRecovery::Rebuild)
+    match older {
+        Some(start) => BackendRecovery::Rebuild(start),
+        None => BackendRecovery::Lost,
+    }
 }
 
 /// Returns whether a log holds only what an initial member writes before it takes part in Raft: the initial membership
 /// changes, and no vote or proposed entry.
 pub(crate) fn is_only_bootstrapped(hard: &HardState, start: &SnapshotMeta, entries: &[Entry]) -> bool {
-    let bootstraps = |entry: &Entry| matches!(entry.payload, Payload::Change(_)) && entry.term.0 == 1;
     start.last == LogId::default()
         && hard.vote.is_none()
         && hard.term.0 <= 1
-        && entries.iter().all(bootstraps)
+        && entries.iter().all(|entry| matches!(entry.payload, Payload::Change(_)) && entry.term.0 == 1)
 }
 
 /// The cluster's membership according to the log, including entries that the backend has not applied yet. Peers may
@@ -94,12 +95,12 @@ impl UnappliedMembership {
     ) -> Self {
         let mut roster = roster.clone();
         let mut unused = Batch::default();
-        let mut undecided = Vec::new();
+        let mut uncommitted = Vec::new();
         let mut until = applied;
         for entry in entries.iter().filter(|entry| entry.index > applied) {
             match &entry.payload {
                 Payload::Empty => {}
-                Payload::Change(change) if entry.index > commit => undecided.push(change),
+                Payload::Change(change) if entry.index > commit => uncommitted.push(change),
                 // A change that the roster rejects has no effect.
                 Payload::Change(change) => {
                     drop(roster.apply_change(change, learners_max, &mut unused));
@@ -107,29 +108,34 @@ impl UnappliedMembership {
                 }
                 Payload::Command(bytes) => {
                     // An entry that can't be decoded is skipped here. It stops the member when it is applied.
-                    if let Ok(request) = wire::command::decode(bytes)
-                        && let Command::SetMemberAttributes { id, name, client_urls } = request.command
+                    let Ok(request) = wire::command::decode(bytes) else { continue };
+                    let Command::SetMemberAttributes { id, name, client_urls } = request.command else {
+                        continue;
+                    };
+                    // A member that publishes was added, so that change and all before it are committed.
+                    if roster.member(id).is_none()
+                        && let Some(added) = uncommitted.iter().position(|change| concerns(change, id))
                     {
-                        let adds = |change: &&Change| matches!(change, Change::Single { step, .. } if step.node == id);
-                        if roster.member(id).is_none()
-                            && let Some(added) = undecided.iter().position(adds)
-                        {
-                            for change in undecided.drain(..=added) {
-                                drop(roster.apply_change(change, learners_max, &mut unused));
-                            }
+                        for change in uncommitted.drain(..=added) {
+                            drop(roster.apply_change(change, learners_max, &mut unused));
                         }
-                        let before = roster.member(id).cloned();
-                        roster.set_attributes(id, &name, &client_urls, &mut unused);
-                        // Each member republishes its attributes at each start, usually unchanged.
-                        if roster.member(id) != before.as_ref() {
-                            until = entry.index;
-                        }
+                    }
+                    let before = roster.member(id).cloned();
+                    roster.set_attributes(id, &name, &client_urls, &mut unused);
+                    // Each member republishes its attributes at each start, usually unchanged.
+                    if roster.member(id) != before.as_ref() {
+                        until = entry.index;
                     }
                 }
             }
         }
         Self { until, members: roster.members().cloned().collect(), removed: roster.removed().collect() }
     }
+}
+
+/// Returns whether `change` is a single membership change for the member `id`.
+fn concerns(change: &Change, id: NodeId) -> bool {
+    matches!(change, Change::Single { step, .. } if step.node == id)
 }
 
 /// Implements etcd's `--force-new-cluster`: appends and returns entries that remove all other members. They count as
@@ -151,14 +157,14 @@ pub(super) fn force_alone(
     learners_max: usize,
 ) -> Result<Vec<Entry>, Fault> {
     let mut roster = roster.clone();
-    let mut kept = entries.len();
-    for (at, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.index > applied) {
+    let mut kept_entries = entries.len();
+    for (position, entry) in entries.iter().enumerate().filter(|(_, entry)| entry.index > applied) {
         let Payload::Change(change) = &entry.payload else { continue };
         let mut next = roster.clone();
         // A change that the roster rejects has no effect.
         drop(next.apply_change(change, learners_max, &mut Batch::default()));
         if entry.index > hard.commit && next.is_removed(me) {
-            kept = at;
+            kept_entries = position;
             break;
         }
         roster = next;
@@ -169,19 +175,25 @@ pub(super) fn force_alone(
              caught up. Leave it stopped, and {FORCE_SURVIVOR}"
         )));
     };
-    let removals = roster.members().filter(|member| member.id != me).map(|other| removal(0, other.id));
-    let changes = own.learner.then(|| promotion(0, me)).into_iter().chain(removals);
-    let mut payloads: Vec<Payload> = changes.map(Payload::Change).collect();
+
+    let mut payloads = Vec::new();
+    if own.learner {
+        payloads.push(Payload::Change(promotion(0, me)));
+    }
+    for other in roster.members().filter(|member| member.id != me) {
+        payloads.push(Payload::Change(removal(0, other.id)));
+    }
     if let Some(peer_urls) = peer_urls.map(sorted)
         && peer_urls != sorted(&own.peer_urls)
     {
         payloads.push(Payload::Change(update(0, me, &peer_urls)));
     }
-    if payloads.is_empty() && kept < entries.len() {
+    if payloads.is_empty() && kept_entries < entries.len() {
         // The WAL drops entries only by overwriting them with another entry.
         payloads.push(Payload::Empty);
     }
-    entries.truncate(kept);
+
+    entries.truncate(kept_entries);
     let last = entries.last().map_or(hard.commit, |entry| entry.index.max(hard.commit));
     let written: Vec<Entry> = payloads
         .into_iter()

@@ -34,7 +34,9 @@ pub(super) fn changes(cluster: ClusterId, me: NodeId, before: &Roster, now: &Ros
             "removed member"
         );
     }
-    if let (None, Some(version)) = (before.version(), now.version()) {
+    if before.version().is_none()
+        && let Some(version) = now.version()
+    {
         // etcd logs `3.5` for `3.5.0`.
         let cluster_version = version.rsplit_once('.').map_or(version, |(minor, _)| minor);
         tracing::info!(cluster_id = %cluster, local_member_id = %me, cluster_version, "set initial cluster version");

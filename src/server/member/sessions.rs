@@ -67,7 +67,9 @@ impl Sessions {
             return;
         }
         let mut tokens = lock(&self.tokens);
-        sessions.into_iter().for_each(|session| tokens.note(session, now));
+        for session in sessions {
+            tokens.note(session, now);
+        }
         if tokens.is_full() {
             Limit::Tokens.reached();
         }
@@ -96,11 +98,9 @@ impl Sessions {
         entropy: &impl Entropy,
         asker: Asker,
     ) -> Result<String, Refusal> {
-        let one = entropy.next_u64();
-        let two = entropy.next_u64();
         let mut salt = [0; 16];
-        salt[..8].copy_from_slice(&one.to_le_bytes());
-        salt[8..].copy_from_slice(&two.to_le_bytes());
+        salt[..8].copy_from_slice(&entropy.next_u64().to_le_bytes());
+        salt[8..].copy_from_slice(&entropy.next_u64().to_le_bytes());
         let hasher = self.hasher.clone();
         self.passwords.run(asker, move || Some(hasher.hash(&password, salt))).await
     }

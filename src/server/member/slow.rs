@@ -23,8 +23,8 @@ pub(super) fn summary(applied: &Applied) -> String {
         let command = if replied.reply.is_ok() { replied.command } else { "refused" };
         *commands.entry(command).or_default() += 1;
     }
-    let commands = commands.iter().map(|(command, count)| format!("{count} {command}, "));
-    format!("{}up to index {}", commands.collect::<String>(), applied.index)
+    let counts: String = commands.iter().map(|(command, count)| format!("{count} {command}, ")).collect();
+    format!("{}up to index {}", counts, applied.index)
 }
 
 #[cfg(test)]

@@ -14,18 +14,18 @@ use crate::{
 /// Defragments the backend while the member keeps serving. If the backend declines to start, the client gets `NoSpace`;
 /// any other failure stops the member.
 pub(super) async fn defragment<R: Runtime>(shared: &Shared<R>) -> Result<(), Refusal> {
-    let _under_way = GaugeGuard::of(&shared.stats.defrags);
+    let _in_flight = GaugeGuard::of(&shared.stats.defrags);
     let clock = shared.runtime.clock();
     let state = shared.state();
     let start = clock.micros();
     let (ended, end) = oneshot::channel();
     // Sending fails if the client has given up.
-    let begun = state.tables().defragment(Box::new(move || _ = ended.send(())));
-    if let Err(Fault::Refused(error)) = &begun {
+    let started = state.tables().defragment(Box::new(move || _ = ended.send(())));
+    if let Err(Fault::Refused(error)) = &started {
         tracing::warn!(error, "failed to defragment");
         return Err(Refusal::NoSpace);
     }
-    shared.exits.check(begun).ok_or(Refusal::Stopped)?;
+    shared.exits.check(started).ok_or(Refusal::Stopped)?;
     end.await.map_err(|_| Refusal::Stopped)?;
     shared.exits.check(state.tables().check()).ok_or(Refusal::Stopped)?;
     shared.stats.defrag_time.observe(clock.micros().saturating_sub(start) as f64);

@@ -247,7 +247,8 @@ async fn drive<R: Runtime>(
             admitted = bootstrap::admit(&shared.runtime, &shared.paths, &initial_member) => admitted,
         };
         if let Err(reason) = admitted {
-            return shared.exits.report(reason);
+            shared.exits.report(reason);
+            return;
         }
     }
     if has_log {

@@ -116,13 +116,25 @@ impl Observed<(&'static str, bool, f64, usize)> {
     /// equal share of `took`.
     pub fn observe_batch(&self, replies: &[Replied], took: Duration) {
         let share = took.as_micros() as f64 / replies.len().max(1) as f64;
-        let kind =
-            |replied: &Replied| (replied.command, matches!(replied.reply, Ok(_) | Err(Refusal::Compacted)));
-        for alike in replies.chunk_by(|a, b| kind(a) == kind(b)) {
-            let (command, done) = kind(&alike[0]);
-            self.observe((command, done, share, alike.len()));
+        for alike in
+            replies.chunk_by(|a, b| a.command == b.command && counts_as_success(a) == counts_as_success(b))
+        {
+            let first = &alike[0];
+            self.observe((first.command, counts_as_success(first), share, alike.len()));
         }
     }
+}
+
+fn counts_as_success(replied: &Replied) -> bool {
+    matches!(replied.reply, Ok(_) | Err(Refusal::Compacted))
+}
+
+/// The totals of a transaction, including those of its nested transactions.
+#[derive(Default)]
+struct TxnTotals {
+    /// The number of ranges, puts and deletes.
+    ops: u64,
+    deleted_keys: u64,
 }
 
 /// All metrics that a member's workers record. Fields with `_time` in their names are in microseconds.
@@ -210,9 +222,9 @@ impl Stats {
     /// Updates the operation and key metrics from the replies and events of an apply batch. Keys that are deleted
     /// because their lease was revoked count as deletes.
     pub fn note_batch<'r>(&self, replies: impl Iterator<Item = &'r Reply>, events: &[Event]) {
-        let asked: u64 = replies.map(|reply| self.note_reply(reply)).sum();
+        let deleted_by_requests: u64 = replies.map(|reply| self.note_reply(reply)).sum();
         let deleted = self.note_events(events);
-        self.deletes.add(deleted.saturating_sub(asked));
+        self.deletes.add(deleted.saturating_sub(deleted_by_requests));
     }
 
     /// Updates the operation counters for one applied command. Returns the number of keys that its delete operations
@@ -241,31 +253,28 @@ impl Stats {
     /// Updates the operation counters for each operation of a transaction, and counts the transaction itself if it has
     /// more than one. Returns the number of keys that it deleted.
     pub fn note_txn(&self, done: &TxnResponse) -> u64 {
-        let (ops, deleted) = self.note_ops(done);
-        self.txns.add(u64::from(ops > 1));
-        deleted
+        let mut totals = TxnTotals::default();
+        self.note_ops(done, &mut totals);
+        self.txns.add(u64::from(totals.ops > 1));
+        totals.deleted_keys
     }
 
-    fn note_ops(&self, done: &TxnResponse) -> (u64, u64) {
-        let mut ops = 0;
-        let mut deleted = 0;
-        for response in &done.responses {
-            ops += 1;
+    fn note_ops(&self, txn: &TxnResponse, totals: &mut TxnTotals) {
+        for response in &txn.responses {
             match response {
                 OpResponse::Range(_) => self.ranges.add(1),
                 OpResponse::Put(_) => self.puts.add(1),
-                OpResponse::Delete(done) => {
+                OpResponse::Delete(delete) => {
                     self.deletes.add(1);
-                    deleted += done.deleted as u64;
+                    totals.deleted_keys += delete.deleted as u64;
                 }
                 OpResponse::Txn(nested) => {
-                    let (inner, also_deleted) = self.note_ops(nested);
-                    ops = ops - 1 + inner;
-                    deleted += also_deleted;
+                    self.note_ops(nested, totals);
+                    continue;
                 }
             }
+            totals.ops += 1;
         }
-        (ops, deleted)
     }
 
     /// Updates the metrics for the key count and the bytes put from watch events. Returns the number of deleted keys.

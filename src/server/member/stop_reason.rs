@@ -151,7 +151,13 @@ impl Exits {
     /// Returns the value of a successful backend operation. On an error, reports it as the reason to stop and returns
     /// `None`.
     pub fn check<T>(&self, result: Result<T, Fault>) -> Option<T> {
-        result.map_err(|fault| self.report(StopReason::of_backend(fault))).ok()
+        match result {
+            Ok(value) => Some(value),
+            Err(fault) => {
+                self.report(StopReason::of_backend(fault));
+                None
+            }
+        }
     }
 }
 

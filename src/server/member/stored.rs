@@ -51,15 +51,16 @@ pub(crate) fn read_log<L>(
     end.map_err(StopReason::unchanged)?;
     let base = recovered.base();
     let received = applied < base && snapshot_body::is_received(disk, paths, base)?;
-    let missing = || StopReason::of(snapshot_body::tables_missing(disk, paths, base), Advice::RestoreBackend);
     match recovery::backend_recovery(applied, base, &recovered.summary.snapshot_records, received) {
         BackendRecovery::Ready | BackendRecovery::Install => {}
-        BackendRecovery::Lost => return Err(missing()),
+        BackendRecovery::Lost => return Err(backend_lost(disk, paths, base)),
         BackendRecovery::Rebuild(start) => {
+            // This may hold the WAL's lock, which the second read takes again.
             drop(log);
-            (log, recovered) = read(Some(start)).map_err(|_| missing())?;
+            (log, recovered) = read(Some(start)).map_err(|_| backend_lost(disk, paths, base))?;
         }
     }
+
     let last = recovered.last();
     if last < applied {
         return Err(StopReason::unchanged(Fault::corrupt(format!(
@@ -72,6 +73,11 @@ pub(crate) fn read_log<L>(
     Ok((log, recovered))
 }
 
+/// Returns the stop reason for a backend that can't be brought up to the index `base`, where the WAL begins.
+fn backend_lost(disk: &impl Disk, paths: &Paths, base: Index) -> StopReason {
+    StopReason::of(snapshot_body::tables_missing(disk, paths, base), Advice::RestoreBackend)
+}
+
 /// Returns the newest member list in the backend or in a `.snap` file, with its log index. The list is empty if neither
 /// can be read.
 pub(crate) fn newest_roster(
@@ -79,13 +85,17 @@ pub(crate) fn newest_roster(
     paths: &Paths,
     backend: Option<&impl Tables>,
 ) -> (Index, Roster) {
-    let of_backend = backend
-        .and_then(|tables| Some((snapshot_body::applied_index(tables).ok()?, Roster::load(tables).ok()?)));
+    let of_backend = backend.and_then(|tables| {
+        let applied = snapshot_body::applied_index(tables).ok()?;
+        let roster = Roster::load(tables).ok()?;
+        Some((applied, roster))
+    });
     let snapshots = snapshot_file::list_snapshots(disk, &paths.snap).unwrap_or_default();
     let of_snapshot = snapshots.into_iter().find_map(|last| {
         let path = paths.snap.join(snapshot_file::snapshot_name(last));
         let snapshot = snapshot_file::read_snapshot(disk, &path).ok()?;
-        Some((last.index, Roster::from_snapshot(&snapshot.data).ok()?))
+        let roster = Roster::from_snapshot(&snapshot.data).ok()?;
+        Some((last.index, roster))
     });
     of_backend.into_iter().chain(of_snapshot).max_by_key(|(at, _)| *at).unwrap_or_default()
 }
@@ -126,9 +136,10 @@ pub(crate) fn check_whole(
     }
     locate_log(disk, paths, backend)?;
     let Some(backend) = backend else { return Ok(()) };
-    Table::ALL
-        .into_iter()
-        .try_for_each(|table| backend.scan(table, b"", None, &mut |_, _| Ok(Scan::Continue)))
+    for table in Table::ALL {
+        backend.scan(table, b"", None, &mut |_, _| Ok(Scan::Continue))?;
+    }
+    Ok(())
 }
 
 /// Returns the WAL contents that startup would load with this backend, or the error with which startup would fail. Used

@@ -93,9 +93,11 @@ impl V2Member {
         for Outcome { id, action, result, removed } in outcomes {
             lock(&self.stats).count(action, result.is_ok());
             if let Ok(event) = &result {
-                let mut shared = None;
-                let send = |sink: &Sink| sink.send(shared.get_or_insert_with(|| self.queued(event.clone())));
-                lock(&self.watchers).notify(event, &removed, send);
+                // All watchers share one copy of the event, which is made when the first of them needs it.
+                let mut queued = None;
+                lock(&self.watchers).notify(event, &removed, |sink: &Sink| {
+                    sink.send(queued.get_or_insert_with(|| self.queued(event.clone())))
+                });
             }
             if let Some(proposer) = lock(&self.proposals).remove(&id) {
                 // Sending fails if the client has disconnected.
@@ -115,7 +117,8 @@ impl V2Member {
         let expiring = store.next_expiration().is_some();
         self.expiring.send_if_modified(|known| std::mem::replace(known, expiring) != expiring);
         let diverged = store.index_state() == IndexState::Diverged;
-        if !self.diverged.swap(diverged, Relaxed) && diverged {
+        let was_diverged = self.diverged.swap(diverged, Relaxed);
+        if diverged && !was_diverged {
             tracing::warn!("v2 requests are refused: {DIVERGED}");
         }
     }
@@ -150,6 +153,7 @@ impl V2Member {
             let cause = format!("this member has {WATCHERS_MAX} v2 watchers already; use another");
             return Err(v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0));
         }
+
         let state = current();
         let store = state.v2().read();
         let start_index = store.index();
@@ -160,17 +164,21 @@ impl V2Member {
         let since = match start {
             WatchStart::From(since) => Some(since),
             WatchStart::Past(event) => {
-                let unreadable =
-                    |fault| v2::Error::new(ErrorCode::RAFT_INTERNAL, format!("{fault}"), start_index);
-                sink.send(&self.queued(store.event_with_values(*event, state.tables()).map_err(unreadable)?));
+                let event = store.event_with_values(*event, state.tables()).map_err(|fault| {
+                    v2::Error::new(ErrorCode::RAFT_INTERNAL, format!("{fault}"), start_index)
+                })?;
+                sink.send(&self.queued(event));
                 // As in etcd, a stream that begins in the history stays open, and gets nothing more.
-                stream.then_some(u64::MAX)
+                if stream { Some(u64::MAX) } else { None }
             }
         };
         let id = since.map(|since| watchers.add(&path, Watcher { recursive, stream, since, sink }));
+
         let all = Arc::downgrade(&self.watchers);
         let registered = scopeguard::guard((), move |()| {
-            if let (Some(all), Some(id)) = (all.upgrade(), id) {
+            if let Some(all) = all.upgrade()
+                && let Some(id) = id
+            {
                 lock(&all).remove(&path, id);
             }
         });

@@ -68,7 +68,7 @@ impl<R: Runtime> Handle<R> {
 
     async fn serve_v2(&self, request: Request) -> Result<Event, V2Error> {
         let request = request.checked()?;
-        self.check_standing()?;
+        self.check_not_diverged()?;
         if request.method == Method::Get {
             return self.read_v2(request).await;
         }
@@ -85,22 +85,24 @@ impl<R: Runtime> Handle<R> {
         }
         let result = self.propose_v2(request).await?;
         // This entry may have revealed that the store has diverged.
-        self.check_standing()?;
-        Ok(result.ok_or(Refusal::Stopped)??)
+        self.check_not_diverged()?;
+        let Some(result) = result else { return Err(Refusal::Stopped.into()) };
+        Ok(result?)
     }
 
     async fn read_v2(&self, request: Request) -> Result<Event, V2Error> {
         if request.quorum {
             self.read_barrier().await?;
-            self.check_standing()?;
+            self.check_not_diverged()?;
         }
         let store = self.shared.state().v2().clone();
         let now = self.now();
-        let long = store.read().may_list_more_than(&request.path, INLINE_NODES_MAX.get());
+        let is_long = store.read().may_list_more_than(&request.path, INLINE_NODES_MAX.get());
         let read = move || store.read().get(&request, now);
-        let result = match long {
-            true => self.shared.readers.chunked.run(Asker::default(), move || Some(read())).await?,
-            false => read(),
+        let result = if is_long {
+            self.shared.readers.chunked.run(Asker::default(), move || Some(read())).await?
+        } else {
+            read()
         };
         self.shared.v2.count_read(result.is_ok());
         Ok(result?)
@@ -118,7 +120,9 @@ impl<R: Runtime> Handle<R> {
         let cost = self.result_bytes(&request);
         request.time = self.now();
         let payload = Entry { id, request, base }.encode();
-        let (mut result, _waiting) = shared.v2.await_result(id);
+
+        // Register before proposing: the apply worker delivers the result before the proposal completes.
+        let (mut result, _registration) = shared.v2.await_result(id);
         let admitted = self.admit(V2_USER, &Connection::default(), || cost.max(payload.len())).await?;
         self.submit_admitted(id, payload, admitted, None).await?;
         Ok(result.try_recv().ok())
@@ -128,7 +132,7 @@ impl<R: Runtime> Handle<R> {
         request.method = Method::Get;
         request.wait = true;
         let request = request.checked()?;
-        self.check_standing()?;
+        self.check_not_diverged()?;
         let (start_index, events) = self.shared.v2.watch(
             &|| self.shared.state(),
             request,
@@ -149,7 +153,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Returns an error if this member's v2 store differs from the other members', and so must not be served.
-    fn check_standing(&self) -> Result<(), V2Error> {
+    fn check_not_diverged(&self) -> Result<(), V2Error> {
         let index_state = self.shared.state().v2().read().index_state();
         match index_state {
             IndexState::Diverged => Err(unavailable(DIVERGED)),

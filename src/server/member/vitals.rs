@@ -14,7 +14,7 @@ pub(crate) struct DiskVitals {
     pub space: Option<Measured>,
     pub is_low: bool,
     pub is_full: bool,
-    /// Whether this member refuses writes that add data, because no quorum has room for them.
+    /// Whether this member refuses writes that add data, because no quorum has space for them.
     pub refuses_writes: bool,
     /// The free space in bytes that a snapshot needs which this member has refused, and still waits for.
     pub refused_snapshot_bytes: Option<u64>,

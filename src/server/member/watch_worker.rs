@@ -104,8 +104,8 @@ impl WatchActivity {
         self.backlog.load(SeqCst)
     }
 
-    fn set(&self, there: bool) {
-        self.has_watchers.store(there, SeqCst);
+    fn set(&self, has_watchers: bool) {
+        self.has_watchers.store(has_watchers, SeqCst);
         fence(SeqCst);
     }
 
@@ -244,10 +244,12 @@ impl<R: Runtime> HubWorker<R> {
         let mut jobs = jobs.into_iter().peekable();
         while let Some(job) = jobs.next() {
             // Handling `Skipped` visits every watch, so only the last of consecutive ones is handled.
-            if !matches!((&job, jobs.peek()), (HubJob::Skipped(_), Some(HubJob::Skipped(_)))) {
-                self.job(job, now);
+            if matches!(job, HubJob::Skipped(_)) && matches!(jobs.peek(), Some(HubJob::Skipped(_))) {
+                continue;
             }
+            self.job(job, now);
         }
+
         if may_need_memory {
             self.stats.watch_bytes.set(self.hub.share_memory(self.bytes_max) as u64);
         }
@@ -264,7 +266,10 @@ impl<R: Runtime> HubWorker<R> {
             return EVERY_TICK;
         }
         let count_due = self.counted.after(COUNT_MS);
-        self.hub.earliest_tick().map_or(count_due, |progress_due| progress_due.min(count_due))
+        match self.hub.earliest_tick() {
+            Some(progress_due) => progress_due.min(count_due),
+            None => count_due,
+        }
     }
 
     fn job(&mut self, job: HubJob, now: Instant) {
@@ -279,7 +284,11 @@ impl<R: Runtime> HubWorker<R> {
                 let stream = self.hub.open_stream();
                 let (frames, received) = mpsc::unbounded_channel();
                 let hub = self.again.clone();
-                let send = move |input| _ = hub.upgrade().map(|hub| hub.send(HubJob::Input(input)));
+                let send = move |input| {
+                    if let Some(hub) = hub.upgrade() {
+                        let _ = hub.send(HubJob::Input(input));
+                    }
+                };
                 let opened = WatchStream::of_worker(stream, send, received, client.clone());
                 self.streams.insert(
                     stream,
@@ -331,7 +340,7 @@ impl<R: Runtime> HubWorker<R> {
                     self.close(stream);
                 }
             }
-            HubJob::Inspect(Inspect(look)) => look(&self.hub),
+            HubJob::Inspect(Inspect(inspect)) => inspect(&self.hub),
         }
     }
 
@@ -339,7 +348,10 @@ impl<R: Runtime> HubWorker<R> {
         let range =
             if let WatchRequest::Create(create) = &request { Some(create.range.clone()) } else { None };
         self.hub.request(stream, request, self.store.revision(), now);
-        let (Some(range), Some(sender)) = (range, self.streams.get(&stream)) else { return };
+
+        // The rest concerns only a request that creates a watch.
+        let Some(range) = range else { return };
+        let Some(sender) = self.streams.get(&stream) else { return };
         if sender.client.pace.is_some() {
             self.hub.allow_placeholders(stream);
         }
@@ -362,14 +374,20 @@ impl<R: Runtime> HubWorker<R> {
     /// Closes the watch streams of users whose password differs after a snapshot was installed, because they may be
     /// different users with the same names.
     fn close_replaced(&mut self, before: &AuthStore, users: &AuthStore) {
-        let is_replaced = |name: &String| {
-            let old = before.user(name);
-            let new = users.user(name);
-            users.enabled() && old.zip(new).is_some_and(|(old, new)| old.password != new.password)
-        };
-        let streams =
-            self.streams.iter().filter(|(_, sender)| sender.client.user.get().is_some_and(is_replaced));
-        for stream in streams.map(|(stream, _)| *stream).collect::<Vec<_>>() {
+        if !users.enabled() {
+            return;
+        }
+        let mut replaced = Vec::new();
+        for (stream, sender) in &self.streams {
+            if let Some(name) = sender.client.user.get()
+                && let Some(old) = before.user(name)
+                && let Some(new) = users.user(name)
+                && old.password != new.password
+            {
+                replaced.push(*stream);
+            }
+        }
+        for stream in replaced {
             self.close(stream);
         }
     }
@@ -382,7 +400,9 @@ impl<R: Runtime> HubWorker<R> {
             // No responses are sent during an install, so no client can read any.
             return;
         }
-        let millis = now.since(std::mem::replace(&mut self.stalls_checked, now)).min(STALL_STEP_MS);
+        let millis = now.since(self.stalls_checked).min(STALL_STEP_MS);
+        self.stalls_checked = now;
+
         let blocking_streams = self.hub.blocking_streams();
         let mut evicted = Vec::new();
         for (stream, sender) in &mut self.streams {
@@ -397,7 +417,9 @@ impl<R: Runtime> HubWorker<R> {
                 evicted.push(*stream);
             }
         }
-        evicted.into_iter().for_each(|stream| self.close(stream));
+        for stream in evicted {
+            self.close(stream);
+        }
     }
 
     fn count(&self) {
@@ -411,7 +433,9 @@ impl<R: Runtime> HubWorker<R> {
     fn count_received(&mut self, stream: StreamId, frames: usize) {
         if let Some(StreamSender { pending, stalled, .. }) = self.streams.get_mut(&stream) {
             stalled.reset();
-            self.stats.events_pending.subtract(pending.drain(..frames.min(pending.len())).sum());
+            let frames = frames.min(pending.len());
+            let received_events = pending.drain(..frames).sum();
+            self.stats.events_pending.subtract(received_events);
         }
     }
 

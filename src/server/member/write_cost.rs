@@ -45,26 +45,38 @@ fn of_put(store: &Store<impl Tables>, put: &PutRequest) -> usize {
     PUT_COST + if put.ignore_value { store.size_now(&put.key) } else { 0 }
 }
 
-fn of_txn(store: &Store<impl Tables>, txn: &TxnRequest) -> usize {
-    let of_op = |op: &Op| match op {
+fn of_op(store: &Store<impl Tables>, op: &Op) -> usize {
+    match op {
         Op::Put(put) => of_put(store, put),
         Op::Txn(nested) => of_txn(store, nested),
         Op::Delete(delete) => keys_in(store, &delete.range) * KEY_COST,
         Op::Range(_) | Op::Missing => 0,
-    };
-    let of_compare = |Compare { target, range, .. }: &Compare| match target {
+    }
+}
+
+fn of_compare(store: &Store<impl Tables>, Compare { target, range, .. }: &Compare) -> usize {
+    match target {
         CompareTarget::Value(_) if range.end == RangeEnd::Single => store.size_now(&range.start),
         CompareTarget::Value(_) => keys_in(store, range) * READ_COST,
         _ => keys_in(store, range) * KEY_COST,
-    };
-    let [success, failure] = [&txn.success, &txn.failure].map(|ops| ops.iter().map(of_op).sum::<usize>());
-    let compares = txn.compare.iter().map(of_compare).sum::<usize>();
-    let decide = || store.txn_readonly(&TxnRequest { compare: txn.compare.clone(), ..TxnRequest::default() });
-    compares
-        + match (compares < READ_COST && success.max(failure) > UNTAKEN_BRANCH_COST).then(decide) {
-            Some(Ok(decided)) => UNTAKEN_BRANCH_COST.max(if decided.succeeded { success } else { failure }),
-            _ => success.max(failure),
+    }
+}
+
+fn of_txn(store: &Store<impl Tables>, txn: &TxnRequest) -> usize {
+    let success: usize = txn.success.iter().map(|op| of_op(store, op)).sum();
+    let failure: usize = txn.failure.iter().map(|op| of_op(store, op)).sum();
+    let compares: usize = txn.compare.iter().map(|compare| of_compare(store, compare)).sum();
+    let costlier_branch = success.max(failure);
+
+    // If the compares are cheap and a branch is expensive, evaluate them to see which branch would run.
+    if compares < READ_COST && costlier_branch > UNTAKEN_BRANCH_COST {
+        let compares_only = TxnRequest { compare: txn.compare.clone(), ..TxnRequest::default() };
+        if let Ok(decided) = store.txn_readonly(&compares_only) {
+            let taken_branch = if decided.succeeded { success } else { failure };
+            return compares + taken_branch.max(UNTAKEN_BRANCH_COST);
         }
+    }
+    compares + costlier_branch
 }
 
 #[cfg(test)]

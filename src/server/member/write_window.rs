@@ -76,20 +76,21 @@ impl WriteWindow {
         connection: &Connection,
         price_now: impl Fn() -> usize,
     ) -> Admitted {
-        let mut asked = price_now();
+        let mut queued_price = price_now();
         loop {
-            let mut slot = self.slots.acquire(user, connection, asked).await;
+            let mut slot = self.slots.acquire(user, connection, queued_price).await;
             let price = price_now();
-            if price <= 2 * asked {
+            if price <= 2 * queued_price {
                 slot.shrink_to(price);
                 let bytes = slot.pooled_bytes().min(self.in_flight_max as usize) as u32;
-                let in_flight = match slot.is_pooled() {
-                    true => self.in_flight.clone().acquire_many_owned(bytes).await.ok(),
-                    false => None,
+                let in_flight = if slot.is_pooled() {
+                    self.in_flight.clone().acquire_many_owned(bytes).await.ok()
+                } else {
+                    None
                 };
                 return Admitted { price, slot, in_flight, quotas: None, disks: None };
             }
-            asked = price;
+            queued_price = price;
         }
     }
 }

@@ -3,6 +3,7 @@
 //! are read.
 
 use std::{
+    collections::VecDeque,
     pin::pin,
     sync::{Arc, Weak},
     time::Duration,
@@ -16,7 +17,7 @@ use super::{
     context::Handle,
     deferred_reads::Reads,
     gather::Gathering,
-    jobs::PendingAnswer,
+    jobs::PendingResponse,
     stats::GaugeGuard,
     write_cost,
     write_window::{Admitted, slot_time},
@@ -54,8 +55,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Returns whether a proposal timed out or was cut off by a stop. A proposal that was applied and returned an error
 /// response does not count as failed.
-fn has_failed(answer: &Result<Answer, Refusal>) -> bool {
-    matches!(answer, Err(Refusal::Timeout | Refusal::DeadlineExceeded | Refusal::Stopped))
+fn has_failed(result: &Result<Answer, Refusal>) -> bool {
+    matches!(result, Err(Refusal::Timeout | Refusal::DeadlineExceeded | Refusal::Stopped))
 }
 
 /// Returns whether the response to a write command may contain key-values, from ranges or as previous values.
@@ -83,7 +84,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Queues a proposal for the node at once, so proposals reach the node in the order of these calls.
-    fn send_proposal(&self, id: u64, payload: Bytes, client: Option<Weak<()>>) -> PendingAnswer {
+    fn send_proposal(&self, id: u64, payload: Bytes, client: Option<Weak<()>>) -> PendingResponse {
         self.shared.send_request(|waiter| Request::Propose {
             id,
             payload,
@@ -92,14 +93,14 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Waits for the result of a proposal, and counts it in the metrics of pending and failed proposals.
-    async fn await_proposal(&self, pending: PendingAnswer) -> Result<Answer, Refusal> {
+    async fn await_proposal(&self, pending: PendingResponse) -> Result<Answer, Refusal> {
         let stats = &self.shared.stats;
         let _pending = GaugeGuard::of(&stats.proposals_pending);
-        let answer = pending.await.unwrap_or(Err(Refusal::Stopped));
-        if has_failed(&answer) {
+        let result = pending.await.unwrap_or(Err(Refusal::Stopped));
+        if has_failed(&result) {
             stats.proposals_failed.add(1);
         }
-        answer
+        result
     }
 
     pub(super) async fn write_command(
@@ -119,47 +120,51 @@ impl<R: Runtime> Handle<R> {
         let timer = RequestTimer::request(self, command.name());
         // These commands are exempt from the size limit, because a member never becomes ready without them.
         let is_own = matches!(command, Command::SetMemberAttributes { .. } | Command::SetClusterVersion(_));
-        let reader = may_read(&command).then(|| who.user.clone());
+        let reading_user = if may_read(&command) { Some(who.user.clone()) } else { None };
         let id = self.shared.facts.new_request_id();
         let entry = state::Request { id, user: who.user, auth_revision: who.revision, command };
         let payload = wire::command::encode(&entry);
         if !is_own && payload.len() > self.shared.settings.limits.request_bytes_max {
             return Err(Refusal::RequestTooLarge.into());
         }
+
         let bytes = payload.len();
-        let mut kept = Some(payload);
+        let mut kept_payload = Some(payload);
         let admitted = {
             let mut admission = pin!(self.admit_command(request, &entry, bytes));
             match poll_immediate(&mut admission).await {
                 Some(admitted) => admitted?,
                 None => {
                     if bytes > KEPT_ENTRY_BYTES_MAX {
-                        kept = None;
+                        kept_payload = None;
                     }
                     self.await_admission(request, admission).await?
                 }
             }
         };
-        let payload = kept.unwrap_or_else(|| wire::command::encode(&entry));
+        let payload = kept_payload.unwrap_or_else(|| wire::command::encode(&entry));
         drop(entry);
-        let expected = reader.map(|user| (user, self.shared.deferred.expect(id)));
+
+        // Register before proposing: the apply worker opens cursors only for a request that expects them.
+        let expected = reading_user.map(|user| (user, self.shared.deferred.expect(id)));
         let logged = &self.shared.stats.logged;
-        let proposed = self.micros();
+        let proposed_at = self.micros();
         let trace = {
             let mut usage = request.usage();
-            usage.passed(Stage::Propose, proposed, Some(Stage::Commit));
+            usage.passed(Stage::Propose, proposed_at, Some(Stage::Commit));
             usage.trace.clone()
         };
         let _traced = trace.map(|trace| logged.trace(id, trace));
         let client = request.note_proposed(id, payload.clone());
-        let answer = self.submit_admitted(id, payload, admitted, client).await;
-        if !has_failed(&answer) {
-            let applied = self.micros();
-            let applying = logged.apply_time(proposed..applied);
-            request.usage().applied(applied, applying);
+        let result = self.submit_admitted(id, payload, admitted, client).await;
+        if !has_failed(&result) {
+            let applied_at = self.micros();
+            let apply_time = logged.apply_time(proposed_at..applied_at);
+            request.usage().applied(applied_at, apply_time);
             timer.succeeded();
         }
-        let Answer::Applied(mut reply, revision) = answer? else { return Err(Refusal::Stopped.into()) };
+
+        let Answer::Applied(mut reply, revision) = result? else { return Err(Refusal::Stopped.into()) };
         if let Some((user, expected)) = expected
             && let Some(reads) = expected.take()
         {
@@ -178,20 +183,21 @@ impl<R: Runtime> Handle<R> {
         command: Command,
         reservation: &mut Reservation,
     ) -> Result<(Reply, Header), Refusal> {
-        let find = || lock(&self.shared.receipts).find(id, &command);
-        let mut receipt = find();
+        let mut receipt = lock(&self.shared.receipts).find(id, &command);
         if receipt.is_none() {
             // The write may not be applied here yet.
             self.sleep(Duration::from_millis(self.shared.settings.tick_ms)).await;
             self.read_barrier().await?;
-            receipt = find();
+            receipt = lock(&self.shared.receipts).find(id, &command);
         }
         let (mut reply, revision, reads) = receipt.ok_or(Refusal::Timeout)?;
         if !reads.is_empty() {
             let state = self.readable_state().await?;
-            let cursors =
-                reads.iter().map(|read| Some((read.slot, state.store().try_deferred_cursor(read)?)));
-            let cursors = cursors.collect::<Option<_>>().ok_or(Refusal::Timeout)?;
+            let mut cursors = VecDeque::with_capacity(reads.len());
+            for read in reads.iter() {
+                let cursor = state.store().try_deferred_cursor(read).ok_or(Refusal::Timeout)?;
+                cursors.push_back((read.slot, cursor));
+            }
             reply = self.complete(reply, Reads { state, cursors }, user, reservation).await?;
         }
         Ok((reply, Header { revision, ..self.shared.header() }))
@@ -223,14 +229,18 @@ impl<R: Runtime> Handle<R> {
         bytes: usize,
     ) -> Result<Admitted, WriteError> {
         self.admit_deletion(&entry.command)?;
-        let mut fixed = bytes + write_cost::ENTRY_COST;
+
+        let mut fixed_cost = bytes + write_cost::ENTRY_COST;
         if let Command::LeaseRevoke { id } = entry.command {
-            let keys =
+            let count_keys =
                 self.inspect_machine(move |machine| machine.leases().get(id).map_or(0, Lease::key_count));
-            fixed += Box::pin(self.timeout(keys)).await.ok_or(Refusal::Timeout)?? * write_cost::KEY_COST;
+            let key_count = Box::pin(self.timeout(count_keys)).await.ok_or(Refusal::Timeout)??;
+            fixed_cost += key_count * write_cost::KEY_COST;
         }
-        let price = || fixed + write_cost::of_visits(self.shared.state().store(), &entry.command);
-        let admit = || self.admit(&entry.user, &request.connection, price);
+
+        // These are callbacks, because the keys that the write visits may change while it waits.
+        let price_now = || fixed_cost + write_cost::of_visits(self.shared.state().store(), &entry.command);
+        let admit = || self.admit(&entry.user, &request.connection, price_now);
         let has_quotas =
             self.shared.quota_writes.awaits_a_quota() || self.shared.state().store().has_quotas();
         let admitted = if !has_quotas || request.skips_prefix_quotas {
@@ -238,6 +248,7 @@ impl<R: Runtime> Handle<R> {
         } else {
             Box::pin(self.while_log_advances(self.within_quotas(entry, &request.connection, admit))).await??
         };
+
         // This queue is not fair. It comes last, so that only the writes in the window are in it.
         let disks = self.admit_to_disks(&entry.command, bytes).await?;
         Ok(Admitted { disks, ..admitted })
@@ -294,30 +305,36 @@ impl<R: Runtime> Handle<R> {
         if in_flight.is_none() && quotas.is_none() && disks.is_none() {
             return self.submit_for(id, payload, client).await;
         }
+
         let member = self.clone();
         let (reply, replied) = oneshot::channel();
+        // The task outlives a caller that goes away. The node learns of that when this future drops `waiting`.
         let waiting = Arc::new(());
         let client = client.unwrap_or_else(|| Arc::downgrade(&waiting));
         // Tasks start in any order, so the task must not propose: a write's quotas were checked against earlier writes only.
-        let proposed = self.micros();
+        let proposed_at = self.micros();
         let pending = self.send_proposal(id, payload, Some(client));
         self.shared.runtime.spawn(async move {
             let mut submitted = pin!(member.await_proposal(pending));
-            let answer = tokio::select! {
+            let result = tokio::select! {
                 biased;
-                answer = &mut submitted => answer,
+                result = &mut submitted => result,
                 () = member.slot_expiry(price), if slot.is_pooled() => {
                     slot.shrink_to(0);
                     submitted.await
                 }
             };
-            drop((quotas, disks, reply.send(answer)));
+            let _ = reply.send(result);
+            drop(quotas);
+            drop(disks);
+
             if price > LONG_WRITE_COST.get() {
-                member
-                    .sleep(PAUSE_MAX.min(Duration::from_micros(member.micros().saturating_sub(proposed) / 4)))
-                    .await;
+                let latency_micros = member.micros().saturating_sub(proposed_at);
+                let pause = Duration::from_micros(latency_micros / 4).min(PAUSE_MAX);
+                member.sleep(pause).await;
             }
-            drop((slot, in_flight));
+            drop(slot);
+            drop(in_flight);
         });
         replied.await.map_err(|_| Refusal::Stopped)?
     }
@@ -339,15 +356,20 @@ impl<R: Runtime> Handle<R> {
         user: &str,
         reservation: &mut Reservation,
     ) -> Result<Reply, Refusal> {
-        // The write is already applied, so no error may suggest that it was rejected.
-        let found = async {
-            Gathering::of_write(self, reads, user, reservation.take()).await?.finish(reservation).await
-        }
-        .await
-        .map_err(|refusal| if refusal == Refusal::Stopped { refusal } else { Refusal::Timeout })?;
+        let result = match Gathering::of_write(self, reads, user, reservation.take()).await {
+            Ok(gathering) => gathering.finish(reservation).await,
+            Err(refusal) => Err(refusal),
+        };
+        let ranges = match result {
+            Ok(ranges) => ranges,
+            Err(Refusal::Stopped) => return Err(Refusal::Stopped),
+            // The write is already applied, so no error may suggest that it was rejected.
+            Err(_) => return Err(Refusal::Timeout),
+        };
+
         let mut response = reply.into_operation().ok_or(Refusal::Stopped)?;
         let mut operations = response.operations();
-        for (slot, found) in found {
+        for (slot, found) in ranges {
             match &mut *operations[slot] {
                 OpResponse::Range(range) => *range = found,
                 write => write.extend(found.kvs),

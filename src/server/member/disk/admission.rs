@@ -2,7 +2,10 @@
 //! clients, from the headroom that its peers report on their streams. Nothing is replicated, so a refusal raises no
 //! alarm and needs no operator to end it.
 
-use std::{collections::BTreeMap, sync::atomic::Ordering::Relaxed};
+use std::{
+    collections::BTreeMap,
+    sync::atomic::{AtomicU64, Ordering::Relaxed},
+};
 
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -55,13 +58,17 @@ fn deletion_bytes(store: &Store<impl Tables>, command: &Command) -> u64 {
 }
 
 fn txn_deletion_bytes(store: &Store<impl Tables>, txn: &TxnRequest) -> u64 {
-    let of_op = |op: &Op| match op {
-        Op::Delete(delete) => range_deletion_bytes(store, &delete.range),
-        Op::Txn(nested) => txn_deletion_bytes(store, nested),
-        Op::Put(_) | Op::Range(_) | Op::Missing => 0,
-    };
-    let success: u64 = txn.success.iter().map(of_op).sum();
-    success.max(txn.failure.iter().map(of_op).sum())
+    branch_deletion_bytes(store, &txn.success).max(branch_deletion_bytes(store, &txn.failure))
+}
+
+fn branch_deletion_bytes(store: &Store<impl Tables>, ops: &[Op]) -> u64 {
+    ops.iter()
+        .map(|op| match op {
+            Op::Delete(delete) => range_deletion_bytes(store, &delete.range),
+            Op::Txn(nested) => txn_deletion_bytes(store, nested),
+            Op::Put(_) | Op::Range(_) | Op::Missing => 0,
+        })
+        .sum()
 }
 
 fn range_deletion_bytes(store: &Store<impl Tables>, range: &KeyRange) -> u64 {
@@ -79,9 +86,15 @@ fn of_best_quorum(mut connected: Vec<Headroom>, voters: usize) -> Headroom {
     connected.get(majority(voters) - 1).copied().unwrap_or(Headroom::Ample)
 }
 
+/// Subtracts `bytes` from `allowance`. If that is too small, it stays unchanged, and the error is its value.
+fn try_take(allowance: &AtomicU64, bytes: u64) -> Result<(), u64> {
+    allowance.fetch_update(Relaxed, Relaxed, |available| available.checked_sub(bytes))?;
+    Ok(())
+}
+
 impl<R: Runtime> Handle<R> {
     /// Returns the voters that this member is connected to, itself included, with their headroom. A peer without an
-    /// entry in `reports` has ample room, or runs etcd or a release that reports none.
+    /// entry in `reports` has ample space, or runs etcd or a release that reports none.
     pub(super) fn connected_voters(&self, reports: &BTreeMap<NodeId, Headroom>) -> Vec<(Headroom, NodeId)> {
         let mut connected = Vec::new();
         for voter in self.view().roster.voters() {
@@ -109,7 +122,7 @@ impl<R: Runtime> Handle<R> {
         self.shared.disk.headroom() == Headroom::Ample
     }
 
-    /// Fails with `NoSpace` if no quorum has room for a write that adds data.
+    /// Fails with `NoSpace` if no quorum has space for a write that adds data.
     pub(in crate::server::member) fn check_disk_space(&self) -> Result<(), Refusal> {
         if self.quorum_headroom() > Headroom::Low {
             return Ok(());
@@ -133,9 +146,9 @@ impl<R: Runtime> Handle<R> {
         if bytes == 0 || status.headroom() < self.quorum_headroom() {
             return Ok(());
         }
-        let take = |left: u64| left.checked_sub(bytes);
-        let Err(left) = status.for_deletions.fetch_update(Relaxed, Relaxed, take) else { return Ok(()) };
-        if status.for_small_deletions.fetch_update(Relaxed, Relaxed, take).is_ok() {
+
+        let Err(left) = try_take(&status.for_deletions, bytes) else { return Ok(()) };
+        if try_take(&status.for_small_deletions, bytes).is_ok() {
             return Ok(());
         }
         Err(WriteError::OverQuota(format!(
@@ -145,7 +158,7 @@ impl<R: Runtime> Handle<R> {
         )))
     }
 
-    /// Waits until the disks have room for `command`, whose entry has `bytes`, and fails with `NoSpace` if they are
+    /// Waits until the disks have space for `command`, whose entry has `bytes`, and fails with `NoSpace` if they are
     /// low. The permit, if there is one, must be held until the entry is applied.
     pub(in crate::server::member) async fn admit_to_disks(
         &self,

@@ -99,6 +99,7 @@ impl<R: Runtime> DiskGuard<R> {
         if !must_measure && !self.shared.disk.is_full() {
             return Ok(jobs);
         }
+
         let mut others = Vec::new();
         for job in jobs {
             match job {
@@ -110,6 +111,7 @@ impl<R: Runtime> DiskGuard<R> {
         self.unmeasured = Some(0);
         let measured = Measured { data: free.data, wal: free.wal, missing: free.missing_for_writes() };
         *lock(&self.shared.disk.measured) = Some(measured);
+
         let mut admitted = self.release_appends(&free);
         admitted.extend(others);
         self.report_headroom(&free);
@@ -132,6 +134,7 @@ impl<R: Runtime> DiskGuard<R> {
             let Some(persist) = self.held.pop_front() else { break 0 };
             released.push(LogJob::Append(persist));
         };
+
         let is_full = missing > 0;
         let was_full = self.shared.disk.is_full.swap(is_full, Relaxed);
         if is_full && !was_full {
@@ -209,7 +212,7 @@ impl<R: Runtime> DiskGuard<R> {
         let applied = self.shared.facts.applied();
         let frees_segments = self.is_wal_scarce && wal.can_release_to(applied);
         let is_low = self.shared.disk.headroom() == Headroom::Low;
-        let is_useful = frees_segments || is_low && free.unflushed > UNFLUSHED_BYTES_MAX;
+        let is_useful = frees_segments || (is_low && free.unflushed > UNFLUSHED_BYTES_MAX);
         let is_wanted = match self.checkpoint {
             Checkpoint::None => is_useful && applied > wal.snapshot_index(),
             Checkpoint::Requested => false,
@@ -222,7 +225,7 @@ impl<R: Runtime> DiskGuard<R> {
         Ok(())
     }
 
-    /// Creates or enlarges the reserve file if there is room for it.
+    /// Creates or enlarges the reserve file if there is space for it.
     fn keep_reserve(&mut self, free: &FreeSpace) {
         let wanted = reserve::bytes_for(free.rewrite);
         if wanted <= self.reserved || free.data == u64::MAX || free.spare() < 2 * wanted {

@@ -60,8 +60,11 @@ pub(crate) async fn until_stalled<R: Runtime>(handle: &Handle<R>) {
         return std::future::pending().await;
     }
     let status = &handle.shared.disk;
-    let is_stalled = || status.is_full() || handle.shared.peers.refused_snapshot_bytes().is_some();
-    while !is_stalled() || handle.applied() < status.committed_at_start {
+    loop {
+        let is_stalled = status.is_full() || handle.shared.peers.refused_snapshot_bytes().is_some();
+        if is_stalled && handle.applied() >= status.committed_at_start {
+            return;
+        }
         handle.sleep(MEASURE_EVERY / 4).await;
     }
 }
@@ -75,6 +78,9 @@ async fn transferee<R: Runtime>(handle: &Handle<R>) -> Option<NodeId> {
         return None;
     };
     let voters = handle.connected_voters(&handle.shared.peers.short_of_space());
-    let with_room = voters.into_iter().filter(|(headroom, _)| *headroom > Headroom::Low);
-    with_room.map(|(_, id)| id).max_by_key(|id| matched.get(id))
+    voters
+        .into_iter()
+        .filter(|(headroom, _)| *headroom > Headroom::Low)
+        .map(|(_, id)| id)
+        .max_by_key(|id| matched.get(id))
 }

@@ -11,7 +11,7 @@ use crate::{
         startup::{Phase, Startup},
     },
     storage::{
-        Paths,
+        Disk, Paths,
         marks::{FULL_BYTES, low_mark, room},
         reserve,
     },
@@ -23,7 +23,7 @@ const BOOT_BYTES: u64 = FULL_BYTES / 2;
 /// The pause after a boot that has run out of space although there seemed to be enough.
 const RETRY_AFTER: Duration = Duration::from_secs(5);
 
-/// Runs `boot` once the disks have room for it, and again whenever it runs out of space. Each run begins with crash
+/// Runs `boot` once the disks have space for it, and again whenever it runs out of space. Each run begins with crash
 /// recovery, so no failed write is retried.
 pub(crate) async fn boot_with_room<R: Runtime, F: Future<Output = Result<Booted<R>, StopReason>>>(
     runtime: &R,
@@ -36,7 +36,7 @@ pub(crate) async fn boot_with_room<R: Runtime, F: Future<Output = Result<Booted<
         if room(&disk, &paths.member) < low_mark(0, 0) {
             release_reserve(runtime, paths);
         }
-        wait_for_room(runtime, paths, startup).await;
+        wait_for_space(runtime, paths, startup).await;
         match boot().await {
             // A file system that does not report its free space can't be waited for.
             Err(StopReason::OutOfSpace(error)) if room(&disk, &paths.data) < u64::MAX => {
@@ -55,14 +55,19 @@ fn release_reserve<R: Runtime>(runtime: &R, paths: &Paths) {
     }
 }
 
+/// Returns how many more free bytes the fullest of the member's disks needs for a boot.
+fn missing_bytes(disk: &impl Disk, paths: &Paths) -> u64 {
+    let mut free_bytes = u64::MAX;
+    for dir in [&paths.data, &paths.member, &paths.wal] {
+        free_bytes = free_bytes.min(room(disk, dir));
+    }
+    BOOT_BYTES.saturating_sub(free_bytes)
+}
+
 /// Waits until the disks have enough free space to open the WAL and the backend.
-async fn wait_for_room<R: Runtime>(runtime: &R, paths: &Paths, startup: &Startup) {
+async fn wait_for_space<R: Runtime>(runtime: &R, paths: &Paths, startup: &Startup) {
     let disk = runtime.disk();
-    let missing = || {
-        let rooms = [&paths.data, &paths.member, &paths.wal].map(|dir| room(&disk, dir));
-        BOOT_BYTES.saturating_sub(rooms.into_iter().min().unwrap_or(u64::MAX))
-    };
-    let needs_bytes = missing();
+    let needs_bytes = missing_bytes(&disk, paths);
     if needs_bytes == 0 {
         return;
     }
@@ -75,7 +80,7 @@ async fn wait_for_room<R: Runtime>(runtime: &R, paths: &Paths, startup: &Startup
     let phase = startup.status().phase();
     startup.enter(Phase::Waiting);
     startup.explain_wait(Some(format!("this member needs {needs_bytes} more bytes of free disk space")));
-    while missing() > 0 {
+    while missing_bytes(&disk, paths) > 0 {
         runtime.clock().sleep(MEASURE_EVERY).await;
     }
     startup.explain_wait(None);

@@ -14,7 +14,7 @@ use crate::{
     types::Index,
 };
 
-/// The bytes of writes that one member has in flight while the quorum's space is scarce. The low mark has room for
+/// The bytes of writes that one member has in flight while the quorum's space is scarce. The low mark has space for
 /// those of several members, so a flood of writes can't take the members from above it to full.
 pub(super) const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 

@@ -23,10 +23,10 @@ impl<R: Runtime> Handle<R> {
     /// published to readers. Must run on the apply worker.
     pub(crate) fn audit(&self, machine: &Machine<R::Backend>, copy: impl Tables) -> Result<(), Fault> {
         machine.audit(copy)?;
-        let shown = self.shared.state();
+        let published = self.shared.state();
         let facts = &self.shared.facts;
-        assert!(Arc::ptr_eq(shown.store(), machine.store()), "derived/shown: readers have another store");
-        assert_eq!(shown.users(), machine.auth(), "derived/shown");
+        assert!(Arc::ptr_eq(published.store(), machine.store()), "derived/shown: readers have another store");
+        assert_eq!(published.users(), machine.auth(), "derived/shown");
         assert_eq!(facts.applied(), machine.applied(), "derived/shown");
         assert_eq!(facts.view().alarms, machine.alarms().get(AlarmKind::None), "derived/shown");
         assert_eq!(self.shared.v2.bytes(), machine.state().v2().read().bytes(), "derived/shown");

@@ -188,18 +188,18 @@ impl<R: Runtime> Handle<R> {
     /// Like [`Self::catch_up`], but begins with the first heartbeat at or after `not_before`, which costs fewer messages
     /// and wake-ups. It waits for as long as no heartbeat comes, and serves one caller at a time.
     pub(crate) async fn catch_up_with_heartbeat(&self, not_before: Instant) -> Result<(), Refusal> {
-        let answer = self.shared.heartbeat_read.hold(not_before);
-        answer.await.map_err(|_| Refusal::Stopped)?.map(drop)
+        let response = self.shared.heartbeat_read.hold(not_before);
+        response.await.map_err(|_| Refusal::Stopped)?.map(drop)
     }
 
-    /// Runs `look` with the watch hub on the watch worker, and returns its result.
+    /// Runs `inspect` with the watch hub on the watch worker, and returns its result.
     pub(crate) async fn inspect_hub<T: Send + 'static>(
         &self,
-        look: impl FnOnce(&Hub) -> T + Send + 'static,
+        inspect: impl FnOnce(&Hub) -> T + Send + 'static,
     ) -> Result<T, Refusal> {
         let (sender, receiver) = oneshot::channel();
-        let look = Inspect(Box::new(move |hub| drop(sender.send(look(hub)))));
-        self.shared.hub.send(HubJob::Inspect(look)).map_err(|_| Refusal::Stopped)?;
+        let job = Inspect(Box::new(move |hub| drop(sender.send(inspect(hub)))));
+        self.shared.hub.send(HubJob::Inspect(job)).map_err(|_| Refusal::Stopped)?;
         receiver.await.map_err(|_| Refusal::Stopped)
     }
 
@@ -244,7 +244,10 @@ impl<R: Runtime> Handle<R> {
 
     fn send_log_job<T>(&self, job: impl FnOnce(oneshot::Sender<T>) -> LogJob) -> oneshot::Receiver<T> {
         let (reply, response) = oneshot::channel();
-        self.shared.log.upgrade().inspect(|log| drop(log.send(job(reply))));
+        // If the log worker is gone, `reply` is dropped, and the receiver fails.
+        if let Some(log) = self.shared.log.upgrade() {
+            let _ = log.send(job(reply));
+        }
         response
     }
 

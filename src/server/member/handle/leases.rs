@@ -25,18 +25,25 @@ impl<R: Runtime> Handle<R> {
                 Err(Refusal::NotLeader) => {}
                 // Retried one by one below, until the expired leases are revoked.
                 Ok(seconds) if seconds.contains(&Some(0)) => {}
-                renewed => return Ok(renewed?.into_iter().map(|ttl| ttl.unwrap_or(0)).collect()),
+                Ok(seconds) => return Ok(seconds.into_iter().map(|ttl| ttl.unwrap_or(0)).collect()),
+                Err(refusal) => return Err(refusal),
             }
         }
-        // A lease with 0 seconds has expired, and is about to be revoked.
-        let is_final = |answer: &_, _| !matches!(answer, Ok(PeerAnswer::Renewed(Some(0))));
-        let asked = ids.iter().map(|&id| self.request_from_leader(Question::RenewLease(id), None, is_final));
-        let answers = self.within_timeout(try_join_all(asked)).await?;
-        let seconds = answers.into_iter().map(|answer| match answer {
-            PeerAnswer::Renewed(ttl) => Ok(ttl.unwrap_or(0)),
-            PeerAnswer::Lease(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
+
+        let requests = ids.iter().map(|&id| {
+            self.request_from_leader(Question::RenewLease(id), None, |response, _| {
+                // A lease with 0 seconds has expired, and is about to be revoked.
+                !matches!(response, Ok(PeerAnswer::Renewed(Some(0))))
+            })
         });
-        seconds.collect()
+        let responses = self.within_timeout(try_join_all(requests)).await?;
+        responses
+            .into_iter()
+            .map(|response| match response {
+                PeerAnswer::Renewed(ttl) => Ok(ttl.unwrap_or(0)),
+                PeerAnswer::Lease(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
+            })
+            .collect()
     }
 
     /// Renews leases as the leader. Returns each lease's TTL in seconds: `None` for a lease that does not exist, and 0
@@ -44,7 +51,7 @@ impl<R: Runtime> Handle<R> {
     pub(crate) async fn renew_here(&self, leases: Vec<LeaseId>) -> Result<Vec<Option<i64>>, Refusal> {
         match self.shared.ask(|waiter| Request::RenewLeases { leases, waiter }).await? {
             Answer::Leases(seconds) => {
-                let renewed = seconds.iter().flatten().filter(|left| **left > 0);
+                let renewed = seconds.iter().flatten().filter(|ttl| **ttl > 0);
                 self.shared.stats.leases_renewed.add(renewed.count() as u64);
                 Ok(seconds)
             }
@@ -61,24 +68,27 @@ impl<R: Runtime> Handle<R> {
                 info => return info,
             }
         }
-        let at_leader = || async {
-            match self
-                .within_timeout(self.request_from_leader(Question::LeaseInfo(id, false), None, |_, _| true))
-                .await?
-            {
-                PeerAnswer::Lease(info) => Ok(info),
-                PeerAnswer::Renewed(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
-            }
-        };
         if !keys {
-            return at_leader().await;
+            return self.lease_ttls_at_leader(id).await;
         }
         self.describe_lease(id, keys, || async {
-            let Some(info) = at_leader().await? else { return Ok(None) };
+            let Some(info) = self.lease_ttls_at_leader(id).await? else { return Ok(None) };
+            // The keys are read from this member's state, which may be behind the leader's.
             self.read_barrier().await?;
             Ok(Some(info.ttl))
         })
         .await
+    }
+
+    /// Requests a lease's TTLs, without its keys, from the leader. Returns `None` if the lease does not exist.
+    async fn lease_ttls_at_leader(&self, id: LeaseId) -> Result<Option<LeaseInfo>, Refusal> {
+        let response = self
+            .within_timeout(self.request_from_leader(Question::LeaseInfo(id, false), None, |_, _| true))
+            .await?;
+        match response {
+            PeerAnswer::Lease(info) => Ok(info),
+            PeerAnswer::Renewed(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
+        }
     }
 
     /// Returns a lease's TTLs, and its keys if `keys` is true, as the leader. Returns `None` if the lease does not
@@ -90,7 +100,7 @@ impl<R: Runtime> Handle<R> {
     ) -> Result<Option<LeaseInfo>, Refusal> {
         self.describe_lease(id, keys, || async {
             match self.shared.ask(|waiter| Request::LeaseRemaining { lease: id, waiter }).await? {
-                Answer::Lease(left) => Ok(left),
+                Answer::Lease(ttl) => Ok(ttl),
                 _ => Err(Refusal::Stopped),
             }
         })
@@ -111,7 +121,7 @@ impl<R: Runtime> Handle<R> {
         let started = clock.now();
         let ttl_min = settings.limits.lease_ttl_min;
         while clock.now().since(started) < settings.request_timeout_ms() {
-            let begun = self.shared.facts.applied();
+            let applied_before = self.shared.facts.applied();
             let Some(ttl) = read_ttl().await? else { return Ok(None) };
             let count = self.inspect_machine(move |machine| {
                 machine.leases().get(id).map_or(0, |lease| lease.key_count())
@@ -119,7 +129,11 @@ impl<R: Runtime> Handle<R> {
             let is_long = keys && count.await? > KEYS_AT_ONCE_MAX.get();
             let _turn = if is_long { Some(self.shared.readers.leased_keys.lock().await) } else { None };
             let info = self.inspect_machine(move |machine| {
-                let lease = machine.leases().get(id).filter(|_| !machine.is_granted_after(id, begun))?;
+                let lease = machine.leases().get(id)?;
+                if machine.is_granted_after(id, applied_before) {
+                    // `ttl` may be that of an earlier lease with the same id.
+                    return None;
+                }
                 let keys = if keys { lease.keys().cloned().collect() } else { Vec::new() };
                 Some(LeaseInfo { ttl, granted: lease.ttl.max(ttl_min), keys })
             });

@@ -59,19 +59,20 @@ impl<R: Runtime> Handle<R> {
     async fn promote_at_leader(&self, id: NodeId, token: Option<&str>) -> Result<Vec<Member>, Refusal> {
         let was_voter = self.shared.facts.view().roster.member(id).is_some_and(|member| !member.learner);
         let mut was_repeated = false;
-        let asked = self.request_from_leader(Question::Promote(id), token, |answer, is_repeated| {
+        let request = self.request_from_leader(Question::Promote(id), token, |response, is_repeated| {
             was_repeated = is_repeated && !was_voter;
-            !was_repeated
-                || matches!(
-                    answer,
-                    Ok(_) | Err(Refusal::MemberNotLearner | Refusal::UserEmpty | Refusal::Stopped)
-                )
+            if !was_repeated {
+                return true;
+            }
+            matches!(response, Ok(_) | Err(Refusal::MemberNotLearner | Refusal::UserEmpty | Refusal::Stopped))
         });
-        match self.within_timeout(asked).await {
+        match self.within_timeout(request).await {
             Ok(PeerAnswer::Members(members)) => Ok(members),
             Ok(PeerAnswer::Renewed(_) | PeerAnswer::Lease(_)) => Err(Refusal::Stopped),
             Err(Refusal::MemberNotLearner) if was_repeated => {
-                self.read_barrier().await.map(|_| self.members())
+                // An earlier attempt has promoted the learner.
+                self.read_barrier().await?;
+                Ok(self.members())
             }
             Err(refusal) => Err(refusal),
         }
@@ -79,16 +80,17 @@ impl<R: Runtime> Handle<R> {
 
     /// Promotes a learner to a voter. Fails with `NotLeader` unless this member is the leader.
     pub(crate) async fn promote_here(&self, id: NodeId) -> Result<Vec<Member>, Refusal> {
-        let promote = async {
-            self.check_promotion_here(id).await?;
-            self.propose_promotion(id).await
+        let result = match self.check_promotion_here(id).await {
+            Ok(()) => self.propose_promotion(id).await,
+            Err(refusal) => Err(refusal),
         };
         // As in etcd, a request that is then forwarded to the leader has not failed.
-        promote.await.inspect_err(|refusal| {
-            if *refusal != Refusal::NotLeader {
-                self.shared.stats.failed_promotions.observe(refusal.to_string());
-            }
-        })
+        if let Err(refusal) = &result
+            && *refusal != Refusal::NotLeader
+        {
+            self.shared.stats.failed_promotions.observe(refusal.to_string());
+        }
+        result
     }
 
     /// Checks as the leader that a learner is ready to be promoted.
@@ -109,7 +111,7 @@ impl<R: Runtime> Handle<R> {
     /// Returns the leader's match index for each member. A new leader learns that of `learner` only from its first
     /// response, so this waits briefly if the learner is connected.
     async fn progress_of(&self, learner: NodeId) -> Result<BTreeMap<NodeId, Index>, Refusal> {
-        let mut pauses = 0..FIRST_RESPONSE_PAUSES;
+        let mut pauses = 0;
         loop {
             let Answer::Progress(matched) = self.shared.ask(|waiter| Request::Progress { waiter }).await?
             else {
@@ -117,9 +119,10 @@ impl<R: Runtime> Handle<R> {
             };
             let is_awaited =
                 matched.get(&learner) == Some(&Index(0)) && self.shared.peers.active_since(learner).is_some();
-            if !is_awaited || pauses.next().is_none() {
+            if !is_awaited || pauses == FIRST_RESPONSE_PAUSES {
                 return Ok(matched);
             }
+            pauses += 1;
             self.sleep(FIRST_RESPONSE_PAUSE).await;
         }
     }

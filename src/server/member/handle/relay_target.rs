@@ -28,8 +28,14 @@ impl<R: Runtime> Handle<R> {
     /// Waits until this member has a relay target, and then asks that peer which user a simple token belongs to.
     pub(super) async fn token_at_relay_target(&self, token: &str) -> Option<Who> {
         let mut relay_targets = self.shared.facts.relay_target.subscribe();
-        let relay_target = relay_targets.wait_for(Option::is_some).await.ok()?.as_ref()?.1.upgrade()?;
-        relay_target.probe(Some(token)).await?.user?.at(self.auth_revision())
+        // The block releases the channel's lock before the probe.
+        let relay_target = {
+            let current = relay_targets.wait_for(Option::is_some).await.ok()?;
+            let (_, probe) = current.as_ref()?;
+            probe.upgrade()?
+        };
+        let response = relay_target.probe(Some(token)).await?;
+        response.user?.at(self.auth_revision())
     }
 
     /// Makes this member drop forwarded proposals with the given request ids, if they still arrive. Returns false if it

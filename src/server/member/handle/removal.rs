@@ -18,23 +18,33 @@ impl<R: Runtime> Handle<R> {
     /// Proposes `change`, which removes this member, and returns the members that are left.
     pub(super) async fn remove_self(&self, change: Change) -> Result<Vec<Member>, Refusal> {
         let mut leader = self.shared.facts.leader_seen.clone();
+        // The channel closes when the peers reject this member as removed.
         let is_member = leader.has_changed().is_ok();
         let rejected = async {
             while leader.changed().await.is_ok() {}
-            self.members_left().await
+            self.remaining_members().await
         };
         tokio::select! { biased; members = self.change(change) => members, members = rejected, if is_member => members }
     }
 
     /// Fetches the remaining members from the peers that have applied this member's removal. The local member list may
     /// lack any number of earlier changes.
-    async fn members_left(&self) -> Result<Vec<Member>, Refusal> {
+    async fn remaining_members(&self) -> Result<Vec<Member>, Refusal> {
         let shared = &self.shared;
         let view = self.shared.facts.view();
-        let aware = shared.facts.removed_by.get().into_iter().flatten();
-        let urls: Vec<_> = aware.filter_map(|id| Some(view.roster.member(*id)?.peer_urls.clone())).collect();
-        let mut lists = bootstrap::ask(&shared.runtime, urls, RESPONSE_TIMEOUT).await.into_values();
-        let found = lists.find(|(cluster, _)| *cluster == shared.cluster);
-        found.map(|(_, members)| members).ok_or(Refusal::Stopped)
+        let mut urls = Vec::new();
+        for id in shared.facts.removed_by.get().into_iter().flatten() {
+            if let Some(peer) = view.roster.member(*id) {
+                urls.push(peer.peer_urls.clone());
+            }
+        }
+
+        let responses = bootstrap::fetch_clusters(&shared.runtime, urls, RESPONSE_TIMEOUT).await;
+        for (cluster, members) in responses.into_values() {
+            if cluster == shared.cluster {
+                return Ok(members);
+            }
+        }
+        Err(Refusal::Stopped)
     }
 }
