@@ -51,21 +51,22 @@ impl<D: Disk> Files<D> {
     pub fn has_data(&self) -> Result<bool, Fault> {
         let paths = &self.paths;
         let has_log = wal::exists(&self.disk, &paths.wal)?;
-        if SnapDb::of(&self.disk, paths)
-            .map_err(fault("checking for", &paths.snap.join(SnapDb::NAME)))?
-            .has_data()
-            || self.exists(&paths.restoring)?
-            || repair::is_marked(&self.disk, paths)
-        {
+        let snap_db =
+            SnapDb::of(&self.disk, paths).map_err(fault("checking for", &paths.snap.join(SnapDb::NAME)))?;
+        if snap_db.has_data() || self.exists(&paths.restoring)? || repair::is_marked(&self.disk, paths) {
             return Ok(true);
         }
         if !self.is_bootstrapping()? {
             return Ok(has_log || self.exists(&paths.backend)?);
         }
+        if !has_log {
+            return Ok(false);
+        }
         // A restored member has the marker, too.
-        let is_initial =
-            |log: wal::Recovered| is_only_bootstrapped(&log.hard_state, &log.start, &log.entries);
-        Ok(has_log && !wal::read(&self.disk, &paths.wal, None).is_ok_and(is_initial))
+        match wal::read(&self.disk, &paths.wal, None) {
+            Ok(log) => Ok(!is_only_bootstrapped(&log.hard_state, &log.start, &log.entries)),
+            Err(_) => Ok(true),
+        }
     }
 
     /// Returns whether the directory belongs to an initial member of a new cluster that has not been admitted yet.
@@ -96,7 +97,8 @@ impl<D: Disk> Files<D> {
         if self.read_forcing()?.is_some() {
             return Ok(true);
         }
-        self.write_forcing(&BTreeSet::new()).map(|()| false)
+        self.write_forcing(&BTreeSet::new())?;
+        Ok(false)
     }
 
     pub fn write_forcing(&self, members: &BTreeSet<NodeId>) -> Result<(), Fault> {
@@ -116,8 +118,8 @@ impl<D: Disk> Files<D> {
         if !self.exists(&path)? {
             return Ok(None);
         }
-        let bytes = self.disk.open(&path, OpenMode::Read).and_then(|file| read_all(&file));
-        let bytes = bytes.map_err(fault("reading", &path))?;
+        let file = self.disk.open(&path, OpenMode::Read).map_err(fault("reading", &path))?;
+        let bytes = read_all(&file).map_err(fault("reading", &path))?;
         Ok(Some(String::from_utf8_lossy(&bytes).lines().filter_map(|line| line.parse().ok()).collect()))
     }
 
@@ -139,8 +141,12 @@ impl<D: Disk> Files<D> {
     }
 
     pub fn keeps_removed_data(&self) -> Result<bool, Fault> {
-        let has_member = |number| self.exists(&self.kept(number).join("member"));
-        (1..=KEPT_MAX).try_fold(false, |found, number| Ok(found || has_member(number)?))
+        for number in 1..=KEPT_MAX {
+            if self.exists(&self.kept(number).join("member"))? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
     }
 
     /// If the data is marked as a removed member's, moves it to a free `removed-N` directory and returns that path. If
@@ -157,20 +163,8 @@ impl<D: Disk> Files<D> {
             if self.exists(&kept)? {
                 continue;
             }
-            let move_aside = || {
-                self.disk.create_dir_all(&moving)?;
-                // An operator may move the data back, so the mark does not go with it.
-                if self.disk.exists(&mark)? {
-                    remove_durably(&self.disk, &mark)?;
-                }
-                placement::move_member(&self.disk, &self.paths, &Paths::new(&moving, None))?;
-                if repair::is_marked(&self.disk, &self.paths) {
-                    remove_durably(&self.disk, &repair::marker(&self.paths))?;
-                }
-                self.disk.rename(&moving, &kept)?;
-                self.disk.sync_dir(data)
-            };
-            move_aside().map_err(fault("moving the removed member's data to", &kept))?;
+            self.move_data(&mark, &moving, &kept)
+                .map_err(fault("moving the removed member's data to", &kept))?;
             return Ok(Some(kept));
         }
         Err(Fault::Refused(format!(
@@ -178,6 +172,21 @@ impl<D: Disk> Files<D> {
              cluster is healthy, delete some of the removed-* directories there",
             data.display()
         )))
+    }
+
+    /// Moves the member's data into the staging directory `moving`, and then renames that to `target`.
+    fn move_data(&self, mark: &Path, moving: &Path, target: &Path) -> io::Result<()> {
+        self.disk.create_dir_all(moving)?;
+        // An operator may move the data back, so the mark does not go with it.
+        if self.disk.exists(mark)? {
+            remove_durably(&self.disk, mark)?;
+        }
+        placement::move_member(&self.disk, &self.paths, &Paths::new(moving, None))?;
+        if repair::is_marked(&self.disk, &self.paths) {
+            remove_durably(&self.disk, &repair::marker(&self.paths))?;
+        }
+        self.disk.rename(moving, target)?;
+        self.disk.sync_dir(&self.paths.data)
     }
 }
 

@@ -3,6 +3,7 @@
 //! changes.
 
 mod join;
+mod reconcile;
 mod restart;
 
 use std::{
@@ -15,22 +16,18 @@ use std::{
 use futures_util::future::join_all;
 use tokio::sync::watch;
 
-use super::{
-    files::Files,
-    request::{Request::Alias, Requests},
-};
+use super::{files::Files, request::Requests};
 use crate::{
     error::Fault,
     membership::{
-        self, Change, Member,
+        Member,
         managed::{
-            Empty, Leave, List, Local, LogReport, Managed, Newcomer, Probe, Reconciler, Report, Reports,
-            Running, Step, Urls, Verdict, is_expected,
+            Empty, List, LogReport, Managed, Newcomer, Probe, Reconciler, Report, Reports, Running, Urls,
+            is_expected,
         },
     },
-    node::Request,
     raft::LogId,
-    runtime::{Clock, Entropy, PeerNet, Runtime},
+    runtime::{Clock, Entropy, Runtime},
     server::{
         api::LocalMember as _,
         member::{Handle, StopReason},
@@ -136,8 +133,7 @@ struct State<R: Runtime> {
     handle: Option<Handle<R>>,
     /// The peer URLs of the processes that have recently contacted this one, each with the time of its last request.
     callers: BTreeMap<Urls, Instant>,
-    /// The reason why the process is waiting, if it is, and when that reason is next logged.
-    waiting: Option<(String, Instant)>,
+    waiting: Option<Wait>,
     /// Whether this process has received a probe with its own random id, which proves that the probed URLs lead to this
     /// process.
     has_reached_itself: bool,
@@ -150,12 +146,18 @@ struct State<R: Runtime> {
     leaving: bool,
 }
 
+/// The reason why the process is waiting, and when that reason is next logged.
+struct Wait {
+    why: String,
+    log_at: Instant,
+}
+
 impl<R: Runtime, T: Transport> Manager<R, T> {
     /// Creates the manager for the member that `options` describe. `options.cluster` is the desired list of members. If
     /// `options.existing` is set, the member never bootstraps a cluster.
     pub fn new(runtime: R, transport: T, options: &MemberOptions) -> Arc<Self> {
-        let sorted = |urls: &Urls| urls.iter().cloned().collect::<BTreeSet<_>>().into_iter().collect();
-        let list: List = options.cluster.iter().map(|(name, urls)| (name.clone(), sorted(urls))).collect();
+        let list: List =
+            options.cluster.iter().map(|(name, urls)| (name.clone(), sorted_distinct(urls))).collect();
         let id = draw_id(&runtime);
         let state = Empty { name: options.name.clone(), list: list.clone(), id, ..Empty::default() };
         let state = State {
@@ -177,7 +179,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             requests: Requests::new(files.clone()),
             startup: Startup::default(),
             files,
-            peer_urls: sorted(list.get(&options.name).unwrap_or(&options.peer_urls)),
+            peer_urls: sorted_distinct(list.get(&options.name).unwrap_or(&options.peer_urls)),
             list,
             runtime,
             transport,
@@ -224,25 +226,31 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
 
     /// Returns the reason why managed membership is waiting, or `None` if it is not waiting.
     pub fn waiting_for(&self) -> Option<String> {
-        self.state().waiting.as_ref().map(|(why, _)| why.clone())
+        self.state().waiting.as_ref().map(|wait| wait.why.clone())
     }
 
+    /// Records why the process is waiting, or that it is not. A reason is logged once the wait has lasted a while.
     fn log_wait(&self, why: Option<String>) {
         self.startup.explain_wait(why.clone());
         let now = self.now();
         let mut state = self.state();
-        state.waiting = why.map(|why| {
-            let soon = now.after(LOG_AFTER_MS);
-            let due = state
-                .waiting
-                .as_ref()
-                .map_or(soon, |(old, due)| if *old == why { *due } else { soon.min(*due) });
-            if now < due {
-                return (why, due);
-            }
+        let Some(why) = why else {
+            state.waiting = None;
+            return;
+        };
+
+        let soon = now.after(LOG_AFTER_MS);
+        let mut log_at = match &state.waiting {
+            None => soon,
+            Some(previous) if previous.why == why => previous.log_at,
+            // A new reason does not restart the delay, or one that keeps changing would never be logged.
+            Some(previous) => previous.log_at.min(soon),
+        };
+        if now >= log_at {
             tracing::warn!("{why}");
-            (why, now.after(LOG_AGAIN_MS))
-        });
+            log_at = now.after(LOG_AGAIN_MS);
+        }
+        state.waiting = Some(Wait { why, log_at });
     }
 
     /// Records that the process with the peer URLs `urls` has contacted this one, so that the next rounds probe it.
@@ -251,8 +259,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         urls.sort();
         let now = self.now();
         let mut state = self.state();
-        let has_room = state.callers.len() < CALLERS_MAX || state.callers.contains_key(&urls);
-        if has_room && urls != self.peer_urls && is_expected(&self.list, &urls) {
+        let has_capacity = state.callers.len() < CALLERS_MAX || state.callers.contains_key(&urls);
+        if has_capacity && urls != self.peer_urls && is_expected(&self.list, &urls) {
             state.callers.insert(urls, now);
         }
     }
@@ -267,14 +275,18 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let mut state = self.state();
         let Some(handle) = handle else {
             state.has_reached_itself |= probe.id == state.newcomer.state.id;
-            return state.start.is_none().then(|| Report::Empty(state.newcomer.state.clone()));
+            if state.start.is_some() {
+                return None;
+            }
+            return Some(Report::Empty(state.newcomer.state.clone()));
         };
+
         let members = handle.members_known();
         // Without pre-vote, a member that is alone counts up its term. A restored member has a revision and no entry.
         let established = handle.last_index().0 > members.len() as u64
             || members.is_empty()
             || members.iter().any(Member::has_published)
-            || handle.settings().pre_vote && handle.term().0 > 1
+            || (handle.settings().pre_vote && handle.term().0 > 1)
             || handle.header().revision.0 > 1
             || handle.auth_revision().is_some();
         let managed = Managed {
@@ -296,7 +308,10 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     /// Returns `None` if the process has no data.
     pub fn last_entry(&self) -> Option<LogReport> {
         let state = self.state();
-        let last = state.handle.as_ref().map(Handle::last_entry).or(state.stored_last)?;
+        let last = match &state.handle {
+            Some(handle) => handle.last_entry(),
+            None => state.stored_last?,
+        };
         Some(LogReport::new((last.term, last.index), state.is_forcing))
     }
 
@@ -335,135 +350,6 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(())
     }
 
-    fn local(&self, handle: &Handle<R>, confirmed: bool) -> Local {
-        let members = handle.members();
-        let connected =
-            members.iter().map(|member| member.id).filter(|id| handle.links().active_since(*id).is_some());
-        let connected = connected.collect();
-        let learners_max = handle.settings().learners_max;
-        Local { id: handle.id(), cluster: handle.cluster(), members, confirmed, connected, learners_max }
-    }
-
-    /// Probes the peers and proposes membership changes in a loop, until the member is leaving or must exit. Returns
-    /// the reason for which the caller should stop the member, if any.
-    async fn reconcile(&self, handle: &Handle<R>) -> Result<Option<StopReason>, Fault> {
-        let began = self.now();
-        let bootstraps = matches!(self.state().start, Some(Start::Bootstrap(_)));
-        while !self.state().leaving {
-            if bootstraps && self.now().since(began) > BOOTSTRAP_MS && self.files.is_bootstrapping()? {
-                tracing::warn!("too few initial members have started; probing peers again");
-                return Ok(Some(StopReason::Stopped));
-            }
-            let local = self.local(handle, false);
-            self.observe(&local)?;
-            let steady = {
-                let state = self.state();
-                state.callers.is_empty() && state.reconciler.is_steady(&local)
-            };
-            let request = self.requests.next_force();
-            if steady && request.is_none() && *self.settled.borrow() {
-                self.log_wait(None);
-                self.sleep(SHORT_PAUSE_MS).await;
-                continue;
-            }
-            let has_leader = handle.leader().borrow().is_some();
-            let confirmed =
-                has_leader && self.within(ATTEMPT_MS, handle.read_barrier()).await == Some(Ok(()));
-            let local = self.local(handle, confirmed);
-            self.observe(&local)?;
-            let targets = self.state().reconciler.targets(&local);
-            let reports = self.probe_all(targets, local.id).await;
-            let (step, is_in_doubt) = match self.decide(handle, &local, &reports) {
-                Verdict::Step(step) => (step, false),
-                Verdict::InDoubt => (Step::Idle, true),
-                Verdict::GiveWay(evidence) => {
-                    handle.stop_for_other_history(&evidence);
-                    break;
-                }
-            };
-            self.log_wait(if let Step::Wait(why) = &step { Some(why.clone()) } else { None });
-            match request {
-                Some(request) if confirmed => self.requests.refuse(request, "a quorum responds"),
-                // The request file has no operator waiting on it, so it must not stop a member that may complete a
-                // quorum.
-                Some(alias @ Alias) if !matches!(step, Step::Wait(_)) => self.requests.refuse(
-                    alias,
-                    "running peers may have a quorum or newer data. Run `kontiki utl force-new-cluster`, which compares them",
-                ),
-                // The checks that need the data directory follow in `wait_for_restart`.
-                Some(request) if self.requests.defer_to_restart(request) => return Ok(Some(StopReason::Stopped)),
-                Some(_) | None => {}
-            }
-            if step == Step::Retire {
-                return Ok(Some(StopReason::Removed));
-            }
-            // Probes can take seconds. A member that has joined meanwhile must not be removed for missing them.
-            if matches!(step, Step::Remove(..)) && handle.members() != local.members {
-                continue;
-            }
-            let change = change_for(handle, step).or_else(|| self.move_sole_member(handle, &local));
-            if let Some(change) = change
-                && !self.state().leaving
-            {
-                if !self.propose(handle, change).await {
-                    self.sleep(SHORT_PAUSE_MS).await;
-                }
-                continue;
-            }
-            if confirmed && !is_in_doubt && !handle.is_learner() {
-                self.settled.send_replace(true);
-            }
-            let hurries = !*self.settled.borrow() && (confirmed || self.now().since(began) < BOOTSTRAP_MS);
-            self.sleep(if hurries { SHORT_PAUSE_MS } else { LONG_PAUSE_MS }).await;
-        }
-        Ok(None)
-    }
-
-    /// If this member is the cluster's only member and none of its registered peer URLs is a configured one, returns
-    /// the change that updates them, so that others can join. The member may have moved to TLS, or be a copy.
-    fn move_sole_member(&self, handle: &Handle<R>, local: &Local) -> Option<Change> {
-        let [member] = &local.members[..] else { return None };
-        let has_moved = !member.peer_urls.iter().any(|url| self.peer_urls.contains(url));
-        (local.confirmed && member.id == local.id && has_moved).then(|| {
-            tracing::info!(
-                peer_urls = self.peer_urls.join(","),
-                "updating the peer URLs of this sole member"
-            );
-            membership::update(handle.new_request_id(), local.id, &self.peer_urls)
-        })
-    }
-
-    fn decide(&self, handle: &Handle<R>, local: &Local, reports: &Reports) -> Verdict {
-        let view = handle.view();
-        let serves = *self.settled.borrow();
-        self.state().reconciler.decide(self.now(), local, reports, serves, |id| view.roster.is_removed(id))
-    }
-
-    fn observe(&self, local: &Local) -> Result<(), Fault> {
-        let changed = {
-            let reconciler = &mut self.state().reconciler;
-            let before = reconciler.listed().clone();
-            reconciler.observe(local);
-            (*reconciler.listed() != before).then(|| reconciler.listed().clone())
-        };
-        changed.map_or(Ok(()), |listed| self.files.write_listed(&listed))
-    }
-
-    /// Proposes a membership change, and returns whether it succeeded or the membership changed meanwhile. Another
-    /// member may have proposed the same change first.
-    async fn propose(&self, handle: &Handle<R>, change: Change) -> bool {
-        let Change::Single { id, .. } = change else { return false };
-        let mut views = handle.views();
-        let proposed = async {
-            tokio::select! {
-                biased;
-                changed = views.changed() => changed.is_ok(),
-                done = handle.ask(|waiter| Request::Change { id, change, waiter }) => done.is_ok(),
-            }
-        };
-        self.within(ATTEMPT_MS, proposed).await == Some(true)
-    }
-
     /// Waits up to a few seconds for the member's promotion, and for the removals that its list of members requires.
     /// Call it when the member is ready, before serving clients, so that a rolling update continues only after these
     /// changes.
@@ -473,63 +359,34 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         self.within(SETTLE_MS, async { drop(settled.wait_for(|settled| *settled).await) }).await;
     }
 
-    /// Removes the member from its cluster if a scale-down has dropped it from the list of members. Call it when the
-    /// process is asked to stop.
-    pub async fn leave(&self) {
-        self.state().leaving = true;
-        let Some(handle) = self.state().handle.clone() else { return };
-        let leave = async {
-            loop {
-                let local = self.local(&handle, false);
-                let targets = self.state().reconciler.targets(&local);
-                let reports = self.probe_all(targets, local.id).await;
-                let leave = self.state().reconciler.leave(&local, &reports);
-                if leave == Leave::Stop {
-                    if !self.state().reconciler.is_dropped(&local, &reports) {
-                        return;
-                    }
-                    // The voters that the quorum lacks may have left the cluster during the probes.
-                    self.within(ATTEMPT_MS, handle.read_barrier()).await;
-                    if handle.members() == local.members {
-                        return;
-                    }
-                }
-                if leave == Leave::RemoveSelf {
-                    handle.hand_over().await;
-                    let step =
-                        Step::Remove(local.id, "it was removed from --initial-cluster, and is stopping");
-                    if let Some(change) = change_for(&handle, step) {
-                        self.propose(&handle, change).await;
-                    }
-                }
-                self.sleep(SHORT_PAUSE_MS).await;
-            }
-        };
-        if self.within(LEAVE_MS, leave).await.is_none() {
-            tracing::warn!(
-                "this member could not confirm that it has left its cluster; if it was scaled away, \
-                 the others remove it once they have a quorum"
-            );
-        }
-    }
-
     /// Returns whether the process should restart immediately, after its server has stopped by itself or failed to
     /// start for `reason`. Marks the data of a removed member to be moved aside. A member that was removed while it
     /// served does not restart, because the operator may be about to stop it.
     pub(crate) fn starts_over(&self, reason: &StopReason) -> Result<bool, Fault> {
         let is_new = !matches!(self.state().start, Some(Start::Restart { .. }));
         match reason {
-            StopReason::Removed => self.files.mark_removed().map(|()| !self.state().served),
+            StopReason::Removed => {
+                self.files.mark_removed()?;
+                Ok(!self.state().served)
+            }
             // Only managed membership stops a member with this reason.
             StopReason::Stopped => Ok(true),
-            StopReason::RemovedBeforeRepair(_) => self.files.mark_removed().map(|()| true),
+            StopReason::RemovedBeforeRepair(_) => {
+                self.files.mark_removed()?;
+                Ok(true)
+            }
             // The members have changed since the last probes.
             StopReason::NotAdmitted(_) => Ok(is_new),
             StopReason::ClusterFull(_)
             | StopReason::OutOfSpace(_)
             | StopReason::Failed(Fault::Refused(_)) => Ok(false),
-            _ if self.has_bootstrapped_in_error() => self.files.mark_removed().map(|()| true),
-            StopReason::Corrupt { .. } | StopReason::Repair { .. } | StopReason::Failed(_) => Ok(false),
+            StopReason::Corrupt { .. } | StopReason::Repair { .. } | StopReason::Failed(_) => {
+                if !self.has_bootstrapped_in_error() {
+                    return Ok(false);
+                }
+                self.files.mark_removed()?;
+                Ok(true)
+            }
         }
     }
 
@@ -537,34 +394,20 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     /// wrote. Its data can then be moved aside, so that it joins the older cluster.
     fn has_bootstrapped_in_error(&self) -> bool {
         let state = self.state();
-        let (Some(Start::Bootstrap(_)), Some(handle)) = (&state.start, &state.handle) else { return false };
+        let Some(Start::Bootstrap(_)) = &state.start else { return false };
+        let Some(handle) = &state.handle else { return false };
         let is_empty = handle.header().revision.0 <= 1 && !handle.has_v2_content();
         is_empty && handle.condition().must_be_stored()
     }
 }
 
-fn draw_id(runtime: &impl Runtime) -> NodeId {
-    NodeId(runtime.entropy().next_u64().max(1))
+fn sorted_distinct(urls: &[String]) -> Urls {
+    let mut urls = urls.to_vec();
+    urls.sort();
+    urls.dedup();
+    urls
 }
 
-/// Logs a step that the reconciler has decided on, and returns the membership change to propose for it, if any.
-fn change_for<R: Runtime>(handle: &Handle<R>, step: Step) -> Option<Change> {
-    let request = handle.new_request_id();
-    match step {
-        Step::Add(learner) => {
-            tracing::info!(member = %learner.id, peer_urls = learner.peer_urls.join(","), "adding a learner");
-            Some(learner.to_add(request))
-        }
-        Step::Remove(id, reason) => {
-            let view = handle.view();
-            let name = view.roster.member(id).map(|member| member.name.as_str());
-            tracing::info!(member = %id, name, reason, "removing a member");
-            Some(membership::removal(request, id))
-        }
-        Step::Promote => {
-            tracing::info!("this learner has caught up; promoting it");
-            Some(membership::promotion(request, handle.id()))
-        }
-        Step::Idle | Step::Retire | Step::Wait(_) => None,
-    }
+fn draw_id(runtime: &impl Runtime) -> NodeId {
+    NodeId(runtime.entropy().next_u64().max(1))
 }

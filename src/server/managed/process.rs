@@ -135,25 +135,32 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
         Http { tls: Arc::clone(&tls.peers), name: config.name.clone(), errors: Mutex::default() },
         &options,
     );
+
     let start = match manager.prepare()? {
         Some(start) => {
-            let is_asked = config.force_new_cluster || start == Start::Restart { force_new_cluster: true };
-            let forces =
-                answering_probes(&config, sockets, tls, &manager, manager.wait_for_restart(is_asked));
-            Start::Restart { force_new_cluster: forces.await? }
+            let is_requested =
+                config.force_new_cluster || start == Start::Restart { force_new_cluster: true };
+            let force_new_cluster =
+                serve_probes_until(&config, sockets, tls, &manager, manager.wait_for_restart(is_requested))
+                    .await?;
+            Start::Restart { force_new_cluster }
         }
         None => {
             if options.cluster.contains_key(&config.name) {
                 config.initial_state = InitialState::Existing;
                 config.initial_roster().map_err(|error| Fault::Refused(error.to_string()))?;
             }
-            answering_probes(&config, sockets, tls, &manager, manager.wait_for_cluster()).await
+            serve_probes_until(&config, sockets, tls, &manager, manager.wait_for_cluster()).await
         }
     };
+
     config.initial_state = InitialState::Existing;
     match start {
         Start::Restart { force_new_cluster } => config.force_new_cluster = force_new_cluster,
-        Start::Join(list) => (config.initial_cluster, config.force_new_cluster) = (flag_of(&list), false),
+        Start::Join(list) => {
+            config.initial_cluster = flag_of(&list);
+            config.force_new_cluster = false;
+        }
         Start::Bootstrap(list) => {
             config.initial_cluster = flag_of(&list);
             config.force_new_cluster = false;
@@ -163,6 +170,7 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
     Ok((config, manager))
 }
 
+/// Formats `list` as a value of `--initial-cluster`.
 fn flag_of(list: &List) -> String {
     let pairs = list.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
     pairs.collect::<Vec<_>>().join(",")
@@ -170,7 +178,7 @@ fn flag_of(list: &List) -> String {
 
 /// Answers membership probes on the peer port and health checks on the metrics port until `wait` completes, and returns
 /// its output.
-async fn answering_probes<T>(
+async fn serve_probes_until<T>(
     config: &Config,
     mut sockets: Sockets,
     tls: open::Transport,
@@ -241,16 +249,21 @@ impl Hooks for Managed {
     /// recovered if it were left for later.
     fn while_repairing(&self) -> Option<(Router, BoxFuture<'_, StopReason>)> {
         let interrupt = async {
-            while !self.requests.next_force().is_some_and(|request| self.requests.defer_to_restart(request)) {
+            loop {
+                if let Some(request) = self.requests.next_force()
+                    && self.requests.defer_to_restart(request)
+                {
+                    return StopReason::Stopped;
+                }
                 tokio::time::sleep(FORCE_POLL).await;
             }
-            StopReason::Stopped
         };
         Some((routes(self), interrupt.boxed()))
     }
 
     fn started(&self, handle: &Handle<Production>) -> Result<Router, Fault> {
-        self.attach(handle).map(|()| routes(self))
+        self.attach(handle)?;
+        Ok(routes(self))
     }
 
     fn before_serving(&self) -> BoxFuture<'_, ()> {
@@ -277,21 +290,29 @@ impl Http {
     fn log_error(&self, url: &str, error: &io::Error) {
         let mut errors = lock(&self.errors);
         let error = error.to_string();
-        let has_room = errors.len() < ERRORS_MAX || errors.contains_key(url);
-        if has_room && errors.insert(url.into(), error.clone()).as_ref() != Some(&error) {
+        let has_capacity = errors.len() < ERRORS_MAX || errors.contains_key(url);
+        if !has_capacity {
+            return;
+        }
+        let previous = errors.insert(url.into(), error.clone());
+        if previous.as_ref() != Some(&error) {
             tracing::info!(url, error, "failed to probe a peer");
         }
     }
 
     async fn probe_url(&self, url: &str, body: Bytes) -> Option<Report> {
-        let response = peer::post_to(&self.tls, url, PATH, body, PROBE_MAX).await;
-        match response.inspect_err(|error| self.log_error(url, error)).ok()? {
-            (StatusCode::OK, body) => wire::decode_report(&body),
-            (StatusCode::NOT_FOUND, _) => {
+        match peer::post_to(&self.tls, url, PATH, body, PROBE_MAX).await {
+            Ok((StatusCode::OK, body)) => wire::decode_report(&body),
+            // The peer runs without managed membership, so only its member list is available.
+            Ok((StatusCode::NOT_FOUND, _)) => {
                 let view = peer::cluster_members(&self.tls, &[url.to_owned()], PROBE_MAX).await.ok()?;
                 Some(Report::unmanaged(view.cluster, view.members))
             }
-            _ => None,
+            Ok(_) => None,
+            Err(error) => {
+                self.log_error(url, &error);
+                None
+            }
         }
     }
 }
@@ -330,11 +351,16 @@ impl Transport for Http {
                 ctl.args(["add", "--learner", &format!("--peer-urls={}", urls.join(",")), "--", &self.name])
             }
         };
-        let output = tokio::process::Command::from(ctl).kill_on_drop(true).output().await;
-        let output = output.map_err(|error| error.to_string())?;
+        let output = tokio::process::Command::from(ctl)
+            .kill_on_drop(true)
+            .output()
+            .await
+            .map_err(|error| error.to_string())?;
         if output.status.success() {
             return Ok(());
         }
-        Err(String::from_utf8_lossy(&output.stderr).lines().last().unwrap_or("no reason given").to_owned())
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let reason = stderr.lines().last().unwrap_or("no reason given");
+        Err(reason.to_owned())
     }
 }

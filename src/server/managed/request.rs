@@ -70,7 +70,8 @@ impl<D: Disk> ForceCommand<D> {
         }
         // A killed command has left this request, which would become valid again under our lock.
         if !file.is_empty()? {
-            return disk.remove_file(&path).map(|()| None);
+            disk.remove_file(&path)?;
+            return Ok(None);
         }
         file.write_at(0, if cancels { CANCEL } else { FORCE })?;
         Ok(Some(Self { disk, path, file }))
@@ -80,8 +81,11 @@ impl<D: Disk> ForceCommand<D> {
     /// member rejected the request.
     pub fn response(&self) -> io::Result<Option<Result<(), String>>> {
         let text = String::from_utf8_lossy(&read_all(&self.file)?).into_owned();
-        let response = text.split_once('\n').and_then(|(_, rest)| rest.strip_suffix('\n'));
-        Ok(response.map(|line| if line == ACCEPTED { Ok(()) } else { Err(line.into()) }))
+        let Some((_request, rest)) = text.split_once('\n') else { return Ok(None) };
+        // A response without its line end is not complete yet.
+        let Some(line) = rest.strip_suffix('\n') else { return Ok(None) };
+        let response = if line == ACCEPTED { Ok(()) } else { Err(line.into()) };
+        Ok(Some(response))
     }
 }
 
@@ -115,30 +119,44 @@ impl<D: Disk> Requests<D> {
     /// Returns the request of a waiting command, if there is one. Otherwise consumes the file `force-new-cluster` if it
     /// exists, and returns `Request::Alias`.
     pub fn next(&self) -> Option<Request> {
-        self.command().or_else(|| self.take_alias().then_some(Request::Alias))
+        if let Some(request) = self.command() {
+            return Some(request);
+        }
+        if self.take_alias() { Some(Request::Alias) } else { None }
     }
 
     pub fn command(&self) -> Option<Request> {
         self.open_command().map(|(request, _)| request)
     }
 
+    /// Returns the request of a command that still waits for its response, together with the open request file.
     fn open_command(&self) -> Option<(Request, D::File)> {
         let disk = &self.files.disk;
         let path = self.files.paths.data.join(COMMAND);
-        let mut file = disk.exists(&path).ok()?.then(|| disk.open(&path, OpenMode::Write))?.ok()?;
+        if !disk.exists(&path).ok()? {
+            return None;
+        }
+        let mut file = disk.open(&path, OpenMode::Write).ok()?;
         let request = match &read_all(&file).ok()?[..] {
             FORCE => Request::Force,
             CANCEL => Request::Cancel,
             _ => return None,
         };
-        (!file.try_lock().ok()?).then_some((request, file))
+        // If the lock is free, the command has exited, and its request has expired.
+        if file.try_lock().ok()? {
+            return None;
+        }
+        Some((request, file))
     }
 
     /// Appends the response `line` to the request file, if the command that sent `request` is still waiting. Errors are
     /// ignored: a command without a response times out.
     fn respond(&self, request: Request, line: &str) {
-        if let Some((_, mut file)) = self.open_command().filter(|(found, _)| *found == request) {
-            let _ = file.len().and_then(|end| file.write_at(end, format!("{line}\n").as_bytes()));
+        if let Some((found, mut file)) = self.open_command()
+            && found == request
+            && let Ok(end) = file.len()
+        {
+            let _ = file.write_at(end, format!("{line}\n").as_bytes());
         }
     }
 
@@ -170,10 +188,14 @@ impl<D: Disk> Requests<D> {
     /// Makes sure that the process restart that follows immediately finds `request` again, by recreating the file
     /// `force-new-cluster` if the request came from there. If that fails, rejects the request and returns `false`.
     pub fn defer_to_restart(&self, request: Request) -> bool {
-        request != Request::Alias
-            || StagedFile::replace(&self.files.disk, &self.files.paths.data, ALIAS, b"")
-                .inspect_err(|error| self.refuse(request, &format!("the request can't be stored: {error}")))
-                .is_ok()
+        if request != Request::Alias {
+            return true;
+        }
+        if let Err(error) = StagedFile::replace(&self.files.disk, &self.files.paths.data, ALIAS, b"") {
+            self.refuse(request, &format!("the request can't be stored: {error}"));
+            return false;
+        }
+        true
     }
 
     /// Consumes the file `force-new-cluster` at a start, and returns whether it is a valid request to force a new
@@ -190,28 +212,34 @@ impl<D: Disk> Requests<D> {
         if !self.has_alias() {
             return Ok(false);
         }
-        let was_held = self.files.block_normal_start()?;
-        Ok(self.take_alias() && !was_held)
+        let was_blocked = self.files.block_normal_start()?;
+        let is_taken = self.take_alias();
+        Ok(is_taken && !was_blocked)
     }
 
     fn has_alias(&self) -> bool {
         let path = self.files.paths.data.join(ALIAS);
         let exists = self.files.disk.exists(&path);
-        if !self.is_alias_unreadable.swap(exists.is_err(), SeqCst)
-            && let Err(error) = &exists
-        {
+        let was_unreadable = self.is_alias_unreadable.swap(exists.is_err(), SeqCst);
+        if !was_unreadable && let Err(error) = &exists {
             tracing::warn!(path = %path.display(), %error, "no new cluster is forced: a request is a plain file, and this can't be read");
         }
         exists.unwrap_or(false)
     }
 
+    /// Deletes the file `force-new-cluster`. Returns whether it existed, and its request is to be obeyed.
     fn take_alias(&self) -> bool {
+        if !self.has_alias() {
+            self.is_alias_undeletable.store(false, SeqCst);
+            return false;
+        }
         let path = self.files.paths.data.join(ALIAS);
-        let removed = self.has_alias().then(|| remove_durably(&self.files.disk, &path));
-        let was_stuck = self.is_alias_undeletable.swap(matches!(removed, Some(Err(_))), SeqCst);
-        if let Some(Err(error)) = &removed
-            && !was_stuck
-        {
+        let removed = remove_durably(&self.files.disk, &path);
+        let was_undeletable = self.is_alias_undeletable.swap(removed.is_err(), SeqCst);
+        if was_undeletable {
+            return false;
+        }
+        if let Err(error) = &removed {
             // Block normal starts, or the next start would obey the file. Even a mounted file leaves a plain file
             // behind.
             let _ = self.files.block_normal_start();
@@ -222,7 +250,7 @@ impl<D: Disk> Requests<D> {
                 self.files.paths.data.display()
             );
         }
-        matches!(removed, Some(Ok(()))) && !was_stuck
+        removed.is_ok()
     }
 }
 

@@ -46,7 +46,10 @@ pub(super) fn encode_probe(probe: Probe) -> Vec<u8> {
 
 pub(super) fn decode_probe(bytes: &[u8]) -> Option<Probe> {
     let ProbeJson { peer_urls, id } = serde_json::from_slice(bytes).ok()?;
-    (peer_urls.len() <= URLS_MAX).then_some(Probe { peer_urls, id: NodeId(id) })
+    if peer_urls.len() > URLS_MAX {
+        return None;
+    }
+    Some(Probe { peer_urls, id: NodeId(id) })
 }
 
 pub(super) fn encode_report(report: Report) -> Vec<u8> {
@@ -74,7 +77,11 @@ pub(super) fn encode_report(report: Report) -> Vec<u8> {
 pub(super) fn decode_report(bytes: &[u8]) -> Option<Report> {
     Some(match serde_json::from_slice(bytes).ok()? {
         ReportJson::Empty { name, list, id, joins, listened, keeps_removed_data } => {
-            let id = (id != 0).then_some(NodeId(id))?;
+            // A process never draws the id 0.
+            if id == 0 {
+                return None;
+            }
+            let id = NodeId(id);
             let joins = joins.map(ClusterId);
             Report::Empty(Empty { name, list, id, joins, listened, keeps_removed_data })
         }

@@ -26,10 +26,14 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             let targets = self.state().newcomer.targets(&reports);
             let id = self.state().newcomer.state.id;
             reports = self.probe_all(&targets | &with_data, id).await;
-            let running = reports
-                .iter()
-                .filter(|(_, report)| matches!(report, Some(Report::Running(peer)) if peer.established));
-            with_data.extend(running.map(|(urls, _)| urls.clone()));
+            for (urls, report) in &reports {
+                if let Some(Report::Running(peer)) = report
+                    && peer.established
+                {
+                    with_data.insert(urls.clone());
+                }
+            }
+
             let decision = {
                 let mut state = self.state();
                 // A process that contacted this one during the round counts as unreachable until it has been probed.
@@ -57,8 +61,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 Decision::Wait(why) => why,
             };
             self.log_wait(Some(format!("this member has no data and is waiting: {why}")));
-            self.sleep(if self.now().since(began) < BOOTSTRAP_MS { SHORT_PAUSE_MS } else { LONG_PAUSE_MS })
-                .await;
+            let is_early = self.now().since(began) < BOOTSTRAP_MS;
+            self.sleep(if is_early { SHORT_PAUSE_MS } else { LONG_PAUSE_MS }).await;
         }
     }
 
@@ -80,15 +84,19 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     /// Sends a membership change to the client API of the voters in `reports`. Returns a message that says what this
     /// process is now waiting for.
     async fn request(&self, reports: &Reports, request: ClientRequest) -> String {
-        let voters = reports.values().flat_map(|report| match report {
-            Some(Report::Running(running)) => running.members.as_slice(),
-            Some(Report::Empty(_)) | None => &[],
-        });
-        let voters = voters.filter(|member| !member.learner && member.peer_urls != self.peer_urls);
-        let endpoints: BTreeSet<String> = voters.flat_map(|member| member.client_urls.clone()).collect();
-        let done = self.transport.request(endpoints.into_iter().collect(), request).await;
+        let mut endpoints = BTreeSet::new();
+        for report in reports.values() {
+            let Some(Report::Running(running)) = report else { continue };
+            for member in &running.members {
+                if !member.learner && member.peer_urls != self.peer_urls {
+                    endpoints.extend(member.client_urls.iter().cloned());
+                }
+            }
+        }
+
+        let result = self.transport.request(endpoints.into_iter().collect(), request).await;
         self.sleep(LONG_PAUSE_MS).await;
-        match done {
+        match result {
             Ok(()) => "membership change in progress through the client API".into(),
             Err(error) => format!(
                 "no voter has managed membership enabled, and the client API rejected the change ({error}). \

@@ -27,20 +27,30 @@ use crate::{
 const HALF_FORCED: &str = "an earlier forced start removed the other members, and did not finish. Run `kontiki utl \
      force-new-cluster` again. If it refuses because the others have a quorum, delete this member's volume, and it joins them";
 
+/// What a member's backend and WAL say about it before it starts.
+struct StoredMembers {
+    own: Survivor,
+    /// The member ids after all changes in the WAL, even uncommitted ones, because the WAL may end between a force's
+    /// removals and their commit index.
+    logged: BTreeSet<NodeId>,
+}
+
 impl<R: Runtime, T: Transport> Manager<R, T> {
     /// Waits until a member with data may start, and returns whether it is to force a new cluster. Call it before each
-    /// restart, and answer probes meanwhile. `is_asked` is true if `--force-new-cluster` or the result of
+    /// restart, and answer probes meanwhile. `is_requested` is true if `--force-new-cluster` or the result of
     /// [`Self::prepare`] requests a force.
-    pub(crate) async fn wait_for_restart(&self, is_asked: bool) -> Result<bool, Fault> {
-        let (own, logged) = self.read_members();
-        self.state().stored_last = Some(LogId { term: own.last.0, index: own.last.1 });
+    pub(crate) async fn wait_for_restart(&self, is_requested: bool) -> Result<bool, Fault> {
+        let StoredMembers { own, logged } = self.read_members();
+        let (term, index) = own.last;
+        self.state().stored_last = Some(LogId { term, index });
         let before = self.files.read_forcing()?;
         let is_half_forced = !logged.is_empty()
             && before.as_ref().is_some_and(|before| logged != *before && logged.is_subset(before));
         let mut refusal =
             before.map(|_| "an earlier start has refused the request, or has failed".to_owned());
-        let mut first = is_asked.then_some(Request::Alias);
+        let mut first = if is_requested { Some(Request::Alias) } else { None };
         let data = self.files.paths.data.display();
+
         let forces = loop {
             match first.take().or_else(|| self.requests.next()) {
                 None => {}
@@ -54,8 +64,11 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                     Some(why) => {
                         self.requests.refuse(request, &why);
                         // A command shows the rejection to the operator itself, so it does not block the start.
-                        refusal = (request == Request::Alias).then_some(why).or(refusal);
+                        if request == Request::Alias {
+                            refusal = Some(why);
+                        }
                     }
+                    // The command has exited during the checks, which withdraws its request.
                     None if request == Request::Force && self.requests.command() != Some(request) => {}
                     None => {
                         if !is_half_forced {
@@ -67,6 +80,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 },
             }
             self.state().is_forcing = false;
+
             let obstacle = if is_half_forced { Some(HALF_FORCED.into()) } else { self.obstacle(&own).await };
             let why = match (obstacle, &refusal) {
                 (Some(obstacle), _) => obstacle,
@@ -83,10 +97,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         Ok(forces)
     }
 
-    /// Reads the member's stored state from its backend and WAL. Also returns the member ids after all changes in the
-    /// WAL, even uncommitted ones, because the WAL may end between a force's removals and their commit index. Read
-    /// errors are left for the server to report.
-    fn read_members(&self) -> (Survivor, BTreeSet<NodeId>) {
+    /// Reads the member's stored state from its backend and WAL. Read errors are left for the server to report.
+    fn read_members(&self) -> StoredMembers {
         let disk = self.runtime.disk();
         let paths = &self.files.paths;
         let (id, cluster) =
@@ -96,20 +108,25 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         let log = wal::salvage_members(&disk, paths, applied).unwrap_or_default();
         let last = stored::newest_entry(&log, backend.as_ref());
         let needs_repair = repair::is_marked(&disk, paths);
+
         let entries: Vec<_> = log.entries.into_values().collect();
-        let up_to = |commit| UnappliedMembership::of(&roster, applied, commit, &entries, usize::MAX);
-        let UnappliedMembership { members, removed, .. } = up_to(log.commit);
-        let logged = up_to(Index(u64::MAX)).members.iter().map(|member| member.id).collect();
+        let UnappliedMembership { members, removed, .. } =
+            UnappliedMembership::of(&roster, applied, log.commit, &entries, usize::MAX);
+        let with_uncommitted =
+            UnappliedMembership::of(&roster, applied, Index(u64::MAX), &entries, usize::MAX);
+        let logged = with_uncommitted.members.iter().map(|member| member.id).collect();
         let peer_urls = self.peer_urls.clone();
         let last = (last.term, last.index);
-        (Survivor { id, cluster, peer_urls, members, removed, last, needs_repair }, logged)
+        let own = Survivor { id, cluster, peer_urls, members, removed, last, needs_repair };
+        StoredMembers { own, logged }
     }
 
     /// Probes the members in `--initial-cluster` and in the stored membership, and then any further members that their
     /// reports name.
     async fn probe_members(&self, own: &Survivor) -> Reports {
         let listed = self.list.values().filter(|urls| **urls != self.peer_urls).cloned();
-        let mut reports = self.probe_all(listed.chain(own.targets(&Reports::new())).collect(), own.id).await;
+        let targets = listed.chain(own.targets(&Reports::new())).collect();
+        let mut reports = self.probe_all(targets, own.id).await;
         let further = own.targets(&reports);
         if !further.is_empty() {
             reports.extend(self.probe_all(further, own.id).await);
@@ -144,11 +161,11 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         // Of two members that are forced at once, at least one sees the other's flag.
         self.state().is_forcing = true;
         let reports = self.probe_members(own).await;
-        let missed = own.absences(&reports).into_iter().map(|(urls, id)| async move {
+        let requests = own.absences(&reports).into_iter().map(|(urls, id)| async move {
             let absence = self.runtime.fetch_absence(urls.clone(), own.cluster, id).await;
-            (absence == Some(Absence::Unknown)).then_some(urls)
+            if absence == Some(Absence::Unknown) { Some(urls) } else { None }
         });
-        let missed = join_all(missed).await.into_iter().flatten().collect();
+        let missed = join_all(requests).await.into_iter().flatten().collect();
         let logs = self.last_entries(own, &reports).await;
         match own.objection(&reports, &missed) {
             // Give specific advice: every peer would refer the operator back to this member.
@@ -164,10 +181,11 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     /// Requests the last log entry from each peer that may have a log. Returns the responses, each with the peer's
     /// URLs.
     async fn last_entries(&self, own: &Survivor, reports: &Reports) -> Vec<(LogReport, Urls)> {
-        let logs = own.peers_with_logs(reports).into_iter().map(|urls| async move {
-            Some((self.within(PROBE_MS, self.transport.last_entry(urls.clone())).await??, urls))
+        let requests = own.peers_with_logs(reports).into_iter().map(|urls| async move {
+            let response = self.within(PROBE_MS, self.transport.last_entry(urls.clone())).await?;
+            response.map(|log| (log, urls))
         });
-        join_all(logs).await.into_iter().flatten().collect()
+        join_all(requests).await.into_iter().flatten().collect()
     }
 
     /// Returns the reason why the member must not start normally, or `None` if it may. It checks whether the member's
