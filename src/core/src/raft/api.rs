@@ -312,10 +312,14 @@ impl Ready {
     /// Whether there is nothing to do.
     pub fn is_empty(&self) -> bool {
         // A snapshot or entries always come with `persist`; a new commit index alone comes only with `hard`.
-        let writes = self.hard.is_some() || self.persist.is_some();
-        let tells = !self.messages.is_empty() || !self.need_snapshot.is_empty() || self.standing.is_some();
-        let reads = !self.reads.is_empty() || !self.reads_dropped.is_empty();
-        !(writes || tells || reads || !self.committed.is_empty())
+        self.hard.is_none()
+            && self.persist.is_none()
+            && self.messages.is_empty()
+            && self.committed.is_empty()
+            && self.reads.is_empty()
+            && self.reads_dropped.is_empty()
+            && self.standing.is_none()
+            && self.need_snapshot.is_empty()
     }
 }
 

@@ -62,7 +62,7 @@ pub(super) struct Candidate {
     /// Whether the campaign is part of a leadership transfer.
     transfer: bool,
     /// Whether the candidate's own vote is durable and counted, and its vote requests have been sent.
-    asked: bool,
+    requests_sent: bool,
 }
 
 impl Candidate {
@@ -71,17 +71,17 @@ impl Candidate {
     pub fn new(common: &mut Common, transfer: bool) -> Self {
         assert!(common.members.is_voter(common.id()), "non-voter is campaigning");
         common.enter(next_term(common.term), Some(common.id()));
-        Self { votes: BTreeMap::new(), last: common.log.last(), transfer, asked: false }
+        Self { votes: BTreeMap::new(), last: common.log.last(), transfer, requests_sent: false }
     }
 
     /// Handles a completed log write. Once the candidate's own vote and log are durable, counts that vote and sends the
     /// vote requests.
     pub fn persisted(&mut self, common: &mut Common) -> Next {
-        if self.asked || !common.is_durable_to(self.last.index) {
+        if self.requests_sent || !common.is_durable_to(self.last.index) {
             return Next::Stay;
         }
         assert!(self.last == common.log.last(), "log changed during a campaign");
-        self.asked = true;
+        self.requests_sent = true;
         self.votes.insert(common.id(), true);
         let term = common.term;
         request_votes(common, term, false, self.last, self.transfer);
@@ -91,7 +91,7 @@ impl Candidate {
     /// Records a vote response. It is ignored if it is from another term, or if no requests have been sent yet because
     /// the candidate's own vote is not durable.
     pub fn answered(&mut self, common: &Common, from: NodeId, term: Term, granted: bool) {
-        if term == common.term && self.asked {
+        if term == common.term && self.requests_sent {
             self.votes.entry(from).or_insert(granted);
         }
     }

@@ -18,12 +18,14 @@ const TERMS_AHEAD_MAX: u64 = 1 << 32;
 /// Checks that `entries` follow `base` without gaps or decreasing terms, and returns the term and index of the last
 /// entry.
 pub(super) fn check_log(base: LogId, entries: &[Entry]) -> Result<LogId, RestoreError> {
-    entries.iter().try_fold(base, |last, entry| {
+    let mut last = base;
+    for entry in entries {
         if entry.index != last.index.next() || entry.term < last.term {
             return Err(RestoreError::Log(entry.index));
         }
-        Ok(LogId { term: entry.term, index: entry.index })
-    })
+        last = LogId { term: entry.term, index: entry.index };
+    }
+    Ok(last)
 }
 
 /// Returns why the member `own` ignores a well-formed message, given its current `term` and configuration: the term is
@@ -63,7 +65,13 @@ pub(super) fn sender_defect(
         | Body::AppendRejected { .. }
         | Body::VoteReply { .. }
         | Body::HeartbeatReply { .. }
-        | Body::TimeoutNow => (!known).then_some("sender is not a member"),
+        | Body::TimeoutNow => {
+            if known {
+                None
+            } else {
+                Some("sender is not a member")
+            }
+        }
     }
 }
 
@@ -95,6 +103,7 @@ pub(super) fn defect(term: Term, body: &Body) -> Option<&'static str> {
                 return Some("snapshot index or term is out of range");
             }
         }
+        // These kinds of message may be sent without a term.
         Body::Propose { payloads: _ }
         | Body::ReadIndex { context: _ }
         | Body::TransferLeader { target: _ } => {
@@ -113,5 +122,8 @@ pub(super) fn defect(term: Term, body: &Body) -> Option<&'static str> {
         | Body::HeartbeatReply { .. }
         | Body::TimeoutNow => {}
     }
-    (term == Term(0)).then_some("term is missing")
+    if term == Term(0) {
+        return Some("term is missing");
+    }
+    None
 }

@@ -93,6 +93,7 @@ impl Common {
                 return Err(RestoreError::Short { last: last.index, what, index });
             }
         }
+
         // An entry with a newer term than the hard state's comes from a write that was interrupted between the two. A
         // vote in that term would have been durable before it was sent, so none was sent.
         if hard.term < last.term {
@@ -106,6 +107,7 @@ impl Common {
         if let [.., before_last, _] = log.changes(commit, last.index)[..] {
             log.commit_to(before_last);
         }
+
         // The seed is mixed before the id is added. Otherwise members whose seeds differ in the same way as their ids
         // would draw the same timeouts, and every vote would be split.
         let mut random = options.seed;
@@ -153,8 +155,8 @@ impl Common {
     /// Restarts the election timer with a new random timeout (Raft section 5.2).
     pub fn restart_timer(&mut self) {
         self.elapsed = 0;
-        self.timeout =
-            self.options.election_ticks + next_random(&mut self.random) % self.options.election_ticks;
+        let jitter = next_random(&mut self.random) % self.options.election_ticks;
+        self.timeout = self.options.election_ticks + jitter;
     }
 
     /// Advances the election timer, and returns whether it has run out.
@@ -166,23 +168,31 @@ impl Common {
             return false;
         }
         self.elapsed += 1;
+
         // Votes take an fsync, so scale the timeout. The jitter grows, too: candidates less than an fsync apart split
         // the vote again. Without pre-vote all members wait longer, or one that can't win would end each term and keep
         // the others in lockstep.
         let is_electing = self.log.last().term < self.term;
-        let stretched = is_electing && (self.vote == Some(self.id()) || !self.options.pre_vote);
+        let is_stretched = is_electing && (self.vote == Some(self.id()) || !self.options.pre_vote);
+        if !is_stretched {
+            return self.elapsed >= self.timeout;
+        }
+
         let election = self.options.election_ticks;
-        let backoff = self.failed_campaigns.0.saturating_sub(BACKOFF_AFTER).min(STRETCH_MAX);
+        let (failures, _) = self.failed_campaigns;
+        let backoff = failures.saturating_sub(BACKOFF_AFTER).min(STRETCH_MAX);
         let wait = self.sync_timeout().max(backoff * election);
-        self.elapsed >= if stretched { self.timeout * wait / election } else { self.timeout }
+        self.elapsed >= self.timeout * wait / election
     }
 
     /// Records a vote response for the election backoff. Without pre-vote, a rejection or a response from an earlier
     /// term counts as a failed campaign, once per term.
     pub fn note_vote(&mut self, term: Term, granted: bool) {
-        let is_setback = term < self.term || term == self.term && !granted;
-        if is_setback && !self.options.pre_vote && term > self.failed_campaigns.1 {
-            self.failed_campaigns = (self.failed_campaigns.0 + 1, term);
+        let is_late = term < self.term;
+        let is_rejection = term == self.term && !granted;
+        let (failures, last_failed_term) = self.failed_campaigns;
+        if (is_late || is_rejection) && !self.options.pre_vote && term > last_failed_term {
+            self.failed_campaigns = (failures + 1, term);
         }
     }
 
@@ -262,16 +272,16 @@ impl Common {
     /// in it would survive a crash.
     fn check_sent(&self, Message { from, to, term, body }: &Message) {
         let log = &self.log;
-        let voted_for = |id: &NodeId| *term == self.term && log.vote_durable(*term, Some(*id));
+        let has_durable_vote_for = |id: &NodeId| *term == self.term && log.vote_durable(*term, Some(*id));
         assert!(to != from, "message addressed to self");
         match body {
             Body::Vote { pre: true, .. } => assert!(*term > self.term, "pre-vote is not for a future term"),
             Body::Vote { pre: false, last, .. } => {
-                assert!(voted_for(from), "vote requested before own vote is durable");
+                assert!(has_durable_vote_for(from), "vote requested before own vote is durable");
                 assert!(last.index <= log.durable(), "vote request cites non-durable entries");
             }
             Body::VoteReply { pre: false, granted: true } => {
-                assert!(voted_for(to), "vote granted before it is durable");
+                assert!(has_durable_vote_for(to), "vote granted before it is durable");
             }
             Body::AppendAccepted { matched } => {
                 assert!(*matched <= log.durable(), "entries acknowledged before they are durable");
@@ -281,7 +291,7 @@ impl Common {
                 assert!(hint.index <= *prev, "reject hint is beyond the rejected index");
             }
             Body::Append { commit, .. } | Body::Heartbeat { commit, .. } => {
-                assert!(voted_for(from), "leader's own vote is not durable");
+                assert!(has_durable_vote_for(from), "leader's own vote is not durable");
                 assert!(
                     *commit <= log.commit_to_send(),
                     "commit index sent before a configuration change's commit is durable"
@@ -322,14 +332,12 @@ impl Common {
     /// much, because one log write often completes several appends.
     fn send_latest(&mut self, message: Message) {
         self.check_sent(&message);
-        let accepted = |message: &Message| match message.body {
-            Body::AppendAccepted { matched } => Some((message.to, message.term, matched)),
-            _ => None,
-        };
-        let before = self.out.messages.last().and_then(accepted);
-        if let (Some((to, term, earlier)), Some((same_to, same_term, matched))) = (before, accepted(&message))
-            && (to, term) == (same_to, same_term)
-            && earlier <= matched
+        if let Body::AppendAccepted { matched } = message.body
+            && let Some(previous) = self.out.messages.last()
+            && let Body::AppendAccepted { matched: previous_matched } = previous.body
+            && previous.to == message.to
+            && previous.term == message.term
+            && previous_matched <= matched
         {
             self.out.messages.pop();
         }
@@ -343,10 +351,11 @@ impl Common {
 
     /// Sends the held-back messages whose term, vote and entries have become durable.
     pub fn send_withheld(&mut self) {
-        let (kept, withheld): (Vec<_>, Vec<_>) =
-            std::mem::take(&mut self.withheld).into_iter().partition(|held| self.is_durable_to(held.log));
-        self.withheld = withheld;
-        for held in kept {
+        for held in std::mem::take(&mut self.withheld) {
+            if !self.is_durable_to(held.log) {
+                self.withheld.push(held);
+                continue;
+            }
             assert_eq!(held.message.term, self.term, "held message is from another term");
             self.send_latest(held.message);
         }
@@ -362,18 +371,23 @@ impl Common {
         pre: bool,
         last: LogId,
     ) {
-        let free = self.vote.is_none() && leader.is_none();
-        let may = self.vote == Some(from) || free || (pre && term > self.term);
-        if !may || !self.is_up_to_date(from, last) {
-            return self.send(from, Body::VoteReply { pre, granted: false });
-        }
-        // A vote that is still being synced may decide this term's election, which the next term would cut short.
-        if pre && self.vote.is_some() && !self.is_durable_to(Index(0)) {
+        let is_vote_free = self.vote.is_none() && leader.is_none();
+        let is_for_future_term = pre && term > self.term;
+        let can_vote = self.vote == Some(from) || is_vote_free || is_for_future_term;
+        if !can_vote || !self.is_up_to_date(from, last) {
+            self.send(from, Body::VoteReply { pre, granted: false });
             return;
         }
+
         if pre {
-            return self.send_in(term, from, Body::VoteReply { pre, granted: true });
+            // A vote that is still being synced may decide this term's election, which the next term would cut short.
+            let is_vote_syncing = self.vote.is_some() && !self.is_durable_to(Index(0));
+            if !is_vote_syncing {
+                self.send_in(term, from, Body::VoteReply { pre, granted: true });
+            }
+            return;
         }
+
         assert!(self.vote.is_none_or(|vote| vote == from), "voted twice in one term");
         self.vote = Some(from);
         self.elapsed = 0;
@@ -399,8 +413,9 @@ impl Common {
         // nothing: an older leader's entry may have been committed after a later leader had put a different entry at
         // that index elsewhere.
         let commit = self.log.commit();
-        last >= LogId { term: self.commit_term, index: commit }
-            || last.index >= commit && self.log.term_at(last.index) == Some(last.term)
+        let creator_had_committed = last >= LogId { term: self.commit_term, index: commit };
+        let matches_own_log = last.index >= commit && self.log.term_at(last.index) == Some(last.term);
+        creator_had_committed || matches_own_log
     }
 
     /// Whether this member's copy of an entry may have counted towards a commit: it is a voter, or a configuration
@@ -416,10 +431,14 @@ impl Common {
         }
         match self.log.changes(self.members_index, self.log.last().index)[..] {
             [] => false,
-            [change] => {
-                let next = self.log.change_at(change).map(|change| self.members.apply(change));
-                let votes = matches!(next, Some(Ok(next)) if next.is_voter(own));
-                votes && !self.members.voters().into_iter().eq([candidate])
+            [index] => {
+                let Some(change) = self.log.change_at(index) else { return false };
+                let becomes_voter = self.members.apply(change).is_ok_and(|next| next.is_voter(own));
+                if !becomes_voter {
+                    return false;
+                }
+                let candidate_is_only_voter = self.members.voters().into_iter().eq([candidate]);
+                !candidate_is_only_voter
             }
             [_, _, ..] => true,
         }

@@ -54,7 +54,7 @@ impl Raft {
     /// Processes one input. An error means that the input was ignored. [`Self::poll_ready`] returns the resulting work.
     pub fn step(&mut self, input: Input) -> Result<(), StepError> {
         let before = self.hard_state();
-        let result = self.take(input);
+        let result = self.handle_input(input);
         self.check(before);
         result
     }
@@ -85,7 +85,7 @@ impl Raft {
         }
     }
 
-    fn take(&mut self, input: Input) -> Result<(), StepError> {
+    fn handle_input(&mut self, input: Input) -> Result<(), StepError> {
         match input {
             Input::Tick => self.tick(),
             Input::Receive(message) => return self.receive(message),
@@ -130,6 +130,7 @@ impl Raft {
                 leader.send_appends(common);
             }
         }
+
         let batch = common.log.take_batch(common.term, common.vote);
         let mut ready = std::mem::take(&mut common.out);
         ready.hard = batch.hard;
@@ -137,12 +138,13 @@ impl Raft {
         ready.entries = batch.entries;
         ready.persist = batch.persist;
         ready.committed = common.log.take_committed(common.options.committed_bytes_max);
+
         let standing = self.standing();
         if standing != self.reported {
             self.reported = standing;
             ready.standing = Some(standing);
         }
-        (!ready.is_empty()).then_some(ready)
+        if ready.is_empty() { None } else { Some(ready) }
     }
 
     fn tick(&mut self) {
@@ -150,9 +152,13 @@ impl Raft {
         match &mut self.role {
             Role::Leader(leader) => {
                 let next = leader.tick(&mut self.common);
-                return self.turn(next);
+                self.transition(next);
+                return;
             }
-            Role::Follower(follower) => follower.tick((self.common.options.election_ticks / 2).max(1)),
+            Role::Follower(follower) => {
+                let read_timeout = (self.common.options.election_ticks / 2).max(1);
+                follower.tick(read_timeout);
+            }
             Role::PreCandidate(_) | Role::Candidate(_) => {}
         }
         if self.common.tick_timer() {
@@ -168,11 +174,11 @@ impl Raft {
         self.common.send_withheld();
         if let Role::Candidate(candidate) = &mut self.role {
             let next = candidate.persisted(&mut self.common);
-            self.turn(next);
+            self.transition(next);
         }
         if let Role::Leader(leader) = &mut self.role {
             let next = leader.advance_commit(&mut self.common);
-            self.turn(next);
+            self.transition(next);
         }
         Ok(())
     }
@@ -199,7 +205,14 @@ impl Raft {
         }
         self.common.members_index = index;
         // A change that is invalid here is invalid on every member, as all have the same configuration at this index.
-        let changed = self.common.members.apply(change).map(|members| self.common.members = members);
+        let result = match self.common.members.apply(change) {
+            Ok(members) => {
+                self.common.members = members;
+                Ok(())
+            }
+            Err(error) => Err(StepError::ChangeIllegal(error)),
+        };
+
         // A leader may now commit more, even if the configuration is unchanged. A candidate may have won with the new
         // quorum.
         let next = match &mut self.role {
@@ -208,8 +221,8 @@ impl Raft {
             Role::Candidate(candidate) => candidate.count(&self.common),
             Role::Leader(leader) => leader.configuration_changed(&mut self.common),
         };
-        self.turn(next);
-        Ok(changed?)
+        self.transition(next);
+        result
     }
 
     fn propose(&mut self, from: Option<NodeId>, payloads: Vec<Payload>) -> Result<(), StepError> {
@@ -262,17 +275,12 @@ impl Raft {
     }
 
     fn receive(&mut self, message: Message) -> Result<(), StepError> {
-        let own = self.id();
-        let what = if message.to == own {
-            defect(message.term, &message.body)
-                .or_else(|| sender_defect(&message, own, self.term(), &self.common.members))
-        } else {
-            Some("addressed to another member")
-        };
-        let Message { from, to: _, term, body } = message;
-        if let Some(what) = what {
-            return Err(StepError::Malformed { from, what });
+        if let Some(what) = self.message_defect(&message) {
+            return Err(StepError::Malformed { from: message.from, what });
         }
+
+        let Message { from, to: _, term, body } = message;
+        // Forwarded requests may have no term, so they are handled before the terms are compared.
         match body {
             Body::Propose { payloads } => return self.propose(Some(from), payloads),
             Body::ReadIndex { context } => return self.read_for_peer(from, context),
@@ -280,20 +288,32 @@ impl Raft {
             Body::VoteReply { pre: false, granted } => self.common.note_vote(term, granted),
             _ => {}
         }
+
         if term > self.term() {
-            if !self.enter_newer(from, term, &body) {
+            if !self.enter_newer_term(from, term, &body) {
                 return Ok(());
             }
         } else if term < self.term() {
-            self.answer_older(from, &body);
+            self.respond_to_older_term(from, &body);
             return Ok(());
         }
         self.dispatch(from, term, body)
     }
 
+    /// Returns why `message` must be rejected as malformed, or `None` if it is acceptable.
+    fn message_defect(&self, message: &Message) -> Option<&'static str> {
+        if message.to != self.id() {
+            return Some("addressed to another member");
+        }
+        if let Some(what) = defect(message.term, &message.body) {
+            return Some(what);
+        }
+        sender_defect(message, self.id(), self.term(), &self.common.members)
+    }
+
     /// Handles a message from a newer term, which usually makes this member a follower in that term. Returns false if
     /// the message must be ignored.
-    fn enter_newer(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
+    fn enter_newer_term(&mut self, from: NodeId, term: Term, body: &Body) -> bool {
         match body {
             Body::Vote { pre, last: _, transfer } => {
                 if !transfer && self.hears_leader_other_than(from) {
@@ -331,12 +351,14 @@ impl Raft {
     fn enter_for_vote(&mut self, candidate: NodeId, term: Term) {
         let elapsed = self.common.elapsed;
         let timeout = self.common.timeout;
-        let asks_again = self.common.vote == Some(candidate) && self.leader().is_none();
-        let leads = matches!(self.role, Role::Leader(_));
+        let is_repeated_campaign = self.common.vote == Some(candidate) && self.leader().is_none();
+        let was_leader = matches!(self.role, Role::Leader(_));
+
+        // This restarts the election timer, which is then restored.
         self.follow(term, None);
-        if !leads {
+        if !was_leader {
             self.common.elapsed = elapsed;
-            if !asks_again {
+            if !is_repeated_campaign {
                 self.common.timeout = timeout;
             }
         }
@@ -346,20 +368,22 @@ impl Raft {
     /// within an election timeout. A vote request from that leader itself is not ignored, since it shows that the
     /// leader has stepped down.
     fn hears_leader_other_than(&self, candidate: NodeId) -> bool {
-        self.common.options.check_quorum
-            && match &self.role {
-                Role::Leader(_) => true,
-                Role::Follower(follower) => {
-                    follower.leader.is_some_and(|leader| leader != candidate)
-                        && self.common.elapsed < self.common.options.election_ticks
-                }
-                Role::PreCandidate(_) | Role::Candidate(_) => false,
+        if !self.common.options.check_quorum {
+            return false;
+        }
+        match &self.role {
+            Role::Leader(_) => true,
+            Role::Follower(follower) => {
+                follower.leader.is_some_and(|leader| leader != candidate)
+                    && self.common.elapsed < self.common.options.election_ticks
             }
+            Role::PreCandidate(_) | Role::Candidate(_) => false,
+        }
     }
 
     /// Responds to a leader or candidate of an older term, so that it learns the current term. Otherwise an old leader
     /// and a member that advanced its term while partitioned would ignore each other forever.
-    fn answer_older(&mut self, from: NodeId, body: &Body) {
+    fn respond_to_older_term(&mut self, from: NodeId, body: &Body) {
         match body {
             Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => {
                 self.common.send(from, Body::AppendAccepted { matched: Index(0) });
@@ -443,17 +467,19 @@ impl Raft {
             (_, Body::TransferLeader { target }) => return self.transfer(target),
             _ => Next::Stay,
         };
-        self.turn(next);
+        self.transition(next);
         Ok(())
     }
 
     /// Handles a message from the current term's leader: follows `from`, and resets the election timer. Fails if the
     /// term already has a different leader.
     fn hear_leader(&mut self, from: NodeId) -> Result<(), StepError> {
-        let second = StepError::Malformed { from, what: "two leaders in the same term" };
+        let two_leaders = StepError::Malformed { from, what: "two leaders in the same term" };
         match &self.role {
-            Role::Leader(_) => return Err(second),
-            Role::Follower(Follower { leader: Some(leader), .. }) if *leader != from => return Err(second),
+            Role::Leader(_) => return Err(two_leaders),
+            Role::Follower(Follower { leader: Some(leader), .. }) if *leader != from => {
+                return Err(two_leaders);
+            }
             Role::Follower(Follower { leader: Some(_), .. }) => self.common.elapsed = 0,
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
                 self.follow(self.term(), Some(from));
@@ -470,16 +496,19 @@ impl Raft {
         }
         if transfer || !self.common.options.pre_vote {
             let candidate = Candidate::new(&mut self.common, transfer);
-            return self.become_role(Role::Candidate(candidate));
+            self.become_role(Role::Candidate(candidate));
+            return;
         }
+
         let candidate = PreCandidate::begin_request(&mut self.common, self.role.undecided_campaign());
+        // A single voter wins the pre-vote without any response.
         let next = candidate.count(&self.common);
         self.become_role(Role::PreCandidate(candidate));
-        self.turn(next);
+        self.transition(next);
     }
 
     /// Performs the role transition that the current role has requested.
-    fn turn(&mut self, next: Next) {
+    fn transition(&mut self, next: Next) {
         match next {
             Next::Stay => {}
             Next::Follow => self.follow(self.term(), None),

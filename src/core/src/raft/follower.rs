@@ -27,7 +27,9 @@ impl Follower {
     /// Advances the follower's timers by one tick. A read index request that has had no response for `ticks_max` ticks
     /// becomes due again.
     pub fn tick(&mut self, ticks_max: u64) {
-        self.contradicted = self.contradicted.map(|ticks| ticks + 1);
+        if let Some(ticks) = &mut self.contradicted {
+            *ticks += 1;
+        }
         self.reads.tick(ticks_max);
     }
 
@@ -40,8 +42,9 @@ impl Follower {
         commit: Index,
     ) -> Result<(), StepError> {
         assert!(self.leader == Some(from), "append from a non-leader");
-        let own = common.log.term_at(prev.index);
-        if own != Some(prev.term) && prev.index >= common.log.base().index {
+        let has_prev = common.log.term_at(prev.index) == Some(prev.term);
+        let is_prev_compacted = prev.index < common.log.base().index;
+        if !has_prev && !is_prev_compacted {
             if prev.index <= common.log.commit().max(common.verified) {
                 return Err(self.contradicted(common, from, prev.index));
             }
@@ -49,17 +52,21 @@ impl Follower {
             common.send(from, Body::AppendRejected { prev: prev.index, hint });
             return Ok(());
         }
+
         let last = entries.last().map_or(prev.index, |entry| entry.index);
         // The reply would repeat an earlier one. If that was lost, the leader keeps probing, and an append that commits
         // nothing new gets a reply.
         let only_commits =
             entries.is_empty() && last <= common.verified && commit.min(last) > common.log.commit();
-        common.log.merge(entries, common.verified).map_err(|index| self.contradicted(common, from, index))?;
+        if let Err(index) = common.log.merge(entries, common.verified) {
+            return Err(self.contradicted(common, from, index));
+        }
         common.verified = common.verified.max(last);
         common.commit_to(commit.min(last));
         if common.verified >= common.log.commit() {
             self.contradicted = None;
         }
+
         if only_commits {
             return Ok(());
         }
@@ -75,8 +82,11 @@ impl Follower {
     /// A single such message may be forged, and must be if the leader has already shown that it has the entry. A leader
     /// that really has a different entry keeps conflicting, and never matches.
     fn contradicted(&mut self, common: &Common, from: NodeId, index: Index) -> StepError {
-        let new = index > common.verified;
-        if new && *self.contradicted.get_or_insert(0) >= common.options.election_ticks {
+        if index <= common.verified {
+            return StepError::Contradicted { from, index };
+        }
+        let conflict_ticks = *self.contradicted.get_or_insert(0);
+        if conflict_ticks >= common.options.election_ticks {
             return StepError::Diverged { from, index };
         }
         StepError::Contradicted { from, index }
@@ -89,7 +99,7 @@ impl Follower {
         common.commit_to(commit.min(verified));
         // If the logs may differ, send no hash: a mismatch would look like damage, and a repair would hide the
         // divergence.
-        let state = common.state_hash.filter(|_| verified >= common.log.commit());
+        let state = if verified >= common.log.commit() { common.state_hash } else { None };
         common.send(from, Body::HeartbeatReply { context, state });
     }
 
@@ -111,13 +121,14 @@ impl Follower {
             common.send_when_durable(from, matched, Body::AppendAccepted { matched });
             return Ok(());
         }
-        let known = common.log.term_at(last.index) == Some(last.term);
-        if !known && last.index <= common.verified {
+
+        let is_in_log = common.log.term_at(last.index) == Some(last.term);
+        if !is_in_log && last.index <= common.verified {
             return Err(self.contradicted(common, from, last.index));
         }
         common.verified = common.verified.max(last.index);
         common.commit_term = common.term;
-        if known {
+        if is_in_log {
             // The log already has all entries that the snapshot covers, so just commit them.
             common.commit_to(last.index);
         } else {

@@ -28,7 +28,10 @@ impl Latency {
             self.awaited = last;
             self.waited = 0;
         }
-        self.waited += u64::from(matched < self.awaited);
+        if matched < self.awaited {
+            self.waited += 1;
+        }
+
         self.window_ticks += 1;
         if self.window_ticks >= WINDOW_ELECTIONS * election_ticks {
             self.window_ticks = 0;

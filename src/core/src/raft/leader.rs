@@ -8,8 +8,7 @@ use bytes::Bytes;
 use super::{
     Body, Dropped, Entry, LogId, Payload, PeerState, PeerStatus, PeerStatuses, ReadId, Snapshot, StepError,
     common::{Common, Next},
-    log::Log,
-    progress::{Progress, SendMode},
+    progress::{NextSend, Progress, SendMode},
     reads::{Requester, Rounds},
 };
 use crate::{
@@ -44,16 +43,6 @@ pub(super) struct Leader {
     since_quorum: u64,
 }
 
-/// What the leader sends to a peer next.
-enum Plan {
-    Nothing,
-    Snapshot,
-    /// Send an append: with the entries from the peer's next index on, or empty if `entries` is false.
-    Append {
-        entries: bool,
-    },
-}
-
 impl Leader {
     /// Creates the state of a newly elected leader, and appends the empty entry that begins its term.
     pub fn elected(common: &mut Common) -> Self {
@@ -63,6 +52,7 @@ impl Leader {
         let last = common.log.last().index;
         assert!(common.is_durable_to(last), "elected with non-durable entries");
         assert!(common.log.last().term < common.term, "log already has an entry of this term");
+
         let others = common.members.members().filter(|id| *id != common.id());
         let peers = others.map(|id| (id, Progress::new(last.next(), false))).collect();
         let mut leader = Self {
@@ -116,18 +106,21 @@ impl Leader {
             common.send(transferee, Body::TimeoutNow);
             return Next::Follow;
         }
+
         self.since_heartbeat += 1;
         self.since_quorum += 1;
+        // etcd does not respond to heartbeats during an fsync, so its members may need longer.
         let window = if common.etcd_peers { common.sync_timeout() } else { common.options.election_ticks };
         if self.since_quorum >= window {
             self.since_quorum = 0;
-            let own = common.id();
-            let heard = |id| Some(id == own || self.peers.get(&id).is_some_and(|peer| peer.recent_active));
-            if common.options.check_quorum && common.members.quorum().vote_result(heard) != VoteResult::Won {
+            if common.options.check_quorum && !self.is_quorum_active(common) {
                 return Next::Follow;
             }
-            self.peers.values_mut().for_each(|peer| peer.recent_active = false);
+            for peer in self.peers.values_mut() {
+                peer.recent_active = false;
+            }
         }
+
         if let Some(transfer) = &mut self.transfer {
             transfer.ticks += 1;
             if transfer.ticks >= common.sync_timeout() {
@@ -138,6 +131,13 @@ impl Leader {
         self.tick_heartbeat(common);
         self.leave_joint_if_due(common);
         Next::Stay
+    }
+
+    /// Whether this leader and the peers that it has heard from since the last quorum check form a quorum.
+    fn is_quorum_active(&self, common: &Common) -> bool {
+        is_quorum(common, |id| {
+            id == common.id() || self.peers.get(&id).is_some_and(|peer| peer.recent_active)
+        })
     }
 
     fn tick_heartbeat(&mut self, common: &mut Common) {
@@ -160,10 +160,10 @@ impl Leader {
             peer.snapshot_backoff = peer.snapshot_backoff.saturating_sub(1);
             if let SendMode::Snapshot { sent, ticks } = &mut peer.mode {
                 *ticks += 1;
-                let asked = sent.is_none();
+                let is_built = sent.is_some();
                 if *ticks >= common.options.snapshot_ticks_max {
                     peer.probe(false);
-                } else if asked && (*ticks).is_multiple_of(common.options.election_ticks) {
+                } else if !is_built && (*ticks).is_multiple_of(common.options.election_ticks) {
                     common.out.need_snapshot.push(*id);
                 }
             }
@@ -173,11 +173,11 @@ impl Leader {
     fn send_heartbeats(&mut self, common: &mut Common) {
         self.since_heartbeat = 0;
         let context = self.rounds.context(common.term);
-        let commit = common.log.commit_to_send();
-        // Send no commit index beyond the peer's match index: the peer can't tell whether its later entries are the
-        // leader's.
-        let beats: Vec<_> = self.peers.iter().map(|(id, peer)| (*id, peer.matched.min(commit))).collect();
-        for (id, commit) in beats {
+        let leader_commit = common.log.commit_to_send();
+        for (&id, peer) in &self.peers {
+            // Send no commit index beyond the peer's match index: the peer can't tell whether its later entries are the
+            // leader's.
+            let commit = peer.matched.min(leader_commit);
             let state = common.state_hash;
             common.send(id, Body::Heartbeat { commit, context: context.clone(), state });
         }
@@ -187,6 +187,7 @@ impl Leader {
         if self.transfer.is_some() {
             return Err(StepError::ProposalDropped(Dropped::Transferring));
         }
+
         let mut changes = payloads.iter().filter_map(as_change);
         if let Some(change) = changes.next() {
             self.check_change(common, change)?;
@@ -194,12 +195,17 @@ impl Leader {
         if changes.next().is_some() {
             return Err(StepError::ChangePending);
         }
+
         let size: usize = payloads.iter().map(Payload::size).sum();
-        let on_its_way = common.log.uncommitted_bytes();
-        if size > 0 && on_its_way > 0 && on_its_way + size > common.options.uncommitted_bytes_max {
+        let uncommitted = common.log.uncommitted_bytes();
+        // The limit does not apply if everything is committed, or a proposal above the limit could never be appended.
+        if size > 0 && uncommitted > 0 && uncommitted + size > common.options.uncommitted_bytes_max {
             return Err(StepError::ProposalDropped(Dropped::Overload));
         }
-        payloads.into_iter().for_each(|payload| self.append(common, payload));
+
+        for payload in payloads {
+            self.append(common, payload);
+        }
         Ok(())
     }
 
@@ -225,13 +231,13 @@ impl Leader {
         common: &mut Common,
         mut payloads: Vec<Payload>,
     ) -> Result<(), StepError> {
-        let mut seen = false;
+        let mut has_earlier_change = false;
         for payload in &mut payloads {
             if let Some(change) = as_change(payload) {
-                if seen || self.check_change(common, change).is_err() {
+                if has_earlier_change || self.check_change(common, change).is_err() {
                     *payload = Payload::Empty;
                 }
-                seen = true;
+                has_earlier_change = true;
             }
         }
         self.propose(common, payloads)
@@ -260,6 +266,7 @@ impl Leader {
         if self.transferee().is_some_and(|target| !common.members.is_voter(target)) {
             self.transfer = None;
         }
+
         // A leader that is no longer a voter keeps leading until a quorum of the new configuration holds an entry that
         // it appends now. (In thesis section 4.2.2 it steps down at once, but there a change takes effect when it is
         // appended.) That entry carries the commit index with it. So every member that can win the next election knows
@@ -288,12 +295,13 @@ impl Leader {
         if index > common.log.commit() && common.log.term_at(index) == Some(common.term) {
             // If the entry at the commit index is a change, it may be the one that is not applied.
             let applied = common.members_index.max(common.log.commit().prev());
-            let unapplied = common.log.changes(applied, index).first().copied();
-            common.commit_to(unapplied.map_or(index, |change| change.min(index)));
-            let behind = common.log.changes(applied, common.log.commit().prev());
-            assert!(behind.is_empty(), "committed past an unapplied configuration change");
+            let first_unapplied_change = common.log.changes(applied, index).first().copied();
+            common.commit_to(first_unapplied_change.unwrap_or(index));
+            let passed_changes = common.log.changes(applied, common.log.commit().prev());
+            assert!(passed_changes.is_empty(), "committed past an unapplied configuration change");
         }
         self.confirm_reads(common);
+
         let commit = common.log.commit();
         if self.final_entry.is_some_and(|last| last <= commit) {
             assert!(!common.members.is_voter(own), "stepping down while still a voter");
@@ -309,7 +317,7 @@ impl Leader {
         // The peer confirms this leader by accepting the reply: see "Why reads are linearizable" in the module `raft`.
         if let Requester::Peer { from, context } = &requester
             && common.committed_in_term()
-            && makes_quorum(common, *from)
+            && is_quorum(common, |id| id == *from || id == common.id())
         {
             common.send(*from, Body::ReadIndexReply { index: common.log.commit(), context: context.clone() });
             return Ok(());
@@ -402,34 +410,35 @@ impl Leader {
         let commit = common.log.commit_to_send();
         for (&id, peer) in &mut self.peers {
             loop {
-                match plan(peer, &common.log, peer.is_full(&common.options)) {
-                    Plan::Nothing => break,
-                    Plan::Snapshot => {
+                let with_entries = match peer.next_send(&common.log, &common.options) {
+                    NextSend::Nothing => break,
+                    NextSend::Snapshot => {
                         assert!(peer.next <= base, "snapshot sent for entries still in the log");
                         peer.await_snapshot();
                         common.out.need_snapshot.push(id);
                         break;
                     }
-                    Plan::Append { entries } => {
-                        assert!(common.members.contains(id), "append sent to a non-member");
-                        assert!(
-                            peer.next.prev() <= common.log.last().index,
-                            "next index is beyond the leader's log"
-                        );
-                        let prev = peer.next.prev();
-                        let Some(term) = common.log.term_at(prev) else { break };
-                        let prev = LogId { term, index: prev };
-                        let last = common.log.last().index;
-                        let max = common.options.append_bytes_max;
-                        let entries =
-                            if entries { common.log.slice(peer.next, last, max) } else { Vec::new() };
-                        let sent = entries.last().map_or(prev.index, |entry| entry.index);
-                        peer.sent(sent, entries.iter().map(Entry::size).sum());
-                        peer.sent_commit = commit;
-                        peer.poke = false;
-                        common.send(id, Body::Append { prev, entries, commit });
-                    }
-                }
+                    NextSend::Append { with_entries } => with_entries,
+                };
+
+                let prev_index = peer.next.prev();
+                let last = common.log.last().index;
+                assert!(common.members.contains(id), "append sent to a non-member");
+                assert!(prev_index <= last, "next index is beyond the leader's log");
+                let Some(prev_term) = common.log.term_at(prev_index) else { break };
+                let prev = LogId { term: prev_term, index: prev_index };
+                let entries = if with_entries {
+                    common.log.slice(peer.next, last, common.options.append_bytes_max)
+                } else {
+                    Vec::new()
+                };
+
+                let last_sent = entries.last().map_or(prev_index, |entry| entry.index);
+                let size = entries.iter().map(Entry::size).sum();
+                peer.sent(last_sent, size);
+                peer.sent_commit = commit;
+                peer.poke = false;
+                common.send(id, Body::Append { prev, entries, commit });
             }
         }
     }
@@ -455,11 +464,14 @@ impl Leader {
     /// that the leader still waits for, and have been much faster with all recent entries. Of several, the one with the
     /// highest match index is chosen.
     fn faster_voter(&self, common: &Common) -> Option<NodeId> {
-        // If every quorum includes this member, the next leader would wait for the same disk.
-        let others = |id| Some(id != common.id());
-        if !common.disk_is_stalled() || common.members.quorum().vote_result(others) != VoteResult::Won {
+        if !common.disk_is_stalled() {
             return None;
         }
+        // If every quorum includes this member, the next leader would wait for the same disk.
+        if !is_quorum(common, |id| id != common.id()) {
+            return None;
+        }
+
         let faster = self.peers.iter().filter(|(id, peer)| {
             common.members.is_voter(**id)
                 && peer.recent_active
@@ -494,9 +506,8 @@ impl Leader {
         to: NodeId,
         snapshot: Snapshot,
     ) -> Result<(), StepError> {
-        let Some(SendMode::Snapshot { sent: sent @ None, ticks }) =
-            self.peers.get_mut(&to).map(|peer| &mut peer.mode)
-        else {
+        let peer = self.peers.get_mut(&to).ok_or(StepError::SnapshotUnwanted)?;
+        let SendMode::Snapshot { sent: sent @ None, ticks } = &mut peer.mode else {
             return Err(StepError::SnapshotUnwanted);
         };
         assert!(common.members.contains(to), "peer is not a member");
@@ -536,32 +547,9 @@ impl Leader {
     }
 }
 
-/// Whether this member and `peer` together form a quorum.
-fn makes_quorum(common: &Common, peer: NodeId) -> bool {
-    common.members.quorum().vote_result(|id| Some(id == peer || id == common.id())) == VoteResult::Won
-}
-
-fn plan(peer: &Progress, log: &Log, full: bool) -> Plan {
-    let news = peer.next <= log.last().index;
-    let behind = peer.next <= log.base().index;
-    match &peer.mode {
-        SendMode::Snapshot { .. } | SendMode::Probe { waiting: true, .. } => Plan::Nothing,
-        // A peer that does not answer can't take a snapshot.
-        SendMode::Probe { .. } | SendMode::Replicate { .. }
-            if behind && (!peer.recent_active || peer.snapshot_backoff > 0) =>
-        {
-            Plan::Nothing
-        }
-        SendMode::Probe { .. } | SendMode::Replicate { .. } if behind => Plan::Snapshot,
-        SendMode::Probe { waiting: false, empty } => Plan::Append { entries: news && !empty },
-        SendMode::Replicate { .. } if news && !full => Plan::Append { entries: true },
-        // All appends of a full pipeline may have been lost. An empty append after them detects that.
-        SendMode::Replicate { .. } if peer.poke => Plan::Append { entries: false },
-        SendMode::Replicate { .. } if peer.sent_commit < log.commit_to_send() && !full => {
-            Plan::Append { entries: false }
-        }
-        SendMode::Replicate { .. } => Plan::Nothing,
-    }
+/// Whether the members for which `is_included` returns true form a quorum.
+fn is_quorum(common: &Common, is_included: impl Fn(NodeId) -> bool) -> bool {
+    common.members.quorum().vote_result(|id| Some(is_included(id))) == VoteResult::Won
 }
 
 fn as_change(payload: &Payload) -> Option<&Change> {

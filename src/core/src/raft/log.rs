@@ -110,7 +110,9 @@ impl Log {
             written: hard,
             durable_vote: (hard.term, hard.vote),
         };
-        entries.into_iter().for_each(|entry| log.append(entry));
+        for entry in entries {
+            log.append(entry);
+        }
         log.offered = log.last().index;
         log.durable = log.offered;
         log.commit_to(commit);
@@ -179,7 +181,10 @@ impl Log {
     }
 
     pub fn last(&self) -> LogId {
-        self.entries.back().map_or(self.base, |entry| LogId { term: entry.term, index: entry.index })
+        match self.entries.back() {
+            Some(entry) => LogId { term: entry.term, index: entry.index },
+            None => self.base,
+        }
     }
 
     pub fn term_at(&self, index: Index) -> Option<Term> {
@@ -190,8 +195,8 @@ impl Log {
     }
 
     fn get(&self, index: Index) -> Option<&Entry> {
-        let at = index.0.checked_sub(self.base.index.0 + 1)?;
-        self.entries.get(usize::try_from(at).ok()?)
+        let position = index.0.checked_sub(self.base.index.0 + 1)?;
+        self.entries.get(usize::try_from(position).ok()?)
     }
 
     /// Returns the entries from `from` to `to` inclusive, limited to `bytes_max` bytes but at least one entry. Panics
@@ -200,7 +205,8 @@ impl Log {
         assert!(from > self.base.index, "slice starts at a compacted index");
         let mut size = 0;
         let mut slice = Vec::new();
-        for entry in self.entries.range((from.0 - self.base.index.0 - 1) as usize..) {
+        let start = (from.0 - self.base.index.0 - 1) as usize;
+        for entry in self.entries.range(start..) {
             size += entry.size();
             if entry.index > to || (size > bytes_max && !slice.is_empty()) {
                 break;
@@ -213,14 +219,16 @@ impl Log {
 
     /// The entries in memory that are not applied yet.
     pub fn unapplied(&self) -> impl Iterator<Item = &Entry> {
-        self.entries.iter().skip(self.applied().0.saturating_sub(self.base.index.0) as usize)
+        let applied_count = self.applied().0.saturating_sub(self.base.index.0);
+        self.entries.iter().skip(applied_count as usize)
     }
 
     /// Returns the indices of the configuration changes in the range (`after`, `to`].
     pub fn changes(&self, after: Index, to: Index) -> Vec<Index> {
-        let from = after.max(self.base.index);
+        let skipped_count = after.0.saturating_sub(self.base.index.0);
+        let start = skipped_count.min(self.entries.len() as u64) as usize;
         self.entries
-            .range((from.0 - self.base.index.0).min(self.entries.len() as u64) as usize..)
+            .range(start..)
             .take_while(|entry| entry.index <= to)
             .filter(|entry| matches!(entry.payload, Payload::Change(_)))
             .map(|entry| entry.index)
@@ -239,14 +247,16 @@ impl Log {
     /// this log can match a log that has the entry (`index`, `term`). The returned term is 0 if the entry has been
     /// compacted.
     pub fn agree_at_most(&self, index: Index, term: Term) -> LogId {
-        let mut at = index.min(self.last().index);
-        while at > self.base.index {
-            match self.term_at(at) {
-                Some(own) if own <= term => return LogId { term: own, index: at },
-                Some(_) | None => at = at.prev(),
+        let mut index = index.min(self.last().index);
+        while index > self.base.index {
+            if let Some(own_term) = self.term_at(index)
+                && own_term <= term
+            {
+                return LogId { term: own_term, index };
             }
+            index = index.prev();
         }
-        LogId { term: self.term_at(at).unwrap_or_default(), index: at }
+        LogId { term: self.term_at(index).unwrap_or_default(), index }
     }
 
     pub fn append(&mut self, entry: Entry) {
@@ -264,20 +274,26 @@ impl Log {
     /// Fails with the conflicting index, and changes nothing, if they conflict with a committed entry or with one up to
     /// `verified`, which this leader has sent before.
     pub fn merge(&mut self, entries: Vec<Entry>, verified: Index) -> Result<(), Index> {
-        let known =
-            |entry: &Entry| entry.index < self.base.index || self.term_at(entry.index) == Some(entry.term);
-        let Some(at) = entries.iter().position(|entry| !known(entry)) else {
+        let Some(first_new) = entries.iter().position(|entry| !self.has_entry(entry)) else {
             return Ok(());
         };
-        let first = entries[at].index;
+        let first = entries[first_new].index;
         if first <= self.commit.max(verified) {
             return Err(first);
         }
+
         self.truncate_from(first);
         assert!(self.durable < first, "new entries are already marked durable");
-        entries.into_iter().skip(at).for_each(|entry| self.append(entry));
+        for entry in entries.into_iter().skip(first_new) {
+            self.append(entry);
+        }
         self.check();
         Ok(())
+    }
+
+    /// Whether the log has an entry with the index and term of `entry`, or has been compacted beyond that index.
+    fn has_entry(&self, entry: &Entry) -> bool {
+        entry.index < self.base.index || self.term_at(entry.index) == Some(entry.term)
     }
 
     fn truncate_from(&mut self, first: Index) {
@@ -345,12 +361,12 @@ impl Log {
     /// Advances the applied index. Returns false and changes nothing if `index` is below the applied index, or beyond
     /// the entries that were passed to the state machine.
     pub fn applied_to(&mut self, index: Index) -> bool {
-        let possible = index >= self.applied && index <= self.handed;
-        if possible {
-            self.applied = index;
-            self.check();
+        if index < self.applied || index > self.handed {
+            return false;
         }
-        possible
+        self.applied = index;
+        self.check();
+        true
     }
 
     /// Returns the next entries to apply, up to `bytes_max` bytes but at least one. They are committed and durable, and
@@ -362,12 +378,16 @@ impl Log {
             return Vec::new();
         }
         let mut entries = self.slice(self.handed.next(), to, bytes_max);
-        let waits =
-            |entry: &Entry| entry.index > self.commit_durable && matches!(entry.payload, Payload::Change(_));
-        if let Some(at) = entries.iter().position(waits) {
-            entries.truncate(at);
+        let first_held_back = entries.iter().position(|entry| {
+            entry.index > self.commit_durable && matches!(entry.payload, Payload::Change(_))
+        });
+        if let Some(position) = first_held_back {
+            entries.truncate(position);
         }
-        self.handed = entries.last().map_or(self.handed, |entry| entry.index);
+
+        if let Some(last) = entries.last() {
+            self.handed = last.index;
+        }
         assert!(self.handed <= to, "delivered entries that are not committed and durable");
         self.check();
         entries
@@ -383,10 +403,11 @@ impl Log {
             batch.entries = self.slice(self.offered.next(), last, usize::MAX);
             self.offered = last;
         }
-        let promises = (hard.term, hard.vote) != (self.written.term, self.written.vote);
-        let written = self.writes.back().map_or(self.commit_durable, |write| write.commit);
-        let changed = self.change > written;
-        if hard != self.written || changed {
+
+        let term_or_vote_changed = hard.term != self.written.term || hard.vote != self.written.vote;
+        let commit_after_writes = self.writes.back().map_or(self.commit_durable, |write| write.commit);
+        let commits_change = self.change > commit_after_writes;
+        if hard != self.written || commits_change {
             let before = self.written;
             assert!(hard.term >= before.term && hard.commit >= before.commit, "hard state regressed");
             let voted = hard.term == before.term && before.vote.is_some();
@@ -394,7 +415,11 @@ impl Log {
             self.written = hard;
             batch.hard = Some(hard);
         }
-        if promises || changed || batch.snapshot.is_some() || !batch.entries.is_empty() {
+
+        // A new commit index alone needs no fsync, unless it commits a configuration change: see `commit_to_send`.
+        let needs_sync =
+            term_or_vote_changed || commits_change || batch.snapshot.is_some() || !batch.entries.is_empty();
+        if needs_sync {
             self.last_id = PersistId(self.last_id.0 + 1);
             let id = self.last_id;
             self.writes.push_back(Write {

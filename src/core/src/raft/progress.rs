@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use super::{PeerState, PeerStatus, RaftOptions, latency::Latency};
+use super::{PeerState, PeerStatus, RaftOptions, latency::Latency, log::Log};
 use crate::types::Index;
 
 /// The mode in which the leader replicates to a peer, with the state of that mode.
@@ -27,6 +27,16 @@ pub(super) enum SendMode {
     /// The leader sends no appends, because the peer needs a snapshot. `sent` is the snapshot's index once it has been
     /// built, and `ticks` is the time since it was requested or built.
     Snapshot { sent: Option<Index>, ticks: u64 },
+}
+
+/// What the leader sends to a peer next.
+pub(super) enum NextSend {
+    Nothing,
+    Snapshot,
+    /// An append: with the entries from the peer's next index on, or empty if `with_entries` is false.
+    Append {
+        with_entries: bool,
+    },
 }
 
 #[derive(Debug)]
@@ -121,19 +131,20 @@ impl Progress {
     /// Records that the peer has acknowledged entries up to `matched`. `base` is the last index that the leader has
     /// compacted.
     pub fn accepted(&mut self, matched: Index, base: Index) {
-        let news = matched > self.matched;
+        let advanced = matched > self.matched;
         // The response to an empty probe advances nothing, but confirms the probed position. Other responses that
         // advance nothing are to duplicates: if each caused the window to be resent, a full send queue would multiply
         // them.
         let probed = matches!(self.mode, SendMode::Probe { empty: true, .. }) && matched.next() == self.next;
         self.matched = self.matched.max(matched);
-        if news {
+        if advanced {
             self.snapshots_failed = 0;
         }
         self.next = self.next.max(self.matched.next());
+
         match &mut self.mode {
-            SendMode::Probe { .. } if news || probed => self.replicate(),
-            SendMode::Snapshot { .. } if news && self.matched >= base => self.replicate(),
+            SendMode::Probe { .. } if advanced || probed => self.replicate(),
+            SendMode::Snapshot { .. } if advanced && self.matched >= base => self.replicate(),
             SendMode::Probe { .. } | SendMode::Snapshot { .. } => {}
             SendMode::Replicate { inflight, bytes } => {
                 while let Some((_, size)) = inflight.pop_front_if(|(last, _)| *last <= matched) {
@@ -164,11 +175,18 @@ impl Progress {
     /// appends. `last` is the leader's last index.
     pub fn alive(&mut self, last: Index) {
         self.recent_active = true;
-        if std::mem::replace(&mut self.answered_in_tick, true) {
+        if self.answered_in_tick {
             return;
         }
+        self.answered_in_tick = true;
+
         match &mut self.mode {
-            SendMode::Probe { waiting, empty } => *empty |= std::mem::take(waiting),
+            SendMode::Probe { waiting, empty } => {
+                if *waiting {
+                    *waiting = false;
+                    *empty = true;
+                }
+            }
             SendMode::Replicate { .. } => self.poke = self.matched < last,
             SendMode::Snapshot { .. } => {}
         }
@@ -184,12 +202,46 @@ impl Progress {
         }
     }
 
+    /// Decides what to send to the peer next, given the leader's log.
+    pub fn next_send(&self, log: &Log, options: &RaftOptions) -> NextSend {
+        let has_unsent_entries = self.next <= log.last().index;
+        let needs_snapshot = self.next <= log.base().index;
+        let is_full = self.is_full(options);
+        match &self.mode {
+            SendMode::Snapshot { .. } | SendMode::Probe { waiting: true, .. } => NextSend::Nothing,
+            SendMode::Probe { .. } | SendMode::Replicate { .. } if needs_snapshot => {
+                // A peer that does not respond can't take a snapshot.
+                if self.recent_active && self.snapshot_backoff == 0 {
+                    NextSend::Snapshot
+                } else {
+                    NextSend::Nothing
+                }
+            }
+            SendMode::Probe { waiting: false, empty } => {
+                NextSend::Append { with_entries: has_unsent_entries && !empty }
+            }
+            SendMode::Replicate { .. } if has_unsent_entries && !is_full => {
+                NextSend::Append { with_entries: true }
+            }
+            // All appends of a full pipeline may have been lost. An empty append after them detects that.
+            SendMode::Replicate { .. } if self.poke => NextSend::Append { with_entries: false },
+            SendMode::Replicate { .. } if self.sent_commit < log.commit_to_send() && !is_full => {
+                NextSend::Append { with_entries: false }
+            }
+            SendMode::Replicate { .. } => NextSend::Nothing,
+        }
+    }
+
     /// Records that an append was sent to the peer, with entries up to index `last` and of `size` bytes.
     pub fn sent(&mut self, last: Index, size: usize) {
-        let waits = matches!(self.mode, SendMode::Probe { waiting: true, .. } | SendMode::Snapshot { .. });
-        assert!(!waits, "append sent while the peer is paused");
+        let is_paused =
+            matches!(self.mode, SendMode::Probe { waiting: true, .. } | SendMode::Snapshot { .. });
+        assert!(!is_paused, "append sent while the peer is paused");
         match &mut self.mode {
-            SendMode::Probe { waiting, empty } => (*waiting, *empty) = (true, last < self.next),
+            SendMode::Probe { waiting, empty } => {
+                *waiting = true;
+                *empty = last < self.next;
+            }
             SendMode::Replicate { inflight, bytes } => {
                 if size > 0 {
                     inflight.push_back((last, size));

@@ -72,14 +72,20 @@ impl Rounds {
     /// Returns the context for heartbeats: the term and the id of the newest open round of reads, or empty bytes if no
     /// round is open.
     pub fn context(&self, term: Term) -> Bytes {
-        self.open.back().map_or_else(Bytes::new, |round| context(term.0, round.id))
+        match self.open.back() {
+            Some(round) => context(term.0, round.id),
+            None => Bytes::new(),
+        }
     }
 
     /// Parses the round id from the context of a heartbeat response. Returns `None` unless this leader opened that
     /// round in `term`.
     pub fn of_reply(&self, term: Term, reply: &[u8]) -> Option<u64> {
-        let (of, id) = parse_context(reply)?;
-        (of == term.0 && id <= self.last).then_some(id)
+        let (reply_term, id) = parse_context(reply)?;
+        if reply_term != term.0 || id > self.last {
+            return None;
+        }
+        Some(id)
     }
 
     /// Removes and returns the open rounds of reads whose id is at most `confirmed`.
@@ -111,7 +117,7 @@ pub(super) struct FollowerReads {
     /// The reads that no read index request covers yet.
     waiting: Vec<ReadId>,
     /// The read index requests in flight, oldest first. Each has the reads that arrived since the previous request.
-    asked: VecDeque<IndexRequest>,
+    in_flight: VecDeque<IndexRequest>,
     /// The ticks since the last read index request was sent, to decide when to resend it.
     ticks: u64,
     overdue: bool,
@@ -129,7 +135,7 @@ const REQUESTS_MAX: Knob<usize> = Knob::new("reads.questions_max", 16, 2..=4);
 
 impl FollowerReads {
     pub fn count(&self) -> usize {
-        self.waiting.len() + self.asked.iter().map(|question| question.ids.len()).sum::<usize>()
+        self.waiting.len() + self.in_flight.iter().map(|request| request.ids.len()).sum::<usize>()
     }
 
     pub fn push(&mut self, id: ReadId) {
@@ -139,30 +145,33 @@ impl FollowerReads {
     /// Whether a read index request must be sent: reads are waiting and no request is in flight, or the last request is
     /// overdue.
     pub fn due(&self) -> bool {
-        self.overdue || self.asked.is_empty() && !self.waiting.is_empty()
+        self.overdue || (self.in_flight.is_empty() && !self.waiting.is_empty())
     }
 
     /// Records that a read index request is sent with the id `context`. It covers the waiting reads, and those of all
     /// earlier requests.
     pub fn begin_request(&mut self, context: Bytes) {
-        assert!(self.asked.iter().all(|asked| asked.context != context), "read index context is reused");
+        assert!(
+            self.in_flight.iter().all(|request| request.context != context),
+            "read index context is reused"
+        );
         let ids = std::mem::take(&mut self.waiting);
-        self.asked.push_back(IndexRequest { context, ids });
+        self.in_flight.push_back(IndexRequest { context, ids });
         self.ticks = 0;
         self.overdue = false;
-        if self.asked.len() > REQUESTS_MAX.get()
-            && let Some(oldest) = self.asked.pop_front()
-            && let Some(next) = self.asked.front_mut()
+        if self.in_flight.len() > REQUESTS_MAX.get()
+            && let Some(oldest) = self.in_flight.pop_front()
+            && let Some(next) = self.in_flight.front_mut()
         {
             next.ids.splice(0..0, oldest.ids);
         }
-        assert!(self.asked.len() <= REQUESTS_MAX.get(), "too many pending read index requests");
+        assert!(self.in_flight.len() <= REQUESTS_MAX.get(), "too many pending read index requests");
     }
 
     /// Advances the resend timer by one tick. After `ticks_max` ticks without a response, another read index request is
     /// due.
     pub fn tick(&mut self, ticks_max: u64) {
-        if !self.asked.is_empty() {
+        if !self.in_flight.is_empty() {
             self.ticks += 1;
             self.overdue = self.ticks >= ticks_max;
         }
@@ -171,19 +180,20 @@ impl FollowerReads {
     /// Removes and returns the reads that the response to the request `context` covers: its own, and those of all
     /// earlier requests. Returns no reads for an unknown request.
     pub fn answered(&mut self, context: &Bytes) -> Vec<ReadId> {
-        let Some(at) = self.asked.iter().position(|question| question.context == *context) else {
+        let Some(position) = self.in_flight.iter().position(|request| request.context == *context) else {
             return Vec::new();
         };
-        let ids = self.asked.drain(..=at).flat_map(|question| question.ids).collect();
-        if self.asked.iter().all(|question| question.ids.is_empty()) {
-            self.asked.clear();
+        let ids = self.in_flight.drain(..=position).flat_map(|request| request.ids).collect();
+        // Later requests that were only resends have no reads of their own, so nothing waits for their responses.
+        if self.in_flight.iter().all(|request| request.ids.is_empty()) {
+            self.in_flight.clear();
+            self.overdue = false;
         }
-        self.overdue &= !self.asked.is_empty();
         ids
     }
 
     pub fn into_all(self) -> impl Iterator<Item = ReadId> {
-        self.asked.into_iter().flat_map(|question| question.ids).chain(self.waiting)
+        self.in_flight.into_iter().flat_map(|request| request.ids).chain(self.waiting)
     }
 }
 
@@ -195,6 +205,7 @@ pub(super) fn context(high: u64, low: u64) -> Bytes {
     bytes.freeze()
 }
 
+/// Decodes the two numbers that [`context`] encoded, the high one first.
 fn parse_context(bytes: &[u8]) -> Option<(u64, u64)> {
     let bytes: [u8; 16] = bytes.try_into().ok()?;
     let number = u128::from_be_bytes(bytes);

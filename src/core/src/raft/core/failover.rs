@@ -25,7 +25,13 @@ const TIMEOUTS_MAX: u64 = 2;
 /// random.
 const ROUND_TICKS_MIN: u64 = 2;
 
-type Rank = (LogId, i64, NodeId);
+/// Orders pre-candidates: the greatest is the best. The fields are compared in the order of their declaration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Rank {
+    last: LogId,
+    priority: i64,
+    id: NodeId,
+}
 
 #[derive(Debug)]
 pub(super) struct Failover {
@@ -35,7 +41,7 @@ pub(super) struct Failover {
     /// The last entry, leader priority and id of the best pre-candidate seen in the current pre-vote round.
     best: Option<Rank>,
     /// The voters to which this member has resent its pre-vote request in the current round.
-    asked_again: BTreeSet<NodeId>,
+    resent_to: BTreeSet<NodeId>,
 }
 
 impl Raft {
@@ -56,9 +62,14 @@ impl Raft {
         self.priorities.get(&id).copied().unwrap_or(0)
     }
 
+    /// Returns the rank of the pre-candidate `id`, whose log ends with `last`.
+    fn rank(&self, id: NodeId, last: LogId) -> Rank {
+        Rank { last, priority: self.priority(id), id }
+    }
+
     fn begin_round(&mut self, term: Term, ticks_left: u64) {
-        let best = self.common.may_campaign().then(|| (self.last(), self.priority(self.id()), self.id()));
-        self.failover = Some(Failover { term, ticks_left, best, asked_again: BTreeSet::new() });
+        let best = if self.common.may_campaign() { Some(self.rank(self.id(), self.last())) } else { None };
+        self.failover = Some(Failover { term, ticks_left, best, resent_to: BTreeSet::new() });
         self.campaign(false);
     }
 
@@ -70,7 +81,12 @@ impl Raft {
         let has_voted = common.term > term && common.vote.is_some_and(|vote| vote != common.id());
         if ticks_left == 0 || has_voted {
             self.failover = None;
-        } else if common.elapsed >= ROUND_TICKS_MIN + common.timeout % (ROUND_TICKS_MIN + 1) {
+            return;
+        }
+
+        // The election timeout is random, so it also supplies the jitter of the round.
+        let round_ticks = ROUND_TICKS_MIN + common.timeout % (ROUND_TICKS_MIN + 1);
+        if common.elapsed >= round_ticks {
             self.begin_round(term, ticks_left);
         }
     }
@@ -78,20 +94,21 @@ impl Raft {
     /// Returns whether to ignore a pre-vote request from `from` during a fast failover, because this round has a better
     /// pre-candidate. Otherwise records `from` as the best one.
     pub(super) fn prefers_another(&mut self, from: NodeId, last: LogId) -> bool {
-        let rival = Some((last, self.priority(from), from));
+        let rival = self.rank(from, last);
         let Some(failover) = &mut self.failover else { return false };
-        if rival >= failover.best {
-            failover.best = rival;
+        if failover.best.is_none_or(|best| rival >= best) {
+            failover.best = Some(rival);
             if matches!(&self.role, Role::PreCandidate(own) if own.undecided.is_none()) {
                 self.follow(self.term(), None);
             }
             return false;
         }
+
         // Resend the pre-vote request: the rival ignored the first one if it still had a leader then.
         let common = &mut self.common;
         if matches!(self.role, Role::PreCandidate(_))
             && common.members.is_voter(from)
-            && failover.asked_again.insert(from)
+            && failover.resent_to.insert(from)
         {
             let request = Body::Vote { pre: true, last: common.log.last(), transfer: false };
             common.send_in(Term(common.term.0 + 1), from, request);
