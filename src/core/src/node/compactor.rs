@@ -37,13 +37,14 @@ pub struct Compactor {
     /// The store's revision at each sampling time, oldest first.
     samples: VecDeque<(Instant, Revision)>,
     next_due: Instant,
-    cut: Revision,
+    compacted_to: Revision,
 }
 
 impl Compactor {
     /// Creates a compactor whose first compaction interval starts at `now`.
     pub fn new(retention: Retention, now: Instant) -> Self {
-        let mut compactor = Self { retention, samples: VecDeque::new(), next_due: now, cut: Revision(0) };
+        let mut compactor =
+            Self { retention, samples: VecDeque::new(), next_due: now, compacted_to: Revision(0) };
         compactor.next_due = now.after(compactor.interval_ms().unwrap_or(0));
         compactor
     }
@@ -64,29 +65,29 @@ impl Compactor {
     /// Samples the store's current `revision`. Returns the revision to compact to, if a compaction is due and this
     /// member is the leader.
     pub fn look(&mut self, now: Instant, revision: Revision, leads: bool) -> Option<Revision> {
-        let every = self.interval_ms()?;
+        let interval_ms = self.interval_ms()?;
         let target = match self.retention {
             Retention::All => return None,
-            Retention::Revisions(kept) => Revision(revision.0 - kept),
+            Retention::Revisions(count) => Revision(revision.0 - count),
             Retention::Period(period) => {
                 self.samples.push_back((now, revision));
                 let period = period.as_millis() as u64;
                 // The compaction target is the newest sample that is at least `period` old.
-                while self.samples.get(1).is_some_and(|(then, _)| now.since(*then) >= period) {
+                while self.samples.get(1).is_some_and(|(sampled_at, _)| now.since(*sampled_at) >= period) {
                     self.samples.pop_front();
                 }
-                let (then, oldest) = *self.samples.front()?;
-                if now.since(then) < period {
+                let (sampled_at, oldest) = *self.samples.front()?;
+                if now.since(sampled_at) < period {
                     return None;
                 }
                 oldest
             }
         };
-        if now < self.next_due || !leads || target <= self.cut || target.0 <= 0 {
+        if now < self.next_due || !leads || target <= self.compacted_to || target.0 <= 0 {
             return None;
         }
-        self.next_due = now.after(every);
-        self.cut = target;
+        self.next_due = now.after(interval_ms);
+        self.compacted_to = target;
         Some(target)
     }
 }

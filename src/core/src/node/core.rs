@@ -149,8 +149,8 @@ impl<W> Node<W> {
             Event::SnapshotBuilt { to, snapshot } => {
                 self.building.remove(&to);
                 // If the build failed, Raft requests another after an election timeout.
-                let built = snapshot.map(|snapshot| self.raft.step(Input::SnapshotBuilt { to, snapshot }));
-                if built.is_some_and(|taken| taken.is_err()) {
+                let Some(snapshot) = snapshot else { return };
+                if self.raft.step(Input::SnapshotBuilt { to, snapshot }).is_err() {
                     self.effects.push(Effect::Unsent(to));
                 }
             }
@@ -170,11 +170,13 @@ impl<W> Node<W> {
         while let Some(ready) = self.raft.poll_ready() {
             self.ready(ready);
         }
+
         if !self.raft.is_leaving() {
-            self.effects
-                .extend(self.held_replies.drain(..).map(|(waiter, answer)| Effect::Answer(waiter, answer)));
+            for (waiter, response) in self.held_replies.drain(..) {
+                self.effects.push(Effect::Answer(waiter, response));
+            }
         }
-        self.answer_reads();
+        self.respond_to_reads();
         self.trim_log();
         // Not earlier: the driver carries out no effects for a node that has left.
         if self.effects.iter().any(|effect| matches!(effect, Effect::Diverged(_))) {
@@ -225,8 +227,8 @@ impl<W> Node<W> {
     /// Tells Raft that work is complete, such as a log write. Panics if Raft rejects it, which would be a bug in the
     /// driver.
     fn done(&mut self, input: Input) {
-        let taken = self.raft.step(input);
-        assert!(taken.is_ok(), "raft rejected a completion: {taken:?}");
+        let result = self.raft.step(input);
+        assert!(result.is_ok(), "raft rejected a completion: {result:?}");
     }
 
     fn message(&mut self, message: Message) {
@@ -244,7 +246,9 @@ impl<W> Node<W> {
         }
         self.successors.hear(&message);
         if matches!(message.body, Body::Propose { .. }) {
-            return self.propose_for_peer(message, self.now.after(self.options.request_timeout_ms));
+            let deadline = self.now.after(self.options.request_timeout_ms);
+            self.propose_for_peer(message, deadline);
+            return;
         }
         self.input(Input::Receive(message));
     }
@@ -257,12 +261,14 @@ impl<W> Node<W> {
         if let Some(hard) = self.unsaved.take() {
             self.effects.push(Effect::Persist(Persist { hard: Some(hard), ..Persist::default() }));
         }
+
         self.raft.set_etcd_peers(self.has_etcd_members());
         if self.leads() {
             // The tick's heartbeats then confirm the waiting reads, which need no round of their own.
             self.request_read_index();
         }
         self.input(Input::Tick);
+
         self.compare_state_hashes();
         self.time_out(now);
         self.forwarded.expire(now);
@@ -291,12 +297,15 @@ impl<W> Node<W> {
             self.input(Input::Transfer(*transferee));
         }
         for member in self.state_hashes.differing(me, self.raft.configuration()) {
-            let reported = self.reported_at.get(&member);
-            if reported.is_some_and(|then| self.now.since(*then) < self.options.request_timeout_ms) {
+            if let Some(reported_at) = self.reported_at.get(&member)
+                && self.now.since(*reported_at) < self.options.request_timeout_ms
+            {
                 continue;
             }
             self.reported_at.insert(member, self.now);
-            self.is_outvoted |= member == me;
+            if member == me {
+                self.is_outvoted = true;
+            }
             self.effects.push(Effect::Corrupt(self.raft.term(), member));
         }
     }
@@ -334,13 +343,14 @@ impl<W> Node<W> {
             Request::LeaseOrder { waiter } => {
                 let term = self.raft.term();
                 let order = self.leases.by_remaining(self.leases_per_tick());
-                let answer = self.leading_in(term).map(|_| Answer::LeaseOrder(order));
-                self.effects.push(Effect::Answer(waiter, answer));
+                let response = self.leading_in(term).map(|_| Answer::LeaseOrder(order));
+                self.effects.push(Effect::Answer(waiter, response));
             }
             Request::Progress { waiter } => {
                 let peers = self.raft.peers().into_iter().map(|(id, peer)| (id, peer.matched)).collect();
-                let answer = if self.leads() { Ok(Answer::Progress(peers)) } else { Err(Refusal::NotLeader) };
-                self.effects.push(Effect::Answer(waiter, answer));
+                let response =
+                    if self.leads() { Ok(Answer::Progress(peers)) } else { Err(Refusal::NotLeader) };
+                self.effects.push(Effect::Answer(waiter, response));
             }
             Request::Status { waiter } => {
                 let status = Status {
@@ -368,7 +378,8 @@ impl<W> Node<W> {
 
     fn read(&mut self, waiter: W, purpose: Purpose) {
         if self.reads.len() >= self.options.reads_max {
-            return self.effects.push(Effect::Answer(waiter, Err(Refusal::TooManyRequests)));
+            self.effects.push(Effect::Answer(waiter, Err(Refusal::TooManyRequests)));
+            return;
         }
         let deadline = self.now.after(self.options.request_timeout_ms);
         self.reads.push(Reader { waiter, purpose, deadline });
@@ -385,28 +396,35 @@ impl<W> Node<W> {
     fn ready(&mut self, ready: Ready) {
         let Ready { persist, snapshot, entries, hard, messages, committed, reads, .. } = ready;
         self.note_lead();
-        if let (Some(id), Some(snapshot)) = (persist, &snapshot) {
+
+        if let Some(id) = persist
+            && let Some(snapshot) = &snapshot
+        {
             let before = self.installing.as_ref().map_or(Index(0), |(_, before)| before.meta.last.index);
             assert!(snapshot.meta.last.index > before, "snapshot is not newer than the last one");
             self.installing = Some((id, snapshot.clone()));
         }
-        self.unsaved = hard.or(self.unsaved);
+        if hard.is_some() {
+            self.unsaved = hard;
+        }
         if persist.is_some() {
             let hard = self.unsaved.take();
             let write = Persist { id: persist, snapshot, entries, hard };
             self.effects.push(Effect::Persist(write));
         }
+
         let (snapshots, mut messages): (Vec<_>, Vec<_>) =
-            messages.into_iter().partition(|m| matches!(m.body, Body::Snapshot(_)));
+            messages.into_iter().partition(|message| matches!(message.body, Body::Snapshot(_)));
         self.effects.extend(snapshots.into_iter().map(Effect::SendSnapshot));
         // While a received snapshot is being verified, appends may not match this member's log, but they will once it
         // is installed. A rejection would make the leader build another snapshot.
         if self.verifying > 0 {
-            messages.retain(|m| !matches!(m.body, Body::AppendRejected { .. }));
+            messages.retain(|message| !matches!(message.body, Body::AppendRejected { .. }));
         }
         if !messages.is_empty() {
             self.effects.push(Effect::Send(messages));
         }
+
         if let Some(last) = committed.last() {
             self.log.handed(last.index, committed.iter().map(entry_bytes).sum());
             self.effects.push(Effect::Apply(committed));
@@ -418,11 +436,11 @@ impl<W> Node<W> {
             self.reads.dropped(id);
         }
         for to in ready.need_snapshot {
-            let begun = self.building.entry(to).or_insert_with(|| {
+            let applied_at_start = self.building.entry(to).or_insert_with(|| {
                 self.effects.push(Effect::BuildSnapshot(to));
                 self.raft.applied()
             });
-            self.log.snapshot_wanted(to, *begun, self.now);
+            self.log.snapshot_wanted(to, *applied_at_start, self.now);
         }
     }
 
@@ -440,11 +458,13 @@ impl<W> Node<W> {
             }
         }
         // Clients with lease requests must reach the next leader in time, even if this member's disk hangs.
-        for reader in self.reads.deposed(self.leads().then_some(lead.term)) {
+        let leading_term = if self.leads() { Some(lead.term) } else { None };
+        for reader in self.reads.deposed(leading_term) {
             self.effects.push(Effect::Answer(reader.waiter, Err(Refusal::NotLeader)));
         }
         self.lead = lead;
         self.effects.push(Effect::Lead(lead));
+
         // The term or the leader has changed. So if this member leads, it has just been elected.
         for waiter in self.leases.follow() {
             self.effects.push(Effect::Answer(waiter, Err(Refusal::NotLeader)));
@@ -472,7 +492,8 @@ impl<W> Node<W> {
         let to = self.raft.id();
         self.input(Input::Receive(Message { from, to, term, body: Body::Snapshot(snapshot) }));
         // If Raft accepted the snapshot, its log starts right after the snapshot's index.
-        if self.raft.first_index() != index.next() || self.raft.applied() >= index {
+        let is_accepted = self.raft.first_index() == index.next() && self.raft.applied() < index;
+        if !is_accepted {
             self.effects.push(Effect::Discard(index));
         }
     }
@@ -480,6 +501,7 @@ impl<W> Node<W> {
     fn report(&mut self, report: Report) {
         let Report { index, state_hash, state_hashes, replies, leases, changes, leases_replaced, flushed } =
             report;
+        // Raft requires each configuration change before `Input::Applied` for its index.
         for (index, change) in changes {
             self.input(Input::ApplyChange { index, change });
         }
@@ -495,6 +517,8 @@ impl<W> Node<W> {
         {
             self.input(Input::StateHash(state_hash));
         }
+
+        // Only an installed snapshot replaces the leases.
         if let Some(all) = leases_replaced {
             self.state_hashes.replaced();
             self.leases.replace(all);
@@ -507,25 +531,28 @@ impl<W> Node<W> {
             }
         }
         self.lead_leases();
+
         for Replied { id, revision, reply, .. } in replies {
             let Some(waiter) = self.proposals.take(id) else { continue };
-            let answer = reply.map(|reply| Answer::Applied(reply, revision));
+            let response = reply.map(|reply| Answer::Applied(reply, revision));
             if self.raft.is_leaving() {
-                self.held_replies.push((waiter, answer));
+                self.held_replies.push((waiter, response));
             } else {
-                self.effects.push(Effect::Answer(waiter, answer));
+                self.effects.push(Effect::Answer(waiter, response));
             }
         }
+        // This must follow the replies, or a proposal that was just applied would count as lost.
         self.retry_lost();
+
         if let Some(flushed) = flushed {
             assert!(flushed <= self.raft.commit(), "flushed index is beyond commit index");
             self.log.checkpointed(flushed);
         }
     }
 
-    fn answer_reads(&mut self) {
+    fn respond_to_reads(&mut self) {
         for Reader { waiter, purpose, deadline } in self.reads.ready(self.raft.applied()) {
-            let answer = match purpose {
+            let response = match purpose {
                 Purpose::Read => Ok(Answer::Fresh),
                 Purpose::Renew(leases, term) if self.leading_in(term).is_ok() => {
                     self.renew(&leases, waiter, deadline);
@@ -535,11 +562,12 @@ impl<W> Node<W> {
                 Purpose::Remaining(lease, term) => {
                     // Part of this millisecond has passed, so even a new lease has less than its full TTL left.
                     let now = self.now.after(1);
-                    let remaining = self.leases.expirer_of(lease).and_then(|e| e.remaining(lease, now));
+                    let remaining =
+                        self.leases.expirer_of(lease).and_then(|expirer| expirer.remaining(lease, now));
                     self.leading_in(term).map(|_| Answer::Lease(remaining))
                 }
             };
-            self.effects.push(Effect::Answer(waiter, answer));
+            self.effects.push(Effect::Answer(waiter, response));
         }
     }
 

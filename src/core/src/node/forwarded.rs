@@ -49,7 +49,8 @@ impl ForwardedProposals {
 
 /// Whether a message proposes a configuration change.
 pub(super) fn proposes_change(message: &Message) -> bool {
-    matches!(&message.body, Body::Propose { payloads } if payloads.iter().any(|payload| matches!(payload, Payload::Change(_))))
+    let Body::Propose { payloads } = &message.body else { return false };
+    payloads.iter().any(|payload| matches!(payload, Payload::Change(_)))
 }
 
 /// Estimates the memory that a message uses, in bytes. Even an empty payload counts.

@@ -33,9 +33,24 @@ impl Origin {
     /// Whether the two origins differ in a half (revision or command hash) that both know. Members with contradicting
     /// origins exchange no Raft messages.
     pub fn contradicts(self, other: Self) -> bool {
-        let differ = |own: u32, its: u32| own != 0 && its != 0 && own != its;
-        differ((self.0 >> 32) as u32, (other.0 >> 32) as u32) || differ(self.0 as u32, other.0 as u32)
+        known_and_different(self.revision(), other.revision())
+            || known_and_different(self.command_hash(), other.command_hash())
     }
+
+    /// Returns the low 32 bits of the store's revision when the history began, or 0 if that is unknown.
+    fn revision(self) -> u32 {
+        (self.0 >> 32) as u32
+    }
+
+    /// Returns the hash of the history's first command, or 0 if that is unknown.
+    fn command_hash(self) -> u32 {
+        self.0 as u32
+    }
+}
+
+/// Whether the same half of two origins is known in both, and differs.
+fn known_and_different(own: u32, other: u32) -> bool {
+    own != 0 && other != 0 && own != other
 }
 
 /// Identifies a cluster's history, its sequence of committed entries. Unlike the cluster id, it changes with each
@@ -61,16 +76,21 @@ impl HistoryId {
     /// differs between bootstraps because it contains a request id, which is random or, from etcd, based on the startup
     /// time.
     pub fn of_first_command(revision: Revision, command: &[u8]) -> Self {
-        Self::new(Origin(Origin::at(revision).0 | u64::from((xxh3_64(command) as u32).max(1))))
+        // A hash of 0 would mean that the command is unknown.
+        let command_hash = (xxh3_64(command) as u32).max(1);
+        Self::new(Origin(Origin::at(revision).0 | u64::from(command_hash)))
     }
 
     /// Parses a history id in its `Display` format. Returns `None` if the text is malformed.
     pub fn parse(text: &str) -> Option<Self> {
-        let hex = |text| u64::from_str_radix(text, 16).ok();
-        match text.split('-').collect::<Vec<_>>()[..] {
-            [origin] => Some(Self::new(Origin(hex(origin)?))),
-            [origin, forks, branch] => {
-                Some(Self { origin: Origin(hex(origin)?), forks: forks.parse().ok()?, branch: hex(branch)? })
+        let parts: Vec<_> = text.split('-').collect();
+        let origin = Origin(u64::from_str_radix(parts.first()?, 16).ok()?);
+        match parts[..] {
+            [_] => Some(Self::new(origin)),
+            [_, forks, branch] => {
+                let forks = forks.parse().ok()?;
+                let branch = u64::from_str_radix(branch, 16).ok()?;
+                Some(Self { origin, forks, branch })
             }
             _ => None,
         }
@@ -121,27 +141,37 @@ impl MemberRecord {
     /// Whether two members have applied the same log to different data: they were restored to different revisions, and
     /// connected before they could detect that. A quorum then confirms both states, so neither proves the other wrong.
     pub fn shares_only_log(&self, other: &Self) -> bool {
-        let origins = self.history.zip(other.history).map(|(own, its)| (own.origin.0, its.origin.0));
-        origins.is_some_and(|(own, its)| own != its && own as u32 == its as u32)
+        let Some(own) = self.history else { return false };
+        let Some(other) = other.history else { return false };
+        own.origin != other.origin && own.origin.command_hash() == other.origin.command_hash()
     }
 
     /// Compares this member's own record with the cluster's. `present` must come from a state that a quorum confirmed
     /// as the newest after `self` was read.
     pub fn relation_to(&self, present: &Self) -> Relation {
-        match self.history.zip(present.history) {
-            Some((own, its)) if own.origin != its.origin || own.forks == its.forks && own != its => {
-                Relation::Other(format!("its history is {own}, and theirs is {its}"))
+        if let Some(own) = self.history
+            && let Some(cluster) = present.history
+        {
+            let is_sibling_branch = own.forks == cluster.forks && own.branch != cluster.branch;
+            if own.origin != cluster.origin || is_sibling_branch {
+                return Relation::Other(format!("its history is {own}, and theirs is {cluster}"));
             }
-            Some((own, its)) if its.forks < own.forks => Relation::BeforeFork,
-            _ if present.applied < self.applied => Relation::Other(format!(
+            if cluster.forks < own.forks {
+                return Relation::BeforeFork;
+            }
+        }
+
+        if present.applied < self.applied {
+            return Relation::Other(format!(
                 "it has applied index {}, and they are at {}",
                 self.applied, present.applied
-            )),
-            None if self.published && !present.published => {
-                Relation::Other("it has served clients, and they have never seen it start".into())
-            }
-            Some(_) | None => Relation::Continues,
+            ));
         }
+        let lacks_history_id = self.history.is_none() || present.history.is_none();
+        if lacks_history_id && self.published && !present.published {
+            return Relation::Other("it has served clients, and they have never seen it start".into());
+        }
+        Relation::Continues
     }
 }
 
@@ -162,12 +192,12 @@ pub enum HistoryConflict {
 
 impl HistoryConflict {
     pub fn of(voters: &[NodeId], foreign: &[NodeId]) -> Self {
-        let own = voters.iter().filter(|id| !foreign.contains(id)).count();
+        let own_voters = voters.iter().filter(|id| !foreign.contains(id)).count();
         if voters.is_empty() {
             Self::Ignores
-        } else if own < majority(voters.len()) {
+        } else if own_voters < majority(voters.len()) {
             Self::LacksQuorum
-        } else if foreign.len() > own {
+        } else if foreign.len() > own_voters {
             Self::Outnumbered
         } else {
             Self::Ignores

@@ -43,7 +43,7 @@ struct Held<W> {
 }
 
 impl<W> Held<W> {
-    fn answer(self) -> (W, Renewed) {
+    fn into_response(self) -> (W, Renewed) {
         (self.waiter, self.leases.into_iter().map(|(_, seconds)| seconds).collect())
     }
 }
@@ -59,8 +59,9 @@ pub(super) struct Outcome<W> {
 impl<W> Leases<W> {
     /// Creates the table from each lease's id, granted TTL and checkpointed remaining TTL, in seconds.
     pub fn new(all: Vec<(LeaseId, i64, i64)>) -> Self {
-        let checkpointed = all.iter().filter(|(_, _, left)| *left > 0).map(|(id, ..)| *id).collect();
-        let all = all.into_iter().map(|(id, ttl, left)| (id, (ttl, left))).collect();
+        let checkpointed =
+            all.iter().filter(|(_, _, remaining)| *remaining > 0).map(|(id, ..)| *id).collect();
+        let all = all.into_iter().map(|(id, ttl, remaining)| (id, (ttl, remaining))).collect();
         Self {
             all,
             checkpointed,
@@ -76,7 +77,9 @@ impl<W> Leases<W> {
     /// does.
     pub fn replace(&mut self, all: Vec<(LeaseId, i64, i64)>) {
         assert!(self.expirer.is_none(), "leases reloaded from a snapshot on an active leader");
-        Self { all: self.all, checkpointed: self.checkpointed, .. } = Self::new(all);
+        let installed = Self::new(all);
+        self.all = installed.all;
+        self.checkpointed = installed.checkpointed;
     }
 
     /// Panics unless the lease table, and on a leader the expirer, hold exactly the leases in `all`.
@@ -85,8 +88,10 @@ impl<W> Leases<W> {
         let fresh = Self::new(all);
         assert_eq!((&self.all, &self.checkpointed), (&fresh.all, &fresh.checkpointed), "derived/node-leases");
         if let Some(expirer) = &self.expirer {
-            let may_wait = |id: LeaseId| self.unscheduled_from.is_some_and(|first| id >= first);
-            let scheduled = self.all.iter().filter(|(id, _)| expirer.is_scheduled(**id) || !may_wait(**id));
+            let scheduled = self.all.iter().filter(|(id, _)| {
+                let may_be_unscheduled = self.unscheduled_from.is_some_and(|first| **id >= first);
+                expirer.is_scheduled(**id) || !may_be_unscheduled
+            });
             expirer.audit(scheduled.map(|(id, (ttl, _))| (*id, *ttl)));
         }
     }
@@ -113,7 +118,8 @@ impl<W> Leases<W> {
 
     /// Schedules up to `count` more of the leases that this leader has inherited.
     pub fn schedule_batch(&mut self, count: usize) {
-        let (Some(expirer), Some(first)) = (&mut self.expirer, self.unscheduled_from) else { return };
+        let Some(expirer) = &mut self.expirer else { return };
+        let Some(first) = self.unscheduled_from else { return };
         let mut unscheduled = self.all.range(first..);
         let batch = unscheduled.by_ref().take(count);
         expirer.inherit(batch.map(|lease| inherited(lease, self.trusts_checkpoints)), self.spreads);
@@ -161,9 +167,10 @@ impl<W> Leases<W> {
                 assert!(self.all.remove(&id).is_some(), "revoked lease {id} does not exist");
                 self.checkpointed.remove(&id);
             }
-            LeaseChange::Checkpointed(id, left) => {
-                self.all.get_mut(&id).expect("checkpointed lease does not exist").1 = left;
-                if left > 0 {
+            LeaseChange::Checkpointed(id, remaining) => {
+                let (_, checkpoint) = self.all.get_mut(&id).expect("checkpointed lease does not exist");
+                *checkpoint = remaining;
+                if remaining > 0 {
                     self.checkpointed.insert(id);
                 } else {
                     self.checkpointed.remove(&id);
@@ -180,19 +187,19 @@ impl<W> Leases<W> {
         }
     }
 
-    /// Records that `lease` no longer has a checkpoint to clear, and returns the renewals that this completes. `gone`
-    /// means that the lease was revoked.
-    fn settle(&mut self, lease: LeaseId, gone: bool) -> Vec<(W, Renewed)> {
+    /// Records that `lease` no longer has a checkpoint to clear, and returns the renewals that this completes.
+    fn settle(&mut self, lease: LeaseId, is_revoked: bool) -> Vec<(W, Renewed)> {
         for held in &mut self.held {
             held.awaited.remove(&lease);
-            if gone {
-                held.leases
-                    .iter_mut()
-                    .filter(|(id, _)| *id == lease)
-                    .for_each(|(_, seconds)| *seconds = None);
+            if is_revoked {
+                for (id, seconds) in &mut held.leases {
+                    if *id == lease {
+                        *seconds = None;
+                    }
+                }
             }
         }
-        self.held.extract_if(.., |held| held.awaited.is_empty()).map(Held::answer).collect()
+        self.held.extract_if(.., |held| held.awaited.is_empty()).map(Held::into_response).collect()
     }
 
     /// Renews leases on the leader. An expired lease stays expired, even if its revocation has not been applied yet.
@@ -200,7 +207,11 @@ impl<W> Leases<W> {
         let mut awaited = BTreeSet::new();
         let mut renewed = Vec::with_capacity(leases.len());
         for &id in leases {
-            let seconds = match self.expirer_of(id).map_or(Renewal::NotFound, |e| e.renew(id, now)) {
+            let renewal = match self.expirer_of(id) {
+                Some(expirer) => expirer.renew(id, now),
+                None => Renewal::NotFound,
+            };
+            let seconds = match renewal {
                 Renewal::Renewed(ttl) => Some(ttl),
                 Renewal::AfterCheckpoint(ttl) => {
                     awaited.insert(id);
@@ -211,10 +222,11 @@ impl<W> Leases<W> {
             };
             renewed.push((id, seconds));
         }
+
         let undo = awaited.iter().map(|&id| (id, 0)).collect();
         let held = Held { waiter, leases: renewed, awaited, deadline };
         if held.awaited.is_empty() {
-            return Outcome { answer: Some(held.answer()), undo };
+            return Outcome { answer: Some(held.into_response()), undo };
         }
         self.held.push(held);
         Outcome { answer: None, undo }

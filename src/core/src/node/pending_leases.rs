@@ -25,12 +25,18 @@ impl PendingLeases {
         let mut pending = Self::default();
         let mut revoked = BTreeSet::new();
         for command in commands {
-            if let Command::LeaseRevoke { id } = command {
-                revoked.insert(id);
-            } else if let Command::LeaseGrant { id, .. } = command {
-                pending.replaced.extend(revoked.get(&id));
-            } else if let Command::LeaseCheckpoint(left) = command {
-                pending.cleared.extend(left.iter().filter(|(_, seconds)| *seconds == 0).map(|(id, _)| *id));
+            match command {
+                Command::LeaseRevoke { id } => {
+                    revoked.insert(id);
+                }
+                Command::LeaseGrant { id, .. } if revoked.contains(&id) => {
+                    pending.replaced.insert(id);
+                }
+                Command::LeaseCheckpoint(checkpoints) => {
+                    let cleared = checkpoints.iter().filter(|(_, seconds)| *seconds == 0).map(|(id, _)| *id);
+                    pending.cleared.extend(cleared);
+                }
+                _ => {}
             }
         }
         pending
@@ -42,18 +48,20 @@ impl PendingLeases {
         !self.replaced.contains(&id)
     }
 
-    /// Filters `left` (lease ids with remaining seconds) to the lease checkpoints that may be proposed. Unless
+    /// Filters `checkpoints` (lease ids with remaining seconds) to those that may be proposed. Unless
     /// `all_run_kontiki`, only those that clear a checkpoint (0 seconds) are kept: a later etcd leader would renew a
     /// lease only to its checkpoint, and so expire it early.
     pub fn retain_checkpoints(
-        left: &mut Vec<(LeaseId, i64)>,
+        checkpoints: &mut Vec<(LeaseId, i64)>,
         all_run_kontiki: bool,
         pending: impl FnOnce() -> Self,
     ) {
-        let pending = (all_run_kontiki && left.iter().any(|(_, seconds)| *seconds > 0)).then(pending);
-        left.retain(|(id, seconds)| {
-            *seconds == 0 || pending.as_ref().is_some_and(|pending| pending.may_checkpoint(*id))
-        });
+        if all_run_kontiki && checkpoints.iter().any(|(_, seconds)| *seconds > 0) {
+            let pending = pending();
+            checkpoints.retain(|(id, seconds)| *seconds == 0 || pending.may_checkpoint(*id));
+        } else {
+            checkpoints.retain(|(_, seconds)| *seconds == 0);
+        }
     }
 
     /// Whether a checkpoint of the lease's remaining TTL may be proposed. It must not follow an unapplied entry that

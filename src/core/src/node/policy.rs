@@ -24,18 +24,26 @@ pub(super) struct LogPolicy {
     bytes_checkpointed: u64,
     /// The last index of each apply batch in memory, with the value of `bytes` after it. The log is compacted only at
     /// these indices.
-    runs: VecDeque<(Index, u64)>,
+    batches: VecDeque<(Index, u64)>,
     /// The index up to which entries have been dropped from memory.
     dropped: Index,
     bytes_dropped: u64,
-    /// The members that are catching up from a snapshot. Each has the last index that it holds or will get from the
-    /// snapshot, and the time until which later entries are kept for it. Without those entries it would need another
+    /// The members that are catching up from a snapshot. Later entries are kept for them, or they would need another
     /// snapshot.
-    behind: BTreeMap<NodeId, (Index, Instant)>,
+    behind: BTreeMap<NodeId, CatchUp>,
     /// The match index of the slowest follower that can still catch up from the log, even if it is down for now. A few
     /// large entries must not force a snapshot on it, so it gets the same raised byte limit as a member that catches up
     /// from a snapshot.
     slowest: Option<Index>,
+}
+
+/// The progress of a member that is catching up from a snapshot.
+#[derive(Debug)]
+struct CatchUp {
+    /// The last index that the member holds, or will get from the snapshot.
+    held: Index,
+    /// The time until which the entries after `held` are kept in memory.
+    until: Instant,
 }
 
 /// How long after sending a snapshot the leader keeps the following entries for its receiver, in milliseconds, as in
@@ -65,7 +73,7 @@ impl LogPolicy {
             is_overdue: false,
             bytes: 0,
             bytes_checkpointed: 0,
-            runs: VecDeque::new(),
+            batches: VecDeque::new(),
             dropped: base,
             bytes_dropped: 0,
             behind: BTreeMap::new(),
@@ -86,9 +94,12 @@ impl LogPolicy {
 
     /// Records that a batch of entries, ending at index `last` and of size `bytes`, was passed to the apply worker.
     pub fn handed(&mut self, last: Index, bytes: u64) {
-        assert!(self.runs.back().is_none_or(|(before, _)| *before < last), "apply batches are out of order");
+        assert!(
+            self.batches.back().is_none_or(|(before, _)| *before < last),
+            "apply batches are out of order"
+        );
         self.bytes += bytes;
-        self.runs.push_back((last, self.bytes));
+        self.batches.push_back((last, self.bytes));
     }
 
     /// Returns the size in bytes of the committed entries that are still in memory.
@@ -98,13 +109,15 @@ impl LogPolicy {
 
     /// Returns whether a checkpoint is due. If so, the caller must start one, and no other is due until it completes.
     pub fn checkpoint_due(&mut self, applied: Index, options: &NodeOptions) -> bool {
+        if self.running {
+            return false;
+        }
         let entries = applied.0.saturating_sub(self.checkpointed.0);
         let bytes = self.bytes - self.bytes_checkpointed;
-        let due = !self.running
-            && (self.is_overdue
-                || entries >= options.snapshot_entries
-                || bytes >= options.snapshot_bytes && entries > 0);
-        self.running |= due;
+        let too_many_entries = entries >= options.snapshot_entries;
+        let too_many_bytes = bytes >= options.snapshot_bytes && entries > 0;
+        let due = self.is_overdue || too_many_entries || too_many_bytes;
+        self.running = due;
         due
     }
 
@@ -118,7 +131,7 @@ impl LogPolicy {
     /// Records that an installed snapshot has replaced the log up to `index`.
     pub fn installed(&mut self, index: Index) {
         self.checkpointed(index);
-        self.runs.clear();
+        self.batches.clear();
         self.dropped = index;
         self.bytes_dropped = self.bytes;
     }
@@ -126,7 +139,7 @@ impl LogPolicy {
     /// Records that a snapshot at `applied` or later is being built for the member `to`, so that the entries after it
     /// are kept in memory.
     pub fn snapshot_wanted(&mut self, to: NodeId, applied: Index, now: Instant) {
-        self.behind.insert(to, (applied, now.after(CATCH_UP_MS.get())));
+        self.behind.insert(to, CatchUp { held: applied, until: now.after(CATCH_UP_MS.get()) });
     }
 
     /// Updates from the followers' replication progress which entries must stay in memory. `peers` returns an empty map
@@ -136,7 +149,7 @@ impl LogPolicy {
         let following =
             peers.values().filter(|peer| peer.state == PeerState::Replicate || peer.matched >= self.dropped);
         self.slowest = following.map(|peer| peer.matched).min();
-        self.behind.retain(|id, (held, until)| {
+        self.behind.retain(|id, CatchUp { held, until }| {
             let Some(peer) = peers.get(id) else { return false };
             if peer.state == PeerState::Snapshot {
                 *until = now.after(CATCH_UP_MS.get());
@@ -150,31 +163,43 @@ impl LogPolicy {
     pub fn compact_to(&mut self, applied: Index, options: &NodeOptions) -> Option<Index> {
         let entries = applied.0.saturating_sub(self.dropped.0);
         let bytes = self.bytes - self.bytes_dropped;
-        let over = |held: u64, kept: u64| held > kept + kept / SLACK;
-        if !over(entries, options.catchup_entries) && !over(bytes, options.catchup_bytes) {
+        if !exceeds_slack(entries, options.catchup_entries) && !exceeds_slack(bytes, options.catchup_bytes) {
             return None;
         }
+
         let mut cut = None;
-        let needed = self.behind.values().map(|(held, _)| *held).min();
-        while let Some(&(last, upto)) = self.runs.front() {
+        let slowest_after_snapshot = self.behind.values().map(|catch_up| catch_up.held).min();
+        while let Some(&(last, bytes_through)) = self.batches.front() {
+            // These are the entries and bytes that would stay in memory if this batch were dropped.
             let entries = applied.0.saturating_sub(last.0);
-            let bytes = self.bytes - upto;
-            let fits = entries < options.catchup_entries && bytes < options.catchup_bytes;
-            let bearable = bytes + ENTRY_BYTES * entries < CATCH_UP_SHARE * options.catchup_bytes;
-            let lagging = entries < options.catchup_entries && self.slowest.is_some_and(|held| last > held);
-            let needed = bearable && (lagging || needed.is_some_and(|held| last > held));
-            let enough = cut.is_some() && last.0 - self.dropped.0 > DROPPED_MAX.get();
-            if last > applied || fits || needed || enough {
+            let bytes = self.bytes - bytes_through;
+            let within_limits = entries < options.catchup_entries && bytes < options.catchup_bytes;
+            let within_raised_limit = bytes + ENTRY_BYTES * entries < CATCH_UP_SHARE * options.catchup_bytes;
+
+            let needed_by_follower =
+                entries < options.catchup_entries && self.slowest.is_some_and(|held| last > held);
+            let needed_after_snapshot = slowest_after_snapshot.is_some_and(|held| last > held);
+            let keep_for_peer = within_raised_limit && (needed_by_follower || needed_after_snapshot);
+
+            // The first batch is exempt from this limit, or a large one could never be dropped.
+            let too_many_at_once = cut.is_some() && last.0 - self.dropped.0 > DROPPED_MAX.get();
+            if last > applied || within_limits || keep_for_peer || too_many_at_once {
                 break;
             }
-            self.runs.pop_front();
-            cut = Some((last, upto));
+            self.batches.pop_front();
+            cut = Some((last, bytes_through));
         }
-        let (last, upto) = cut?;
+
+        let (last, bytes_through) = cut?;
         self.dropped = last;
-        self.bytes_dropped = upto;
+        self.bytes_dropped = bytes_through;
         Some(last)
     }
+}
+
+/// Whether `amount` exceeds `limit` by more than the slack.
+fn exceeds_slack(amount: u64, limit: u64) -> bool {
+    amount > limit + limit / SLACK
 }
 
 pub(super) fn entry_bytes(entry: &Entry) -> u64 {
@@ -243,7 +268,7 @@ mod tests {
             PeerStatus { matched, next, state, recent_active: true, inflight: 0 }
         };
         let grown = |policy: &mut LogPolicy, to: u64| {
-            let from = policy.runs.back().map_or(0, |(last, _)| last.0);
+            let from = policy.batches.back().map_or(0, |(last, _)| last.0);
             (from + 10..=to).step_by(10).for_each(|last| policy.handed(Index(last), 10));
             let cuts = std::iter::from_fn(|| policy.compact_to(Index(to), &options));
             cuts.map(|index| index.0).collect::<Vec<_>>()
@@ -290,7 +315,7 @@ mod tests {
     /// and the decisions made so far.
     #[derive(Default)]
     struct Model {
-        runs: Vec<(u64, u64)>,
+        batches: Vec<(u64, u64)>,
         last: u64,
         applied: u64,
         checkpointed: u64,
@@ -306,7 +331,7 @@ mod tests {
         }
 
         fn bytes_behind(&self, index: u64) -> u64 {
-            self.runs.iter().filter(|(last, _)| *last > index).map(|(_, bytes)| bytes).sum()
+            self.batches.iter().filter(|(last, _)| *last > index).map(|(_, bytes)| bytes).sum()
         }
 
         /// Returns the expected compaction index. Once a limit is exceeded by more than a quarter, all batches are
@@ -316,7 +341,7 @@ mod tests {
                 return None;
             }
             let kept = |last: u64| self.applied - last < 8 && self.bytes_behind(last) < 80;
-            let held = self.runs.iter().map(|(last, _)| *last).filter(|last| *last > self.dropped);
+            let held = self.batches.iter().map(|(last, _)| *last).filter(|last| *last > self.dropped);
             held.take_while(|last| *last <= self.applied && !kept(*last)).last().map(Index)
         }
     }
@@ -332,7 +357,7 @@ mod tests {
                     Step::Handed { entries, bytes } => {
                         model.last += entries;
                         model.bytes_since += bytes;
-                        model.runs.push((model.last, bytes));
+                        model.batches.push((model.last, bytes));
                         policy.handed(Index(model.last), bytes);
                     }
                     Step::Applied { lag } => model.applied = model.applied.max(model.last.saturating_sub(lag)),

@@ -156,25 +156,31 @@ impl Remedy {
     /// `others` has the other voters' health, and `repairs` is `--auto-repair`. Several damaged members stop in the
     /// order of their ids.
     pub fn of(me: NodeId, voters: usize, others: &[(NodeId, PeerHealth)], repairs: bool) -> Self {
-        let stays = |(id, health): &&(NodeId, PeerHealth)| match health {
+        if others.len() < majority(voters) {
+            let all_damaged = others.iter().all(|(_, health)| *health == PeerHealth::Damaged);
+            return Self::Alarm(if all_damaged { SALVAGE } else { Advice::REPLACE_AND_DISARM });
+        }
+
+        let staying = others.iter().filter(|(id, health)| match health {
             PeerHealth::Source | PeerHealth::Connected => true,
+            // A damaged member with a higher id stops only after this one.
             PeerHealth::Damaged => repairs && *id > me,
             PeerHealth::Lagging | PeerHealth::Unreachable => false,
-        };
-        let any = |wanted| others.iter().any(|(_, health)| *health == wanted);
-        let all_damaged = others.iter().all(|(_, health)| *health == PeerHealth::Damaged);
-        let keep_quorum = others.iter().filter(stays).count() >= majority(voters);
-        if others.len() < majority(voters) {
-            Self::Alarm(if all_damaged { SALVAGE } else { Advice::REPLACE_AND_DISARM })
-        } else if keep_quorum && (!repairs || any(PeerHealth::Source)) {
+        });
+        let keep_quorum = staying.count() >= majority(voters);
+        let any_voter_is = |wanted| others.iter().any(|(_, health)| *health == wanted);
+        let has_source = any_voter_is(PeerHealth::Source);
+        let has_connected = any_voter_is(PeerHealth::Connected);
+
+        if keep_quorum && (!repairs || has_source) {
             Self::Withdraw
-        } else if any(PeerHealth::Unreachable) && !(keep_quorum && any(PeerHealth::Connected)) {
+        } else if any_voter_is(PeerHealth::Unreachable) && !(keep_quorum && has_connected) {
             Self::Wait("the others have no quorum without it. Start the members that are down")
-        } else if any(PeerHealth::Damaged) && !any(PeerHealth::Source) && !any(PeerHealth::Connected) {
+        } else if any_voter_is(PeerHealth::Damaged) && !has_source && !has_connected {
             Self::Wait(SALVAGE)
         } else if keep_quorum {
             Self::Wait("no healthy voter runs a release that can repair it. Replace this member")
-        } else if repairs || any(PeerHealth::Lagging) {
+        } else if repairs || any_voter_is(PeerHealth::Lagging) {
             Self::Wait(
                 "the others have no quorum without it, until more of them have caught up or are repaired",
             )

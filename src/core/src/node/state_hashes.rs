@@ -23,7 +23,7 @@ pub(super) struct StateHashes {
     last: Option<StateHash>,
     is_idle: bool,
     /// The newest state hash that each peer has reported to this leader, and the result of that peer's last comparison.
-    heard: BTreeMap<NodeId, (StateHash, Option<Verdict>)>,
+    reports: BTreeMap<NodeId, PeerReport>,
     /// The number of consecutive comparisons in which hashes differed, but members that have not reported could still
     /// decide which state has a quorum.
     undecided: u64,
@@ -36,6 +36,15 @@ pub(super) struct StateHashes {
 /// The number of comparisons, one per tick, for which the leader waits for missing state hashes after a mismatch. It
 /// then decides without those members, which may be down.
 const UNDECIDED_MAX: u64 = 20;
+
+/// What the leader knows about one peer's state.
+#[derive(Debug)]
+struct PeerReport {
+    /// The newest state hash that the peer has reported.
+    state_hash: StateHash,
+    /// The result of the last comparison, which may have been of an earlier state hash.
+    verdict: Option<Verdict>,
+}
 
 #[derive(Clone, Copy, Debug)]
 enum Verdict {
@@ -71,8 +80,14 @@ impl StateHashes {
     /// Advances by one tick. If nothing was applied since the previous tick, returns the hash at the applied index,
     /// once, for heartbeats to carry.
     pub fn tick(&mut self, max: usize) -> Option<StateHash> {
-        let is_idle = std::mem::replace(&mut self.is_idle, true);
-        let last = self.last.filter(|state_hash| is_idle && !self.own.contains_key(&state_hash.index))?;
+        if !self.is_idle {
+            self.is_idle = true;
+            return None;
+        }
+        let last = self.last?;
+        if self.own.contains_key(&last.index) {
+            return None;
+        }
         self.keep(last, max);
         Some(last)
     }
@@ -91,103 +106,130 @@ impl StateHashes {
 
     /// Forgets the peers' state hashes, which were reported to this member as the leader of an earlier term.
     pub fn forget_peers(&mut self) {
-        self.heard.clear();
+        self.reports.clear();
         self.mismatches.clear();
     }
 
     /// Records the state hash that a peer reported in a heartbeat response.
     pub fn heard(&mut self, from: NodeId, state_hash: StateHash) {
-        let verdict = match self.heard.get(&from) {
+        let verdict = match self.reports.get(&from) {
             // Heartbeats may come out of order.
-            Some((newer, _)) if newer.index > state_hash.index => return,
-            Some((_, verdict)) => *verdict,
+            Some(report) if report.state_hash.index > state_hash.index => return,
+            Some(report) => report.verdict,
             None => None,
         };
-        self.heard.insert(from, (state_hash, verdict));
+        self.reports.insert(from, PeerReport { state_hash, verdict });
     }
 
     /// For a member that [`Self::differing`] has just returned, returns an index at which its state hash differs from
     /// the one that a quorum shares. Returns `None` if no state has a quorum.
     pub fn outvoted_at(&self, member: NodeId) -> Option<Index> {
-        let at = self.mismatches.get(&member).or_else(|| self.mismatches.values().max());
-        at.copied().filter(|_| self.has_majority)
+        if !self.has_majority {
+            return None;
+        }
+        match self.mismatches.get(&member) {
+            Some(index) => Some(*index),
+            // The leader has no mismatch of its own. It differs wherever its peers differ from it.
+            None => self.mismatches.values().max().copied(),
+        }
     }
 
     /// Whether at least one peer's state hash has been compared with this member's, and each peer's last comparison
     /// matched.
     pub fn agree(&self) -> bool {
-        let mut verdicts = self.heard.values().filter_map(|(_, verdict)| *verdict).peekable();
+        let mut verdicts = self.reports.values().filter_map(|report| report.verdict).peekable();
         verdicts.peek().is_some() && verdicts.all(|verdict| matches!(verdict, Verdict::Agrees(_)))
     }
 
     /// Compares the reported state hashes, and returns the members that are known to differ from a quorum: either
     /// peers, or the leader `me`. If no state can have a quorum, the leader's state counts as correct.
     pub fn differing(&mut self, me: NodeId, config: &Configuration) -> Vec<NodeId> {
-        self.heard.retain(|id, _| config.contains(*id));
+        self.reports.retain(|id, _| config.contains(*id));
         self.mismatches.retain(|id, _| config.contains(*id));
-        for (id, (state_hash, verdict)) in &mut self.heard {
-            // If this member has no hash at that index (yet), the result of the last comparison stands.
-            if let Some(hash) = self.own.get(&state_hash.index) {
-                self.mismatches.extend((*hash != state_hash.hash).then_some((*id, state_hash.index)));
-                *verdict = Some(match verdict {
-                    _ if *hash == state_hash.hash => Verdict::Agrees(state_hash.index),
-                    Some(Verdict::Differs(first)) => Verdict::Differs(*first),
-                    Some(Verdict::Agrees(_)) | None => Verdict::Differs(state_hash.index),
-                });
-            }
-        }
-        let mut first = Index(u64::MAX);
+        self.update_verdicts();
+
+        let mut first_difference = Index(u64::MAX);
         let mut differing: Vec<(NodeId, StateHash)> = Vec::new();
-        for (id, (state_hash, verdict)) in &self.heard {
-            if let Some(Verdict::Differs(since)) = verdict {
-                first = first.min(*since);
-                differing.push((*id, *state_hash));
+        for (id, report) in &self.reports {
+            if let Some(Verdict::Differs(since)) = report.verdict {
+                first_difference = first_difference.min(since);
+                differing.push((*id, report.state_hash));
             }
         }
         if differing.is_empty() {
             self.undecided = 0;
             return Vec::new();
         }
+
         let quorum = config.quorum();
-        // A member that agreed before the first difference may differ since.
-        let agrees = |id| match self.heard.get(&id) {
-            _ if id == me => Some(true),
-            Some((_, Some(Verdict::Agrees(at)))) if *at >= first => Some(true),
-            Some((_, Some(Verdict::Differs(_)))) => Some(false),
-            Some((_, Some(Verdict::Agrees(_)) | None)) | None => None,
-        };
-        self.has_majority = quorum.vote_result(agrees) == VoteResult::Won;
-        match quorum.vote_result(agrees) {
+        let leader_support = quorum.vote_result(|id| self.agrees_with_leader(id, me, first_difference));
+        self.has_majority = leader_support == VoteResult::Won;
+        match leader_support {
             VoteResult::Won => return differing.into_iter().map(|(id, _)| id).collect(),
             VoteResult::Pending => return Vec::new(),
             VoteResult::Lost => {}
         }
-        let has_quorum = |state_hash: StateHash| {
+
+        // The leader's state has no quorum, but that of some peers may.
+        let other_state_has_quorum = differing.iter().any(|&(_, state_hash)| {
             quorum.vote_result(|id| Some(differing.contains(&(id, state_hash)))) == VoteResult::Won
-        };
-        if differing.iter().any(|(_, state_hash)| has_quorum(*state_hash)) {
+        });
+        if other_state_has_quorum {
             self.has_majority = true;
             return vec![me];
         }
-        let may_have_quorum = |state_hash: StateHash| {
-            let has_it = |id| agrees(id).map(|agrees| !agrees && differing.contains(&(id, state_hash)));
-            quorum.vote_result(has_it) != VoteResult::Lost
-        };
-        if self.undecided < UNDECIDED_MAX
-            && differing.iter().any(|(_, state_hash)| may_have_quorum(*state_hash))
-        {
+        let other_state_may_have_quorum = differing.iter().any(|&(_, state_hash)| {
+            let support = quorum.vote_result(|id| {
+                let agrees = self.agrees_with_leader(id, me, first_difference)?;
+                Some(!agrees && differing.contains(&(id, state_hash)))
+            });
+            support != VoteResult::Lost
+        });
+        if other_state_may_have_quorum && self.undecided < UNDECIDED_MAX {
             self.undecided += 1;
             return Vec::new();
         }
+
         // No state has a quorum. If the differing hashes are from different indices, those states may still turn out to
         // be equal. If they are from one index, they are not. Then the leader's state counts, as in etcd: it is better
         // to stop the others than to continue with several states.
         let mut indices =
             differing.iter().filter(|(id, _)| config.is_voter(*id)).map(|(_, state_hash)| state_hash.index);
-        let first = indices.next();
-        if indices.all(|index| Some(index) == first) {
+        let first_index = indices.next();
+        if indices.all(|index| Some(index) == first_index) {
             return differing.into_iter().map(|(id, _)| id).collect();
         }
         Vec::new()
+    }
+
+    /// Compares each peer's newest state hash with this member's at the same index.
+    fn update_verdicts(&mut self) {
+        for (id, report) in &mut self.reports {
+            let StateHash { index, hash } = report.state_hash;
+            // If this member has no hash at that index (yet), the result of the last comparison stands.
+            let Some(own_hash) = self.own.get(&index) else { continue };
+            if hash == *own_hash {
+                report.verdict = Some(Verdict::Agrees(index));
+                continue;
+            }
+            self.mismatches.insert(*id, index);
+            if !matches!(report.verdict, Some(Verdict::Differs(_))) {
+                report.verdict = Some(Verdict::Differs(index));
+            }
+        }
+    }
+
+    /// Returns whether the member `id` has the same state as `leader`, which is this member, or `None` if that is
+    /// unknown. `first_difference` is the lowest index at which any peer differs.
+    fn agrees_with_leader(&self, id: NodeId, leader: NodeId, first_difference: Index) -> Option<bool> {
+        if id == leader {
+            return Some(true);
+        }
+        match self.reports.get(&id)?.verdict? {
+            Verdict::Agrees(index) if index >= first_difference => Some(true),
+            // A member that agreed before the first difference may differ since.
+            Verdict::Agrees(_) => None,
+            Verdict::Differs(_) => Some(false),
+        }
     }
 }

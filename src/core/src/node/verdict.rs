@@ -53,14 +53,14 @@ impl Verdict {
     pub fn of(me: NodeId, config: &Configuration, digests: &BTreeMap<NodeId, u64>) -> Self {
         let Some(own) = digests.get(&me) else { return Self::Unknown };
         let has_quorum = |digest: &u64| {
-            config.quorum().vote_result(|id| digests.get(&id).map(|its| its == digest)) == VoteResult::Won
+            config.quorum().vote_result(|id| digests.get(&id).map(|other| other == digest)) == VoteResult::Won
         };
-        let differs = |(id, digest): (&NodeId, &u64)| config.is_voter(*id) && digest != own;
+        let any_voter_differs = digests.iter().any(|(id, digest)| config.is_voter(*id) && digest != own);
         if has_quorum(own) {
             Self::Agreed
         } else if digests.values().any(has_quorum) {
             Self::Outvoted
-        } else if config.is_voter(me) && digests.iter().any(differs) {
+        } else if config.is_voter(me) && any_voter_differs {
             Self::Split
         } else {
             Self::Unknown
@@ -77,9 +77,10 @@ impl Verdict {
     /// Whether all `digests` are equal, and their members form a quorum together with those that are too `damaged` to
     /// compute a digest. No better copy is available then, so damaged members may repair themselves from this data.
     pub fn is_unopposed(config: &Configuration, digests: &BTreeMap<NodeId, u64>, damaged: &[NodeId]) -> bool {
-        let responds = |id| Some(digests.contains_key(&id) || damaged.contains(&id));
-        digests.values().min() == digests.values().max()
-            && config.quorum().vote_result(responds) == VoteResult::Won
+        let all_equal = digests.values().min() == digests.values().max();
+        let responses =
+            config.quorum().vote_result(|id| Some(digests.contains_key(&id) || damaged.contains(&id)));
+        all_equal && responses == VoteResult::Won
     }
 }
 

@@ -42,19 +42,26 @@ impl<W> Proposals<W> {
         let last = self.deadlines.back();
         assert!(last.is_none_or(|(last, _)| *last <= deadline), "waiters are not in deadline order");
         self.deadlines.push_back((deadline, id));
-        self.by_id.insert(id, Proposal { waiter, since: now, bound: None }).map(|older| older.waiter)
+        let older = self.by_id.insert(id, Proposal { waiter, since: now, bound: None })?;
+        Some(older.waiter)
     }
 
     pub fn bind(&mut self, id: u64, term: Term, payload: Payload) {
-        self.by_id.entry(id).and_modify(|proposal| proposal.bound = Some((term, payload)));
+        if let Some(proposal) = self.by_id.get_mut(&id) {
+            proposal.bound = Some((term, payload));
+        }
     }
 
     /// Removes and returns the request id and payload of each proposal that could enter the log only in a term before
     /// `term`. The waiters stay registered.
     pub fn unbind_before(&mut self, term: Term) -> Vec<(u64, Payload)> {
-        let all = self.by_id.iter_mut();
-        all.filter_map(|(id, proposal)| Some((*id, proposal.bound.take_if(|(its, _)| *its < term)?.1)))
-            .collect()
+        let mut unbound = Vec::new();
+        for (id, proposal) in &mut self.by_id {
+            if let Some((_, payload)) = proposal.bound.take_if(|(bound_term, _)| *bound_term < term) {
+                unbound.push((*id, payload));
+            }
+        }
+        unbound
     }
 
     pub fn waits(&self, id: u64) -> bool {
@@ -71,7 +78,7 @@ impl<W> Proposals<W> {
 
     /// Removes the proposals whose deadline has passed, and returns each one's request id, waiter and arrival time.
     pub fn expire(&mut self, now: Instant) -> Vec<(u64, W, Instant)> {
-        let mut out = Vec::new();
+        let mut removed = Vec::new();
         while let Some(&(deadline, id)) = self.deadlines.front() {
             // Also pop the requests that were answered already, so that only a long-pending request makes the queue
             // grow.
@@ -79,11 +86,13 @@ impl<W> Proposals<W> {
                 break;
             }
             self.deadlines.pop_front();
-            if deadline <= now {
-                out.extend(self.by_id.remove(&id).map(|proposal| (id, proposal.waiter, proposal.since)));
+            if deadline <= now
+                && let Some(proposal) = self.by_id.remove(&id)
+            {
+                removed.push((id, proposal.waiter, proposal.since));
             }
         }
-        out
+        removed
     }
 }
 
@@ -125,7 +134,7 @@ struct Round<W> {
     /// because each was made after the round's reads arrived.
     ids: Vec<ReadId>,
     /// When the read index was last requested, or `None` if it must be requested again immediately.
-    asked: Option<Instant>,
+    requested_at: Option<Instant>,
     readers: Vec<Reader<W>>,
 }
 
@@ -150,7 +159,7 @@ impl<W> Reads<W> {
     pub fn next_request(&mut self, now: Instant, retry_ms: u64) -> Option<ReadId> {
         let due = match &self.round {
             None => !self.next.is_empty(),
-            Some(round) => round.asked.is_none_or(|asked| now.since(asked) >= retry_ms),
+            Some(round) => round.requested_at.is_none_or(|requested_at| now.since(requested_at) >= retry_ms),
         };
         if !due {
             return None;
@@ -160,11 +169,11 @@ impl<W> Reads<W> {
         match &mut self.round {
             None => {
                 let readers = std::mem::take(&mut self.next);
-                self.round = Some(Round { ids: vec![id], asked: Some(now), readers });
+                self.round = Some(Round { ids: vec![id], requested_at: Some(now), readers });
             }
             Some(round) => {
                 round.ids.push(id);
-                round.asked = Some(now);
+                round.requested_at = Some(now);
             }
         }
         Some(id)
@@ -173,57 +182,61 @@ impl<W> Reads<W> {
     /// Records that Raft dropped the read index request `id` because the leader changed. If it was the latest request,
     /// it is retried immediately.
     pub fn dropped(&mut self, id: ReadId) {
-        if let Some(round) = self.round.as_mut().filter(|r| r.ids.last() == Some(&id)) {
-            round.asked = None;
+        if let Some(round) = &mut self.round
+            && round.ids.last() == Some(&id)
+        {
+            round.requested_at = None;
         }
     }
 
     /// Records that Raft rejected the read index request `id`. It is retried after the retry interval.
     pub fn refused(&mut self, id: ReadId) {
         if let Some(round) = &mut self.round {
-            round.ids.retain(|asked| *asked != id);
+            round.ids.retain(|request| *request != id);
         }
     }
 
     /// Makes the read index request in flight due again immediately. Called when there is a new leader.
     pub fn retry_now(&mut self) {
         if let Some(round) = &mut self.round {
-            round.asked = None;
+            round.requested_at = None;
         }
     }
 
     /// Records the read index for the request `id`. The reads of that round can be served once `index` is applied.
     pub fn confirm(&mut self, id: ReadId, index: Index) {
-        if self.round.as_ref().is_some_and(|r| r.ids.contains(&id))
-            && let Some(round) = self.round.take()
-        {
+        if let Some(round) = self.round.take_if(|round| round.ids.contains(&id)) {
             self.confirmed.entry(index).or_default().extend(round.readers);
         }
     }
 
     /// Returns the leases of all pending renewal requests.
     pub fn renewals(&self) -> impl Iterator<Item = LeaseId> {
-        let asked = self.round.iter().flat_map(|round| &round.readers);
-        let readers = self.next.iter().chain(asked).chain(self.confirmed.values().flatten());
-        let leases = readers.flat_map(|reader| match &reader.purpose {
-            Purpose::Renew(leases, _) => leases.as_slice(),
-            Purpose::Read | Purpose::Remaining(..) => &[],
-        });
-        leases.copied()
+        let in_flight = self.round.iter().flat_map(|round| &round.readers);
+        let confirmed = self.confirmed.values().flatten();
+        self.next
+            .iter()
+            .chain(in_flight)
+            .chain(confirmed)
+            .flat_map(|reader| match &reader.purpose {
+                Purpose::Renew(leases, _) => leases.as_slice(),
+                Purpose::Read | Purpose::Remaining(..) => &[],
+            })
+            .copied()
     }
 
     /// Removes and returns the reads whose read index is at most `applied`.
     pub fn ready(&mut self, applied: Index) -> Vec<Reader<W>> {
-        let mut out = Vec::new();
+        let mut removed = Vec::new();
         while let Some(entry) = self.confirmed.first_entry() {
             if *entry.key() > applied {
                 break;
             }
-            out.extend(entry.remove());
+            removed.extend(entry.remove());
         }
-        assert!(self.count >= out.len() + self.next.len(), "pending read count is too low");
-        self.count -= out.len();
-        out
+        assert!(self.count >= removed.len() + self.next.len(), "pending read count is too low");
+        self.count -= removed.len();
+        removed
     }
 
     /// Removes and returns the reads whose deadline has passed.
@@ -241,23 +254,23 @@ impl<W> Reads<W> {
     }
 
     fn take_if(&mut self, is_taken: impl Fn(&Reader<W>) -> bool) -> Vec<Reader<W>> {
-        let mut out = Vec::new();
-        let mut sift = |readers: &mut Vec<Reader<W>>| {
-            out.extend(readers.extract_if(.., |reader| is_taken(reader)));
+        let mut removed = Vec::new();
+        let mut remove_from = |readers: &mut Vec<Reader<W>>| {
+            removed.extend(readers.extract_if(.., |reader| is_taken(reader)));
         };
-        sift(&mut self.next);
+        remove_from(&mut self.next);
         if let Some(round) = &mut self.round {
-            sift(&mut round.readers);
+            remove_from(&mut round.readers);
             if round.readers.is_empty() {
                 self.round = None;
             }
         }
         for readers in self.confirmed.values_mut() {
-            sift(readers);
+            remove_from(readers);
         }
         self.confirmed.retain(|_, readers| !readers.is_empty());
-        self.count -= out.len();
-        out
+        self.count -= removed.len();
+        removed
     }
 }
 

@@ -19,19 +19,19 @@ impl<W> Node<W> {
 
     /// Drops the queued proposals whose clients have gone. Such a proposal could overwrite what its client has written
     /// since.
-    fn withdraw_abandoned(&mut self) {
+    fn drop_abandoned(&mut self) {
         let Self { unproposed, unproposed_changes, proposals, effects, is_abandoned, .. } = self;
-        let mut is_wanted = |(id, _): &(u64, Payload)| {
-            if !proposals.waiter(*id).is_some_and(*is_abandoned) {
-                return true;
-            }
-            effects.extend(
-                proposals.take(*id).map(|waiter| Effect::Answer(waiter, Err(Refusal::DeadlineExceeded))),
-            );
-            false
-        };
-        unproposed.retain(&mut is_wanted);
-        unproposed_changes.retain(is_wanted);
+        for queue in [unproposed, unproposed_changes] {
+            queue.retain(|(id, _)| {
+                if !proposals.waiter(*id).is_some_and(*is_abandoned) {
+                    return true;
+                }
+                if let Some(waiter) = proposals.take(*id) {
+                    effects.push(Effect::Answer(waiter, Err(Refusal::DeadlineExceeded)));
+                }
+                false
+            });
+        }
     }
 
     /// Returns `waiter` if its proposal is admitted. If the node is overloaded or the log can't store the payload,
@@ -39,15 +39,12 @@ impl<W> Node<W> {
     pub(super) fn admit(&mut self, payload: &Payload, waiter: W) -> Option<W> {
         let lag = self.raft.commit().0.saturating_sub(self.raft.applied().0);
         let busy = lag > self.options.apply_lag_max || self.proposals.len() >= self.options.proposals_max;
-        let refusal =
-            if busy { Some(Refusal::TooManyRequests) } else { (self.options.accepts)(payload).err() };
-        match refusal {
-            None => Some(waiter),
-            Some(refusal) => {
-                self.effects.push(Effect::Answer(waiter, Err(refusal)));
-                None
-            }
+        let admitted = if busy { Err(Refusal::TooManyRequests) } else { (self.options.accepts)(payload) };
+        if let Err(refusal) = admitted {
+            self.effects.push(Effect::Answer(waiter, Err(refusal)));
+            return None;
         }
+        Some(waiter)
     }
 
     /// Removes from a peer's message the proposals that the log can't store, and returns `None` if none is left.
@@ -64,9 +61,9 @@ impl<W> Node<W> {
             }
         }
         if let Body::Append { entries, .. } = &message.body
-            && let Some(unfit) = entries.iter().find(|entry| accepts(&entry.payload).is_err())
+            && let Some(unsupported) = entries.iter().find(|entry| accepts(&entry.payload).is_err())
         {
-            self.effects.push(Effect::Unfit(message.from, unfit.index));
+            self.effects.push(Effect::Unfit(message.from, unsupported.index));
             return None;
         }
         Some(message)
@@ -77,19 +74,30 @@ impl<W> Node<W> {
         if self.is_for_other_leader(&message) {
             return;
         }
-        let changes = proposes_change(&message);
+
+        let has_change = proposes_change(&message);
         let from_member = self.raft.configuration().contains(message.from);
-        let deferred = matches!(&message.body, Body::Propose { payloads }
-            if from_member && payloads.iter().any(|payload| self.defers_own_removal(payload)));
-        let is_done = self.raft.takes_proposals(changes)
-            && !deferred
-            && (changes || !self.forwarded.has_commands())
-            && self.raft.step(Input::Receive(message.clone()))
-                != Err(StepError::ProposalDropped(Dropped::Overload));
-        if !is_done && from_member {
+        // This may start a leadership transfer, so it must come before Raft is asked whether it takes proposals.
+        let is_deferred = match &message.body {
+            Body::Propose { payloads } if from_member => {
+                payloads.iter().any(|payload| self.defers_own_removal(payload))
+            }
+            _ => false,
+        };
+        // A command must not overtake the commands that are queued already.
+        let is_next_in_order = has_change || !self.forwarded.has_commands();
+        if self.raft.takes_proposals(has_change) && !is_deferred && is_next_in_order {
+            let result = self.raft.step(Input::Receive(message.clone()));
+            if result != Err(StepError::ProposalDropped(Dropped::Overload)) {
+                return;
+            }
+        }
+
+        if from_member {
             // Each follower admits only a share of the leader's limit, so their proposals together fit in the queue.
-            let raft = &self.options.raft;
-            self.forwarded.keep(message, deadline, raft.inflight_bytes_max.max(raft.uncommitted_bytes_max));
+            let options = &self.options.raft;
+            let bytes_max = options.inflight_bytes_max.max(options.uncommitted_bytes_max);
+            self.forwarded.keep(message, deadline, bytes_max);
         }
     }
 
@@ -102,7 +110,8 @@ impl<W> Node<W> {
         for (deadline, message) in self.forwarded.take() {
             self.propose_for_peer(message, deadline);
         }
-        self.withdraw_abandoned();
+        self.drop_abandoned();
+
         while !self.unproposed.is_empty() && !self.forwarded.has_commands() {
             let count = self.proposed_together();
             let payloads = self.unproposed.iter().take(count).map(|(_, payload)| payload.clone()).collect();
@@ -116,6 +125,7 @@ impl<W> Node<W> {
                 }
             }
         }
+
         while let Some((id, payload)) = self.unproposed_changes.front().cloned() {
             if self.defers_own_removal(&payload) {
                 break;
@@ -139,10 +149,12 @@ impl<W> Node<W> {
     /// follower forwards the batch as a single message, which must fit a peer link's size limit.
     fn proposed_together(&self) -> usize {
         let mut bytes = 0;
-        let fits = |(_, payload): &&(u64, Payload)| {
+        for (count, (_, payload)) in self.unproposed.iter().enumerate() {
+            if bytes > 0 && bytes + payload.size() > self.options.raft.append_bytes_max {
+                return count;
+            }
             bytes += payload.size();
-            bytes == payload.size() || bytes <= self.options.raft.append_bytes_max
-        };
-        self.unproposed.iter().take_while(fits).count()
+        }
+        self.unproposed.len()
     }
 }

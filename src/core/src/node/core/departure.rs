@@ -47,7 +47,7 @@ impl<W> Node<W> {
     pub fn note_rejected_as_removed(&mut self, peer: NodeId, roster: &Roster) -> Option<&BTreeSet<NodeId>> {
         let rejected_by = &mut self.departure.rejected_by;
         rejected_by.insert(peer);
-        roster.may_leave(self.raft.id(), rejected_by).then_some(rejected_by)
+        if roster.may_leave(self.raft.id(), rejected_by) { Some(rejected_by) } else { None }
     }
 
     /// For a member that must stop as removed: leaves Raft, unless the member's own log has the removal. Returns whether

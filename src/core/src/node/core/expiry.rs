@@ -32,13 +32,15 @@ impl<W> Node<W> {
     /// Starts lease expiry on a leader once it has applied an entry of its own term, and so all earlier entries. What a
     /// previous leader told a client about a lease may depend on one of those.
     pub(super) fn lead_leases(&mut self) {
-        let knows_all = self.raft.term_at(self.raft.applied()) == Some(self.raft.term());
-        if !self.leads() || !knows_all || self.leases.expirer().is_some() {
+        let applied_in_term = self.raft.term_at(self.raft.applied()) == Some(self.raft.term());
+        if !self.leads() || !applied_in_term || self.leases.expirer().is_some() {
             return;
         }
         // The node's clock advances only at ticks, so it may lag by one tick.
         let options = ExpirerOptions { slack_ms: self.options.tick_ms, ..self.options.expirer };
-        self.leases.lead(options, self.options.election_ms(), self.now, !self.has_etcd_members());
+        // An etcd leader may have renewed a lease without clearing its checkpoint: see the module `mixed`.
+        let trusts_checkpoints = !self.has_etcd_members();
+        self.leases.lead(options, self.options.election_ms(), self.now, trusts_checkpoints);
         self.leases.schedule_batch(self.leases_per_tick());
     }
 
@@ -50,7 +52,6 @@ impl<W> Node<W> {
 
     pub(super) fn tick_leases(&mut self) {
         // A leader that has just stepped down must not expire leases, because its successor extends them.
-        let term = self.raft.term();
         if !self.leads() {
             return;
         }
@@ -61,14 +62,16 @@ impl<W> Node<W> {
                 expirer.renew(lease, self.now);
             }
         }
+
+        let term = self.raft.term();
         let Some(expirer) = self.leases.expirer() else { return };
         let due = expirer.due(self.now, usize::MAX);
-        let left = expirer.checkpoint(self.now);
+        let checkpoints = expirer.checkpoint(self.now);
         if !due.is_empty() {
             self.effects.push(Effect::RevokeLeases(term, due));
         }
-        if !left.is_empty() {
-            self.effects.push(Effect::CheckpointLeases(term, left));
+        if !checkpoints.is_empty() {
+            self.effects.push(Effect::CheckpointLeases(term, checkpoints));
         }
     }
 
@@ -77,14 +80,16 @@ impl<W> Node<W> {
         if let Some((waiter, seconds)) = answer {
             self.effects.push(Effect::Answer(waiter, Ok(Answer::Leases(seconds))));
         }
-        for some in undo.chunks(self.options.expirer.checkpoint_leases_max) {
-            self.effects.push(Effect::CheckpointLeases(self.raft.term(), some.to_vec()));
+        for chunk in undo.chunks(self.options.expirer.checkpoint_leases_max) {
+            self.effects.push(Effect::CheckpointLeases(self.raft.term(), chunk.to_vec()));
         }
     }
 
     /// Returns the lease expirer if this member is still the leader of `term` and has one, or else `NotLeader`.
     pub(super) fn leading_in(&mut self, term: Term) -> Result<&mut Expirer, Refusal> {
-        let leads = self.leads() && self.raft.term() == term;
-        self.leases.expirer().filter(|_| leads).ok_or(Refusal::NotLeader)
+        if !self.leads() || self.raft.term() != term {
+            return Err(Refusal::NotLeader);
+        }
+        self.leases.expirer().ok_or(Refusal::NotLeader)
     }
 }

@@ -34,7 +34,9 @@ impl<W> Node<W> {
     pub fn set_runs_etcd(&mut self, member: NodeId, etcd: bool) {
         let members = self.raft.configuration();
         self.etcd.ids.retain(|id| *id != member && members.contains(*id));
-        self.etcd.ids.extend(etcd.then_some(member));
+        if etcd {
+            self.etcd.ids.insert(member);
+        }
     }
 
     pub(super) fn has_etcd_members(&self) -> bool {
@@ -54,14 +56,17 @@ impl<W> Node<W> {
         if !responsible || !up_to_date || self.now < self.etcd.retry_at {
             return;
         }
-        let batch = self.options.expirer.checkpoint_leases_max;
+
+        let batch_size = self.options.expirer.checkpoint_leases_max;
         let cleared: Vec<_> =
-            self.leases.checkpointed().take(batch * CLEARED_BATCHES_MAX).map(|id| (id, 0)).collect();
+            self.leases.checkpointed().take(batch_size * CLEARED_BATCHES_MAX).map(|id| (id, 0)).collect();
         if cleared.is_empty() {
             self.etcd.cleared_in = term;
             return;
         }
         self.etcd.retry_at = self.now.after(self.options.election_ms());
-        self.effects.extend(cleared.chunks(batch).map(|some| Effect::CheckpointLeases(term, some.to_vec())));
+        for batch in cleared.chunks(batch_size) {
+            self.effects.push(Effect::CheckpointLeases(term, batch.to_vec()));
+        }
     }
 }

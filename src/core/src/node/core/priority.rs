@@ -27,11 +27,14 @@ const FORGOTTEN_AFTER: u64 = 1_800;
 #[derive(Debug, Default)]
 pub(super) struct Successors {
     voters: BTreeMap<NodeId, Successor>,
-    /// The time of the last health check of these voters, and the leader's last log index at that time.
-    checked: (Instant, Index),
-    /// When this member last started a transfer to a higher-priority voter, and how many such transfers it has started
-    /// recently.
-    transfers: (Instant, u32),
+    /// The time of the last health check of these voters.
+    checked_at: Instant,
+    /// The leader's last log index at the last health check. A voter must hold it to pass the next one.
+    checked_index: Index,
+    /// When this member last started a transfer to a higher-priority voter.
+    transferred_at: Instant,
+    /// How many such transfers this member has started recently, up to `DOUBLINGS_MAX`.
+    recent_transfers: u32,
 }
 
 #[derive(Debug)]
@@ -43,8 +46,10 @@ struct Successor {
 
 impl Successors {
     pub fn hear(&mut self, message: &Message) {
-        if let Some(voter) = self.voters.get_mut(&message.from) {
-            voter.is_heard |= matches!(message.body, Body::HeartbeatReply { .. });
+        if matches!(message.body, Body::HeartbeatReply { .. })
+            && let Some(voter) = self.voters.get_mut(&message.from)
+        {
+            voter.is_heard = true;
         }
     }
 }
@@ -58,32 +63,51 @@ impl<W> Node<W> {
 
     pub(super) fn follow_priorities(&mut self) {
         if !self.leads() || self.raft.transferee().is_some() {
-            return self.successors.voters.clear();
-        }
-        let raft = &self.raft;
-        let election = self.options.election_ms();
-        let Successors { voters, checked, transfers } = &mut self.successors;
-        if self.now.since(checked.0) < election / 2 {
+            self.successors.voters.clear();
             return;
         }
-        let (_, due) = std::mem::replace(checked, (self.now, raft.last().index));
-        let before = std::mem::take(voters);
-        for (id, peer) in raft.peers() {
-            if raft.configuration().is_voter(id) && raft.priority(id) > raft.priority(raft.id()) {
-                let passed = before.get(&id).filter(|voter| voter.is_heard && peer.matched >= due);
-                let checks_passed = passed.map_or(0, |voter| voter.checks_passed + 1);
-                voters.insert(id, Successor { is_heard: false, checks_passed });
-            }
+        let raft = &self.raft;
+        let election_ms = self.options.election_ms();
+        let successors = &mut self.successors;
+        if self.now.since(successors.checked_at) < election_ms / 2 {
+            return;
         }
-        let recent = if self.now.since(transfers.0) < FORGOTTEN_AFTER * election { transfers.1 } else { 0 };
-        let steady = voters.iter().filter(|(_, voter)| voter.checks_passed >= CHECKS_MIN << recent);
-        if let Some(best) = steady.map(|(id, _)| *id).max_by_key(|id| raft.priority(*id)) {
-            *transfers = (self.now, (recent + 1).min(DOUBLINGS_MAX));
-            self.input(Input::Transfer(best));
-        } else if due == checked.1
-            && voters.values().any(|voter| voter.checks_passed + 2 == CHECKS_MIN << recent)
-        {
-            // In an idle cluster even a voter with a stalled disk keeps up, so test it with a write.
+
+        let required_index = successors.checked_index;
+        successors.checked_at = self.now;
+        successors.checked_index = raft.last().index;
+        let previous = std::mem::take(&mut successors.voters);
+        for (id, peer) in raft.peers() {
+            if !raft.configuration().is_voter(id) || raft.priority(id) <= raft.priority(raft.id()) {
+                continue;
+            }
+            let checks_passed = match previous.get(&id) {
+                Some(voter) if voter.is_heard && peer.matched >= required_index => voter.checks_passed + 1,
+                _ => 0,
+            };
+            successors.voters.insert(id, Successor { is_heard: false, checks_passed });
+        }
+
+        let is_backing_off = self.now.since(successors.transferred_at) < FORGOTTEN_AFTER * election_ms;
+        let recent_transfers = if is_backing_off { successors.recent_transfers } else { 0 };
+        let checks_required = CHECKS_MIN << recent_transfers;
+        let transferee = successors
+            .voters
+            .iter()
+            .filter(|(_, voter)| voter.checks_passed >= checks_required)
+            .map(|(id, _)| *id)
+            .max_by_key(|id| raft.priority(*id));
+        if let Some(transferee) = transferee {
+            successors.transferred_at = self.now;
+            successors.recent_transfers = (recent_transfers + 1).min(DOUBLINGS_MAX);
+            self.input(Input::Transfer(transferee));
+            return;
+        }
+
+        // In an idle cluster even a voter with a stalled disk keeps up, so test it with a write. That takes two checks:
+        // the next one records the new index, and the one after it requires that index.
+        let is_idle = required_index == successors.checked_index;
+        if is_idle && successors.voters.values().any(|voter| voter.checks_passed + 2 == checks_required) {
             self.input(Input::Propose(vec![Payload::Empty]));
         }
     }

@@ -47,17 +47,18 @@ impl<W> Node<W> {
         // A leader that transfers leadership to etcd must forward a change itself, because it knows when etcd accepts
         // one.
         let binds = self.retries.binding == Some(term) && !self.has_etcd_members();
-        if let Some(to) = self.raft.leader().filter(|leader| binds && *leader != from) {
-            self.effects.push(Effect::Send(vec![Message {
-                from,
-                to,
-                term,
-                body: Body::Propose { payloads },
-            }]));
+        if binds
+            && let Some(leader) = self.raft.leader()
+            && leader != from
+        {
+            let message = Message { from, to: leader, term, body: Body::Propose { payloads } };
+            self.effects.push(Effect::Send(vec![message]));
             return Ok(Some(term));
         }
+
         self.raft.step(Input::Propose(payloads))?;
-        Ok(self.leads().then_some(term))
+        // Raft forwards a follower's proposals without a term, so a later leader may append them.
+        if self.leads() { Ok(Some(term)) } else { Ok(None) }
     }
 
     /// Whether a peer's proposals must be dropped, because they name a term of which this member is not the current
@@ -75,13 +76,17 @@ impl<W> Node<W> {
     /// Requeues the proposals that a leader change has provably lost. The waiters of all applied entries must have been
     /// removed first.
     pub(super) fn retry_lost(&mut self) {
-        let applied = self.raft.term_at(self.raft.applied());
-        let Some(term) = applied.filter(|term| *term > self.retries.settled) else { return };
-        self.retries.settled = term;
-        for lost in self.proposals.unbind_before(term).into_iter().rev() {
-            match lost.1 {
-                Payload::Change(_) => self.unproposed_changes.push_front(lost),
-                Payload::Command(_) | Payload::Empty => self.unproposed.push_front(lost),
+        let Some(applied_term) = self.raft.term_at(self.raft.applied()) else { return };
+        if applied_term <= self.retries.settled {
+            return;
+        }
+        self.retries.settled = applied_term;
+
+        // Pushing in reverse puts the lost proposals before the queued ones, in the order of their request ids.
+        for (id, payload) in self.proposals.unbind_before(applied_term).into_iter().rev() {
+            match payload {
+                Payload::Change(_) => self.unproposed_changes.push_front((id, payload)),
+                Payload::Command(_) | Payload::Empty => self.unproposed.push_front((id, payload)),
             }
         }
     }

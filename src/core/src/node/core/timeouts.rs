@@ -22,12 +22,12 @@ impl<W> Node<W> {
         }
         let queued = self.unproposed.iter().chain(&self.unproposed_changes);
         let unproposed: BTreeSet<u64> = queued.map(|(id, _)| *id).collect();
-        for (id, waiter, since) in expired {
+        for (id, waiter, proposed_at) in expired {
             // etcd has an error for each case: there was no leader; the leader that accepted it may have lost it;
             // unknown.
             let refusal = if unproposed.contains(&id) {
                 Refusal::DeadlineExceeded
-            } else if self.leader_lost_about(since) {
+            } else if self.may_be_lost_in_leader_change(proposed_at) {
                 Refusal::TimeoutLeaderLost
             } else {
                 Refusal::Timeout
@@ -37,10 +37,11 @@ impl<W> Node<W> {
         self.forget_expired();
     }
 
-    /// Whether a proposal made at `then` may have been lost in a leader change. As in etcd, that is assumed if it was
-    /// made less than two election timeouts before the current leader became known.
-    fn leader_lost_about(&self, then: Instant) -> bool {
-        self.led_since.is_some_and(|since| then < since && since.since(then) < 2 * self.options.election_ms())
+    /// Whether a proposal may have been lost in a leader change. As in etcd, that is assumed if it was made less than
+    /// two election timeouts before the current leader became known.
+    fn may_be_lost_in_leader_change(&self, proposed_at: Instant) -> bool {
+        let Some(led_since) = self.led_since else { return false };
+        proposed_at < led_since && led_since.since(proposed_at) < 2 * self.options.election_ms()
     }
 
     pub(super) fn forget_expired(&mut self) {

@@ -11,19 +11,19 @@ use crate::{
 
 impl<W> Node<W> {
     pub(super) fn transfer_to(&mut self, to: NodeId, waiter: W) {
-        let refusal = if !self.leads() {
-            Some(Refusal::NotLeader)
-        } else if !self.raft.configuration().is_voter(to) {
-            Some(Refusal::BadLeaderTransferee)
-        } else {
-            None
-        };
-        if let Some(refusal) = refusal {
-            return self.effects.push(Effect::Answer(waiter, Err(refusal)));
+        if !self.leads() {
+            self.effects.push(Effect::Answer(waiter, Err(Refusal::NotLeader)));
+            return;
+        }
+        if !self.raft.configuration().is_voter(to) {
+            self.effects.push(Effect::Answer(waiter, Err(Refusal::BadLeaderTransferee)));
+            return;
         }
         if to == self.raft.id() {
-            return self.effects.push(Effect::Answer(waiter, Ok(Answer::Transferred)));
+            self.effects.push(Effect::Answer(waiter, Ok(Answer::Transferred)));
+            return;
         }
+
         let deadline = self.now.after(self.options.request_timeout_ms);
         // Raft aborts an earlier transfer for this one. Its caller keeps waiting, because its transferee may already be
         // campaigning.
@@ -40,13 +40,16 @@ impl<W> Node<W> {
         if !payload.removes(me) {
             return false;
         }
-        let recent = |then| self.now.since(then) < self.options.request_timeout_ms;
-        if self.removal_transfer.is_some_and(recent) {
+        if let Some(started_at) = self.removal_transfer
+            && self.now.since(started_at) < self.options.request_timeout_ms
+        {
             return !self.leads() && !self.new_leader_takes_changes();
         }
-        let Some(transferee) = self.best_transferee().filter(|_| self.raft.takes_proposals(true)) else {
+
+        let Some(transferee) = self.best_transferee() else { return false };
+        if !self.raft.takes_proposals(true) {
             return false;
-        };
+        }
         self.removal_transfer = Some(self.now);
         self.input(Input::Transfer(transferee));
         true
@@ -55,19 +58,18 @@ impl<W> Node<W> {
     /// Whether the new leader can be expected to accept a configuration change. An etcd leader drops one until it has
     /// applied all entries of earlier terms, which happens shortly after it commits an entry of its own term.
     fn new_leader_takes_changes(&self) -> bool {
-        let settled = |since| self.now.since(since) >= 2 * self.options.tick_ms;
-        self.raft.committed_in_term() && self.led_since.is_some_and(settled)
+        let Some(led_since) = self.led_since else { return false };
+        self.raft.committed_in_term() && self.now.since(led_since) >= 2 * self.options.tick_ms
     }
 
     /// Returns the best transferee among the other voters in the `Replicate` state: by leader priority, then by match
     /// index. Returns `None` on a follower.
     fn best_transferee(&self) -> Option<NodeId> {
-        let peers = self.raft.peers().into_iter().filter(|(id, peer)| {
-            *id != self.raft.id()
-                && self.raft.configuration().is_voter(*id)
-                && peer.state == PeerState::Replicate
-        });
-        peers
+        self.raft
+            .peers()
+            .into_iter()
+            .filter(|(id, _)| *id != self.raft.id() && self.raft.configuration().is_voter(*id))
+            .filter(|(_, peer)| peer.state == PeerState::Replicate)
             .max_by_key(|(id, peer)| (self.raft.priority(*id), peer.matched, peer.recent_active))
             .map(|(id, _)| id)
     }
