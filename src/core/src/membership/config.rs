@@ -67,8 +67,7 @@ impl Configuration {
 
     fn check(&self) -> Result<(), ConfigError> {
         let nobody = NodeId(0);
-        let mut all = self.members();
-        if all.any(|id| id == nobody) {
+        if self.members().any(|id| id == nobody) {
             return Err(ConfigError::Contradiction(nobody));
         }
         for &id in &self.learners {
@@ -193,7 +192,9 @@ impl Configuration {
             return Err(ConfigError::Joint);
         }
         let mut next = self.clone();
-        steps.iter().for_each(|step| next.step(*step));
+        for step in steps {
+            next.step(*step);
+        }
         if self.incoming.symmetric_difference(&next.incoming).count() > 1 {
             return Err(ConfigError::TooManyVoters);
         }
@@ -215,7 +216,9 @@ impl Configuration {
             return Err(ConfigError::NoVoters);
         }
         let mut next = Self { outgoing: self.incoming.clone(), auto_leave, ..self.clone() };
-        steps.iter().for_each(|step| next.step(*step));
+        for step in steps {
+            next.step(*step);
+        }
         next.check()?;
         Ok(next)
     }

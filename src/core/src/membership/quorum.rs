@@ -46,7 +46,7 @@ impl JointQuorum<'_> {
     /// there are no voters.
     pub fn reached_by_quorum<T: Ord + Copy>(&self, reached: impl Fn(NodeId) -> T) -> Option<T> {
         match (majority_reached(self.incoming, &reached), majority_reached(self.outgoing, &reached)) {
-            (Some(a), Some(b)) => Some(a.min(b)),
+            (Some(incoming), Some(outgoing)) => Some(incoming.min(outgoing)),
             (one, None) | (None, one) => one,
         }
     }
@@ -76,10 +76,19 @@ fn majority_vote(voters: &BTreeSet<NodeId>, vote: &impl Fn(NodeId) -> Option<boo
         return VoteResult::Won;
     }
     let majority = majority(voters.len());
-    let said = |what| voters.iter().filter(|id| vote(**id) == Some(what)).count();
-    if said(true) >= majority {
+    let mut granted = 0;
+    let mut missing = 0;
+    for id in voters {
+        match vote(*id) {
+            Some(true) => granted += 1,
+            Some(false) => {}
+            None => missing += 1,
+        }
+    }
+
+    if granted >= majority {
         VoteResult::Won
-    } else if voters.len() - said(false) < majority {
+    } else if granted + missing < majority {
         VoteResult::Lost
     } else {
         VoteResult::Pending

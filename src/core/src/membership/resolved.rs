@@ -25,8 +25,13 @@ pub fn names_to_resolve(these: &[Url], those: &[Url]) -> BTreeSet<String> {
         return BTreeSet::new();
     }
     let (these, those) = unpaired(these, those, &Resolved::new());
-    let urls = these.into_iter().chain(those).filter(|url| !is_literal(url));
-    urls.map(Url::host).filter(|host| parse_ip(host).is_none()).map(str::to_owned).collect()
+    let mut names = BTreeSet::new();
+    for url in these.into_iter().chain(those) {
+        if !is_literal(url) && parse_ip(url.host()).is_none() {
+            names.insert(url.host().to_owned());
+        }
+    }
+    names
 }
 
 /// Checks that two URL lists resolve to the same addresses. The error describes the difference, with etcd's message.
@@ -36,38 +41,52 @@ pub fn compare(these: &[Url], those: &[Url], resolved: &Resolved) -> Result<(), 
         return Err(format!("len({}) != len({})", quote_list(these), quote_list(those)));
     }
     let (these, those) = unpaired(these, those, resolved);
-    let describe = |url: &Url| -> Result<String, String> {
-        let text = url.to_string();
-        let addresses_of =
-            addresses_of(url, resolved).map_err(|why| format!("failed to resolve {text:?} ({why})"))?;
-        let place =
-            addresses_of.first().map_or(text.clone(), |place| format!("{}://{place}", url.scheme().name()));
-        Ok(format!("{place:?}(resolved from {text:?})"))
-    };
-    match these.first().zip(those.first()) {
-        Some((this, that)) => Err(format!("{} != {}", describe(this)?, describe(that)?)),
-        None => Ok(()),
+    if let Some(this) = these.first()
+        && let Some(that) = those.first()
+    {
+        return Err(format!("{} != {}", describe(this, resolved)?, describe(that, resolved)?));
     }
+    Ok(())
+}
+
+/// Formats `url` and the first address that it resolves to, for the error message of [`compare`].
+fn describe(url: &Url, resolved: &Resolved) -> Result<String, String> {
+    let text = url.to_string();
+    let addresses =
+        addresses_of(url, resolved).map_err(|why| format!("failed to resolve {text:?} ({why})"))?;
+    let resolved_url = match addresses.first() {
+        Some(address) => format!("{}://{address}", url.scheme().name()),
+        None => text.clone(),
+    };
+    Ok(format!("{resolved_url:?}(resolved from {text:?})"))
 }
 
 /// Pairs up equivalent URLs of the two lists, and returns the URLs of each list that are left over. Identical addresses
 /// are paired before those that only resolve to the same address.
 fn unpaired<'a>(these: &'a [Url], those: &'a [Url], resolved: &Resolved) -> (Vec<&'a Url>, Vec<&'a Url>) {
-    let same_text = |a: &Url, b: &Url| a.address() == b.address();
-    let same_place = |a: &Url, b: &Url| match (addresses_of(a, resolved), addresses_of(b, resolved)) {
-        (Ok(these), Ok(those)) => these.iter().any(|place| those.contains(place)),
-        _ => false,
-    };
     let mut these = Vec::from_iter(these);
     let mut those = Vec::from_iter(those);
-    for same in [&same_text as &dyn Fn(&Url, &Url) -> bool, &same_place] {
-        these.retain(|this| {
-            let counterpart =
-                those.iter().position(|that| this.scheme() == that.scheme() && same(this, that));
-            counterpart.map(|at| those.remove(at)).is_none()
-        });
-    }
+    remove_pairs(&mut these, &mut those, |this, that| this.address() == that.address());
+    remove_pairs(&mut these, &mut those, |this, that| share_address(this, that, resolved));
     (these, those)
+}
+
+/// Removes from both lists each pair of URLs that have the same scheme and satisfy `is_match`.
+fn remove_pairs(these: &mut Vec<&Url>, those: &mut Vec<&Url>, is_match: impl Fn(&Url, &Url) -> bool) {
+    these.retain(|this| {
+        let counterpart =
+            those.iter().position(|that| this.scheme() == that.scheme() && is_match(this, that));
+        let Some(position) = counterpart else { return true };
+        those.remove(position);
+        false
+    });
+}
+
+/// Whether two URLs resolve to at least one common address. A URL that fails to resolve matches nothing.
+fn share_address(this: &Url, that: &Url, resolved: &Resolved) -> bool {
+    let Ok(these) = addresses_of(this, resolved) else { return false };
+    let Ok(those) = addresses_of(that, resolved) else { return false };
+    these.iter().any(|address| those.contains(address))
 }
 
 /// Whether the URL's address is compared literally, without a DNS lookup. That holds for Unix sockets and `localhost`.
@@ -84,7 +103,10 @@ fn addresses_of(url: &Url, resolved: &Resolved) -> Result<Vec<String>, String> {
     let hosts = match parse_ip(url.host()) {
         Some((address, Some(zone))) => vec![format!("{address}%{zone}")],
         Some((address, None)) => vec![address.to_string()],
-        None => resolved.get(url.host()).cloned().unwrap_or_else(|| Ok(vec![url.host().into()]))?,
+        None => match resolved.get(url.host()) {
+            Some(lookup) => lookup.clone()?,
+            None => vec![url.host().into()],
+        },
     };
     Ok(hosts.iter().map(|host| join_host_port(host, port)).collect())
 }

@@ -12,7 +12,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use sha1::{Digest, Sha1};
 
-use super::{Change, ChangeKind, ChangeStep, Member, quorum::majority, roster_json as json, urls};
+use super::{
+    Change, ChangeKind, ChangeStep, Member,
+    quorum::majority,
+    roster_json::{self as json, ChangeContext},
+    urls,
+};
 use crate::{
     error::{Fault, Refusal},
     table::{Batch, Scan, Table, Tables},
@@ -167,7 +172,9 @@ impl Roster {
 
     /// Returns the roster with all member names cleared. Each member then publishes its own name when it starts.
     pub fn without_names(mut self) -> Self {
-        self.members.values_mut().for_each(|member| member.name.clear());
+        for member in self.members.values_mut() {
+            member.name.clear();
+        }
         self
     }
 
@@ -201,12 +208,12 @@ impl Roster {
             }
             None => Err(Table::MembersRemoved.unreadable(key, "invalid member ID")),
         })?;
+
         let version = tables.get(Table::Cluster, VERSION_KEY)?;
         roster.version = version.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         if let Some(row) = tables.get(Table::Cluster, DOWNGRADE_KEY)? {
-            let unreadable =
-                |why: serde_json::Error| Table::Cluster.unreadable(DOWNGRADE_KEY, &why.to_string());
-            roster.downgrade = json::downgrade(&row).map_err(unreadable)?;
+            roster.downgrade = json::downgrade(&row)
+                .map_err(|why| Table::Cluster.unreadable(DOWNGRADE_KEY, &why.to_string()))?;
         }
         Ok(roster)
     }
@@ -259,9 +266,10 @@ impl Roster {
     /// has applied its own removal keeps running until every quorum contains a voter that knows of it. A member that
     /// has not applied its removal may have a long-outdated member list, so one voter's rejection is enough.
     pub fn may_leave(&self, me: NodeId, aware: &BTreeSet<NodeId>) -> bool {
-        let voters = aware.iter().filter(|id| self.member(**id).is_none_or(|peer| !peer.learner)).count();
+        let aware_voters =
+            aware.iter().filter(|id| self.member(**id).is_none_or(|peer| !peer.learner)).count();
         let needed = if self.is_removed(me) { self.voters().count().div_ceil(2) } else { 1 };
-        voters >= needed
+        aware_voters >= needed
     }
 
     /// Returns the ids of the members that were removed from the cluster.
@@ -287,7 +295,7 @@ impl Roster {
 
     /// Enables or cancels a downgrade to the version `target`, and writes that to `batch`.
     pub fn set_downgrade(&mut self, target: &str, enabled: bool, batch: &mut Batch) {
-        self.downgrade = enabled.then(|| target.to_owned());
+        self.downgrade = if enabled { Some(target.to_owned()) } else { None };
         batch.put(Table::Cluster, DOWNGRADE_KEY, json::downgrade_row(target, enabled));
     }
 
@@ -345,7 +353,7 @@ impl Roster {
         }
         match step.kind {
             ChangeKind::AddVoter | ChangeKind::AddLearner => {
-                let (member, promote) = self.context(id, context)?;
+                let ChangeContext { member, promote } = self.context(id, context)?;
                 match (promote, step.kind) {
                     (false, kind) => self.addition(member, kind, learners_max),
                     (true, ChangeKind::AddVoter) => self.promotion(id),
@@ -355,13 +363,12 @@ impl Roster {
                     }
                 }
             }
-            ChangeKind::Remove => {
-                self.members.get(&id).ok_or(Refusal::MemberNotFound)?;
-                Ok(Action::Remove(id))
+            ChangeKind::Remove | ChangeKind::Update if !self.members.contains_key(&id) => {
+                Err(Refusal::MemberNotFound)
             }
+            ChangeKind::Remove => Ok(Action::Remove(id)),
             ChangeKind::Update => {
-                self.members.get(&id).ok_or(Refusal::MemberNotFound)?;
-                let (member, _) = self.context(id, context)?;
+                let member = self.context(id, context)?.member;
                 self.check_urls(&member, Some(id))?;
                 Ok(Action::Update(id, member.peer_urls))
             }
@@ -370,9 +377,9 @@ impl Roster {
 
     /// Parses the JSON context of a configuration change into the member and whether it is a promotion. Rejects a
     /// context that is malformed, on which etcd would panic, or that describes a member other than `id`.
-    fn context(&self, id: NodeId, context: &[u8]) -> Result<(Member, bool), Refusal> {
+    fn context(&self, id: NodeId, context: &[u8]) -> Result<ChangeContext, Refusal> {
         match json::parse_context(context) {
-            Ok((member, promote)) if member.id == id => Ok((member, promote)),
+            Ok(context) if context.member.id == id => Ok(context),
             Ok(_) | Err(_) => Err(Refusal::BadMemberUrls),
         }
     }
@@ -399,8 +406,8 @@ impl Roster {
     /// Fails if one of `member`'s peer URLs is already used by a member other than `except`.
     fn check_urls(&self, member: &Member, except: Option<NodeId>) -> Result<(), Refusal> {
         let others = self.members.values().filter(|other| Some(other.id) != except);
-        let taken: BTreeSet<&String> = others.flat_map(|other| &other.peer_urls).collect();
-        if member.peer_urls.iter().any(|url| taken.contains(url)) {
+        let in_use: BTreeSet<&String> = others.flat_map(|other| &other.peer_urls).collect();
+        if member.peer_urls.iter().any(|url| in_use.contains(url)) {
             return Err(Refusal::PeerUrlExists);
         }
         Ok(())
@@ -447,12 +454,18 @@ enum Action {
     Update(NodeId, Vec<String>),
 }
 
+/// A number of voters, and how many of them have started.
+struct VoterCount {
+    voters: usize,
+    started: usize,
+}
+
 /// The safety checks that the leader runs before it proposes a membership change, if `--strict-reconfig-check` is on.
 impl Roster {
     /// Checks that adding a member is safe: enough voters must have started, and be reachable, to form a quorum of the
     /// enlarged cluster.
     pub fn may_add(&self, learner: bool, connectivity: &Connectivity) -> Result<(), Refusal> {
-        let (voters, started) = self.count_voters(None);
+        let VoterCount { voters, started } = self.count_voters(None);
         if !learner {
             // Growing from one voter to two is allowed, or a restored cluster could never grow.
             let lone = voters == 1 && started == 1;
@@ -460,7 +473,9 @@ impl Roster {
                 return Err(Refusal::NotEnoughStartedMembers);
             }
         }
-        if connectivity.healthy_among(self.voters()) < majority(voters + 1).min(voters) {
+        // The enlarged quorum of a single voter is two, but only that one voter can be healthy yet.
+        let healthy_needed = majority(voters + 1).min(voters);
+        if connectivity.healthy_among(self.voters()) < healthy_needed {
             return Err(Refusal::Unhealthy);
         }
         Ok(())
@@ -472,7 +487,7 @@ impl Roster {
         if self.members.get(&id).is_some_and(|member| member.learner) {
             return Ok(());
         }
-        let (voters, started) = self.count_voters(Some(id));
+        let VoterCount { voters, started } = self.count_voters(Some(id));
         if started < majority(voters) {
             return Err(Refusal::NotEnoughStartedMembers);
         }
@@ -491,22 +506,29 @@ impl Roster {
     /// Checks that promoting a learner is safe: the started voters, counting the promoted learner as one, must form a
     /// quorum.
     pub fn may_promote(&self) -> Result<(), Refusal> {
-        let (voters, started) = self.count_voters(None);
+        let VoterCount { voters, started } = self.count_voters(None);
         if started + 1 < majority(voters + 1) { Err(Refusal::NotEnoughStartedMembers) } else { Ok(()) }
     }
 
-    /// Returns the number of voters other than `except`, and how many of those have started.
-    fn count_voters(&self, except: Option<NodeId>) -> (usize, usize) {
-        let voters = || self.voters().filter(|member| Some(member.id) != except);
-        (voters().count(), voters().filter(|member| member.is_started()).count())
+    /// Counts the voters other than `except`.
+    fn count_voters(&self, except: Option<NodeId>) -> VoterCount {
+        let mut count = VoterCount { voters: 0, started: 0 };
+        for member in self.voters().filter(|member| Some(member.id) != except) {
+            count.voters += 1;
+            if member.is_started() {
+                count.started += 1;
+            }
+        }
+        count
     }
 }
 
 /// Whether a learner has caught up enough to be promoted. As in etcd, 90 % of the leader's log is enough. `known` has
 /// each member's match index.
 pub fn has_caught_up(learner: NodeId, leader: NodeId, known: &BTreeMap<NodeId, Index>) -> bool {
-    let reached = |member| known.get(&member).map_or(0, |index| index.0);
-    reached(learner) * 10 >= reached(leader) * 9
+    let learner_index = known.get(&learner).copied().unwrap_or_default();
+    let leader_index = known.get(&leader).copied().unwrap_or_default();
+    learner_index.0 * 10 >= leader_index.0 * 9
 }
 
 /// Whether the voters among `members` can commit without the member `id`.
@@ -533,8 +555,8 @@ fn neutralized(change: &Change) -> Change {
 
 fn put_member(member: &Member, batch: &mut Batch) {
     let row = json::context(member, false);
-    let read = json::member(row.as_bytes());
-    assert!(read.is_ok_and(|read| read == *member), "stored membership does not decode");
+    let decoded = json::member(row.as_bytes());
+    assert!(decoded.is_ok_and(|decoded| decoded == *member), "stored membership does not decode");
     batch.put(Table::Members, hex_key(member.id), row);
 }
 

@@ -55,7 +55,7 @@ fn is_false(value: &bool) -> bool {
 
 /// Returns a copy of `list`, or `None` if it is empty.
 pub(super) fn non_empty(list: &[String]) -> Option<Vec<String>> {
-    (!list.is_empty()).then(|| list.to_vec())
+    if list.is_empty() { None } else { Some(list.to_vec()) }
 }
 
 /// Encodes `member` as etcd's JSON. `promote` sets `isPromote`, which marks a configuration change as a learner's
@@ -66,14 +66,21 @@ pub(super) fn context(member: &Member, promote: bool) -> String {
 
 /// Parses a member's JSON, as stored in the backend's `Members` table.
 pub(super) fn member(bytes: &[u8]) -> Result<Member, serde_json::Error> {
-    parse_context(bytes).map(|(member, _)| member)
+    Ok(parse_context(bytes)?.member)
 }
 
-/// Parses the JSON context of a configuration change. Returns the member, and whether the change is a promotion.
-pub(super) fn parse_context(bytes: &[u8]) -> Result<(Member, bool), serde_json::Error> {
+/// The contents of a configuration change's JSON context.
+pub(super) struct ChangeContext {
+    pub member: Member,
+    /// Whether the change promotes a learner.
+    pub promote: bool,
+}
+
+/// Parses the JSON context of a configuration change.
+pub(super) fn parse_context(bytes: &[u8]) -> Result<ChangeContext, serde_json::Error> {
     let json: MemberJson = serde_json::from_slice(bytes)?;
     let promote = json.promote;
-    Ok((json.into(), promote))
+    Ok(ChangeContext { member: json.into(), promote })
 }
 
 /// The downgrade state in etcd's JSON format, as stored in the backend's `Cluster` table.
@@ -87,7 +94,7 @@ struct DowngradeJson {
 /// Parses the stored downgrade state. Returns the target version if the downgrade is enabled.
 pub(super) fn downgrade(row: &[u8]) -> Result<Option<String>, serde_json::Error> {
     let json: DowngradeJson = serde_json::from_slice(row)?;
-    Ok(json.enabled.then_some(json.target))
+    if json.enabled { Ok(Some(json.target)) } else { Ok(None) }
 }
 
 /// Encodes the downgrade state as the JSON that is stored in the backend.

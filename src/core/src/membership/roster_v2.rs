@@ -84,9 +84,12 @@ impl Node {
     }
 
     fn dir(path: &str, children: impl IntoIterator<Item = Self>) -> Self {
-        let named = |node: Self| (node.path.rsplit('/').next().unwrap_or_default().to_owned(), node);
-        let children = Some(children.into_iter().map(named).collect());
-        Self { path: path.into(), expire_time: never(), children, ..Self::default() }
+        let mut by_name = BTreeMap::new();
+        for child in children {
+            let name = child.path.rsplit('/').next().unwrap_or_default().to_owned();
+            by_name.insert(name, child);
+        }
+        Self { path: path.into(), expire_time: never(), children: Some(by_name), ..Self::default() }
     }
 
     fn child(&self, name: &str) -> Option<&Self> {
@@ -114,8 +117,8 @@ impl Roster {
         let members = self.members.values().map(member_node);
         let mut tree = vec![Node::dir("/0/members", members)];
         if !self.removed.is_empty() {
-            let removed = self.removed.iter();
-            let removed = removed.map(|id| Node::file(format!("/0/removed_members/{id}"), String::new()));
+            let removed =
+                self.removed.iter().map(|id| Node::file(format!("/0/removed_members/{id}"), String::new()));
             tree.push(Node::dir("/0/removed_members", removed));
         }
         if let Some(version) = &self.version {
@@ -129,12 +132,16 @@ impl Roster {
         let store: Store<ClusterOnly> = serde_json::from_slice(bytes).map_err(|error| error.to_string())?;
         let tree = store.root.children.and_then(|root| root.cluster).ok_or("v2 store has no /0 node")?;
         let mut roster = Self::default();
-        for (name, node) in tree.child("members").iter().flat_map(|dir| dir.children()) {
-            let member = read_member(name, node)?;
-            roster.members.insert(member.id, member);
+        if let Some(members) = tree.child("members") {
+            for (name, node) in members.children() {
+                let member = read_member(name, node)?;
+                roster.members.insert(member.id, member);
+            }
         }
-        for (name, _) in tree.child("removed_members").iter().flat_map(|dir| dir.children()) {
-            roster.removed.insert(read_id(name)?);
+        if let Some(removed) = tree.child("removed_members") {
+            for (name, _) in removed.children() {
+                roster.removed.insert(read_id(name)?);
+            }
         }
         roster.version = tree.child("version").map(|node| node.value.clone());
         Ok(roster)
@@ -154,11 +161,11 @@ fn member_node(member: &Member) -> Node {
 }
 
 fn read_member(name: &str, node: &Node) -> Result<Member, String> {
-    let wrong = |error: serde_json::Error| format!("member {name}: {error}");
+    let describe_error = |error: serde_json::Error| format!("member {name}: {error}");
     let raft = node.child("raftAttributes").ok_or_else(|| format!("member {name} has no raftAttributes"))?;
-    let raft: RaftAttributes = serde_json::from_str(&raft.value).map_err(wrong)?;
+    let raft: RaftAttributes = serde_json::from_str(&raft.value).map_err(describe_error)?;
     let attributes: Attributes = match node.child("attributes") {
-        Some(node) => serde_json::from_str(&node.value).map_err(wrong)?,
+        Some(node) => serde_json::from_str(&node.value).map_err(describe_error)?,
         None => Attributes::default(),
     };
     Ok(Member {

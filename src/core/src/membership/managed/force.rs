@@ -4,7 +4,9 @@
 
 use std::collections::BTreeSet;
 
-use super::report::{Reports, Urls, has_quorum, overlap, report_of, running_in, urls_of};
+use super::report::{
+    Reports, Urls, has_quorum, has_reported, overlap, report_of, running_in, urls_of, voters,
+};
 use crate::{
     membership::Member,
     types::{ClusterId, Index, NodeId, Term},
@@ -62,55 +64,66 @@ impl Survivor {
     /// Returns the peer URLs still to probe: those of the other members that this member or a running peer lists,
     /// unless `reports` has them already. A list may have another id at this member's URLs, which lead to this process.
     pub fn targets(&self, reports: &Reports) -> BTreeSet<Urls> {
-        let known =
-            self.members.iter().chain(running_in(reports, self.cluster).flat_map(|(_, peer)| &peer.members));
-        let is_other =
-            |member: &&Member| member.id != self.id && !overlap(&member.peer_urls, &self.peer_urls);
-        let others = known.filter(is_other).map(urls_of);
-        others.filter(|urls| !reports.contains_key(urls)).collect()
+        let listed_by_peers = running_in(reports, self.cluster).flat_map(|(_, peer)| &peer.members);
+        self.members
+            .iter()
+            .chain(listed_by_peers)
+            .filter(|member| member.id != self.id && !overlap(&member.peer_urls, &self.peer_urls))
+            .map(urls_of)
+            .filter(|urls| !reports.contains_key(urls))
+            .collect()
     }
 
     /// Returns a pair of peer URLs and member id for each member that this member lists and a running peer does not.
     /// That peer has either removed the member or missed its addition.
     pub fn absences(&self, reports: &Reports) -> Vec<(Urls, NodeId)> {
-        let of_peers = running_in(reports, self.cluster).flat_map(|(urls, peer)| {
-            let ids = self.members.iter().map(|member| member.id);
-            ids.filter(|id| peer.members.iter().all(|member| member.id != *id)).map(|id| (urls.clone(), id))
-        });
-        of_peers.collect()
+        let mut absences = Vec::new();
+        for (urls, peer) in running_in(reports, self.cluster) {
+            for member in &self.members {
+                if !peer.members.iter().any(|listed| listed.id == member.id) {
+                    absences.push((urls.clone(), member.id));
+                }
+            }
+        }
+        absences
     }
 
     /// Whether `member`, taken from a peer's member list, shows that the peer has missed that member's removal or
     /// promotion.
     fn is_outdated(&self, member: &Member) -> bool {
-        self.removed.contains(&member.id)
-            || member.learner && self.members.iter().any(|own| own.id == member.id && !own.learner)
+        let was_promoted = member.learner && voters(&self.members).any(|voter| voter.id == member.id);
+        self.removed.contains(&member.id) || was_promoted
     }
 
     /// Returns why this member must not force a new cluster, with advice for the operator, or `None` if the peers'
     /// reports show no reason. A quorum is counted in the newer of this member's and each peer's member list.
     /// `missed_addition` has the peers that are known to have missed a member's addition.
     pub fn objection(&self, reports: &Reports, missed_addition: &BTreeSet<Urls>) -> Option<&'static str> {
-        let responds =
-            |member: &Member| member.id == self.id || report_of(reports, self.cluster, member).is_some();
-        running_in(reports, self.cluster).find_map(|(urls, peer)| {
+        for (urls, peer) in running_in(reports, self.cluster) {
             if self.needs_repair && peer.established {
                 return Some(
                     "this member needs a repair, and a running peer does not. Force that peer instead",
                 );
             }
-            let lags = missed_addition.contains(urls) || peer.members.iter().any(|m| self.is_outdated(m));
-            let members = if lags { &self.members } else { &peer.members };
-            let voters = members.iter().filter(|member| !member.learner);
-            let managed = peer.managed.as_ref();
+
+            let peer_lags =
+                missed_addition.contains(urls) || peer.members.iter().any(|member| self.is_outdated(member));
+            let members = if peer_lags { &self.members } else { &peer.members };
+            let quorum_responds = has_quorum(voters(members), |member| {
+                member.id == self.id || report_of(reports, self.cluster, member).is_some()
+            });
             // A leader may reach voters that this member does not.
-            if managed.is_some_and(|peer| peer.leads) || peer.established && has_quorum(voters, responds) {
+            if peer.is_leader() || (peer.established && quorum_responds) {
                 return Some("the running members are a quorum, with this one or without it");
             }
-            managed?.caller_removed.then_some(
-                "a running peer has removed this member, and may have newer data. Force that peer instead",
-            )
-        })
+
+            if peer.has_removed_caller() {
+                return Some(
+                    "a running peer has removed this member, and may have newer data. Force that peer instead",
+                );
+            }
+        }
+        None
     }
 
     /// Returns the peers from which to request a [`LogReport`]: the running members of this cluster, and the peers that
@@ -124,10 +137,12 @@ impl Survivor {
     /// the last term is compared before the index, because a former leader may have many entries that were never
     /// committed.
     pub fn newer_log(&self, reports: &Reports, logs: &[(LogReport, Urls)]) -> Option<String> {
-        let runs = |urls: &Urls| matches!(reports.get(urls), Some(Some(_)));
-        let newest =
-            logs.iter().map(|(log, urls)| (log.last, urls)).max_by_key(|(last, urls)| (*last, runs(urls)));
-        let ((term, index), urls) = newest.filter(|(last, _)| *last > self.last)?;
+        let (newest, urls) = logs.iter().max_by_key(|(log, urls)| (log.last, has_reported(reports, urls)))?;
+        if newest.last <= self.last {
+            return None;
+        }
+
+        let (term, index) = newest.last;
         let (own_term, own_index) = self.last;
         Some(format!(
             "the member at {} has a newer log: term {term} and index {index}, against {own_term} and {own_index} here. Force that \
@@ -154,14 +169,17 @@ impl Survivor {
     /// Returns the peer URLs at which the other members expect this member, preferring a running leader's member list
     /// to the stored one. Returns `None` if the stored list has no peers, or the chosen list lacks this member.
     pub fn urls_for_peers(&self, reports: &Reports) -> Option<Urls> {
-        let own = self.leader(reports).unwrap_or(&self.members).iter().find(|member| member.id == self.id);
-        own.filter(|_| self.members.len() > 1).map(urls_of)
+        if self.members.len() <= 1 {
+            return None;
+        }
+        let members = self.members_from_leader(reports).unwrap_or(&self.members);
+        members.iter().find(|member| member.id == self.id).map(urls_of)
     }
 
     /// Returns the member list that a running leader has reported, if there is one.
-    fn leader<'r>(&self, reports: &'r Reports) -> Option<&'r Vec<Member>> {
-        let mut peers = running_in(reports, self.cluster).map(|(_, peer)| peer);
-        peers.find(|peer| peer.managed.as_ref().is_some_and(|peer| peer.leads)).map(|leader| &leader.members)
+    fn members_from_leader<'r>(&self, reports: &'r Reports) -> Option<&'r Vec<Member>> {
+        let (_, leader) = running_in(reports, self.cluster).find(|(_, peer)| peer.is_leader())?;
+        Some(&leader.members)
     }
 
     /// Returns why a member that could not reach itself over the network must not start, or `None` if it may.
@@ -177,25 +195,26 @@ impl Survivor {
         data_dir: &str,
     ) -> Option<String> {
         let expected = self.urls_for_peers(reports)?;
-        let knows_own_urls = |member: &Member| member.id == self.id && overlap(&member.peer_urls, own_urls);
-        let has_moved = !overlap(&expected, own_urls)
-            && !running_in(reports, self.cluster).flat_map(|(_, peer)| &peer.members).any(knows_own_urls);
-        let addresses = |urls: &Urls| -> Urls {
-            urls.iter().filter_map(|url| Some(url.split_once("://")?.1.to_owned())).collect()
-        };
-        let has_other_scheme = overlap(&addresses(&expected), &addresses(own_urls));
+        let peer_knows_own_urls = running_in(reports, self.cluster)
+            .flat_map(|(_, peer)| &peer.members)
+            .any(|member| member.id == self.id && overlap(&member.peer_urls, own_urls));
+        let has_moved = !overlap(&expected, own_urls) && !peer_knows_own_urls;
+        let has_other_scheme = overlap(&without_schemes(&expected), &without_schemes(own_urls));
+
         let id = self.id;
         let expected = expected.join(",");
         let own = own_urls.join(",");
         if !has_moved || contact.reaches_old_urls {
             // Without a leader, the others may need this member's vote.
-            let is_connected = contact.reaches_peer && (contact.was_called || self.leader(reports).is_none());
-            return (has_moved || !is_connected).then(|| {
-                format!(
-                    "it can't reach itself at {own}, so members with its settings may not reach each other. If this lasts longer than \
-                     DNS needs, revert the last change of its --listen-peer-urls or peer certificate"
-                )
-            });
+            let has_leader = self.members_from_leader(reports).is_some();
+            let is_connected = contact.reaches_peer && (contact.was_called || !has_leader);
+            if is_connected && !has_moved {
+                return None;
+            }
+            return Some(format!(
+                "it can't reach itself at {own}, so members with its settings may not reach each other. If this lasts longer than \
+                 DNS needs, revert the last change of its --listen-peer-urls or peer certificate"
+            ));
         }
         Some(if has_other_scheme {
             format!(
@@ -210,6 +229,11 @@ impl Survivor {
             )
         })
     }
+}
+
+/// Returns the part of each URL after `://`, and skips URLs that have no scheme.
+fn without_schemes(urls: &[String]) -> Vec<String> {
+    urls.iter().filter_map(|url| url.split_once("://")).map(|(_, address)| address.to_owned()).collect()
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::report::{
-    Empty, List, Report, Reports, Urls, empty, explain_no_quorum, has_quorum, overlap, report_of, running,
-    running_in, urls_of,
+    Empty, List, Report, Reports, Urls, empty, explain_no_quorum, has_quorum, has_reported, overlap,
+    report_of, running, running_in, urls_of, voters,
 };
 use crate::{
     membership::{Member, Roster},
@@ -63,7 +63,7 @@ impl Newcomer {
     /// Whether a peer reports this process's id as removed: it was added and removed again before it could start. A
     /// removed id can never be added again.
     pub fn needs_new_id(reports: &Reports) -> bool {
-        running(reports).any(|(_, other)| other.managed.as_ref().is_some_and(|other| other.caller_removed))
+        running(reports).any(|(_, other)| other.has_removed_caller())
     }
 
     /// Decides what the process does next. `reports` are from one round of probes, sent to [`Self::targets`] and to the
@@ -75,15 +75,19 @@ impl Newcomer {
         let established = running(reports).filter(|(_, other)| other.established);
         let clusters: BTreeSet<ClusterId> = established.map(|(_, other)| other.cluster).collect();
         match clusters.first() {
-            None => self.bootstrap(reports).map_or_else(Decision::Wait, Decision::Bootstrap),
+            None => match self.bootstrap(reports) {
+                Ok(initial_members) => Decision::Bootstrap(initial_members),
+                Err(why) => Decision::Wait(why),
+            },
             Some(cluster) if clusters.len() == 1 => self.join(*cluster, reports),
             Some(_) => {
-                let each =
-                    running(reports).map(|(urls, other)| format!("{} in {}", urls.join(","), other.cluster));
+                let peers: Vec<_> = running(reports)
+                    .map(|(urls, other)| format!("{} in {}", urls.join(","), other.cluster))
+                    .collect();
                 Decision::Wait(format!(
                     "the peers belong to different clusters ({}): find out which has the right data, stop the members \
                      of the other, and move their data directories aside",
-                    each.collect::<Vec<_>>().join(", ")
+                    peers.join(", ")
                 ))
             }
         }
@@ -91,10 +95,9 @@ impl Newcomer {
 
     /// Returns the comma-separated peer URLs of each known process that has sent no report.
     fn unreachable(&self, reports: &Reports) -> Vec<String> {
-        let known: BTreeSet<Urls> =
-            self.targets(reports).into_iter().chain(reports.keys().cloned()).collect();
-        let silent = known.into_iter().filter(|urls| !matches!(reports.get(urls), Some(Some(_))));
-        silent.map(|urls| urls.join(",")).collect()
+        let mut known = self.targets(reports);
+        known.extend(reports.keys().cloned());
+        known.iter().filter(|urls| !has_reported(reports, urls)).map(|urls| urls.join(",")).collect()
     }
 
     /// Returns the initial members of a new cluster, or why none may be bootstrapped. Called only if no report shows a
@@ -108,8 +111,9 @@ impl Newcomer {
                 unreachable.join(", ")
             ));
         }
-        let all: Vec<&Empty> = empty(reports).map(|(_, other)| other).chain([&self.state]).collect();
-        if let Some(keeper) = all.iter().find(|process| process.keeps_removed_data) {
+
+        let processes: Vec<&Empty> = empty(reports).map(|(_, other)| other).chain([&self.state]).collect();
+        if let Some(keeper) = processes.iter().find(|process| process.keeps_removed_data) {
             return Err(format!(
                 "no member has data, but {} keeps the data of a removed member, under removed-* in its data \
                  directory. To recover from it, stop that process, run `kontiki utl backup --data-dir DIR/removed-N --backup-dir NEW`, \
@@ -122,8 +126,11 @@ impl Newcomer {
                         flag to start an empty cluster"
                 .into());
         }
+
+        // A running peer has bootstrapped already, so its initial members count, whatever the lists say.
         if let Some((urls, first)) = running(reports).next() {
-            let initial: List = first.members.iter().map(|m| (m.name.clone(), urls_of(m))).collect();
+            let initial: List =
+                first.members.iter().map(|member| (member.name.clone(), urls_of(member))).collect();
             if running(reports).all(|(_, other)| self.is_initial_member(&initial, other.cluster)) {
                 return Ok(initial);
             }
@@ -133,28 +140,39 @@ impl Newcomer {
                 urls.join(",")
             ));
         }
-        if !all.iter().all(|process| process.listened) {
+
+        if !processes.iter().all(|process| process.listened) {
             return Err("listening for the members of an existing cluster".into());
         }
+        self.agreed_list(&processes)
+    }
+
+    /// Returns the `--initial-cluster` with which `processes`, which have no data and include this one, bootstrap a
+    /// cluster. Fails if their lists contradict each other, or if this process is not an initial member.
+    fn agreed_list(&self, processes: &[&Empty]) -> Result<List, String> {
         // While the operator grows or shrinks the list, all processes agree on the shortest version. The other members
         // join later.
-        let shortest = all.iter().map(|process| &process.list).min_by_key(|list| list.len());
-        let shortest = shortest.unwrap_or(&self.state.list);
-        let includes = |list: &List| shortest.iter().all(|(name, urls)| list.get(name) == Some(urls));
-        if let Some(other) = all.iter().find(|process| !includes(&process.list)) {
-            return Err(format!(
-                "the --initial-cluster of {} contradicts that of another member: restart them with the same \
+        let shortest = processes
+            .iter()
+            .map(|process| &process.list)
+            .min_by_key(|list| list.len())
+            .unwrap_or(&self.state.list);
+        for other in processes {
+            let includes_shortest = shortest.iter().all(|(name, urls)| other.list.get(name) == Some(urls));
+            if !includes_shortest {
+                return Err(format!(
+                    "the --initial-cluster of {} contradicts that of another member: restart them with the same \
                  value",
-                other.name
-            ));
-        }
-        match shortest.contains_key(&self.state.name) {
-            true => Ok(shortest.clone()),
-            false => {
-                Err("waiting for the members with a shorter --initial-cluster to bootstrap the cluster"
-                    .into())
+                    other.name
+                ));
             }
         }
+        if !shortest.contains_key(&self.state.name) {
+            return Err(
+                "waiting for the members with a shorter --initial-cluster to bootstrap the cluster".into()
+            );
+        }
+        Ok(shortest.clone())
     }
 
     /// Whether bootstrapping with `initial` makes this process a member of `cluster`.
@@ -165,61 +183,77 @@ impl Newcomer {
     }
 
     fn join(&self, cluster: ClusterId, reports: &Reports) -> Decision {
-        let own = self.peer_urls();
-        let peers = || running_in(reports, cluster).map(|(_, other)| other);
         // The leader's member list is the newest. Without a leader, the longest list includes a member that was just
         // added.
-        let newest = peers()
-            .max_by_key(|other| (other.managed.as_ref().is_some_and(|m| m.leads), other.members.len()));
-        let members = newest.map_or(&[][..], |other| &other.members);
+        let newest =
+            running_in(reports, cluster).max_by_key(|(_, peer)| (peer.is_leader(), peer.members.len()));
+        let members: &[Member] = match newest {
+            Some((_, peer)) => &peer.members,
+            None => &[],
+        };
         if members.is_empty() {
             return Decision::Wait(
                 "the reachable members do not know their cluster yet: start the others".into(),
             );
         }
-        let voters = || members.iter().filter(|member| !member.learner);
+
+        let own_urls = self.peer_urls();
         let responds = |member: &Member| report_of(reports, cluster, member).is_some();
-        let managed =
-            voters().any(|m| report_of(reports, cluster, m).is_some_and(|other| other.managed.is_some()));
-        // A forced member does not remove a peer that it never knew, so that peer's member list stays outdated forever.
-        // Ignore it.
-        let is_member = |id| members.iter().any(|member| member.id == id);
-        let here: Vec<&Member> = peers()
-            .filter(|other| other.managed.as_ref().is_none_or(|other| is_member(other.id)))
-            .flat_map(|other| &other.members)
-            .filter(|member| overlap(&member.peer_urls, &own))
-            .collect();
-        let unstarted = here.iter().all(|member| member.id == here[0].id && !member.is_started());
-        let entry = members.iter().find(|member| urls_of(member) == own);
-        // A voter that never started was added by hand, and there may be no quorum to remove it.
-        let mine =
-            entry.filter(|entry| unstarted && (entry.id == self.state.id || !entry.learner || !managed));
-        if let Some(mine) = mine
-            && has_quorum(voters().filter(|member| member.id != mine.id), responds)
-        {
-            let name = |member: &Member| match member.id == mine.id {
-                true => self.state.name.clone(),
-                false => format!("{}/{}", self.state.name, member.id),
-            };
-            return Decision::Join(members.iter().map(|member| (name(member), urls_of(member))).collect());
+        let is_managed = voters(members)
+            .filter_map(|voter| report_of(reports, cluster, voter))
+            .any(|peer| peer.managed.is_some());
+        let records = records_at(&own_urls, members, cluster, reports);
+        let own_entry = members.iter().find(|member| urls_of(member) == own_urls);
+
+        if let Some(entry) = own_entry {
+            let never_started =
+                records.iter().all(|member| member.id == records[0].id && !member.is_started());
+            // A voter that never started was added by hand, and there may be no quorum to remove it.
+            let may_take_id = entry.id == self.state.id || !entry.learner || !is_managed;
+            let other_voters = voters(members).filter(|member| member.id != entry.id);
+            if never_started && may_take_id && has_quorum(other_voters, responds) {
+                return Decision::Join(self.list_for_joining(members, entry.id));
+            }
         }
-        if !has_quorum(voters(), responds) {
+        if !has_quorum(voters(members), responds) {
             return Decision::Wait(self.explain_no_quorum(members, reports, responds));
         }
-        if managed {
+        if is_managed {
             return Decision::Apply(cluster);
         }
+
         // An initial member that starts late needs no membership change, and so no credentials.
-        let late = entry.is_some_and(Member::is_started) && !here.iter().any(|member| member.has_published());
-        if late && self.is_initial_member(&self.state.list, cluster) && self.unreachable(reports).is_empty() {
+        let is_late =
+            own_entry.is_some_and(Member::is_started) && !records.iter().any(|member| member.has_published());
+        if is_late
+            && self.is_initial_member(&self.state.list, cluster)
+            && self.unreachable(reports).is_empty()
+        {
             return Decision::Bootstrap(self.state.list.clone());
         }
-        let precedes =
-            |m: &&Member| overlap(&m.peer_urls, &own) || (m.name == self.state.name && !responds(m));
-        members
-            .iter()
-            .find(precedes)
-            .map_or(Decision::AddAsClient(own.clone()), |old| Decision::RemoveAsClient(old.id))
+
+        for member in members {
+            let has_moved_here = member.name == self.state.name && !responds(member);
+            if overlap(&member.peer_urls, &own_urls) || has_moved_here {
+                return Decision::RemoveAsClient(member.id);
+            }
+        }
+        Decision::AddAsClient(own_urls)
+    }
+
+    /// Returns `members` as the `--initial-cluster` with which this process joins as the member `own_id`. The other
+    /// members get generated names, which are unique even if their own are empty or equal.
+    fn list_for_joining(&self, members: &[Member], own_id: NodeId) -> List {
+        let mut list = List::new();
+        for member in members {
+            let name = if member.id == own_id {
+                self.state.name.clone()
+            } else {
+                format!("{}/{}", self.state.name, member.id)
+            };
+            list.insert(name, urls_of(member));
+        }
+        list
     }
 
     fn explain_no_quorum(
@@ -232,4 +266,26 @@ impl Newcomer {
         reports.insert(self.peer_urls(), Some(Report::Empty(self.state.clone())));
         explain_no_quorum(&self.state.list, members, &reports, responds)
     }
+}
+
+/// Returns every record of a member at `urls` in the member lists that the running peers of `cluster` have reported.
+/// `members` is the newest of those lists.
+fn records_at<'r>(
+    urls: &Urls,
+    members: &[Member],
+    cluster: ClusterId,
+    reports: &'r Reports,
+) -> Vec<&'r Member> {
+    let mut records = Vec::new();
+    for (_, peer) in running_in(reports, cluster) {
+        // A forced member does not remove a peer that it never knew, so that peer's member list stays outdated forever.
+        // Ignore it.
+        if let Some(managed) = &peer.managed
+            && !members.iter().any(|member| member.id == managed.id)
+        {
+            continue;
+        }
+        records.extend(peer.members.iter().filter(|member| overlap(&member.peer_urls, urls)));
+    }
+    records
 }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::report::{
     List, Managed, Reports, Urls, empty, explain_no_quorum, has_quorum, is_expected, is_replica, label,
-    lists, overlap, report_of, running_in, urls_of,
+    lists, overlap, report_of, running_in, urls_of, voters,
 };
 use crate::{
     membership::Member,
@@ -112,7 +112,7 @@ impl Local {
     }
 
     fn voters(&self) -> impl Iterator<Item = &Member> {
-        self.members.iter().filter(|member| !member.learner)
+        voters(&self.members)
     }
 
     fn responds(&self, member: &Member, reports: &Reports) -> bool {
@@ -165,27 +165,39 @@ impl Reconciler {
         if local.confirmed {
             self.listed.retain(|id| local.members.iter().any(|member| member.id == *id));
         }
-        self.listed
-            .extend(local.members.iter().filter(|member| lists(&self.list, member)).map(|member| member.id));
+        for member in &local.members {
+            if lists(&self.list, member) {
+                self.listed.insert(member.id);
+            }
+        }
     }
 
     /// Returns the members that the operator has taken off this member's `--initial-cluster`. The set is empty if `me`
     /// is not on that list itself.
     pub fn dropped(&self, me: NodeId, members: &[Member]) -> BTreeSet<NodeId> {
-        let has_say = members.iter().any(|member| member.id == me && lists(&self.list, member));
-        let dropped =
-            |member: &&Member| has_say && self.listed.contains(&member.id) && !lists(&self.list, member);
-        members.iter().filter(dropped).map(|member| member.id).collect()
+        let is_self_listed = members.iter().any(|member| member.id == me && lists(&self.list, member));
+        if !is_self_listed {
+            return BTreeSet::new();
+        }
+        members
+            .iter()
+            .filter(|member| self.listed.contains(&member.id) && !lists(&self.list, member))
+            .map(|member| member.id)
+            .collect()
     }
 
     /// Whether the membership needs no attention, so that probes can be skipped unless a process without data probes
     /// this member.
     pub fn is_steady(&self, local: &Local) -> bool {
-        let fine = |member: &Member| {
-            member.id == local.id && !member.learner || local.connected.contains(&member.id)
-        };
-        let timing = !self.outages.is_empty() || self.removed_since.is_some();
-        !self.adopting && !timing && local.me().is_some() && local.members.iter().all(fine)
+        let has_running_timer = !self.outages.is_empty() || self.removed_since.is_some();
+        if self.adopting || has_running_timer || local.me().is_none() {
+            return false;
+        }
+        // As a learner, this member still has to promote itself.
+        local.members.iter().all(|member| {
+            let is_self_as_voter = member.id == local.id && !member.learner;
+            is_self_as_voter || local.connected.contains(&member.id)
+        })
     }
 
     /// Returns the peer URLs to probe: those of the cluster's members and those in `--initial-cluster`, except this
@@ -234,24 +246,38 @@ impl Reconciler {
         reports: &Reports,
         is_removed: impl Fn(NodeId) -> bool,
     ) -> Option<NodeId> {
+        // A member that is not in its own member list has applied its removal, or does not know its cluster yet.
         local.me()?;
-        self.is_removal_refuted =
-            self.removed_since.is_some() && (self.is_removal_refuted || local.confirmed);
-        running_in(reports, local.cluster).find_map(|(_, peer)| {
-            let leader = peer.managed.as_ref().filter(|peer| peer.leads && peer.caller_removed)?.id;
+        if self.removed_since.is_none() {
+            self.is_removal_refuted = false;
+        } else if local.confirmed {
+            self.is_removal_refuted = true;
+        }
+
+        for (_, peer) in running_in(reports, local.cluster) {
+            let Some(managed) = &peer.managed else { continue };
+            if !managed.leads || !managed.caller_removed {
+                continue;
+            }
+            let leader = managed.id;
             let both_remain = !is_removed(local.id) && peer.members.iter().any(|member| member.id == leader);
             let is_mutual = is_removed(leader) && both_remain;
-            (self.is_removal_refuted || is_mutual).then_some(leader)
-        })
+            if self.is_removal_refuted || is_mutual {
+                return Some(leader);
+            }
+        }
+        None
     }
 
     /// Decides the next membership change. `reports` are from one round of probes, sent to [`Self::targets`] and to the
     /// processes that recently probed this member.
     pub fn step(&mut self, now: Instant, local: &Local, reports: &Reports) -> Step {
-        self.removed_since = local.is_removed_by_leader(reports).then(|| self.removed_since.unwrap_or(now));
-        if let Some(since) = self.removed_since {
+        if local.is_removed_by_leader(reports) {
+            let since = *self.removed_since.get_or_insert(now);
             return if now.since(since) >= REMOVED_MS { Step::Retire } else { Step::Idle };
         }
+        self.removed_since = None;
+
         let responds = |member: &Member| local.responds(member, reports);
         self.update_outages(now, local, reports);
         let Some(me) = local.me() else { return Step::Idle };
@@ -261,23 +287,30 @@ impl Reconciler {
         if !local.confirmed {
             return Step::Idle;
         }
+
         if !lists(&self.list, me) {
             // During a scale-down, no listed voter may be left that could admit a pod without data.
-            let admits =
-                !me.learner && !local.voters().any(|voter| lists(&self.list, voter) && responds(voter));
+            let listed_voter_responds =
+                local.voters().any(|voter| lists(&self.list, voter) && responds(voter));
+            if !me.learner
+                && !listed_voter_responds
+                && let Some(step) = self.admit(now, local, reports)
+            {
+                return step;
+            }
             let why = "this member is not in --initial-cluster: it leaves the cluster when it is stopped";
-            return self
-                .admit(now, local, reports)
-                .filter(|_| admits)
-                .unwrap_or_else(|| Step::Wait(why.into()));
+            return Step::Wait(why.into());
         }
         if me.learner {
             // Wait until its client URLs are published, which tells other members that its id is in use.
             return if me.has_published() { Step::Promote } else { Step::Idle };
         }
-        let removal = self.remove_unlisted(now, local, reports);
-        self.adopting &= removal.is_some();
-        removal.or_else(|| self.admit(now, local, reports)).unwrap_or(Step::Idle)
+
+        if let Some(removal) = self.remove_unlisted(now, local, reports) {
+            return removal;
+        }
+        self.adopting = false;
+        self.admit(now, local, reports).unwrap_or(Step::Idle)
     }
 
     /// Records which members this round of probes has found unreachable, and since when.
@@ -299,6 +332,10 @@ impl Reconciler {
         }
     }
 
+    fn is_unreachable(&self, member: &Member) -> bool {
+        self.outages.contains_key(&member.id)
+    }
+
     fn is_long_unreachable(&self, now: Instant, member: &Member) -> bool {
         self.outages.get(&member.id).is_some_and(|outage| now.since(outage.since) >= UNREACHABLE_MS)
     }
@@ -308,31 +345,41 @@ impl Reconciler {
     fn remove_unlisted(&self, now: Instant, local: &Local, reports: &Reports) -> Option<Step> {
         let (listed, unlisted): (Vec<&Member>, Vec<&Member>) =
             local.members.iter().partition(|member| lists(&self.list, member));
-        let unreachable = |member: &Member| self.outages.contains_key(&member.id);
-        let peers = listed.iter().filter(|member| member.id != local.id);
-        let peers: Option<Vec<_>> = peers.map(|member| report_of(reports, local.cluster, member)).collect();
-        let all_managed = peers.as_ref().is_some_and(|peers| peers.iter().all(|peer| peer.managed.is_some()));
+        let peer_reports: Vec<_> = listed
+            .iter()
+            .filter(|member| member.id != local.id)
+            .map(|member| report_of(reports, local.cluster, member))
+            .collect();
+        let all_respond = peer_reports.iter().all(Option::is_some);
+        let all_managed = peer_reports.iter().all(|report| report.is_some_and(|peer| peer.managed.is_some()));
         // The earlier lists were not recorded. A running replica outside this list would show that the list is
         // outdated.
         let adopts = self.adopting
-            && peers.is_some()
-            && unlisted.iter().all(|member| unreachable(member) || !is_replica(&self.list, member));
-        unlisted.iter().filter(|member| unreachable(member)).find_map(|member| {
+            && all_respond
+            && unlisted.iter().all(|member| self.is_unreachable(member) || !is_replica(&self.list, member));
+
+        for member in unlisted {
+            if !self.is_unreachable(member) {
+                continue;
+            }
             if self.listed.contains(&member.id) {
                 return Some(Step::Remove(
                     member.id,
                     "it was removed from --initial-cluster, and has stopped",
                 ));
             }
-            let others = local.managed_peers(reports).map(|peer| &peer.list);
-            let wanted =
-                others.chain(empty(reports).map(|(_, other)| &other.list)).any(|list| lists(list, member));
-            let agreed = adopts || all_managed && self.is_long_unreachable(now, member);
-            (agreed && !wanted && is_replica(&self.list, member)).then_some(Step::Remove(
-                member.id,
-                "it is unreachable, and no member has it in --initial-cluster",
-            ))
-        })
+
+            let listed_by_peer = local.managed_peers(reports).any(|peer| lists(&peer.list, member));
+            let listed_by_newcomer = empty(reports).any(|(_, newcomer)| lists(&newcomer.list, member));
+            let agreed = adopts || (all_managed && self.is_long_unreachable(now, member));
+            if agreed && !listed_by_peer && !listed_by_newcomer && is_replica(&self.list, member) {
+                return Some(Step::Remove(
+                    member.id,
+                    "it is unreachable, and no member has it in --initial-cluster",
+                ));
+            }
+        }
+        None
     }
 
     /// Returns the next step towards admitting a process without data: add it as a learner, remove a member that is in
@@ -341,14 +388,18 @@ impl Reconciler {
         let learners: Vec<&Member> = local.members.iter().filter(|member| member.learner).collect();
         let mut blocked = None;
         for (urls, newcomer) in empty(reports) {
-            let added = local.members.iter().any(|member| member.id == newcomer.id);
-            let is_there = newcomer.list.get(&newcomer.name) == Some(urls);
-            if added || !is_there || newcomer.joins != Some(local.cluster) || !is_expected(&self.list, urls) {
+            let is_added = local.members.iter().any(|member| member.id == newcomer.id);
+            let is_at_own_urls = newcomer.list.get(&newcomer.name) == Some(urls);
+            let wants_to_join = newcomer.joins == Some(local.cluster);
+            if is_added || !is_at_own_urls || !wants_to_join || !is_expected(&self.list, urls) {
                 continue;
             }
-            let moved =
-                |member: &Member| member.name == newcomer.name && self.outages.contains_key(&member.id);
-            let old = local.members.iter().find(|member| overlap(&member.peer_urls, urls) || moved(member));
+
+            // The member that the newcomer replaces, if any.
+            let old = local.members.iter().find(|member| {
+                let has_moved = member.name == newcomer.name && self.is_unreachable(member);
+                overlap(&member.peer_urls, urls) || has_moved
+            });
             // The newcomer takes the id of a voter that never started.
             if old.is_some_and(|old| !old.learner && !old.is_started() && urls_of(old) == *urls) {
                 continue;
@@ -373,15 +424,17 @@ impl Reconciler {
                 Some(_) => {}
             }
         }
+
         let blocked = blocked?;
-        let ours = |member: &Member| lists(&self.list, member) || is_replica(&self.list, member);
-        if let Some(learner) =
-            learners.iter().find(|member| ours(member) && self.is_long_unreachable(now, member))
-        {
-            return Some(Step::Remove(
-                learner.id,
-                "it is an unreachable learner, and another member is waiting to join",
-            ));
+        for learner in &learners {
+            // Any other learner was added by hand.
+            let is_managed = lists(&self.list, learner) || is_replica(&self.list, learner);
+            if is_managed && self.is_long_unreachable(now, learner) {
+                return Some(Step::Remove(
+                    learner.id,
+                    "it is an unreachable learner, and another member is waiting to join",
+                ));
+            }
         }
         let names: Vec<String> = learners.iter().map(|member| label(member)).collect();
         Some(Step::Wait(format!(
@@ -401,9 +454,10 @@ impl Reconciler {
             let needed = has_quorum(local.voters(), |member| local.responds(member, reports));
             return if needed && self.listed.contains(&local.id) { Leave::Linger } else { Leave::Stop };
         }
-        match self.is_dropped(local, reports) && local.keeps_quorum_without(local.id, reports) {
-            true => Leave::RemoveSelf,
-            false => Leave::Stop,
+        if self.is_dropped(local, reports) && local.keeps_quorum_without(local.id, reports) {
+            Leave::RemoveSelf
+        } else {
+            Leave::Stop
         }
     }
 
@@ -411,9 +465,12 @@ impl Reconciler {
     /// `--initial-cluster`.
     #[doc(hidden)]
     pub fn is_dropped(&self, local: &Local, reports: &Reports) -> bool {
-        let by_a_peer = local.managed_peers(reports).any(|peer| peer.dropped.contains(&local.id));
-        !local.is_removed_by_leader(reports)
-            && local.me().is_some_and(|me| by_a_peer || !lists(&self.list, me))
+        if local.is_removed_by_leader(reports) {
+            return false;
+        }
+        let Some(me) = local.me() else { return false };
+        let dropped_by_peer = local.managed_peers(reports).any(|peer| peer.dropped.contains(&local.id));
+        dropped_by_peer || !lists(&self.list, me)
     }
 }
 

@@ -81,6 +81,18 @@ pub struct Managed {
     pub caller_removed: bool,
 }
 
+impl Running {
+    /// Whether the reporting member is known to be the leader. Only members with managed membership report that.
+    pub(super) fn is_leader(&self) -> bool {
+        self.managed.as_ref().is_some_and(|managed| managed.leads)
+    }
+
+    /// Whether the reporting member is known to have applied the removal of the member that sent the probe.
+    pub(super) fn has_removed_caller(&self) -> bool {
+        self.managed.as_ref().is_some_and(|managed| managed.caller_removed)
+    }
+}
+
 impl Report {
     /// Builds the report for a server without managed membership, such as etcd, which reveals only its cluster id and
     /// members.
@@ -94,6 +106,21 @@ pub(super) fn urls_of(member: &Member) -> Urls {
     let mut urls = member.peer_urls.clone();
     urls.sort();
     urls
+}
+
+/// Returns the members that vote.
+pub(super) fn voters(members: &[Member]) -> impl Iterator<Item = &Member> {
+    members.iter().filter(|member| !member.learner)
+}
+
+/// Whether the process at `urls` has responded to its probe.
+pub(super) fn has_reported(reports: &Reports, urls: &Urls) -> bool {
+    matches!(reports.get(urls), Some(Some(_)))
+}
+
+/// Whether the process at `member`'s URLs has reported that it has no data.
+fn has_lost_data(reports: &Reports, member: &Member) -> bool {
+    matches!(reports.get(&urls_of(member)), Some(Some(Report::Empty(_))))
 }
 
 pub(super) fn running(reports: &Reports) -> impl Iterator<Item = (&Urls, &Running)> {
@@ -122,8 +149,9 @@ pub(super) fn report_of<'a>(
     member: &Member,
 ) -> Option<&'a Running> {
     let Some(Some(Report::Running(running))) = reports.get(&urls_of(member)) else { return None };
-    let same = running.managed.as_ref().is_none_or(|managed| managed.id == member.id);
-    (same && running.cluster == cluster).then_some(running)
+    // A server without managed membership does not report its id.
+    let is_same_member = running.managed.as_ref().is_none_or(|managed| managed.id == member.id);
+    if is_same_member && running.cluster == cluster { Some(running) } else { None }
 }
 
 pub(super) fn overlap(these: &[String], those: &[String]) -> bool {
@@ -142,9 +170,10 @@ pub fn is_expected(list: &List, urls: &[String]) -> bool {
     fn host(url: &str) -> &str {
         url.rsplit_once(':').map_or(url, |(host, _)| host)
     }
-    let expected =
-        |url: &String| list.values().flatten().any(|listed| is_numbered_like(host(url), host(listed)));
-    !urls.is_empty() && urls.iter().all(expected)
+    if urls.is_empty() {
+        return false;
+    }
+    urls.iter().all(|url| list.values().flatten().any(|listed| is_numbered_like(host(url), host(listed))))
 }
 
 /// Whether `member` looks like another replica of the members on `list`, with a name and URLs that differ only in a
@@ -162,8 +191,8 @@ fn is_numbered_like(one: &str, other: &str) -> bool {
     let one = runs(one);
     let other = runs(other);
     let different: Vec<_> = one.iter().zip(&other).filter(|(a, b)| a != b).collect();
-    let numbers = different.iter().all(|(a, b)| a[0].is_ascii_digit() && b[0].is_ascii_digit());
-    one.len() == other.len() && different.len() <= 1 && numbers
+    let only_numbers_differ = different.iter().all(|(a, b)| a[0].is_ascii_digit() && b[0].is_ascii_digit());
+    one.len() == other.len() && different.len() <= 1 && only_numbers_differ
 }
 
 /// Whether a majority of `voters` responds.
@@ -182,20 +211,21 @@ pub(super) fn explain_no_quorum(
     reports: &Reports,
     responds: impl Fn(&Member) -> bool,
 ) -> String {
-    let voters = || members.iter().filter(|member| !member.learner);
-    let is_empty = |member: &Member| matches!(reports.get(&urls_of(member)), Some(Some(Report::Empty(_))));
-    let (up, down): (Vec<_>, Vec<_>) = voters().partition(|member| responds(member));
-    let (lost, unreachable): (Vec<_>, Vec<_>) = down.into_iter().partition(|member| is_empty(member));
+    let (up, down): (Vec<_>, Vec<_>) = voters(members).partition(|member| responds(member));
+    let (lost, unreachable): (Vec<_>, Vec<_>) =
+        down.into_iter().partition(|member| has_lost_data(reports, member));
+
     let mut text =
-        format!("the cluster has no quorum: {} of {} voters are running", up.len(), voters().count());
+        format!("the cluster has no quorum: {} of {} voters are running", up.len(), voters(members).count());
     for (what, members) in [("with data", &up), ("data lost", &lost), ("unreachable", &unreachable)] {
         let names: Vec<_> = members.iter().map(|member| label(member)).collect();
         if !names.is_empty() {
             text += &format!("; {what}: {}", names.join(", "));
         }
     }
+
     text += ". Do not delete any volume: it may hold the only copy. ";
-    text += if !has_quorum(voters(), |member| !is_empty(member)) {
+    text += if !has_quorum(voters(members), |member| !has_lost_data(reports, member)) {
         "Put the lost volumes back. If they are gone, "
     } else if unreachable.iter().any(|member| !lists(list, member)) {
         "The cluster was scaled down by too many members at once: scale it up again, with the old volumes. \
