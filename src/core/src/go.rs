@@ -54,7 +54,8 @@ pub fn signed(text: &str, base: u32) -> Result<i64, NotNumber> {
 pub fn unsigned(text: &str, base: u32) -> Result<u64, NotNumber> {
     let lower = text.to_ascii_lowercase();
     // An underscore must stand between two digits, and the base prefix counts as a digit.
-    let separated = base == 0 && !lower.starts_with('_') && !lower.ends_with('_') && !lower.contains("__");
+    let allows_underscores =
+        base == 0 && !lower.starts_with('_') && !lower.ends_with('_') && !lower.contains("__");
     let (digits, base) = match lower.as_bytes() {
         [b'0', b'x', ..] if base == 0 => (&lower[2..], 16),
         [b'0', b'b', ..] if base == 0 => (&lower[2..], 2),
@@ -62,7 +63,7 @@ pub fn unsigned(text: &str, base: u32) -> Result<u64, NotNumber> {
         [b'0', _, ..] if base == 0 => (&lower[1..], 8),
         _ => (lower.as_str(), if base == 0 { 10 } else { base }),
     };
-    let digits = if separated { digits.replace('_', "") } else { digits.to_owned() };
+    let digits = if allows_underscores { digits.replace('_', "") } else { digits.to_owned() };
     if digits.is_empty() || !digits.chars().all(|c| c.is_digit(base)) {
         return Err(NotNumber::Syntax);
     }

@@ -54,7 +54,7 @@ impl Permission {
     /// Returns the key range that the permission covers, or `None` if `key` is empty or the range can contain no key.
     pub fn keys(&self) -> Option<KeyRange> {
         let range = KeyRange::from_wire(self.key.clone(), self.range_end.clone());
-        (!self.key.is_empty() && !range.is_empty()).then_some(range)
+        if self.key.is_empty() || range.is_empty() { None } else { Some(range) }
     }
 }
 

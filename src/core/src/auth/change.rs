@@ -81,10 +81,11 @@ impl AuthStore {
             return Err(Refusal::AuthNotEnabled);
         }
         // The password was compared before the proposal, but the user may have changed since.
-        match self.users.get(user) {
-            Some(found) if found.no_password != Some(true) => {}
-            Some(_) | None => return Err(Refusal::AuthFailed),
+        let account = self.users.get(user).ok_or(Refusal::AuthFailed)?;
+        if account.no_password == Some(true) {
+            return Err(Refusal::AuthFailed);
         }
+
         // A member that issues signed tokens (JWT) proposes no nonce, since no member has to store such tokens.
         if nonce.is_empty() {
             return Ok((Outcome::Authenticated { token: String::new(), revision: self.revision }, None));
@@ -100,33 +101,31 @@ impl AuthStore {
         index: Index,
         batch: &mut Batch,
     ) -> Result<Option<Session>, Refusal> {
+        let mut session = None;
         match action {
-            Action::Enable => self.enable(batch).map(|()| None),
-            Action::Disable => Ok(self.disable(batch)),
+            Action::Enable => self.enable(batch)?,
+            Action::Disable => session = self.disable(batch),
             Action::UserAdd { user, password, no_password } => {
-                self.user_add(user, password, *no_password, index, batch).map(|()| None)
+                self.user_add(user, password, *no_password, index, batch)?;
             }
-            Action::UserDelete { user } => self.user_delete(user, batch).map(Some),
+            Action::UserDelete { user } => session = Some(self.user_delete(user, batch)?),
             Action::UserChangePassword { user, password } => {
-                self.user_change_password(user, password, index, batch).map(Some)
+                session = Some(self.user_change_password(user, password, index, batch)?);
             }
-            Action::UserGrantRole { user, role } => self.user_grant(user, role, batch).map(|()| None),
-            Action::UserRevokeRole { user, role } => self.user_revoke(user, role, batch).map(|()| None),
-            Action::RoleAdd { role } => self.role_add(role, batch).map(|()| None),
-            Action::RoleDelete { role } => self.role_delete(role, batch).map(|()| None),
-            Action::RoleGrant { role, permission } => {
-                self.role_grant(role, permission.as_ref(), batch).map(|()| None)
-            }
-            Action::RoleRevoke { role, key, range_end } => {
-                self.role_revoke(role, key, range_end, batch).map(|()| None)
-            }
+            Action::UserGrantRole { user, role } => self.user_grant(user, role, batch)?,
+            Action::UserRevokeRole { user, role } => self.user_revoke(user, role, batch)?,
+            Action::RoleAdd { role } => self.role_add(role, batch)?,
+            Action::RoleDelete { role } => self.role_delete(role, batch)?,
+            Action::RoleGrant { role, permission } => self.role_grant(role, permission.as_ref(), batch)?,
+            Action::RoleRevoke { role, key, range_end } => self.role_revoke(role, key, range_end, batch)?,
             Action::Authenticate { .. }
             | Action::Status
             | Action::UserGet { .. }
             | Action::UserList
             | Action::RoleGet { .. }
-            | Action::RoleList => Ok(None),
+            | Action::RoleList => {}
         }
+        Ok(session)
     }
 
     /// Enables authorization. Users and roles don't change, so the authorization revision is not increased.
@@ -147,7 +146,7 @@ impl AuthStore {
             return None;
         }
         self.set_enabled(false, batch);
-        self.advance(batch);
+        self.advance_revision(batch);
         Some(Session::AllEnded)
     }
 
@@ -166,11 +165,11 @@ impl AuthStore {
             return Err(Refusal::UserExists);
         }
         let no_password = no_password.unwrap_or(false);
-        let password = stored(no_password, password, index)?;
+        let password = password_hash(no_password, password, index)?;
         // etcd stores this flag even if the request did not have it.
         let user = User { password, roles: Vec::new(), no_password: Some(no_password) };
         self.put_user(name, user, batch);
-        self.advance(batch);
+        self.advance_revision(batch);
         Ok(())
     }
 
@@ -181,7 +180,7 @@ impl AuthStore {
         self.users.remove(name).ok_or(Refusal::UserNotFound)?;
         batch.delete(Table::AuthUsers, name.as_bytes().to_vec());
         self.refresh(name);
-        self.advance(batch);
+        self.advance_revision(batch);
         Ok(Session::Ended(name.into()))
     }
 
@@ -193,9 +192,9 @@ impl AuthStore {
         batch: &mut Batch,
     ) -> Result<Session, Refusal> {
         let mut user = self.users.get(name).ok_or(Refusal::UserNotFound)?.clone();
-        user.password = stored(user.no_password == Some(true), password, index)?;
+        user.password = password_hash(user.no_password == Some(true), password, index)?;
         self.put_user(name, user, batch);
-        self.advance(batch);
+        self.advance_revision(batch);
         Ok(Session::Ended(name.into()))
     }
 
@@ -204,13 +203,13 @@ impl AuthStore {
         if role != ROOT && !self.roles.contains_key(role) {
             return Err(Refusal::RoleNotFound);
         }
-        if user.roles.iter().any(|has| has == role) {
+        if user.roles.iter().any(|granted| granted == role) {
             return Ok(());
         }
         user.roles.push(role.into());
         user.roles.sort();
         self.put_user(name, user, batch);
-        self.advance(batch);
+        self.advance_revision(batch);
         Ok(())
     }
 
@@ -220,12 +219,12 @@ impl AuthStore {
         }
         let mut user = self.users.get(name).ok_or(Refusal::UserNotFound)?.clone();
         let before = user.roles.len();
-        user.roles.retain(|has| has != role);
+        user.roles.retain(|granted| granted != role);
         if user.roles.len() == before {
             return Err(Refusal::RoleNotGranted);
         }
         self.put_user(name, user, batch);
-        self.advance(batch);
+        self.advance_revision(batch);
         Ok(())
     }
 
@@ -237,7 +236,7 @@ impl AuthStore {
             return Err(Refusal::RoleExists);
         }
         self.put_role(name, Role::default(), batch);
-        self.advance(batch);
+        self.advance_revision(batch);
         Ok(())
     }
 
@@ -249,11 +248,11 @@ impl AuthStore {
         batch.delete(Table::AuthRoles, name.as_bytes().to_vec());
         for holder in self.users_with(name) {
             if let Some(mut user) = self.users.get(&holder).cloned() {
-                user.roles.retain(|has| has != name);
+                user.roles.retain(|granted| granted != name);
                 self.put_user(&holder, user, batch);
             }
         }
-        self.advance(batch);
+        self.advance_revision(batch);
         Ok(())
     }
 
@@ -270,10 +269,10 @@ impl AuthStore {
         let mut role = self.roles.get(name).ok_or(Refusal::RoleNotFound)?.clone();
         // As in etcd, only the first permission with this key is compared. A later one with the same key and the same
         // end stays beside the new one.
-        let at = role.permissions.partition_point(|has| has.key < permission.key);
-        match role.permissions.get_mut(at) {
-            Some(has) if has.key == permission.key && has.range_end == permission.range_end => {
-                has.access = permission.access;
+        let position = role.permissions.partition_point(|granted| granted.key < permission.key);
+        match role.permissions.get_mut(position) {
+            Some(granted) if granted.key == permission.key && granted.range_end == permission.range_end => {
+                granted.access = permission.access;
             }
             Some(_) | None => {
                 role.permissions.push(permission.clone());
@@ -281,7 +280,7 @@ impl AuthStore {
             }
         }
         self.put_role(name, role, batch);
-        self.advance(batch);
+        self.advance_revision(batch);
         Ok(())
     }
 
@@ -294,12 +293,12 @@ impl AuthStore {
     ) -> Result<(), Refusal> {
         let mut role = self.roles.get(name).ok_or(Refusal::RoleNotFound)?.clone();
         let before = role.permissions.len();
-        role.permissions.retain(|has| has.key != *key || has.range_end != *range_end);
+        role.permissions.retain(|granted| granted.key != *key || granted.range_end != *range_end);
         if role.permissions.len() == before {
             return Err(Refusal::PermissionNotGranted);
         }
         self.put_role(name, role, batch);
-        self.advance(batch);
+        self.advance_revision(batch);
         Ok(())
     }
 }
@@ -307,7 +306,7 @@ impl AuthStore {
 /// Returns the password hash to store for a user; empty if `no_password` is set. A log from etcd before 3.5 may contain
 /// a plain password, which is hashed with a salt derived from the entry's index so that all members compute the same
 /// hash.
-fn stored(no_password: bool, password: &Password, index: Index) -> Result<Bytes, Refusal> {
+fn password_hash(no_password: bool, password: &Password, index: Index) -> Result<Bytes, Refusal> {
     if no_password {
         return Ok(Bytes::new());
     }

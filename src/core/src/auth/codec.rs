@@ -10,6 +10,9 @@ use crate::{
     varint::put_varint,
 };
 
+/// The protobuf tag of field 1 as a varint: `no_password` in a user's options, and `type` in a permission.
+const FIRST_VARINT_TAG: u8 = 1 << 3;
+
 /// Encodes a user as the `authpb.User` message that is stored in the backend.
 pub fn encode_user(name: &str, user: &User) -> Vec<u8> {
     let mut out = Vec::new();
@@ -21,7 +24,7 @@ pub fn encode_user(name: &str, user: &User) -> Vec<u8> {
     match user.no_password {
         None => {}
         Some(false) => put_bytes(&mut out, 4, &[]),
-        Some(true) => put_bytes(&mut out, 4, &[1 << 3, 1]),
+        Some(true) => put_bytes(&mut out, 4, &[FIRST_VARINT_TAG, 1]),
     }
     out
 }
@@ -36,19 +39,22 @@ pub fn decode_user(mut bytes: &[u8]) -> Option<(String, User)> {
             (1, Field::Bytes(bytes)) => name = String::from_utf8(bytes.to_vec()).ok()?,
             (2, Field::Bytes(bytes)) => user.password = Bytes::copy_from_slice(bytes),
             (3, Field::Bytes(bytes)) => user.roles.push(String::from_utf8(bytes.to_vec()).ok()?),
-            (4, Field::Bytes(mut bytes)) => {
-                let mut no_password = false;
-                while !bytes.is_empty() {
-                    if let (1, Field::Number(number)) = take_field(&mut bytes)? {
-                        no_password = number != 0;
-                    }
-                }
-                user.no_password = Some(no_password);
-            }
+            (4, Field::Bytes(options)) => user.no_password = Some(decode_no_password(options)?),
             _ => {}
         }
     }
     Some((name, user))
+}
+
+/// Decodes a user's options, and returns their `no_password` field. Returns `None` if the message is malformed.
+fn decode_no_password(mut options: &[u8]) -> Option<bool> {
+    let mut no_password = false;
+    while !options.is_empty() {
+        if let (1, Field::Number(number)) = take_field(&mut options)? {
+            no_password = number != 0;
+        }
+    }
+    Some(no_password)
 }
 
 /// Encodes a role as the `authpb.Role` message that is stored in the backend.
@@ -56,15 +62,15 @@ pub fn encode_role(name: &str, role: &Role) -> Vec<u8> {
     let mut out = Vec::new();
     put_nonempty(&mut out, 1, name.as_bytes());
     for permission in &role.permissions {
-        let mut part = Vec::new();
+        let mut message = Vec::new();
         if permission.access.number() != 0 {
-            part.push(1 << 3);
+            message.push(FIRST_VARINT_TAG);
             // Negative numbers take ten bytes, as in any protobuf.
-            put_varint(&mut part, i64::from(permission.access.number()) as u64);
+            put_varint(&mut message, i64::from(permission.access.number()) as u64);
         }
-        put_nonempty(&mut part, 2, &permission.key);
-        put_nonempty(&mut part, 3, &permission.range_end);
-        put_bytes(&mut out, 2, &part);
+        put_nonempty(&mut message, 2, &permission.key);
+        put_nonempty(&mut message, 3, &permission.range_end);
+        put_bytes(&mut out, 2, &message);
     }
     out
 }

@@ -38,7 +38,7 @@ impl Span {
         match (&self.end, end) {
             (None, _) => false,
             (Some(_), None) => true,
-            (Some(mine), Some(end)) => mine < end,
+            (Some(own_end), Some(end)) => own_end < end,
         }
     }
 }
@@ -51,9 +51,10 @@ fn after(key: &[u8]) -> Bytes {
 impl Spans {
     /// Builds the set of all keys that lie in any of `ranges`. Empty ranges are ignored.
     pub fn union(ranges: impl IntoIterator<Item = KeyRange>) -> Self {
-        let ranges = ranges.into_iter().filter(|range| !range.is_empty());
-        let mut parts: Vec<Span> = ranges.map(|range| Span::of(&range)).collect();
+        let mut parts: Vec<Span> =
+            ranges.into_iter().filter(|range| !range.is_empty()).map(|range| Span::of(&range)).collect();
         parts.sort();
+
         let mut spans: Vec<Span> = Vec::new();
         for part in parts {
             match spans.last_mut() {
@@ -71,19 +72,21 @@ impl Spans {
     /// Returns the exclusive end of the interval that contains `key`, or `None` if that interval is unbounded. `key`
     /// must be in the set.
     pub(super) fn end_around(&self, key: &Bytes) -> Option<&Bytes> {
-        self.spans[..self.spans.partition_point(|span| span.start <= *key)].last()?.end.as_ref()
+        self.last_starting_by(key)?.end.as_ref()
+    }
+
+    /// Returns the last span that starts at or before `key`. No other span can contain that key.
+    fn last_starting_by(&self, key: &Bytes) -> Option<&Span> {
+        let count = self.spans.partition_point(|span| span.start <= *key);
+        self.spans[..count].last()
     }
 
     /// Returns whether every possible key of `range` is in the set. An empty range is checked as if it were its start
     /// key, so that a user without permission does not learn that the range is empty.
     pub fn cover(&self, range: &KeyRange) -> bool {
-        let wanted = match range.is_empty() {
-            true => Span::of(&KeyRange::single(range.start.clone())),
-            false => Span::of(range),
-        };
-        // The last span that does not start later than the range. No other span can hold the range's start.
-        let behind = self.spans.partition_point(|span| span.start <= wanted.start);
-        let Some(span) = behind.checked_sub(1).and_then(|at| self.spans.get(at)) else { return false };
+        let wanted =
+            if range.is_empty() { Span::of(&KeyRange::single(range.start.clone())) } else { Span::of(range) };
+        let Some(span) = self.last_starting_by(&wanted.start) else { return false };
         !span.ends_before(wanted.end.as_ref())
     }
 }

@@ -14,7 +14,7 @@ use crate::{
     error::{Fault, Refusal},
     lease::{Book, Lease},
     table::{Batch, Scan, Table, Tables},
-    types::{KeyRange, LeaseId},
+    types::KeyRange,
 };
 
 const ENABLED_KEY: &[u8] = b"authEnabled";
@@ -78,11 +78,13 @@ impl AuthStore {
         let enabled = tables.get(Table::Auth, ENABLED_KEY)?.is_some_and(|value| value.as_ref() == [1]);
         let revision = match tables.get(Table::Auth, REVISION_KEY)? {
             None => 0,
-            Some(row) => u64::from_be_bytes(
-                row.as_ref()
+            Some(row) => {
+                let bytes = row
+                    .as_ref()
                     .try_into()
-                    .map_err(|_| Table::Auth.unreadable(REVISION_KEY, "invalid number"))?,
-            ),
+                    .map_err(|_| Table::Auth.unreadable(REVISION_KEY, "invalid number"))?;
+                u64::from_be_bytes(bytes)
+            }
         };
         let mut store = Self {
             enabled,
@@ -93,7 +95,9 @@ impl AuthStore {
             permitted: BTreeMap::new(),
         };
         let names: Vec<String> = store.users.keys().cloned().collect();
-        names.iter().for_each(|name| store.refresh(name));
+        for name in &names {
+            store.refresh(name);
+        }
         Ok(store)
     }
 
@@ -125,32 +129,37 @@ impl AuthStore {
         if !self.enabled {
             return Ok(());
         }
-        needs.iter().try_for_each(|need| self.permits_one(who, need, leases))
+        for need in needs {
+            self.permits_one(who, need, leases)?;
+        }
+        Ok(())
     }
 
     /// Returns whether `user` may still read `range`, so that an open watch can continue. Only the current permissions
     /// count, because the user's token may have expired since the watch was created.
     #[doc(hidden)]
     pub fn permits_watch(&self, user: Option<&str>, range: &KeyRange) -> bool {
-        let who = user.map_or_else(Who::default, |user| Who { user: user.into(), revision: self.revision });
+        let who = match user {
+            Some(user) => Who { user: user.into(), revision: self.revision },
+            None => Who::default(),
+        };
         self.permits(&who, &[Need::of_watch(range)], &Book::default()).is_ok()
     }
 
     fn permits_one(&self, who: &Who, need: &Need, leases: &Book) -> Result<(), Refusal> {
-        let attached = |id: LeaseId| leases.get(id).into_iter();
         match need {
             // A client certificate without a name also counts as authenticated, although it may read no key.
             Need::User if who.revision == 0 => Err(Refusal::UserEmpty),
             Need::User => Ok(()),
-            Need::Root => self.is_root(who),
+            Need::Root => self.check_root(who),
             Need::SameUser(user) if *user == who.user => Ok(()),
-            Need::SameUser(_) => self.is_root(who),
+            Need::SameUser(_) => self.check_root(who),
             Need::OwnRole(role) if self.has_role(&who.user, role) => Ok(()),
-            Need::OwnRole(_) => self.is_root(who),
+            Need::OwnRole(_) => self.check_root(who),
             Need::Read(range) => self.check_access(who, range, Access::Read),
             Need::Write(range) => self.check_access(who, range, Access::Write),
-            Need::ReadLeased(id) => self.check_leased_keys(who, attached(*id), Access::Read),
-            Need::WriteLeased(id) => self.check_leased_keys(who, attached(*id), Access::Write),
+            Need::ReadLeased(id) => self.check_leased_keys(who, leases.get(*id), Access::Read),
+            Need::WriteLeased(id) => self.check_leased_keys(who, leases.get(*id), Access::Write),
             Need::ReadAllLeased => {
                 self.check_leased_keys(who, leases.iter().map(|(_, lease)| lease), Access::Read)
             }
@@ -158,10 +167,10 @@ impl AuthStore {
     }
 
     fn has_role(&self, user: &str, role: &str) -> bool {
-        self.users.get(user).is_some_and(|user| user.roles.iter().any(|has| has == role))
+        self.users.get(user).is_some_and(|user| user.roles.iter().any(|granted| granted == role))
     }
 
-    fn is_root(&self, who: &Who) -> Result<(), Refusal> {
+    fn check_root(&self, who: &Who) -> Result<(), Refusal> {
         match who.user.as_str() {
             "" => Err(Refusal::UserEmpty),
             user if self.has_role(user, ROOT) => Ok(()),
@@ -172,21 +181,27 @@ impl AuthStore {
     fn check_leased_keys<'a>(
         &self,
         who: &Who,
-        leases: impl Iterator<Item = &'a Lease>,
+        leases: impl IntoIterator<Item = &'a Lease>,
         access: Access,
     ) -> Result<(), Refusal> {
         // The authorization revision does not matter here: a user who currently has the root role may revoke any lease.
-        if self.is_root(who).is_ok() {
+        if self.check_root(who).is_ok() {
             return Ok(());
         }
-        let permitted = self.permitted.get(&who.user);
-        let spans = permitted.map(|both| if access == Access::Read { &both.read } else { &both.write });
+
+        let spans = match self.permitted.get(&who.user) {
+            Some(permitted) if access == Access::Read => Some(&permitted.read),
+            Some(permitted) => Some(&permitted.write),
+            None => None,
+        };
         for lease in leases {
             // This runs for every put with a lease, so only the lease's first key in each permitted span is checked.
             let mut next = lease.keys().next();
             while let Some(key) = next {
                 self.check_access(who, &KeyRange::single(key.clone()), access)?;
-                next = spans.and_then(|spans| lease.key_from(spans.end_around(key)?));
+                // A span without an end covers all remaining keys.
+                let Some(span_end) = spans.and_then(|spans| spans.end_around(key)) else { break };
+                next = lease.key_from(span_end);
             }
         }
         Ok(())
@@ -213,21 +228,22 @@ impl AuthStore {
 
     /// Recomputes the cached key ranges that the named user may read and write, or drops them if the user was deleted.
     pub(super) fn refresh(&mut self, name: &str) {
-        let Some(user) = self.users.get(name) else {
+        if !self.users.contains_key(name) {
             self.permitted.remove(name);
             return;
-        };
-        let roles = || user.roles.iter().filter_map(|role| self.roles.get(role));
-        let ranges = |wanted: &'static [Access]| {
-            let permissions = roles().flat_map(|role| &role.permissions);
-            let wanted = permissions.filter(move |permission| wanted.contains(&permission.access));
-            Spans::union(wanted.filter_map(|permission| permission.keys()))
-        };
-        let permitted = Permitted {
-            read: ranges(&[Access::Read, Access::ReadWrite]),
-            write: ranges(&[Access::Write, Access::ReadWrite]),
-        };
-        self.permitted.insert(name.into(), permitted);
+        }
+        let read = self.granted_keys(name, Access::Read);
+        let write = self.granted_keys(name, Access::Write);
+        self.permitted.insert(name.into(), Permitted { read, write });
+    }
+
+    /// Returns the keys for which the roles of the named user grant `access`, either alone or as `ReadWrite`.
+    fn granted_keys(&self, name: &str, access: Access) -> Spans {
+        let ranges = self
+            .permissions_of(name)
+            .filter(|permission| permission.access == access || permission.access == Access::ReadWrite)
+            .filter_map(|permission| permission.keys());
+        Spans::union(ranges)
     }
 
     pub(super) fn set_enabled(&mut self, enabled: bool, batch: &mut Batch) {
@@ -236,7 +252,7 @@ impl AuthStore {
     }
 
     /// Increments the authorization revision, and adds its new value to `batch`.
-    pub(super) fn advance(&mut self, batch: &mut Batch) {
+    pub(super) fn advance_revision(&mut self, batch: &mut Batch) {
         self.revision += 1;
         batch.put(Table::Auth, REVISION_KEY, self.revision.to_be_bytes().to_vec());
     }
@@ -257,8 +273,7 @@ impl AuthStore {
 
     /// Returns the names of the users who have `role`.
     pub(super) fn users_with(&self, role: &str) -> Vec<String> {
-        let users = self.users.keys().filter(|user| self.has_role(user, role));
-        users.cloned().collect()
+        self.users.keys().filter(|user| self.has_role(user, role)).cloned().collect()
     }
 }
 

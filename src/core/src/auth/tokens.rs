@@ -32,7 +32,7 @@ pub struct Tokens {
 #[derive(Clone, Debug)]
 struct TokenInfo {
     user: String,
-    end: Instant,
+    expires_at: Instant,
 }
 
 impl Tokens {
@@ -48,7 +48,7 @@ impl Tokens {
         match session {
             Session::Issued { token, user } => self.issue(token, user, now),
             Session::Ended(user) => {
-                self.tokens.retain(|_, held| held.user != user);
+                self.tokens.retain(|_, info| info.user != user);
                 self.expiries.retain(|(_, token)| self.tokens.contains_key(token));
             }
             Session::AllEnded => self.clear(),
@@ -74,17 +74,18 @@ impl Tokens {
         {
             self.tokens.remove(&idle);
         }
-        let end = now.after(self.ttl_ms);
-        if let Some(held) = self.tokens.insert(token.clone(), TokenInfo { user, end }) {
-            self.expiries.remove(&(held.end, token.clone()));
+        let expires_at = now.after(self.ttl_ms);
+        if let Some(info) = self.tokens.insert(token.clone(), TokenInfo { user, expires_at }) {
+            self.expiries.remove(&(info.expires_at, token.clone()));
         }
-        self.expiries.insert((end, token));
+        self.expiries.insert((expires_at, token));
     }
 
     /// Returns the name of the user that `token` belongs to, and restarts the token's TTL. Returns `None` if the token
     /// is unknown or has expired.
     pub fn user_of(&mut self, token: &str, now: Instant) -> Option<String> {
         self.remove_expired(now);
+        // An unknown token may be etcd's form of a known one, with the index of the preceding entry.
         let own_form;
         let token = if self.tokens.contains_key(token) {
             token
@@ -92,19 +93,19 @@ impl Tokens {
             own_form = shifted(token, 1)?;
             &own_form
         };
-        let held = self.tokens.get_mut(token)?;
-        let end = now.after(self.ttl_ms);
-        if end.since(held.end) >= REFRESH_MIN_MS {
-            self.expiries.remove(&(held.end, token.to_owned()));
-            held.end = end;
-            self.expiries.insert((end, token.to_owned()));
+        let info = self.tokens.get_mut(token)?;
+        let expires_at = now.after(self.ttl_ms);
+        if expires_at.since(info.expires_at) >= REFRESH_MIN_MS {
+            self.expiries.remove(&(info.expires_at, token.to_owned()));
+            info.expires_at = expires_at;
+            self.expiries.insert((expires_at, token.to_owned()));
         }
-        Some(held.user.clone())
+        Some(info.user.clone())
     }
 
     fn remove_expired(&mut self, now: Instant) {
-        while let Some((end, _)) = self.expiries.first()
-            && *end < now
+        while let Some((expires_at, _)) = self.expiries.first()
+            && *expires_at < now
         {
             if let Some((_, token)) = self.expiries.pop_first() {
                 self.tokens.remove(&token);
@@ -126,7 +127,11 @@ impl Tokens {
 /// Returns the index of the log entry that issued a simple token, or `None` if `token` is not a simple token.
 pub fn index_of(token: &str) -> Option<Index> {
     let (_, index) = token.split_once('.')?;
-    index.bytes().all(|byte| byte.is_ascii_digit()).then(|| index.parse().ok().map(Index))?
+    // `parse` alone would accept a leading `+`.
+    if !index.bytes().all(|byte| byte.is_ascii_digit()) {
+        return None;
+    }
+    index.parse().ok().map(Index)
 }
 
 /// Converts a simple token to the form that etcd 3.5.3 and later issue for the same login, whose log index is one
@@ -143,10 +148,16 @@ pub fn uses_preceding_index(etcd_version: [u32; 3]) -> bool {
     etcd_version >= [3, 5, 3]
 }
 
+/// Returns `token` with `by` added to its log index, or `None` if it is not a simple token or the index overflows.
 fn shifted(token: &str, by: i64) -> Option<String> {
     let (nonce, digits) = token.split_once('.')?;
-    let index = index_of(token).filter(|index| index.0.to_string() == digits)?;
-    Some(format!("{nonce}.{}", index.0.checked_add_signed(by)?))
+    let index = index_of(token)?.0;
+    // An index with leading zeros must not become a valid token.
+    if index.to_string() != digits {
+        return None;
+    }
+    let shifted_index = index.checked_add_signed(by)?;
+    Some(format!("{nonce}.{shifted_index}"))
 }
 
 #[cfg(test)]

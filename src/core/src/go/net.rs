@@ -6,23 +6,32 @@ use std::net::{IpAddr, Ipv6Addr};
 /// Splits `host:port` or `[host]:port`, as `net.SplitHostPort` does. Either part may be empty.
 #[doc(hidden)]
 pub fn split_host_port(address: &str) -> Result<(&str, &str), String> {
-    let refused = |why| Err(format!("address {address}: {why}"));
-    let Some((before, port)) = address.rsplit_once(':') else { return refused(MISSING_PORT) };
-    let host = match address.strip_prefix('[').map(|rest| rest.split_once(']')) {
-        None if before.contains(':') => return refused(TOO_MANY_COLONS),
-        None => before,
-        Some(None) => return refused("missing ']' in address"),
-        Some(Some((host, after))) => match after.strip_prefix(':') {
-            Some(rest) if rest == port => host,
-            Some(_) => return refused(TOO_MANY_COLONS),
-            None => return refused(MISSING_PORT),
-        },
+    split_address(address).map_err(|why| format!("address {address}: {why}"))
+}
+
+/// Splits an address into its host and port. The error is Go's reason, without the address.
+fn split_address(address: &str) -> Result<(&str, &str), &'static str> {
+    let (before_port, port) = address.rsplit_once(':').ok_or(MISSING_PORT)?;
+    let host = if let Some(bracketed) = address.strip_prefix('[') {
+        let (host, after_host) = bracketed.split_once(']').ok_or("missing ']' in address")?;
+        let after_colon = after_host.strip_prefix(':').ok_or(MISSING_PORT)?;
+        if after_colon != port {
+            return Err(TOO_MANY_COLONS);
+        }
+        host
+    } else if before_port.contains(':') {
+        return Err(TOO_MANY_COLONS);
+    } else {
+        before_port
     };
-    match ['[', ']'].into_iter().find(|bracket| host.contains(*bracket) || port.contains(*bracket)) {
-        Some('[') => refused("unexpected '[' in address"),
-        Some(_) => refused("unexpected ']' in address"),
-        None => Ok((host, port)),
+
+    if host.contains('[') || port.contains('[') {
+        return Err("unexpected '[' in address");
     }
+    if host.contains(']') || port.contains(']') {
+        return Err("unexpected ']' in address");
+    }
+    Ok((host, port))
 }
 
 const MISSING_PORT: &str = "missing port in address";
@@ -52,8 +61,14 @@ pub fn parse_port(port: &str) -> Result<u16, String> {
 #[doc(hidden)]
 pub fn parse_ip(host: &str) -> Option<(IpAddr, Option<&str>)> {
     match host.split_once('%') {
-        None => Some((host.parse::<IpAddr>().ok()?.to_canonical(), None)),
+        None => {
+            let address: IpAddr = host.parse().ok()?;
+            Some((address.to_canonical(), None))
+        }
         Some((_, "")) => None,
-        Some((address, zone)) => Some((address.parse::<Ipv6Addr>().ok()?.to_canonical(), Some(zone))),
+        Some((address, zone)) => {
+            let address: Ipv6Addr = address.parse().ok()?;
+            Some((address.to_canonical(), Some(zone)))
+        }
     }
 }

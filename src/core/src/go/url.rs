@@ -32,58 +32,72 @@ pub fn parse(text: &str) -> Result<Url, String> {
         return Err("net/url: invalid control character in URL".into());
     }
     let (scheme, rest) = split_scheme(text).ok_or("missing protocol scheme")?;
-    let (rest, query) = rest.split_at(rest.find('?').unwrap_or(rest.len()));
+    let (rest, query) = split_before(rest, "?");
     let mut url = Url { scheme: scheme.to_ascii_lowercase(), ..Url::default() };
     if !scheme.is_empty() {
         url.text = format!("{}:", url.scheme);
     } else if rest.split('/').next().is_some_and(|segment| segment.contains(':')) {
         return Err("first path segment in URL cannot contain colon".into());
     }
-    match rest.strip_prefix("//").filter(|after| !scheme.is_empty() || !after.starts_with('/')) {
-        Some("") => {}
-        Some(after) => {
-            let (authority, path) = after.split_at(after.find('/').unwrap_or(after.len()));
+
+    // Without a scheme, three slashes begin a path and not an empty authority.
+    let is_bare_path = scheme.is_empty() && rest.starts_with("///");
+    if !is_bare_path && let Some(after_slashes) = rest.strip_prefix("//") {
+        if !after_slashes.is_empty() {
+            let (authority, path) = split_before(after_slashes, "/");
             url.read_authority(authority)?;
             url.read_path(path)?;
         }
-        None if scheme.is_empty() || rest.starts_with('/') => url.read_path(rest)?,
-        None => {
-            url.path = rest.into();
-            url.text += rest;
-        }
+    } else if scheme.is_empty() || rest.starts_with('/') {
+        url.read_path(rest)?;
+    } else {
+        // An opaque URL, such as `scheme:text`, is not percent-decoded.
+        url.path = rest.into();
+        url.text += rest;
     }
+
     url.text += query;
     if !fragment.is_empty() {
+        let plain = unescape(fragment, Part::Fragment)?;
         url.text.push('#');
-        url.text += &output_form(fragment, &unescape(fragment, Part::Fragment)?, Part::Fragment);
+        url.text += &output_form(fragment, &plain, Part::Fragment);
     }
     Ok(url)
 }
 
 impl Url {
     fn read_authority(&mut self, authority: &str) -> Result<(), String> {
-        let (user, host) =
-            authority.rsplit_once('@').map_or((None, authority), |(user, host)| (Some(user), host));
+        let (user, host) = match authority.rsplit_once('@') {
+            Some((user, host)) => (Some(user), host),
+            None => (None, authority),
+        };
         let host = read_host(host, &self.scheme)?;
         self.text += "//";
         if let Some(user) = user {
-            if !user.bytes().all(|byte| Part::User.keeps(byte) || b"!'()*:%@".contains(&byte)) {
-                return Err("net/url: invalid userinfo".into());
-            }
-            let (name, password) =
-                user.split_once(':').map_or((user, None), |(name, rest)| (name, Some(rest)));
-            let name = unescape(name, Part::User)?;
-            let password = password.map(|password| unescape(password, Part::User)).transpose()?;
-            self.text += &escape(&name, Part::User);
-            if let Some(password) = &password {
-                self.text.push(':');
-                self.text += &escape(password, Part::User);
-            }
-            self.text.push('@');
-            self.user = Some((lossy(&name), password.as_deref().map(lossy)));
+            self.read_user(user)?;
         }
         self.text += &escape(&host, Part::Host);
         self.host = lossy(&host);
+        Ok(())
+    }
+
+    /// Reads the `user` or `user:password` that precedes the `@` in a URL.
+    fn read_user(&mut self, user: &str) -> Result<(), String> {
+        if !user.bytes().all(|byte| Part::User.keeps(byte) || b"!'()*:%@".contains(&byte)) {
+            return Err("net/url: invalid userinfo".into());
+        }
+        let (name, password) = match user.split_once(':') {
+            Some((name, password)) => (unescape(name, Part::User)?, Some(unescape(password, Part::User)?)),
+            None => (unescape(user, Part::User)?, None),
+        };
+
+        self.text += &escape(&name, Part::User);
+        if let Some(password) = &password {
+            self.text.push(':');
+            self.text += &escape(password, Part::User);
+        }
+        self.text.push('@');
+        self.user = Some((lossy(&name), password.as_deref().map(lossy)));
         Ok(())
     }
 
@@ -93,6 +107,12 @@ impl Url {
         self.path = lossy(&plain);
         Ok(())
     }
+}
+
+/// Splits `text` before the first `separator`. The second part is empty if there is none.
+fn split_before<'a>(text: &'a str, separator: &str) -> (&'a str, &'a str) {
+    let position = text.find(separator).unwrap_or(text.len());
+    text.split_at(position)
 }
 
 /// Splits a URL into its scheme and the text after the colon. Returns `("", text)` if there is no scheme, and `None` if
@@ -113,7 +133,9 @@ fn read_host(host: &str, scheme: &str) -> Result<Vec<u8>, String> {
         None => {
             // Other schemes may list several hosts.
             let colon = if matches!(scheme, "http" | "https") { host.find(':') } else { host.rfind(':') };
-            check_port(colon.map_or("", |colon| &host[colon..]))?;
+            if let Some(colon) = colon {
+                check_port(&host[colon..])?;
+            }
             unescape(host, Part::Host)
         }
     }
@@ -126,7 +148,7 @@ const NO_IP_LITERAL: &str = "invalid IP-literal";
 fn read_ipv6_host(text: &str) -> Result<Vec<u8>, String> {
     let (literal, port) = text.rsplit_once(']').ok_or("missing ']' in host")?;
     check_port(port)?;
-    let (address, zone) = literal.split_at(literal.find("%25").unwrap_or(literal.len()));
+    let (address, zone) = split_before(literal, "%25");
     let literal = [unescape(address, Part::Host)?, unescape(zone, Part::Zone)?].concat();
     match parse_ip(&lossy(&literal)) {
         None => Err(format!("invalid host: ParseAddr({}): unable to parse IP", quote(&literal))),
@@ -184,18 +206,15 @@ pub fn path_unescape(text: &[u8]) -> Result<Vec<u8>, String> {
 }
 
 fn unescape(text: impl AsRef<[u8]>, part: Part) -> Result<Vec<u8>, String> {
-    let digit = |byte: &u8| char::from(*byte).to_digit(16);
     let mut plain = Vec::new();
     let mut rest = text.as_ref();
     while let Some(&byte) = rest.first() {
         if byte == b'%' {
             let (escape, after) = rest.split_at(rest.len().min(3));
-            let value = match escape {
-                [_, high, low] => digit(high).zip(digit(low)).map(|(high, low)| (high * 16 + low) as u8),
-                _ => None,
-            };
-            let value = value.filter(|value| part.may_escape(*value));
-            plain.push(value.ok_or_else(|| format!("invalid URL escape {}", quote(escape)))?);
+            match decode_escape(escape) {
+                Some(value) if part.may_escape(value) => plain.push(value),
+                Some(_) | None => return Err(format!("invalid URL escape {}", quote(escape))),
+            }
             rest = after;
         } else if matches!(part, Part::Host | Part::Zone) && byte.is_ascii() && !part.keeps(byte) {
             return Err(format!("invalid character {} in host name", quote(&[byte])));
@@ -205,6 +224,14 @@ fn unescape(text: impl AsRef<[u8]>, part: Part) -> Result<Vec<u8>, String> {
         }
     }
     Ok(plain)
+}
+
+/// Returns the byte that an escape such as `%2F` stands for, or `None` unless it has two hexadecimal digits.
+fn decode_escape(escape: &[u8]) -> Option<u8> {
+    let &[b'%', high, low] = escape else { return None };
+    let high = char::from(high).to_digit(16)?;
+    let low = char::from(low).to_digit(16)?;
+    Some((high * 16 + low) as u8)
 }
 
 fn escape(plain: &[u8], part: Part) -> String {

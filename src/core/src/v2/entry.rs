@@ -54,6 +54,7 @@ impl Entry {
         for (field, text) in texts {
             put_nonempty(&mut out, field, text.as_bytes());
         }
+
         let numbers: [(u64, u64); 7] = [
             (1, *id),
             (5, request.dir.into()),
@@ -63,17 +64,23 @@ impl Entry {
             (15, request.time.0 as u64),
             (17, request.refresh.into()),
         ];
-        let prev_exist = request.prev_exist.map(|exists| (8, u64::from(exists)));
-        let base = match *base {
-            ProposerIndex::Unknown => vec![],
-            ProposerIndex::First { index, applied } => vec![(FIRST, index), (FIRST_APPLIED, applied)],
-            ProposerIndex::Seen(index) => vec![(SEEN, index)],
-        };
-        for (field, number) in
-            numbers.into_iter().filter(|(_, number)| *number != 0).chain(prev_exist).chain(base)
-        {
-            put_varint(&mut out, field << 3);
-            put_varint(&mut out, number);
+        for (field, number) in numbers {
+            if number != 0 {
+                put_number(&mut out, field, number);
+            }
+        }
+
+        // The remaining fields are written even if they are 0, because that differs from their absence.
+        if let Some(exists) = request.prev_exist {
+            put_number(&mut out, 8, exists.into());
+        }
+        match *base {
+            ProposerIndex::Unknown => {}
+            ProposerIndex::First { index, applied } => {
+                put_number(&mut out, FIRST, index);
+                put_number(&mut out, FIRST_APPLIED, applied);
+            }
+            ProposerIndex::Seen(index) => put_number(&mut out, SEEN, index),
         }
         out.into()
     }
@@ -96,18 +103,18 @@ impl Entry {
         let mut request = Request::default();
         let mut base = ProposerIndex::Unknown;
         let mut method = &b""[..];
-        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         while !bytes.is_empty() {
             match take_field(&mut bytes)? {
                 (1, Field::Number(number)) => id = number,
                 (2, Field::Bytes(name)) => method = name,
-                (3, Field::Bytes(path)) => request.path = text(path),
-                (4, Field::Bytes(value)) => request.value = text(value),
+                (3, Field::Bytes(path)) => request.path = lossy(path),
+                (4, Field::Bytes(value)) => request.value = lossy(value),
                 (5, Field::Number(dir)) => request.dir = dir != 0,
-                (6, Field::Bytes(value)) => request.prev_value = text(value),
+                (6, Field::Bytes(value)) => request.prev_value = lossy(value),
                 (7, Field::Number(index)) => request.prev_index = index,
                 (8, Field::Number(exists)) => request.prev_exist = Some(exists != 0),
-                (9, Field::Number(at)) => request.expiration = (at != 0).then_some(Timestamp(at as i64)),
+                (9, Field::Number(0)) => request.expiration = None,
+                (9, Field::Number(nanos)) => request.expiration = Some(Timestamp(nanos as i64)),
                 (12, Field::Number(recursive)) => request.recursive = recursive != 0,
                 (15, Field::Number(time)) => request.time = Timestamp(time as i64),
                 (17, Field::Number(refresh)) => request.refresh = refresh != 0,
@@ -137,6 +144,16 @@ impl Method {
             Self::Sync => "SYNC",
         }
     }
+}
+
+/// Appends a protobuf varint field.
+fn put_number(out: &mut Vec<u8>, field: u64, number: u64) {
+    put_varint(out, field << 3);
+    put_varint(out, number);
+}
+
+fn lossy(bytes: &[u8]) -> String {
+    String::from_utf8_lossy(bytes).into_owned()
 }
 
 fn method(name: &[u8]) -> Option<Method> {

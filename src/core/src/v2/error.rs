@@ -13,10 +13,17 @@ macro_rules! error_codes {
         impl ErrorCode {
             $(#[doc = $message] pub const $name: Self = Self($code);)*
 
-            fn status_and_message(self) -> (u16, &'static str) {
+            fn http_status(self) -> u16 {
                 match self.0 {
-                    $($code => ($status, $message),)*
-                    _ => (400, ""),
+                    $($code => $status,)*
+                    _ => 400,
+                }
+            }
+
+            fn message(self) -> &'static str {
+                match self.0 {
+                    $($code => $message,)*
+                    _ => "",
                 }
             }
         }
@@ -66,11 +73,11 @@ pub struct Error {
 impl Error {
     /// Creates an error with etcd's standard message for `code`.
     pub fn new(code: ErrorCode, cause: impl Into<String>, index: u64) -> Self {
-        Self { code, message: code.status_and_message().1.to_owned(), cause: cause.into(), index }
+        Self { code, message: code.message().to_owned(), cause: cause.into(), index }
     }
 
     /// Returns the HTTP status code that etcd sends with this error.
     pub fn status(&self) -> u16 {
-        self.code.status_and_message().0
+        self.code.http_status()
     }
 }

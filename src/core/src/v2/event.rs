@@ -75,7 +75,7 @@ impl Node {
     }
 
     pub(super) fn set_ttl(&mut self, now: Timestamp) {
-        self.ttl = self.expiration.map_or(0, |at| at.ttl(now));
+        self.ttl = self.expiration.map_or(0, |expiration| expiration.ttl(now));
     }
 }
 

@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use super::{Action, Event};
+use super::{Action, Event, path::is_within};
 use crate::knob::Knob;
 
 /// How many of the latest v2 store indexes the event history covers.
@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 256 << 20;
 
 /// An event with more bytes of keys and values than this is kept in memory without its values, which stay in the
 /// backend.
-const KEPT_BYTES_MAX: Knob<usize> = Knob::new("history.kept_bytes_max", 2 << 10, 1..=64);
+const IN_MEMORY_BYTES_MAX: Knob<usize> = Knob::new("history.kept_bytes_max", 2 << 10, 1..=64);
 
 /// The v2 store's recent events, in index order. Changes to the cluster's members or version consume an index, but have
 /// no event here.
@@ -47,7 +47,8 @@ impl History {
         while let Some(oldest) = self.events.front()
             && (oldest.index() <= self.cleared || self.bytes > BYTES_MAX)
         {
-            self.bytes -= oldest.bytes() + self.shed.remove(&oldest.index()).unwrap_or(0);
+            let shed_bytes = self.shed.remove(&oldest.index()).unwrap_or(0);
+            self.bytes -= oldest.bytes() + shed_bytes;
             self.cleared = self.cleared.max(oldest.index());
             dropped.push(oldest.index());
             self.events.pop_front();
@@ -58,10 +59,14 @@ impl History {
     /// Drops the values of large events from memory. The rows of all events must already be in the backend.
     pub fn shed(&mut self) {
         for event in self.events.iter_mut().rev().take_while(|event| event.index() > self.examined) {
-            if event.bytes() > KEPT_BYTES_MAX.get() {
-                let dropped =
-                    event.nodes_mut().filter_map(|node| node.value.take()).map(|value| value.len()).sum();
-                self.shed.insert(event.index(), dropped);
+            if event.bytes() > IN_MEMORY_BYTES_MAX.get() {
+                let mut shed_bytes = 0;
+                for node in event.nodes_mut() {
+                    if let Some(value) = node.value.take() {
+                        shed_bytes += value.len();
+                    }
+                }
+                self.shed.insert(event.index(), shed_bytes);
             }
         }
         self.examined = self.events.back().map_or(0, Event::index);
@@ -78,18 +83,18 @@ impl History {
 
     /// Returns the history's events with an index of at least `index`, in order.
     pub fn since(&self, index: u64) -> impl Iterator<Item = &Event> {
-        self.events.range(self.events.partition_point(|event| event.index() < index)..)
+        let start = self.events.partition_point(|event| event.index() < index);
+        self.events.range(start..)
     }
 
     /// Finds the first event from `index` on that a watch of `path` returns. As in etcd, more events match than for a
     /// waiting watcher: hidden keys do, and so does a deleted directory whose path is any string prefix of `path`.
     pub fn find(&self, path: &str, recursive: bool, index: u64) -> Option<&Event> {
-        let is_below = |key: &str| key.strip_prefix(path).is_some_and(|rest| rest.starts_with('/'));
         self.since(index).filter(|event| !event.refresh).find(|event| {
             let key = event.key();
             let removes_dir = matches!(event.action, Action::Delete | Action::Expire)
                 && event.prev_node.as_ref().is_some_and(|node| node.dir);
-            key == path || (recursive && is_below(key)) || (removes_dir && path.starts_with(key))
+            key == path || (recursive && is_within(key, path)) || (removes_dir && path.starts_with(key))
         })
     }
 }

@@ -22,7 +22,9 @@ pub fn clean(path: &str) -> String {
     for element in path.split('/') {
         match element {
             "" | "." => {}
-            ".." => drop(elements.pop()),
+            ".." => {
+                elements.pop();
+            }
             name => elements.push(name),
         }
     }
@@ -31,7 +33,7 @@ pub fn clean(path: &str) -> String {
 
 /// Returns the paths of the directories above a normalized `path`, outermost first and excluding the root `/`.
 pub(super) fn ancestors(path: &str) -> impl Iterator<Item = &str> {
-    path.match_indices('/').skip(1).map(|(at, _)| &path[..at])
+    path.match_indices('/').skip(1).map(|(slash, _)| &path[..slash])
 }
 
 /// Returns the last element of `path`.

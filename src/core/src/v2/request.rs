@@ -77,20 +77,30 @@ impl Request {
     #[doc(hidden)]
     pub fn checked(self) -> Result<Self, Error> {
         let path = clean(&self.path);
+        if self.method == Method::Sync {
+            return Err(invalid_field("only the leader expires keys"));
+        }
+        if !is_within(&path, KEYS) && !is_within(&path, AUTH) {
+            return Err(invalid_field("the path leads out of the key space"));
+        }
+
         let creates = matches!(self.method, Method::Put | Method::Post);
-        let cause = if self.method == Method::Sync {
-            "only the leader expires keys".to_owned()
-        } else if !is_within(&path, KEYS) && !is_within(&path, AUTH) {
-            "the path leads out of the key space".to_owned()
-        } else if (creates || self.wait) && path.len() > PATH_BYTES_MAX {
-            format!("the key is longer than {PATH_BYTES_MAX} bytes")
-        } else if creates
-            && path.matches('/').count() + usize::from(self.method == Method::Post) > DEPTH_MAX + 1
-        {
-            format!("the key is more than {DEPTH_MAX} levels deep")
-        } else {
-            return Ok(Self { path, ..self });
-        };
-        Err(Error::new(ErrorCode::INVALID_FIELD, cause, 0))
+        if (creates || self.wait) && path.len() > PATH_BYTES_MAX {
+            return Err(invalid_field(format!("the key is longer than {PATH_BYTES_MAX} bytes")));
+        }
+        if creates {
+            // The leading `KEYS` or `AUTH` does not count, and a post creates its key one level below the path.
+            let path_depth = path.matches('/').count() - 1;
+            let key_depth = if self.method == Method::Post { path_depth + 1 } else { path_depth };
+            if key_depth > DEPTH_MAX {
+                return Err(invalid_field(format!("the key is more than {DEPTH_MAX} levels deep")));
+            }
+        }
+        Ok(Self { path, ..self })
     }
+}
+
+/// Returns the error for a request that is rejected before it reaches the store.
+fn invalid_field(cause: impl Into<String>) -> Error {
+    Error::new(ErrorCode::INVALID_FIELD, cause, 0)
 }

@@ -48,15 +48,21 @@ impl Store {
             return Ok(event);
         }
         let key = event_key(event.index());
-        let stored = tables.get(Table::Meta, &key)?.and_then(|row| serde_json::from_slice(&row).ok());
-        Ok(Event { etcd_index: event.etcd_index, ..stored.ok_or_else(|| unreadable(&key))? })
+        let row = tables.get(Table::Meta, &key)?.ok_or_else(|| unreadable(&key))?;
+        let stored: Event = serde_json::from_slice(&row).map_err(|_| unreadable(&key))?;
+        Ok(Event { etcd_index: event.etcd_index, ..stored })
     }
 
     fn load_with(tables: &impl Tables, new: bool, after_event: fn(&mut Self)) -> Result<Self, Fault> {
         let mut store = Self::load_head(tables, new)?;
-        scan(tables, NODE, |path, row| store.restore(std::str::from_utf8(path).ok()?, node(row)?))?;
+        scan(tables, NODE, |path, row| {
+            let path = std::str::from_utf8(path).ok()?;
+            let node = decode_node(row)?;
+            store.restore(path, node)
+        })?;
         scan(tables, EVENT, |_, row| {
-            store.history.push(serde_json::from_slice(row).ok()?);
+            let event = serde_json::from_slice(row).ok()?;
+            store.history.push(event);
             after_event(&mut store);
             Some(())
         })?;
@@ -66,33 +72,45 @@ impl Store {
     /// Loads only the v2 store's head row, with its index and [`IndexState`], leaving nodes and history empty. `new` is
     /// as for [`Store::load`].
     pub fn load_head(tables: &impl Tables, new: bool) -> Result<Self, Fault> {
-        let mut store = Self::default();
-        let Some(mut row) = tables.get(Table::Meta, HEAD)? else {
-            return Ok(if new { store } else { Self { index_state: IndexState::Uncounted, ..store } });
+        let Some(row) = tables.get(Table::Meta, HEAD)? else {
+            let index_state = if new { IndexState::Counted } else { IndexState::Uncounted };
+            return Ok(Self { index_state, ..Self::default() });
         };
-        let mut read = || {
-            let index = row.try_get_u64().ok()?;
-            let cleared = row.try_get_u64().ok()?;
-            Some((index, cleared, *INDEX_STATES.get(usize::from(row.try_get_u8().ok()?))?))
-        };
-        (store.index, store.history.cleared, store.index_state) = read().ok_or_else(|| unreadable(HEAD))?;
-        Ok(store)
+        Self::decode_head(&row).ok_or_else(|| unreadable(HEAD))
+    }
+
+    /// Decodes the head row into a store without nodes and events. Returns `None` if the row is malformed.
+    fn decode_head(mut row: &[u8]) -> Option<Self> {
+        let index = row.try_get_u64().ok()?;
+        let cleared = row.try_get_u64().ok()?;
+        let state_number = row.try_get_u8().ok()?;
+        let index_state = *INDEX_STATES.get(usize::from(state_number))?;
+
+        let mut store = Self { index, index_state, ..Self::default() };
+        store.history.cleared = cleared;
+        Some(store)
     }
 
     /// Returns a batch that writes the whole v2 store to a backend which has no v2 rows yet.
     pub fn to_rows(&self) -> Batch {
         let mut batch = Batch::default();
         self.put_head(&mut batch);
-        self.history.since(0).for_each(|event| put_event(event, &mut batch));
-        self.tree.below("/").for_each(|(path, node)| put_node(path, node, &mut batch));
+        for event in self.history.since(0) {
+            put_event(event, &mut batch);
+        }
+        for (path, node) in self.tree.below("/") {
+            put_node(path, node, &mut batch);
+        }
         batch
     }
 
     pub fn put_head(&self, batch: &mut Batch) {
         let mut row = [self.index, self.history.cleared].map(u64::to_be_bytes).concat();
-        row.extend(
-            INDEX_STATES.iter().position(|index_state| *index_state == self.index_state).map(|at| at as u8),
-        );
+        let state_number = INDEX_STATES
+            .iter()
+            .position(|state| *state == self.index_state)
+            .expect("index state is not in INDEX_STATES");
+        row.put_u8(state_number as u8);
         batch.put(Table::Meta, HEAD, row);
     }
 }
@@ -105,10 +123,13 @@ pub(super) fn put_node(path: &str, node: &Stored, batch: &mut Batch) {
     batch.put(Table::Meta, [NODE, path.as_bytes()].concat(), row);
 }
 
-fn node(mut row: &[u8]) -> Option<Stored> {
+fn decode_node(mut row: &[u8]) -> Option<Stored> {
     let created = row.try_get_u64().ok()?;
     let modified = row.try_get_u64().ok()?;
-    let expiration = Some(Timestamp(row.try_get_i64().ok()?)).filter(|at| at.0 != 0);
+    let expiration = match row.try_get_i64().ok()? {
+        0 => None,
+        nanos => Some(Timestamp(nanos)),
+    };
     let value = match row {
         [0] => None,
         [1, value @ ..] => Some(String::from_utf8(value.to_vec()).ok()?),
@@ -134,16 +155,17 @@ fn event_key(index: u64) -> Vec<u8> {
     [EVENT, &index.to_be_bytes()[..]].concat()
 }
 
-/// Calls `take` for each meta row under `prefix`, with the key after the prefix and the value. If `take` returns
+/// Calls `visit` for each meta row under `prefix`, with the key after the prefix and the value. If `visit` returns
 /// `None`, the row is reported as corrupt.
 fn scan(
     tables: &impl Tables,
     prefix: &[u8],
-    mut take: impl FnMut(&[u8], &[u8]) -> Option<()>,
+    mut visit: impl FnMut(&[u8], &[u8]) -> Option<()>,
 ) -> Result<(), Fault> {
-    tables.scan(Table::Meta, prefix, None, &mut |key, row| match key.strip_prefix(prefix) {
-        Some(rest) => take(rest, row).map(|()| Scan::Continue).ok_or_else(|| unreadable(key)),
-        None => Ok(Scan::Stop),
+    tables.scan(Table::Meta, prefix, None, &mut |key, row| {
+        let Some(suffix) = key.strip_prefix(prefix) else { return Ok(Scan::Stop) };
+        visit(suffix, row).ok_or_else(|| unreadable(key))?;
+        Ok(Scan::Continue)
     })
 }
 

@@ -57,7 +57,8 @@ impl Store {
         // A failed first write leaves no node and no event, yet it has fixed the agreed index, so record it explicitly.
         // etcd ignores the field.
         let written = if self.is_written() { r#","KontikiWritten":true"# } else { "" };
-        self.json(roster, &format!(r#"{written},"WatcherHub":{}"#, go::json(&self.hub())))
+        let hub = go::json(&self.hub());
+        self.json(roster, &format!(r#"{written},"WatcherHub":{hub}"#))
     }
 
     /// Serializes only the members of `roster` and the store's index as etcd's snapshot JSON, for readers that get the
@@ -70,10 +71,14 @@ impl Store {
         let mut out = String::from(r#"{"Root":"#);
         open_node("/", &Stored::default(), &mut out);
         let _ = write!(out, r#""0":{}"#, roster.to_snapshot_node());
-        let keys = (&KEYS.to_owned(), &Stored::default());
+
+        // The tree does not store the directory `KEYS`, which always exists.
+        let keys_path = KEYS.to_owned();
+        let keys_dir = Stored::default();
+        let mut top_level = vec![(&keys_path, &keys_dir)];
+        top_level.extend(self.tree.children("/"));
         // For each directory whose JSON object is open, the children that remain to be written.
-        let mut open =
-            vec![[keys].into_iter().chain(self.tree.children("/")).collect::<Vec<_>>().into_iter()];
+        let mut open = vec![top_level.into_iter()];
         while let Some(children) = open.last_mut() {
             let Some((path, node)) = children.next() else {
                 out.push_str("}}");
@@ -95,11 +100,15 @@ impl Store {
     /// so indexes that cluster changes consumed get a filler event.
     fn hub(&self) -> Hub {
         let start_index = self.history.cleared.max(self.index.saturating_sub(EVENTS_MAX)).saturating_add(1);
-        let event = |index| match self.history.since(index).next() {
-            Some(event) if event.index() == index => Some(event.clone()),
-            Some(_) | None => Some(Event::new(Action::Set, Node::new(CLUSTER, index, index), index)),
-        };
-        let mut events: Vec<_> = (start_index..=self.index).map(event).collect();
+        let mut events = Vec::with_capacity(EVENTS_MAX as usize);
+        for index in start_index..=self.index {
+            let event = match self.history.since(index).next() {
+                Some(event) if event.index() == index => event.clone(),
+                Some(_) | None => Event::new(Action::Set, Node::new(CLUSTER, index, index), index),
+            };
+            events.push(Some(event));
+        }
+
         let size = events.len() as u64;
         events.resize(EVENTS_MAX as usize, None);
         let queue = Ring { events, size, front: 0, back: size % EVENTS_MAX, capacity: EVENTS_MAX };
@@ -124,11 +133,14 @@ impl Store {
                 _ => reader.skip()?,
             }
         }
+
         nodes.retain(|(path, _)| !is_root(path) && !is_within(path, CLUSTER));
+        // A node can be restored only after its parent, which sorts before it.
         nodes.sort_by(|(one, _), (other, _)| one.cmp(other));
         for (path, node) in nodes {
             store.restore(&path, node).ok_or_else(|| format!("v2 node {path:?} is not in a directory"))?;
         }
+
         let EventHistory { queue, start_index, .. } = hub.event_history;
         let mut events: Vec<Event> = queue.events.into_iter().flatten().collect();
         events.retain(|event| !is_within(event.key(), CLUSTER));
@@ -136,7 +148,9 @@ impl Store {
         if is_written || !events.is_empty() || store.tree.count() > 0 {
             store.index_state = IndexState::Written;
         }
-        events.into_iter().for_each(|event| store.history.push(event));
+        for event in events {
+            store.history.push(event);
+        }
         store.history.cleared = start_index.saturating_sub(1);
         store.history.trim(store.index);
         Ok(store)
@@ -146,7 +160,10 @@ impl Store {
 /// Appends a node's snapshot JSON to `out`: completely for a key, and up to the opening brace of its children for a
 /// directory.
 fn open_node(path: &str, node: &Stored, out: &mut String) {
-    let expiration = node.expiration.map_or_else(|| NEVER.to_owned(), |at| at.to_string());
+    let expiration = match node.expiration {
+        Some(time) => time.to_string(),
+        None => NEVER.to_owned(),
+    };
     let path = go::json(&path);
     let value = go::json(&node.value.as_deref().unwrap_or_default());
     let Stored { created, modified, .. } = node;
@@ -176,31 +193,49 @@ impl Reader<'_> {
         let mut nodes = Vec::new();
         let mut open = vec![OpenNode::default()];
         while let Some(mut top) = open.pop() {
-            match (top.in_children, self.field()?.as_deref()) {
-                (true, Some(_)) => {
+            match self.field()? {
+                // Each field of `Children` is a child node.
+                Some(_) if top.in_children => {
                     self.expect(b'{')?;
-                    open.extend([top, OpenNode::default()]);
-                    continue;
+                    open.push(top);
+                    open.push(OpenNode::default());
                 }
-                (true, None) => top.in_children = false,
-                (false, None) => {
-                    nodes.push((top.path, Stored { value: (!top.dir).then_some(top.value), ..top.node }));
-                    continue;
+                Some(field) => {
+                    self.node_field(&field, &mut top)?;
+                    open.push(top);
                 }
-                (false, Some("Path")) => top.path = self.value()?,
-                (false, Some("CreatedIndex")) => top.node.created = self.value()?,
-                (false, Some("ModifiedIndex")) => top.node.modified = self.value()?,
-                (false, Some("Value")) => top.value = self.value()?,
-                (false, Some("ExpireTime")) => {
-                    let time = Some(self.value::<String>()?).filter(|time| time != NEVER);
-                    top.node.expiration = time.map(|time| time.parse::<Timestamp>()).transpose()?;
+                None if top.in_children => {
+                    top.in_children = false;
+                    open.push(top);
                 }
-                (false, Some("Children")) if self.take(b'{') => (top.dir, top.in_children) = (true, true),
-                (false, Some(_)) => self.skip()?,
+                None => {
+                    let value = if top.dir { None } else { Some(top.value) };
+                    nodes.push((top.path, Stored { value, ..top.node }));
+                }
             }
-            open.push(top);
         }
         Ok(nodes)
+    }
+
+    /// Reads the value of a node's `field` into `open`. Of a directory's `Children`, it reads only the opening brace.
+    fn node_field(&mut self, field: &str, open: &mut OpenNode) -> Result<(), String> {
+        match field {
+            "Path" => open.path = self.value()?,
+            "CreatedIndex" => open.node.created = self.value()?,
+            "ModifiedIndex" => open.node.modified = self.value()?,
+            "Value" => open.value = self.value()?,
+            "ExpireTime" => {
+                let time: String = self.value()?;
+                open.node.expiration = if time == NEVER { None } else { Some(time.parse::<Timestamp>()?) };
+            }
+            // A key has `null` as its children, which the next arm skips.
+            "Children" if self.take(b'{') => {
+                open.dir = true;
+                open.in_children = true;
+            }
+            _ => self.skip()?,
+        }
+        Ok(())
     }
 
     /// Reads the name of the current JSON object's next field, or returns `None` after consuming the object's closing
@@ -211,7 +246,8 @@ impl Reader<'_> {
         }
         self.take(b',');
         let name = self.value()?;
-        self.expect(b':').map(|()| Some(name))
+        self.expect(b':')?;
+        Ok(Some(name))
     }
 
     fn value<T: DeserializeOwned>(&mut self) -> Result<T, String> {
@@ -225,10 +261,11 @@ impl Reader<'_> {
         self.value().map(|IgnoredAny| ())
     }
 
+    /// Consumes `byte` if it comes next, after any whitespace. Returns whether it did.
     fn take(&mut self, byte: u8) -> bool {
-        let rest = self.0.trim_ascii_start().strip_prefix(&[byte]);
-        self.0 = rest.unwrap_or(self.0);
-        rest.is_some()
+        let Some(rest) = self.0.trim_ascii_start().strip_prefix(&[byte]) else { return false };
+        self.0 = rest;
+        true
     }
 
     fn expect(&mut self, byte: u8) -> Result<(), String> {

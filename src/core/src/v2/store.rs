@@ -53,9 +53,10 @@ impl Store {
     /// Prepares the v2 store for a new cluster of `members` members that all start from this data. If clients have
     /// written, the contents are kept; otherwise the store is reset, with one index consumed for each member.
     pub fn for_new_cluster(self, members: usize) -> Self {
-        match self.is_written() {
-            true => Self { index_state: IndexState::Written, ..self },
-            false => Self { index: members as u64, ..Self::default() },
+        if self.is_written() {
+            Self { index_state: IndexState::Written, ..self }
+        } else {
+            Self { index: members as u64, ..Self::default() }
         }
     }
 
@@ -84,7 +85,7 @@ impl Store {
         if self.index_state == IndexState::Diverged {
             return Some(Timestamp::default());
         }
-        self.tree.next_expiration().map(|(at, _)| *at)
+        self.tree.next_expiration().map(|(expiration, _)| *expiration)
     }
 
     /// Returns the paths of all clients' keys, without the internal [`KEYS`] prefix. Directories are omitted.
@@ -125,26 +126,31 @@ impl Store {
     /// it counts at most `nodes_max` nodes.
     pub fn result_bytes(&self, request: &Request, nodes_max: usize) -> usize {
         let path = clean(&request.path);
-        let bytes = |node: &Stored| node.value.as_ref().map_or(0, String::len);
-        let stored = self.tree.get(&path).map_or(0, bytes);
-        match request.method {
-            _ if request.wait && request.since == 0 => 0,
-            _ if request.wait => self
-                .history
-                .find(&path, request.recursive, request.since)
-                .map_or(0, |event| self.history.bytes_of(event)),
-            Method::Get => {
-                stored + self.tree.below(&path).take(nodes_max).map(|(_, node)| bytes(node)).sum::<usize>()
+        if request.wait {
+            // A watch without an index waits for the next change, whose size is not known yet.
+            if request.since == 0 {
+                return 0;
             }
-            _ if request.refresh => 2 * stored,
-            _ => stored + request.value.len(),
+            let past_event = self.history.find(&path, request.recursive, request.since);
+            return past_event.map_or(0, |event| self.history.bytes_of(event));
         }
+
+        let stored_bytes = self.tree.get(&path).map_or(0, Stored::value_bytes);
+        if request.method == Method::Get {
+            let bytes_below: usize =
+                self.tree.below(&path).take(nodes_max).map(|(_, node)| node.value_bytes()).sum();
+            return stored_bytes + bytes_below;
+        }
+        // The result of a write has the previous value and the new one. A refresh keeps the value.
+        let written_bytes = if request.refresh { stored_bytes } else { request.value.len() };
+        stored_bytes + written_bytes
     }
 
     /// Reads the node at the request's path, which must be normalized. A directory is always listed in sorted order.
     pub fn get(&self, request: &Request, now: Timestamp) -> Result<Event, Error> {
         let levels = if request.recursive { DEPTH_MAX } else { 1 };
-        let node = self.list(&request.path, self.find(&request.path)?, levels, request, now)?;
+        let stored = self.find(&request.path)?;
+        let node = self.list(&request.path, stored, levels, request, now)?;
         Ok(Event::new(Action::Get, node, self.index))
     }
 
@@ -194,8 +200,13 @@ impl Store {
     /// normalized, or if its parent is not an existing directory.
     pub(super) fn restore(&mut self, path: &str, node: Stored) -> Option<()> {
         let parent = ancestors(path).last().unwrap_or("/");
-        let is_own = !is_root(path) && !is_within(path, CLUSTER) && clean(path) == path;
-        (is_own && self.tree.get(parent)?.is_dir()).then(|| self.tree.insert(path, node))
+        let is_reserved = is_root(path) || is_within(path, CLUSTER);
+        let has_parent_dir = self.tree.get(parent).is_some_and(Stored::is_dir);
+        if is_reserved || clean(path) != path || !has_parent_dir {
+            return None;
+        }
+        self.tree.insert(path, node);
+        Some(())
     }
 
     /// Looks up the node at `path`. The error names the first missing element of the path, or the key that stands where

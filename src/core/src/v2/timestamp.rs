@@ -36,7 +36,8 @@ impl Timestamp {
 impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = OffsetDateTime::from_unix_timestamp_nanos(self.0.into()).map_err(|_| fmt::Error)?;
-        f.write_str(&time.format(&Rfc3339).map_err(|_| fmt::Error)?)
+        let text = time.format(&Rfc3339).map_err(|_| fmt::Error)?;
+        f.write_str(&text)
     }
 }
 
@@ -46,8 +47,9 @@ impl FromStr for Timestamp {
     fn from_str(text: &str) -> Result<Self, String> {
         let time =
             OffsetDateTime::parse(text, &Rfc3339).map_err(|error| format!("time {text:?}: {error}"))?;
-        let nanos = i64::try_from(time.unix_timestamp_nanos());
-        nanos.map(Self).map_err(|_| format!("time {text:?} is not between the years 1678 and 2262"))
+        let nanos = i64::try_from(time.unix_timestamp_nanos())
+            .map_err(|_| format!("time {text:?} is not between the years 1678 and 2262"))?;
+        Ok(Self(nanos))
     }
 }
 

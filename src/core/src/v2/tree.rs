@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    ops::Bound,
+    ops::Range,
 };
 
 use super::{KEYS, Node, Timestamp};
@@ -37,8 +37,13 @@ impl Stored {
         }
     }
 
+    /// Returns the length of the key's value, or 0 for a directory.
+    pub fn value_bytes(&self) -> usize {
+        self.value.as_ref().map_or(0, String::len)
+    }
+
     fn bytes(&self, path: &str) -> u64 {
-        (NODE_OVERHEAD_BYTES + path.len() + self.value.as_ref().map_or(0, String::len)) as u64
+        (NODE_OVERHEAD_BYTES + path.len() + self.value_bytes()) as u64
     }
 }
 
@@ -56,9 +61,9 @@ pub(super) fn is_root(path: &str) -> bool {
 }
 
 /// Returns the half-open range of the paths below `dir`. It ends at `dir` plus `0`, the character after `/`.
-fn bounds(dir: &str) -> (String, String) {
+fn paths_below(dir: &str) -> Range<String> {
     let dir = dir.trim_end_matches('/');
-    (format!("{dir}/"), format!("{dir}0"))
+    format!("{dir}/")..format!("{dir}0")
 }
 
 impl Tree {
@@ -69,7 +74,9 @@ impl Tree {
 
     pub fn insert(&mut self, path: &str, node: Stored) {
         self.remove(path);
-        self.expirations.extend(node.expiration.map(|at| (at, path.to_owned())));
+        if let Some(expiration) = node.expiration {
+            self.expirations.insert((expiration, path.to_owned()));
+        }
         self.bytes += node.bytes(path);
         self.nodes.insert(path.to_owned(), node);
     }
@@ -78,28 +85,29 @@ impl Tree {
     pub fn remove(&mut self, path: &str) {
         let Some((path, node)) = self.nodes.remove_entry(path) else { return };
         self.bytes -= node.bytes(&path);
-        if let Some(at) = node.expiration {
-            self.expirations.remove(&(at, path));
+        if let Some(expiration) = node.expiration {
+            self.expirations.remove(&(expiration, path));
         }
     }
 
     /// Returns all descendants of a directory with their paths, each after its parent.
     pub fn below(&self, dir: &str) -> impl Iterator<Item = (&String, &Stored)> + use<'_> {
-        let (start, end) = bounds(dir);
-        self.nodes.range(start..end)
+        self.nodes.range(paths_below(dir))
     }
 
     /// The children of a directory, in the order of their paths.
     pub fn children(&self, dir: &str) -> impl Iterator<Item = (&String, &Stored)> + use<'_> {
-        let (start, end) = bounds(dir);
-        let name_at = start.len();
+        let Range { start, end } = paths_below(dir);
+        let name_start = start.len();
         let mut rest = self.nodes.range(start..end.clone());
         std::iter::from_fn(move || {
             loop {
                 let (path, node) = rest.next()?;
-                let Some(slash) = path[name_at..].find('/') else { return Some((path, node)) };
-                let (_, behind) = bounds(&path[..name_at + slash]);
-                rest = self.nodes.range((Bound::Included(behind), Bound::Excluded(end.clone())));
+                let Some(name_len) = path[name_start..].find('/') else { return Some((path, node)) };
+                // This node is below a child, so skip all descendants of that child at once.
+                let child = &path[..name_start + name_len];
+                let after_descendants = paths_below(child).end;
+                rest = self.nodes.range(after_descendants..end.clone());
             }
         })
     }

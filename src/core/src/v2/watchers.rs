@@ -47,7 +47,9 @@ impl<S> Watchers<S> {
 
     /// Unregisters the watcher `id` of `path`, if it is still registered.
     pub fn remove(&mut self, path: &str, id: u64) {
-        self.change(path, |watchers| drop(watchers.remove(&id)));
+        self.change(path, |watchers| {
+            watchers.remove(&id);
+        });
     }
 
     pub fn clear(&mut self) {
@@ -65,16 +67,36 @@ impl<S> Watchers<S> {
             return;
         }
         let key = event.key();
-        let own = removed.iter().map(String::as_str).chain([key]).map(|path| (path, false));
-        let visible = ancestors(key).filter(|dir| !key[dir.len()..].contains("/_"));
-        for (path, needs_recursive) in own.chain(visible.map(|dir| (dir, true))) {
-            self.change(path, |watchers| {
-                watchers.retain(|_, watcher| {
-                    let wanted = (watcher.recursive || !needs_recursive) && event.index() >= watcher.since;
-                    !wanted || (send(&watcher.sink) && watcher.stream)
-                });
-            });
+        for path in removed {
+            self.notify_path(path, event, false, &mut send);
         }
+        self.notify_path(key, event, false, &mut send);
+        for dir in ancestors(key) {
+            // A name that begins with `_` hides the key from the watchers of the directories above that name.
+            let is_hidden = key[dir.len()..].contains("/_");
+            if !is_hidden {
+                self.notify_path(dir, event, true, &mut send);
+            }
+        }
+    }
+
+    /// Calls `send` for the watchers of exactly `path` that accept `event`, and unregisters those that are finished.
+    fn notify_path(
+        &mut self,
+        path: &str,
+        event: &Event,
+        only_recursive: bool,
+        send: &mut impl FnMut(&S) -> bool,
+    ) {
+        self.change(path, |watchers| {
+            watchers.retain(|_, watcher| {
+                if (only_recursive && !watcher.recursive) || event.index() < watcher.since {
+                    return true;
+                }
+                let is_sent = send(&watcher.sink);
+                is_sent && watcher.stream
+            });
+        });
     }
 
     /// Calls `remove` to remove entries from the watchers of `path`, then updates the watcher count.

@@ -32,7 +32,10 @@ pub struct Outcome {
 impl Outcome {
     /// Returns the size in bytes of the keys and values in the outcome's event, or of its error's cause.
     pub fn bytes(&self) -> usize {
-        self.result.as_ref().map_or_else(|error| error.cause.len(), Event::bytes)
+        match &self.result {
+            Ok(event) => event.bytes(),
+            Err(error) => error.cause.len(),
+        }
     }
 }
 
@@ -58,13 +61,16 @@ struct Write<'a> {
 }
 
 impl Store {
-    /// Applies the v2 request `entry`, whose log index is `at`, and adds its backend writes and outcomes to `effects`.
-    pub fn apply(&mut self, at: u64, entry: &Entry, effects: &mut Effects) {
+    /// Applies the v2 request `entry` at `log_index`, and adds its backend writes and outcomes to `effects`.
+    pub fn apply(&mut self, log_index: u64, entry: &Entry, effects: &mut Effects) {
         let Entry { id, request, base } = entry;
         let compares = request.prev_index > 0 || !request.prev_value.is_empty();
         let action = match (request.method, request.prev_exist) {
             (Method::Get, _) => return,
-            (Method::Sync, _) => return self.expire(request, effects),
+            (Method::Sync, _) => {
+                self.expire(request, effects);
+                return;
+            }
             (Method::Post, _) | (Method::Put, Some(false)) => Action::Create,
             (Method::Put, _) if compares => Action::CompareAndSwap,
             (Method::Put, Some(true)) => Action::Update,
@@ -72,7 +78,9 @@ impl Store {
             (Method::Delete, _) if compares => Action::CompareAndDelete,
             (Method::Delete, _) => Action::Delete,
         };
-        self.reconcile_index(at, *base);
+
+        // This may change the store's index, which names the key that a post creates.
+        self.reconcile_index(log_index, *base);
         let path = match request.method {
             Method::Post => format!("{}/{:020}", request.path, self.index.saturating_add(1)),
             _ => request.path.clone(),
@@ -104,14 +112,14 @@ impl Store {
         self.finish(&mut effects.batch);
     }
 
-    /// Reconciles the store's index with the proposer's, given in the entry at log index `at`. At the first client
+    /// Reconciles the store's index with the proposer's, given in the entry at `log_index`. At the first client
     /// write, all members adopt the same index. Later, a store that is behind the proposer's is marked as diverged.
-    fn reconcile_index(&mut self, at: u64, base: ProposerIndex) {
+    fn reconcile_index(&mut self, log_index: u64, base: ProposerIndex) {
         self.index_state = match (self.index_state, base) {
             (IndexState::Counted | IndexState::Uncounted, ProposerIndex::First { index, applied }) => {
                 // Each entry that the proposer had not applied may have consumed two indexes, and no member's index may
                 // decrease.
-                let unseen = at.saturating_sub(applied).saturating_sub(1);
+                let unseen = log_index.saturating_sub(applied).saturating_sub(1);
                 self.index = index.saturating_add(unseen.saturating_mul(2));
                 self.history.cleared = 0;
                 IndexState::Written
@@ -123,8 +131,10 @@ impl Store {
     }
 
     fn expire(&mut self, request: &Request, effects: &mut Effects) {
-        while let Some((_, path)) = self.tree.next_expiration().filter(|(at, _)| *at <= request.time).cloned()
+        while let Some((expiration, path)) = self.tree.next_expiration()
+            && *expiration <= request.time
         {
+            let path = path.clone();
             self.write(0, Action::Expire, path, request, effects);
         }
     }
@@ -135,10 +145,13 @@ impl Store {
         let mut write = Write { store: self, request, action, path, index, batch, removed: Vec::new() };
         let mut result = write.run();
         let removed = write.removed;
+
         if let Ok(event) = &mut result {
             // etcd's proposals have no time. Their TTLs are computed when they are delivered.
             if request.time != Timestamp::default() {
-                event.nodes_mut().for_each(|node| node.set_ttl(request.time));
+                for node in event.nodes_mut() {
+                    node.set_ttl(request.time);
+                }
             }
             self.index = index;
             rows::put_event(event, &mut effects.batch);
@@ -160,8 +173,8 @@ impl Write<'_> {
     /// Executes the write, and returns its event. On an error, the store is unchanged.
     fn run(&mut self) -> Result<Event, Error> {
         // For a compare-and-delete, etcd reports that a root is not a file.
-        let looks_first = self.action == Action::CompareAndDelete;
-        if (is_root(&self.path) && !looks_first) || is_within(&self.path, CLUSTER) {
+        let is_read_only_root = is_root(&self.path) && self.action != Action::CompareAndDelete;
+        if is_read_only_root || is_within(&self.path, CLUSTER) {
             return Err(self.store.error(ErrorCode::ROOT_READ_ONLY, "/"));
         }
         match self.action {
@@ -184,16 +197,20 @@ impl Write<'_> {
             Some(_) | None => {}
         }
         let before = before.map(|node| node.to_node(&self.path));
+
         let dir = Stored { created: self.index, modified: self.index, ..Stored::default() };
         for parent in &parents {
             self.put(parent, dir.clone());
         }
-        let value = match &before {
-            _ if self.request.dir => None,
-            Some(before) if refresh => before.value.clone(),
-            _ => Some(self.request.value.clone()),
+
+        let value = if self.request.dir {
+            None
+        } else if refresh && let Some(before) = &before {
+            before.value.clone()
+        } else {
+            Some(self.request.value.clone())
         };
-        let expiration = self.request.expiration.filter(|at| *at >= EXPIRATION_MIN);
+        let expiration = self.request.expiration.filter(|time| *time >= EXPIRATION_MIN);
         Ok(self.replace(before, Stored { value, expiration, ..dir }, refresh))
     }
 
@@ -226,6 +243,7 @@ impl Write<'_> {
             }
             _ => {}
         }
+
         let node = Node { dir: before.is_dir(), ..Node::new(&self.path, before.created, self.index) };
         let prev_node = Some(before.to_node(&self.path));
         self.removed = below.chain([self.path.clone()]).collect();
