@@ -64,28 +64,33 @@ impl<R: Runtime> Archive for Inspection<R> {
                 "a full snapshot needs a quorum; `snapshot save` works without one",
             ));
         }
-        let failures = feed.failures.get();
+        let earlier_failures = feed.failures.get();
         let index = feed.request_snapshot();
         loop {
             let summary = *feed.summary();
-            let taken = summary.snapshot.filter(|snapshot| snapshot.at.index >= index);
-            if let Some(name) = taken {
+            if let Some(name) = summary.snapshot
+                && name.at.index >= index
+            {
                 return Ok(Response::new(ArchiveSnapshotResponse {
                     timeline: name.timeline.to_string(),
                     revision: name.at.revision.0,
                     name: name.to_string(),
                     size_bytes: name.bytes,
                 }));
-            } else if let Some(key) = summary.key
+            }
+
+            if let Some(key) = summary.key
                 && summary.lacks_key
             {
                 let text = format!("this member lacks the archive's key, {key}, so it uploads nothing");
                 return Err(Status::failed_precondition(text));
-            } else if self.member.has_corrupt_alarm() {
+            }
+            if self.member.has_corrupt_alarm() {
                 return Err(Status::failed_precondition(
                     "a CORRUPT alarm names this member; use another endpoint",
                 ));
-            } else if feed.failures.get() > failures {
+            }
+            if feed.failures.get() > earlier_failures {
                 let text =
                     format!("the backup has failed, and the member keeps trying: {}", feed.last_failure());
                 return Err(Status::failed_precondition(text));

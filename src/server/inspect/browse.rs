@@ -25,16 +25,16 @@ const BYTES_MAX: usize = 4 << 20;
 impl<R: Runtime> Browse for Inspection<R> {
     async fn who_am_i(&self, _: Request<pb::WhoAmIRequest>) -> Result<Response<pb::WhoAmIResponse>, Status> {
         let client = self.admit()?;
-        let who = client.who().await?;
+        let identity = client.who().await?;
         let users = self.member.users().await;
-        let is_known = users.enabled() && users.user(&who.user).is_some();
-        let permissions = users.permissions_of(&who.user).cloned().map(permission_to_wire).collect();
+        let is_known = users.enabled() && users.user(&identity.user).is_some();
+        let permissions = users.permissions_of(&identity.user).cloned().map(permission_to_wire).collect();
         Ok(Response::new(pb::WhoAmIResponse {
             header: convert::now(self.member.header()),
             auth_enabled: users.enabled(),
             by_certificate: is_known && client.token().is_none(),
-            is_root: self.member.permits(&who, &[Need::Root]).await.is_ok(),
-            user: if is_known { who.user } else { String::new() },
+            is_root: self.member.permits(&identity, &[Need::Root]).await.is_ok(),
+            user: if is_known { identity.user } else { String::new() },
             permissions,
         }))
     }
@@ -51,13 +51,18 @@ impl<R: Runtime> Browse for Inspection<R> {
         let before = Revision(if before_revision > 0 { before_revision } else { i64::MAX });
         let limit = if limit == 0 { REVISIONS_MAX } else { REVISIONS_MAX.min(limit as usize) };
         let needs = vec![Need::Read(KeyRange::single(key.clone()))];
-        let read = self.member.read_state(|state| {
+
+        let reading = self.member.read_state(|state| {
             let key = key.clone();
-            let read = move || Some(state.store().key_history(&key, before, limit, BYTES_MAX));
-            let asker = self.client.connection().clone().into();
-            async move { self.member.checked(self.member.readers().chunked.run(asker, read).await?) }
+            let step = move || Some(state.store().key_history(&key, before, limit, BYTES_MAX));
+            let requester = self.client.connection().clone().into();
+            async move {
+                let result = self.member.readers().chunked.run(requester, step).await?;
+                self.member.checked(result)
+            }
         });
-        let history = client.read(|| needs, |_| read).await?;
+        let history = client.read(|| needs, |_| reading).await?;
+
         let events = history.events.into_iter().map(|event| Event {
             r#type: if event.deleted { EventType::Delete } else { EventType::Put }.into(),
             kv: Some(RawKeyValue(event.kv.0)),

@@ -52,7 +52,10 @@ impl From<String> for NoResponse {
 
 impl From<ClientError> for NoResponse {
     fn from(error: ClientError) -> Self {
-        let is_unsupported = matches!(&error, ClientError::Unreachable { error, .. } if error.kind() == io::ErrorKind::Unsupported);
+        let is_unsupported = match &error {
+            ClientError::Unreachable { error, .. } => error.kind() == io::ErrorKind::Unsupported,
+            _ => false,
+        };
         let text = error.to_string();
         let why = text.split(" (os error ").next().unwrap_or_default().to_owned();
         Self { why, is_unsupported }
@@ -82,24 +85,26 @@ impl Requester {
         lock(&self.connections).retain(|id, _| roster.member(*id).is_some());
     }
 
-    /// Sends an inspection request of the kind `question` to the peer port of `member`, and decodes the response.
+    /// Sends an inspection request of the given `kind` to the peer port of `member`, and decodes the response.
     pub async fn call<A: Message + Default>(
         &self,
         member: &Member,
-        question: &str,
+        kind: &str,
         body: Vec<u8>,
     ) -> Result<A, NoResponse> {
-        let path = format!("/kontiki/inspect/{}/{}/{question}", self.cluster.0, member.id.0);
+        let path = format!("/kontiki/inspect/{}/{}/{kind}", self.cluster.0, member.id.0);
         // The transport knows which of several URLs works.
-        let urls =
-            self.links.link_status(member.id).map_or_else(|| member.peer_urls.clone(), |link| link.urls);
+        let urls = match self.links.link_status(member.id) {
+            Some(link) => link.urls,
+            None => member.peer_urls.clone(),
+        };
         let connection = Arc::clone(lock(&self.connections).entry(member.id).or_default());
         let call = connection.post(&self.tls, &urls, &path, body.into(), PEER_TIMEOUT);
         // `post` applies the timeout to each attempt, so limit the total here.
-        let answer = tokio::time::timeout(PEER_TIMEOUT, call)
-            .await
-            .map_err(|_| "it did not answer in time".to_owned())??;
-        A::decode(answer).map_err(|error| format!("its answer is malformed: {error}").into())
+        let Ok(result) = tokio::time::timeout(PEER_TIMEOUT, call).await else {
+            return Err("it did not answer in time".to_owned().into());
+        };
+        A::decode(result?).map_err(|error| format!("its answer is malformed: {error}").into())
     }
 }
 
@@ -108,20 +113,20 @@ impl<R: Runtime> Inspector<R> {
     /// responses, and the members that failed to respond, each with the reason.
     pub(super) async fn gather<A: Message + Default>(
         &self,
-        question: &str,
+        kind: &str,
         body: &impl Message,
         wanted: impl Fn(&Member) -> bool,
     ) -> (Vec<A>, Vec<Absent>) {
         let view = self.member.view();
-        let others = view.roster.members().filter(|other| other.id != self.member.id() && wanted(other));
-        let others: Vec<&Member> = others.collect();
-        let answers =
-            join_all(others.iter().map(|other| self.requester.call(other, question, body.encode_to_vec())))
-                .await;
+        let others: Vec<&Member> =
+            view.roster.members().filter(|other| other.id != self.member.id() && wanted(other)).collect();
+        let calls = others.iter().map(|other| self.requester.call(other, kind, body.encode_to_vec()));
+        let responses = join_all(calls).await;
+
         let mut parts = Vec::new();
         let mut absent = Vec::new();
-        for (other, answer) in others.into_iter().zip(answers) {
-            match answer {
+        for (other, response) in others.into_iter().zip(responses) {
+            match response {
                 Ok(part) => parts.push(part),
                 Err(NoResponse { why: reason, .. }) => {
                     absent.push(Absent { member_id: other.id.0, name: other.name.clone(), reason })
@@ -133,14 +138,16 @@ impl<R: Runtime> Inspector<R> {
 
     /// Returns the peer-port route on which this member serves the other members' inspection requests.
     pub fn peer_routes(self: Arc<Self>) -> Router {
-        let serve = async move |Path((cluster, to, question)): Path<(u64, u64, String)>, body: Bytes| {
+        let serve = async move |Path((cluster, to, kind)): Path<(u64, u64, String)>, body: Bytes| {
             let handle = &self.member;
-            if (cluster, to) != (handle.cluster().0, handle.id().0) {
+            if cluster != handle.cluster().0 || to != handle.id().0 {
                 let text = format!("this is member {} of cluster {}", handle.id(), handle.cluster());
                 return go_error(StatusCode::PRECONDITION_FAILED, &text);
             }
-            let part = self.serve_peer(&question, body).await;
-            part.map_or_else(not_found, |part| answer(StatusCode::OK, "application/protobuf", part))
+            match self.serve_peer(&kind, body).await {
+                Some(part) => answer(StatusCode::OK, "application/protobuf", part),
+                None => not_found(),
+            }
         };
         let route = post(serve).layer(DefaultBodyLimit::max(REQUEST_BYTES_MAX));
         Router::new().route("/kontiki/inspect/{cluster}/{member}/{question}", route)

@@ -78,14 +78,16 @@ impl<R: Runtime> Inspector<R> {
         Arc::new(Self { member, backup, startup, requester, overview, usage })
     }
 
-    /// Handles another member's request of the kind `question`, and returns this member's encoded part of the
+    /// Handles another member's request of the given `kind`, and returns this member's encoded part of the
     /// cluster-wide response. Returns `None` if the kind is unknown or `body` is malformed.
-    async fn serve_peer(&self, question: &str, body: bytes::Bytes) -> Option<Vec<u8>> {
-        match question {
+    async fn serve_peer(&self, kind: &str, body: bytes::Bytes) -> Option<Vec<u8>> {
+        match kind {
             overview::REQUEST_KIND => {
-                Some(self.overview.serve_report(Message::decode(body).ok()?).await.encode_to_vec())
+                let request = Message::decode(body).ok()?;
+                let report = self.overview.serve_report(request).await;
+                Some(report.encode_to_vec())
             }
-            _ => self.serve_usage(question, body).await,
+            _ => self.serve_usage(kind, body).await,
         }
     }
 }
@@ -108,12 +110,14 @@ impl<R: Runtime> Inspection<R> {
     /// Runs the admission checks for the request, and returns the calling client if they pass. A learner also serves
     /// these requests.
     fn admit(&self) -> Result<&Client, Refusal> {
-        self.client.admit(OnLearner::Serve).map(|()| &self.client)
+        self.client.admit(OnLearner::Serve)?;
+        Ok(&self.client)
     }
 
     /// Rejects the request unless its user has the role `root`, or auth is disabled.
     async fn require_root(&self) -> Result<(), Refusal> {
-        self.admit()?.need(&[Need::Root]).await.map(drop)
+        self.admit()?.need(&[Need::Root]).await?;
+        Ok(())
     }
 }
 

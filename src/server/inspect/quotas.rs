@@ -17,26 +17,30 @@ use crate::{
 };
 
 /// Returns the prefix quotas in the store of `member`, each with its limits and current usage.
-pub(super) fn of<R: Runtime>(member: &Handle<R>) -> Vec<PrefixQuota> {
-    let quotas = member.state().store().quotas().into_iter().map(|(prefix, quota)| PrefixQuota {
-        prefix,
-        max_bytes: quota.limits.bytes,
-        max_keys: quota.limits.keys,
-        used_bytes: quota.used.bytes,
-        used_keys: quota.used.keys,
-    });
-    quotas.collect()
+pub(super) fn list<R: Runtime>(member: &Handle<R>) -> Vec<PrefixQuota> {
+    let quotas = member.state().store().quotas();
+    quotas
+        .into_iter()
+        .map(|(prefix, quota)| PrefixQuota {
+            prefix,
+            max_bytes: quota.limits.bytes,
+            max_keys: quota.limits.keys,
+            used_bytes: quota.used.bytes,
+            used_keys: quota.used.keys,
+        })
+        .collect()
 }
 
 /// Returns a hash of the prefixes and limits of a member's quotas, or 0 if it has no quotas. The overview compares
 /// these hashes to detect members whose quotas differ.
 pub(super) fn hash<R: Runtime>(member: &Handle<R>) -> u64 {
-    member.state().store().quotas().into_iter().fold(0, |hash, (prefix, quota)| {
-        xxhash_rust::xxh3::xxh3_64_with_seed(
-            &QuotaChange { prefix, limits: quota.limits }.append_to(&[]),
-            hash,
-        )
-    })
+    let quotas = member.state().store().quotas();
+    let mut hash = 0;
+    for (prefix, quota) in quotas {
+        let encoded = QuotaChange { prefix, limits: quota.limits }.append_to(&[]);
+        hash = xxhash_rust::xxh3::xxh3_64_with_seed(&encoded, hash);
+    }
+    hash
 }
 
 #[tonic::async_trait]
@@ -44,7 +48,9 @@ impl<R: Runtime> Quotas for Inspection<R> {
     async fn set(&self, request: Request<QuotaSetRequest>) -> Result<Response<PrefixQuota>, Status> {
         self.require_root().await?;
         let QuotaSetRequest { prefix, max_bytes, max_keys } = request.into_inner();
-        if max_bytes.max(max_keys).is_none_or(|largest| i64::try_from(largest).is_err()) {
+        // `None` is less than any `Some`, so this is `None` only if neither limit is set.
+        let largest_limit = max_bytes.max(max_keys);
+        if largest_limit.is_none_or(|largest| i64::try_from(largest).is_err()) {
             return Err(Status::invalid_argument(
                 "a quota needs a limit of bytes or of keys, each below 2^63",
             ));
@@ -60,9 +66,10 @@ impl<R: Runtime> Quotas for Inspection<R> {
             );
             return Err(Status::failed_precondition(text));
         }
+
         let change = QuotaChange { prefix, limits: QuotaLimits { keys: max_keys, bytes: max_bytes } };
         self.member.change_quota(&change).await?;
-        let quotas = of(&self.member);
+        let quotas = list(&self.member);
         match quotas.iter().find(|quota| quota.prefix == change.prefix) {
             Some(quota) => Ok(Response::new(quota.clone())),
             None if quotas.len() < QUOTAS_MAX => {
@@ -94,6 +101,6 @@ impl<R: Runtime> Quotas for Inspection<R> {
     async fn list(&self, _: Request<QuotaListRequest>) -> Result<Response<QuotaListResponse>, Status> {
         self.require_root().await?;
         self.member.catch_up().await?;
-        Ok(Response::new(QuotaListResponse { quotas: of(&self.member) }))
+        Ok(Response::new(QuotaListResponse { quotas: list(&self.member) }))
     }
 }

@@ -17,7 +17,9 @@ pub(super) fn directories(root: &Path, controller: &str) -> Vec<PathBuf> {
     let mut directories = Vec::new();
     for line in read(&root.join("proc/self/cgroup")).lines() {
         let mount = root.join("sys/fs/cgroup");
-        let (mount, group) = match line.splitn(3, ':').collect::<Vec<_>>()[..] {
+        // A line has the form `hierarchy:controllers:path`. That of cgroup v2 has the hierarchy 0 and no controllers.
+        let fields: Vec<&str> = line.splitn(3, ':').collect();
+        let (mount, group) = match fields[..] {
             ["0", "", group] => (mount, group),
             [_, controllers, group] if controllers.split(',').any(|name| name == controller) => {
                 (mount.join(controller), group)

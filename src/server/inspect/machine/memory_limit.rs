@@ -11,9 +11,12 @@ use super::cgroups::{self, read};
 /// Returns the process's memory limit in bytes: the lowest of the machine's memory, `RLIMIT_DATA`, and the limits of
 /// its cgroup and that cgroup's ancestors. Returns `None` if the system reports none of them.
 pub(crate) fn memory_limit() -> Option<u64> {
-    limit_below(Path::new("/")).into_iter().chain(getrlimit(Resource::Data).current).min()
+    let system_limit = limit_below(Path::new("/"));
+    let process_limit = getrlimit(Resource::Data).current;
+    [system_limit, process_limit].into_iter().flatten().min()
 }
 
+/// Returns the lowest of the machine's memory and the cgroups' limits. `root` is the root of the file system.
 fn limit_below(root: &Path) -> Option<u64> {
     let machine = read(&root.join("proc/meminfo")).lines().find_map(|line| {
         let kib = line.strip_prefix("MemTotal:")?.trim().strip_suffix(" kB")?;
@@ -29,8 +32,12 @@ fn limit_below(root: &Path) -> Option<u64> {
         };
         for text in files.map(|file| read(&group.join(file))) {
             // In cgroup v1, `memory.stat` includes the limits of groups that a container can't see.
-            let numbers = text.lines().map(|line| line.trim_start_matches("hierarchical_memory_limit "));
-            limits.extend(numbers.filter_map(|number| number.parse::<u64>().ok()));
+            for line in text.lines() {
+                let number = line.trim_start_matches("hierarchical_memory_limit ");
+                if let Ok(limit) = number.parse::<u64>() {
+                    limits.push(limit);
+                }
+            }
         }
     }
     limits.into_iter().min()

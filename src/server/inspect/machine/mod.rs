@@ -51,15 +51,18 @@ impl Machine {
             }
             Err(_) => String::new(),
         };
+
         let throttled_total = throttled_periods(&self.cpu_limits);
         self.last.throttled_periods += throttled_total.saturating_sub(self.throttled_total);
         self.throttled_total = throttled_total;
         if self.readings.is_multiple_of(READINGS_PER_LIMITS) {
             self.last.memory_bytes_max = memory_limit().unwrap_or(0);
             self.cpu_limits = cpu_limits(Path::new("/"));
+            // The groups may be different ones now, so the next reading needs a new baseline.
             self.throttled_total = throttled_periods(&self.cpu_limits);
         }
         self.readings += 1;
+
         self.last.memory_bytes = field(&status, "RssAnon:") * 1024;
         self.last.open_files_max = open_files_max;
         // Counting takes time for each file, and the size of the kernel's table is an upper bound.
@@ -79,19 +82,25 @@ fn count_open_files() -> u64 {
 
 /// Returns the number after `name` at the start of a line of `text`, or 0 if there is none.
 fn field(text: &str, name: &str) -> u64 {
-    let rest = text.lines().find_map(|line| line.strip_prefix(name));
-    rest.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
+    let Some(rest) = text.lines().find_map(|line| line.strip_prefix(name)) else { return 0 };
+    let number = rest.split_whitespace().next().unwrap_or_default();
+    number.parse().unwrap_or(0)
 }
 
 /// Returns the directories of the process's control groups that have a CPU limit.
 fn cpu_limits(root: &Path) -> Vec<PathBuf> {
     let mut directories = cgroups::directories(root, "cpu");
-    // Without a limit, cgroup v2's file begins with "max", and v1's with "-1".
-    let is_number = |text: String| text.starts_with(|letter: char| letter.is_ascii_digit());
-    directories.retain(|directory| {
-        ["cpu.max", "cpu.cfs_quota_us"].iter().any(|file| is_number(cgroups::read(&directory.join(file))))
-    });
+    directories.retain(|directory| has_cpu_limit(directory));
     directories
+}
+
+/// Returns whether the control group in `directory` has a CPU limit.
+fn has_cpu_limit(directory: &Path) -> bool {
+    ["cpu.max", "cpu.cfs_quota_us"].iter().any(|file| {
+        // Without a limit, cgroup v2's file begins with "max", and v1's with "-1".
+        let text = cgroups::read(&directory.join(file));
+        text.starts_with(|letter: char| letter.is_ascii_digit())
+    })
 }
 
 fn throttled_periods(groups: &[PathBuf]) -> u64 {

@@ -25,14 +25,29 @@ struct Port {
     loaded: Mutex<LoadedCertificates>,
 }
 
+/// The certificates that one port has loaded.
+struct PortCertificates {
+    essential: Vec<CertificateState>,
+    /// The trusted CAs that are not among the essential certificates.
+    other_authorities: Vec<CertificateState>,
+}
+
 impl Port {
-    /// Returns the essential certificates, and the other trusted CAs.
-    fn states(&self) -> (Vec<CertificateState>, Vec<CertificateState>) {
+    /// Returns the full name of this port's flag `name`, such as `--peer-cert-file` for `cert-file`.
+    fn flag(&self, name: &str) -> String {
+        format!("{}{name}", self.prefix)
+    }
+
+    fn certificates(&self) -> PortCertificates {
         let loaded = lock(&self.loaded);
-        let flag = |name: &str| format!("{}{name}", self.prefix);
-        let essential = loaded.essential.iter().map(|(name, validity)| state(flag(name), validity));
-        let others = loaded.other_authorities.iter().map(|validity| state(flag("trusted-ca-file"), validity));
-        (essential.collect(), others.collect())
+        let essential =
+            loaded.essential.iter().map(|(name, validity)| state(self.flag(name), validity)).collect();
+        let other_authorities = loaded
+            .other_authorities
+            .iter()
+            .map(|validity| state(self.flag("trusted-ca-file"), validity))
+            .collect();
+        PortCertificates { essential, other_authorities }
     }
 
     /// Returns what the members compare of their CA files, or `None` if the port has none.
@@ -45,7 +60,7 @@ impl Port {
         for key in &loaded.trusted_keys {
             digest.update(key);
         }
-        let flag = format!("{}trusted-ca-file", self.prefix);
+        let flag = self.flag("trusted-ca-file");
         Some(TrustedAuthorities { flag, count: loaded.trusted_keys.len() as u64, digest: digest.digest() })
     }
 }
@@ -84,21 +99,23 @@ impl Certificates {
     }
 
     async fn refresh_port(&self, port: &Port) {
-        let known = lock(&port.loaded).version;
-        if let Some(loaded) = port.tls.certificates_unless(known).await {
+        let known_version = lock(&port.loaded).version;
+        if let Some(loaded) = port.tls.certificates_unless(known_version).await {
             *lock(&port.loaded) = loaded;
-            self.show();
+            self.update_gauge();
         }
     }
 
     /// Sets the gauge of expiry times. A subject may be a user's name, so the certificates of a file are numbered.
-    fn show(&self) {
+    fn update_gauge(&self) {
         let gauge = &self.gauges.certificate_expiry;
         gauge.reset();
         for port in [&self.clients, &self.peers] {
-            let (essential, other_authorities) = port.states();
-            let numbered = essential.iter().map(|one| (one, 0)).chain(other_authorities.iter().zip(1..));
-            for (certificate, number) in numbered {
+            let PortCertificates { essential, other_authorities } = port.certificates();
+            for certificate in &essential {
+                gauge.with_label_values(&[certificate.flag.as_str(), "0"]).set(certificate.not_after);
+            }
+            for (certificate, number) in other_authorities.iter().zip(1..) {
                 gauge.with_label_values(&[&certificate.flag, &number.to_string()]).set(certificate.not_after);
             }
         }
@@ -113,19 +130,20 @@ impl Certificates {
     pub fn add_to(&self, report: &mut MemberReport, now: i64) {
         let mut other_authorities = Vec::new();
         for port in [&self.clients, &self.peers] {
-            let (essential, others) = port.states();
-            report.certificates.extend(essential);
-            other_authorities.extend(others);
+            let certificates = port.certificates();
+            report.certificates.extend(certificates.essential);
+            other_authorities.extend(certificates.other_authorities);
             report.trusted_authorities.extend(port.trusted());
             report.tls_file_errors.extend(port.tls.file_errors().iter().map(ToString::to_string));
         }
         other_authorities.retain(|ca| warns_of_other_authority(ca.not_before, ca.not_after, now));
         report.other_authorities = most_urgent(other_authorities);
+
         let clients = self.clients.tls.client_certificates(|validity, presented_at| {
             warns_of_client(validity.not_before, validity.not_after, presented_at, now)
         });
-        report.client_certificates =
-            most_urgent(clients.iter().map(|one| state(String::new(), one)).collect());
+        let client_certificates = clients.iter().map(|validity| state(String::new(), validity)).collect();
+        report.client_certificates = most_urgent(client_certificates);
         report.peer_tls_version = self.peer_tls_version();
     }
 }

@@ -48,15 +48,17 @@ impl Growth {
         }
     }
 
-    /// Returns when `room` more bytes will be used up, if usage grows and that time is within the horizon.
-    pub fn forecast(&self, room: u64) -> Option<Forecast> {
-        (0..SPAN_SECONDS.len()).find_map(|scale| {
-            let length = SPAN_SECONDS[scale];
-            let rise = self.smallest_rise(scale)?;
-            let seconds_left = room.saturating_mul(length) / rise;
-            let is_near = seconds_left < (HORIZON_SPANS * length).min(HORIZON_SECONDS_MAX);
-            is_near.then_some(Forecast { seconds_left, bytes_per_hour: rise.saturating_mul(3600) / length })
-        })
+    /// Returns when `free_bytes` more bytes will be used up, if usage grows and that time is within the horizon.
+    pub fn forecast(&self, free_bytes: u64) -> Option<Forecast> {
+        for (scale, length) in SPAN_SECONDS.into_iter().enumerate() {
+            let Some(rise) = self.smallest_rise(scale) else { continue };
+            let seconds_left = free_bytes.saturating_mul(length) / rise;
+            let horizon_seconds = (HORIZON_SPANS * length).min(HORIZON_SECONDS_MAX);
+            if seconds_left < horizon_seconds {
+                return Some(Forecast { seconds_left, bytes_per_hour: rise.saturating_mul(3600) / length });
+            }
+        }
+        None
     }
 
     /// Returns the smallest rise between the spans of the length `SPAN_SECONDS[scale]`, if usage grows.

@@ -24,8 +24,9 @@ impl Buckets {
     /// Adds the counts of `other`, which must have the same bucket bounds, to this histogram.
     pub fn add(&mut self, other: &Self) {
         self.at_most.resize(other.at_most.len(), (0.0, 0));
-        for (own, (bound, count)) in self.at_most.iter_mut().zip(&other.at_most) {
-            *own = (*bound, own.1 + count);
+        for ((bound, count), (other_bound, other_count)) in self.at_most.iter_mut().zip(&other.at_most) {
+            *bound = *other_bound;
+            *count += other_count;
         }
         self.count += other.count;
         self.sum_seconds += other.sum_seconds;
@@ -34,14 +35,18 @@ impl Buckets {
     /// Returns the median and 99th percentile of the durations recorded since `earlier`, an older copy of this
     /// histogram. Returns `None` if there are no such durations.
     pub fn latency_since(&self, earlier: &Self) -> Option<Latency> {
-        let before = earlier.at_most.iter().map(|(_, count)| *count).chain(std::iter::repeat(0));
-        let at_most = self.at_most.iter().zip(before);
-        let since = Self {
-            at_most: at_most.map(|((bound, now), then)| (*bound, now.saturating_sub(then))).collect(),
-            count: self.count.saturating_sub(earlier.count),
-            sum_seconds: self.sum_seconds - earlier.sum_seconds,
-        };
-        (since.count > 0).then(|| Latency {
+        let count = self.count.saturating_sub(earlier.count);
+        if count == 0 {
+            return None;
+        }
+
+        // `earlier` has no buckets at all if its reading found no histogram.
+        let mut at_most = self.at_most.clone();
+        for ((_, count), (_, earlier_count)) in at_most.iter_mut().zip(&earlier.at_most) {
+            *count = count.saturating_sub(*earlier_count);
+        }
+        let since = Self { at_most, count, sum_seconds: self.sum_seconds - earlier.sum_seconds };
+        Some(Latency {
             count: since.count,
             median_seconds: since.quantile(0.5),
             p99_seconds: since.quantile(0.99),
@@ -144,22 +149,30 @@ impl History {
     /// Returns the newest reading that is at least `seconds` older than `now`, or the oldest reading if none is that
     /// old.
     pub fn before(&self, now: &Totals, seconds: u64) -> &Totals {
-        let is_old = |totals: &&Totals| now.millis.saturating_sub(totals.millis) >= seconds * 1000;
-        self.0.iter().rev().find(is_old).unwrap_or(&self.0[0])
+        self.0
+            .iter()
+            .rev()
+            .find(|totals| now.millis.saturating_sub(totals.millis) >= seconds * 1000)
+            .unwrap_or(&self.0[0])
     }
 
     /// Returns the longest pause of the process between the readings `earlier` and `now`.
     pub fn longest_pause_millis(&self, now: &Totals, earlier: &Totals) -> u64 {
-        let between = self.0.iter().rev().take_while(|totals| totals.millis > earlier.millis);
-        between.map(|totals| totals.longest_pause_millis).fold(now.longest_pause_millis, u64::max)
+        let mut longest = now.longest_pause_millis;
+        for totals in self.0.iter().rev().take_while(|totals| totals.millis > earlier.millis) {
+            longest = longest.max(totals.longest_pause_millis);
+        }
+        longest
     }
 
     /// Returns the rates and latencies of each sampling period that ended less than `seconds` before `now`, oldest
     /// first.
     pub fn samples(&self, now: &Totals, seconds: u64) -> Vec<Sample> {
         let periods = self.0.iter().zip(self.0.iter().skip(1));
-        let wanted = periods.filter(|(_, end)| now.millis.saturating_sub(end.millis) < seconds * 1000);
-        wanted.map(|(start, end)| end.sample_since(start)).collect()
+        periods
+            .filter(|(_, end)| now.millis.saturating_sub(end.millis) < seconds * 1000)
+            .map(|(start, end)| end.sample_since(start))
+            .collect()
     }
 }
 

@@ -43,9 +43,9 @@ struct Outcome {
 
 impl Host {
     fn is_due(&self) -> bool {
-        let is_good = |last: &Outcome| last.addresses.is_ok() && last.took < QUICK;
-        let is_fresh =
-            self.last.as_ref().is_some_and(|last| is_good(last) && last.began.elapsed() < REPEAT_AFTER);
+        let is_fresh = self.last.as_ref().is_some_and(|last| {
+            last.addresses.is_ok() && last.took < QUICK && last.began.elapsed() < REPEAT_AFTER
+        });
         self.running_since.is_none() && !is_fresh
     }
 }
@@ -62,11 +62,14 @@ fn parse(urls: &[String]) -> Vec<Url> {
 
 /// Returns the host names that this member looks up when it dials `peer`. A proxy looks names up by itself.
 pub(super) fn dialled_names(peer: &Member) -> Vec<String> {
-    let is_looked_up = |url: &Url| {
+    let mut names = Vec::new();
+    for url in parse(&peer.peer_urls) {
         let is_name = !url.scheme().is_unix() && parse_ip(url.host()).is_none() && url.host() != "localhost";
-        is_name && matches!(Proxy::for_http(url.scheme(), url.address()), Ok(None))
-    };
-    parse(&peer.peer_urls).into_iter().filter(is_looked_up).map(|url| url.host().to_owned()).collect()
+        if is_name && matches!(Proxy::for_http(url.scheme(), url.address()), Ok(None)) {
+            names.push(url.host().to_owned());
+        }
+    }
+    names
 }
 
 /// Returns the host names that decide whether the `advertised` and the `registered` peer URLs are equivalent.
@@ -93,8 +96,8 @@ impl NameChecks {
         let found = resolver::look_up(&name).await;
         let addresses = found.map(|found| found.iter().map(|address| address.ip().to_string()).collect());
         if let Some(host) = lock(&self.0).get_mut(&name) {
-            *host =
-                Host { running_since: None, last: Some(Outcome { began, took: began.elapsed(), addresses }) };
+            host.running_since = None;
+            host.last = Some(Outcome { began, took: began.elapsed(), addresses });
         }
     }
 
@@ -104,8 +107,10 @@ impl NameChecks {
         let mut lookups = Vec::new();
         for name in dialled_names(peer) {
             let Some(host) = hosts.get(&name) else { continue };
-            let running = host.running_since.map(|since| since.elapsed());
-            let took = host.last.as_ref().map(|last| last.took).max(running).unwrap_or_default();
+            // A lookup that hangs counts as slow before it ends.
+            let running_for = host.running_since.map(|since| since.elapsed()).unwrap_or_default();
+            let last_took = host.last.as_ref().map(|last| last.took).unwrap_or_default();
+            let took = last_took.max(running_for);
             let error = host.last.as_ref().and_then(|last| last.addresses.as_ref().err());
             lookups.push(NameLookup {
                 name,
@@ -122,12 +127,13 @@ impl NameChecks {
         let hosts = lock(&self.0);
         let mut results = Resolved::new();
         for name in deciding_names(advertised, registered) {
-            let result =
-                match hosts.get(&name).and_then(|host| host.last.as_ref()).map(|last| &last.addresses) {
-                    Some(Ok(addresses)) => Ok(addresses.clone()),
-                    Some(Err(LookupError::NoSuchHost)) => Err(LookupError::NoSuchHost.to_string()),
-                    Some(Err(LookupError::Failed(_))) | None => return false,
-                };
+            let Some(host) = hosts.get(&name) else { return false };
+            let Some(last) = &host.last else { return false };
+            let result = match &last.addresses {
+                Ok(addresses) => Ok(addresses.clone()),
+                Err(LookupError::NoSuchHost) => Err(LookupError::NoSuchHost.to_string()),
+                Err(LookupError::Failed(_)) => return false,
+            };
             results.insert(name, result);
         }
         resolved::compare(&parse(advertised), &parse(registered), &results).is_err()

@@ -59,37 +59,8 @@ pub(super) fn states(
     leader: Option<NodeId>,
     alarms: &[Alarm],
 ) -> Vec<MemberState> {
-    let state = |(member, contact): (&Member, Contact)| {
-        let alarms =
-            alarms.iter().filter(|alarm| alarm.member == member.id).filter_map(|alarm| match alarm.kind {
-                AlarmKind::None => None,
-                AlarmKind::NoSpace => Some("NOSPACE".to_owned()),
-                AlarmKind::Corrupt => Some("CORRUPT".to_owned()),
-            });
-        MemberState {
-            id: member.id.0,
-            name: member.name.clone(),
-            peer_urls: member.peer_urls.clone(),
-            client_urls: member.client_urls.clone(),
-            is_leader: leader == Some(member.id),
-            is_learner: member.learner,
-            reachable: contact.reachable,
-            reason: contact.reason,
-            lag_entries: 0,
-            lag_known: false,
-            kontiki_version: contact
-                .report
-                .as_ref()
-                .map(|one| one.kontiki_version.clone())
-                .unwrap_or_default(),
-            etcd_version: contact.etcd_version,
-            runs_etcd: contact.runs_etcd,
-            alarms: alarms.collect(),
-            report: contact.report,
-            was_stopped: contact.was_stopped,
-        }
-    };
-    let mut states: Vec<MemberState> = contacts.into_iter().map(state).collect();
+    let mut states: Vec<MemberState> =
+        contacts.into_iter().map(|(member, contact)| state(member, contact, leader, alarms)).collect();
     for at in 0..states.len() {
         let lag = lag(&states[at], &states);
         states[at].lag_known = lag.is_some();
@@ -99,20 +70,62 @@ pub(super) fn states(
     states
 }
 
+/// Builds the `MemberState` of one member, apart from its lag, which depends on the other members' reports.
+fn state(member: &Member, contact: Contact, leader: Option<NodeId>, alarms: &[Alarm]) -> MemberState {
+    let mut alarm_names = Vec::new();
+    for alarm in alarms.iter().filter(|alarm| alarm.member == member.id) {
+        match alarm.kind {
+            AlarmKind::None => {}
+            AlarmKind::NoSpace => alarm_names.push("NOSPACE".to_owned()),
+            AlarmKind::Corrupt => alarm_names.push("CORRUPT".to_owned()),
+        }
+    }
+    let kontiki_version = contact.report.as_ref().map(|report| report.kontiki_version.clone());
+    MemberState {
+        id: member.id.0,
+        name: member.name.clone(),
+        peer_urls: member.peer_urls.clone(),
+        client_urls: member.client_urls.clone(),
+        is_leader: leader == Some(member.id),
+        is_learner: member.learner,
+        reachable: contact.reachable,
+        reason: contact.reason,
+        lag_entries: 0,
+        lag_known: false,
+        kontiki_version: kontiki_version.unwrap_or_default(),
+        etcd_version: contact.etcd_version,
+        runs_etcd: contact.runs_etcd,
+        alarms: alarm_names,
+        report: contact.report,
+        was_stopped: contact.was_stopped,
+    }
+}
+
 /// Returns how many entries `member` is behind, or `None` if that is unknown, as when there is no leader. The reports
 /// were taken at different times, so indexes are compared within a single report where possible.
 fn lag(member: &MemberState, all: &[MemberState]) -> Option<u64> {
-    let leader = all.iter().find(|one| one.is_leader)?.report.as_ref();
-    let lacking = leader.and_then(|leader| {
-        // A new leader does not know a member's matched index until that member has responded.
-        let progress =
-            leader.progress.iter().find(|one| one.member_id == member.id && one.matched_index > 0)?;
-        Some(leader.committed_index.saturating_sub(progress.matched_index))
-    });
-    let Some(report) = &member.report else { return lacking };
-    let newest = all.iter().filter_map(|one| Some(one.report.as_ref()?.committed_index)).max()?;
-    let committed = if lacking.is_some() { report.committed_index } else { newest };
-    Some(lacking.unwrap_or(0).max(committed.saturating_sub(report.applied_index)))
+    let leader = all.iter().find(|state| state.is_leader)?;
+    let unreplicated = unreplicated_entries(member, leader);
+    let Some(report) = &member.report else { return unreplicated };
+
+    if let Some(unreplicated) = unreplicated {
+        let unapplied = report.committed_index.saturating_sub(report.applied_index);
+        return Some(unreplicated.max(unapplied));
+    }
+    let newest_committed =
+        all.iter().filter_map(|state| state.report.as_ref()).map(|report| report.committed_index).max()?;
+    Some(newest_committed.saturating_sub(report.applied_index))
+}
+
+/// Returns how many committed entries the log of `member` lacks, if the report of `leader` shows that.
+fn unreplicated_entries(member: &MemberState, leader: &MemberState) -> Option<u64> {
+    let report = leader.report.as_ref()?;
+    // A new leader does not know a member's matched index until that member has responded.
+    let progress = report
+        .progress
+        .iter()
+        .find(|progress| progress.member_id == member.id && progress.matched_index > 0)?;
+    Some(report.committed_index.saturating_sub(progress.matched_index))
 }
 
 /// Strips `members` down to the information that the member `me` publishes at `/metrics` and `/debug/vars`, for a
@@ -172,10 +185,13 @@ fn public_part(report: MemberReport) -> MemberReport {
 /// of any member.
 pub(super) fn backup(members: &[MemberState]) -> Option<BackupState> {
     let reports = members.iter().filter_map(|member| member.report.as_ref());
-    let known = reports.filter_map(|report| Some((report.leader_id == 0, report.backup?)));
-    let failures = known.clone().map(|(_, backup)| backup.failures).max()?;
-    let best = known.min_by_key(|(is_cut_off, one)| (*is_cut_off, one.age_seconds, -one.complete_at))?;
-    Some(BackupState { failures, ..best.1 })
+    let backups = reports.filter_map(|report| Some((report, report.backup?)));
+    let failures = backups.clone().map(|(_, backup)| backup.failures).max()?;
+    let (_, best) = backups.min_by_key(|(report, backup)| {
+        let is_cut_off = report.leader_id == 0;
+        (is_cut_off, backup.age_seconds, -backup.complete_at)
+    })?;
+    Some(BackupState { failures, ..best })
 }
 
 #[cfg(test)]

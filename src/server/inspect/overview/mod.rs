@@ -120,6 +120,7 @@ impl<R: Runtime> Overview for Inspection<R> {
         let is_starting = !self.startup.admits_operators();
         let is_root = !is_starting && timeout(TOKEN_CHECK_TIMEOUT, self.require_root()).await == Ok(Ok(()));
         let purpose = if is_root { Purpose::Root } else { Purpose::Restricted };
+
         let (response, mut findings) = self.diagnose(purpose, request.get_ref().history_seconds).await;
         if !is_root {
             problems::add_kinds(&mut findings, lock(&self.overview.tracker).active());
@@ -161,10 +162,11 @@ impl<R: Runtime> Inspector<R> {
         if restricted {
             members::restrict(&mut members, handle.id());
         }
+
         let response = OverviewResponse {
             header: convert::now(handle.header()),
             restricted,
-            quotas: if restricted { Vec::new() } else { super::quotas::of(handle) },
+            quotas: if restricted { Vec::new() } else { super::quotas::list(handle) },
             backup: members::backup(&members),
             members,
             leader_id: leader.unwrap_or_default().0,
@@ -191,6 +193,7 @@ impl<R: Runtime> Inspector<R> {
             reporter.certificates.refresh().await;
         }
         let mut own = reporter.report(history_seconds).await;
+
         let sender_report = if purpose == Purpose::Monitor { Some(own.clone()) } else { None };
         let request = &ReportRequest { history_seconds, sender_id: me.0, sender_report };
         let tls_version = reporter.certificates.peer_tls_version();
@@ -203,6 +206,7 @@ impl<R: Runtime> Inspector<R> {
             (*member, contact)
         });
         let mut contacts = join_all(others).await;
+
         if let Some(member) = members.iter().find(|member| member.id == me) {
             // The contacts have just checked the links, and may have taken long enough for an election.
             own.leader_id = self.member.known_leader().unwrap_or_default().0;
@@ -225,8 +229,12 @@ impl<R: Runtime> Inspector<R> {
             let body = Body::TransferLeader { target };
             handle.links().send(vec![Message { from: handle.id(), to: leader, term: handle.term(), body }]);
         }
-        let moved = async { leaders.wait_for(|leader| *leader == Some(target)).await.map(drop) };
+
         let limit = Duration::from_millis(handle.settings().request_timeout_ms());
-        timeout(limit, moved).await.map_err(|_| Refusal::LeaderTransferTimeout)?.map_err(|_| Refusal::Stopped)
+        match timeout(limit, leaders.wait_for(|leader| *leader == Some(target))).await {
+            Ok(Ok(_)) => Ok(()),
+            Ok(Err(_)) => Err(Refusal::Stopped),
+            Err(_) => Err(Refusal::LeaderTransferTimeout),
+        }
     }
 }

@@ -23,7 +23,7 @@ impl<R: Runtime> Inspector<R> {
         let clock = self.member.runtime().clock();
         let period = u64::from(SAMPLE_SECONDS) * 1000;
         let monitor = async {
-            show(&Tracker::default(), &self.overview.gauges);
+            update_gauge(&Tracker::default(), &self.overview.gauges);
             self.overview.reporter.measure().await;
             loop {
                 clock.sleep(Duration::from_millis(period - clock.unix_millis() % period)).await;
@@ -41,7 +41,7 @@ impl<R: Runtime> Inspector<R> {
         let (_, findings) = self.diagnose(Purpose::Monitor, 0).await;
         let mut tracker = lock(&self.overview.tracker);
         let changes = tracker.update(findings);
-        show(&tracker, &self.overview.gauges);
+        update_gauge(&tracker, &self.overview.gauges);
         drop(tracker);
         for change in changes {
             match change {
@@ -77,12 +77,13 @@ fn log_beginning(finding: &Finding) {
 }
 
 /// Sets the gauge for each kind and severity. All series exist from the start, so that a rule sees each one rise.
-fn show(tracker: &Tracker, gauges: &ProblemMetrics) {
+fn update_gauge(tracker: &Tracker, gauges: &ProblemMetrics) {
     for kind in Kind::ALL {
         for severity in kind.severities() {
-            let is_counted =
-                |finding: &&Finding| finding.kind == *kind && finding.problem.severity() == *severity;
-            let count = tracker.active().filter(is_counted).count();
+            let count = tracker
+                .active()
+                .filter(|finding| finding.kind == *kind && finding.problem.severity() == *severity)
+                .count();
             gauges.problems.with_label_values(&[kind.name(), label(*severity)]).set(count as i64);
         }
     }

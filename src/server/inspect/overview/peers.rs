@@ -51,7 +51,15 @@ struct Circumstances {
 struct Check {
     at: Instant,
     circumstances: Circumstances,
-    failure: Option<(String, Rejected)>,
+    failure: Option<CheckFailure>,
+}
+
+/// Why a new connection has failed.
+#[derive(Clone, Default)]
+struct CheckFailure {
+    text: String,
+    /// Whose certificate has caused the failure, if any.
+    rejected: Rejected,
 }
 
 /// What this member remembers about one peer between overviews.
@@ -105,9 +113,11 @@ impl Peers {
             self.requester.call::<MemberReport>(member, REQUEST_KIND, request.encode_to_vec()).await
         };
         let (report, ()) = tokio::join!(fetch, self.check_if_due(member.id, own_tls_version));
-        if self.note_response(member.id, &report) {
+        let has_new_tls_files = self.note_response(member.id, &report);
+        if has_new_tls_files {
             self.check_if_due(member.id, own_tls_version).await;
         }
+
         let link = self.links.link_status(member.id);
         let is_connected = link.as_ref().is_some_and(|link| link.connected_since.is_some());
         let mut contact = match report {
@@ -131,26 +141,25 @@ impl Peers {
         peer.is_silent = response.as_ref().is_err_and(|error| !error.is_unsupported);
         let Ok(report) = response else { return false };
         peer.sent_report = None;
-        std::mem::replace(&mut peer.tls_version, report.peer_tls_version) != report.peer_tls_version
+        let has_changed = peer.tls_version != report.peer_tls_version;
+        peer.tls_version = report.peer_tls_version;
+        has_changed
     }
 
     /// Describes a peer that has neither responded nor has open Raft streams.
     fn unreachable(&self, id: NodeId, error: NoResponse, etcd_version: Option<String>) -> Contact {
         let mut known = lock(&self.known);
         let peer = known.entry(id).or_default();
-        let reason = match peer.check.as_ref().map(|check| &check.failure) {
-            Some(Some((why, _))) => why.clone(),
-            Some(None) => {
+        let reason = match &peer.check {
+            Some(Check { failure: Some(failure), .. }) => failure.text.clone(),
+            Some(Check { failure: None, .. }) => {
                 format!("a server responds at its peer URL, but has no link to this member; {}", error.why)
             }
             None => error.why,
         };
         peer.sent_report.take_if(|(at, _)| at.elapsed() > SENT_REPORT_LASTS);
-        Contact::unreachable(
-            reason,
-            etcd_version,
-            peer.sent_report.as_ref().map(|(_, report)| report.clone()),
-        )
+        let sent_report = peer.sent_report.as_ref().map(|(_, report)| report.clone());
+        Contact::unreachable(reason, etcd_version, sent_report)
     }
 
     /// Tries a new connection to the peer `id`, unless one has worked recently and nothing has changed since.
@@ -162,7 +171,9 @@ impl Peers {
         let failure = match timeout(PEER_TIMEOUT, check).await {
             Ok(Ok(())) => None,
             Ok(Err(error)) => Some(describe(url, error)),
-            Err(_) => Some((format!("{url}: no response in time"), Rejected::None)),
+            Err(_) => {
+                Some(CheckFailure { text: format!("{url}: no response in time"), rejected: Rejected::None })
+            }
         };
         lock(&self.known).entry(id).or_default().check =
             Some(Check { at: Instant::now(), circumstances, failure });
@@ -190,9 +201,13 @@ impl Peers {
         let known = lock(&self.known);
         let peer = known.get(&id);
         // Streams that were opened after a failed check prove that connections work again.
-        let check = peer.and_then(|peer| peer.check.as_ref());
-        let check = check.filter(|check| check.circumstances.connected_since == link.connected_since);
-        let (connect_error, rejected) = check.and_then(|check| check.failure.clone()).unwrap_or_default();
+        let failure = match peer.and_then(|peer| peer.check.as_ref()) {
+            Some(check) if check.circumstances.connected_since == link.connected_since => {
+                check.failure.clone()
+            }
+            _ => None,
+        };
+        let CheckFailure { text: connect_error, rejected } = failure.unwrap_or_default();
         Some(LinkState {
             member_id: id.0,
             is_connected: link.connected_since.is_some(),
@@ -208,20 +223,21 @@ impl Peers {
 }
 
 /// Returns the text of a failed connection to `url`, and whose certificate has caused the failure.
-fn describe(url: &str, error: ConnectError) -> (String, Rejected) {
+fn describe(url: &str, error: ConnectError) -> CheckFailure {
     let was_closed = matches!(&error, ConnectError::Closed(error) if error.kind() != io::ErrorKind::TimedOut);
     let (ConnectError::Dial(error) | ConnectError::Closed(error) | ConnectError::Unexpected(error)) = error;
     let text = format!("{url}: {}", go::io_text(&error));
-    match TlsFailure::cause_of(&error) {
-        Some(TlsCause::RemoteCertificate) => (text, Rejected::Peer),
-        Some(TlsCause::OwnCertificate) => (text, Rejected::Own),
-        Some(TlsCause::OwnCertificateExpired) => (text, Rejected::OwnAsExpired),
+    let rejected = match TlsFailure::cause_of(&error) {
+        Some(TlsCause::RemoteCertificate) => Rejected::Peer,
+        Some(TlsCause::OwnCertificate) => Rejected::Own,
+        Some(TlsCause::OwnCertificateExpired) => Rejected::OwnAsExpired,
         // A member checks the address that a connection comes from after the handshake, and sends no alert. An alert
         // that arrives before the request is sent is lost, too.
         None if was_closed && url.starts_with("https:") => {
             let why = "closed after the handshake; the log of that member says why";
-            (format!("{url}: {why}"), Rejected::Own)
+            return CheckFailure { text: format!("{url}: {why}"), rejected: Rejected::Own };
         }
-        Some(TlsCause::Protocol) | None => (text, Rejected::None),
-    }
+        Some(TlsCause::Protocol) | None => Rejected::None,
+    };
+    CheckFailure { text, rejected }
 }

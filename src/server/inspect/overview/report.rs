@@ -73,8 +73,9 @@ struct Measured {
     data_disk: Growth,
     wal_disk: Growth,
     quota: Growth,
-    /// The compact revision, and the uptime in seconds at which it was first seen.
-    compacted: (Revision, u64),
+    compact_revision: Revision,
+    /// The uptime in seconds at which `compact_revision` was first seen.
+    compact_revision_seen_at: u64,
     is_v2_open: bool,
     is_at_registered_url: bool,
     stalls: Stalls,
@@ -148,8 +149,9 @@ impl<R: Runtime> Reporter<R> {
         measured.is_at_registered_url = is_at_registered_url;
         measured.stalls.note(uptime, last_index, &matched);
         measured.quota.note(uptime, gauge(used_bytes));
-        if measured.compacted.0 != compacted {
-            measured.compacted = (compacted, uptime);
+        if measured.compact_revision != compacted {
+            measured.compact_revision = compacted;
+            measured.compact_revision_seen_at = uptime;
         }
         let Some(space) = space else { return };
         let disks =
@@ -273,16 +275,16 @@ impl<R: Runtime> Reporter<R> {
             report.quota_forecast =
                 measured.quota.forecast(report.quota_bytes.saturating_sub(report.used_bytes));
         }
-        let (seen, seen_at) = measured.compacted;
+        let unchanged_seconds = if measured.compact_revision == compacted {
+            report.uptime_seconds.saturating_sub(measured.compact_revision_seen_at)
+        } else {
+            0
+        };
         report.compaction = Some(CompactionState {
             is_automatic: member.settings().retention != Retention::All,
             compact_revision: compacted.0.max(0),
             revision: revision.0,
-            unchanged_seconds: if seen == compacted {
-                report.uptime_seconds.saturating_sub(seen_at)
-            } else {
-                0
-            },
+            unchanged_seconds,
         });
         report.is_at_registered_url = measured.is_at_registered_url;
         report.v2 = Some(V2State { bytes: v2_bytes, is_open: measured.is_v2_open });
@@ -332,8 +334,8 @@ impl<R: Runtime> Reporter<R> {
         if !self.sources.member.leads() {
             return BTreeMap::new();
         }
-        let asked = self.sources.member.ask(|waiter| Request::Progress { waiter });
-        match timeout(PROGRESS_TIMEOUT, asked).await {
+        let request = self.sources.member.ask(|waiter| Request::Progress { waiter });
+        match timeout(PROGRESS_TIMEOUT, request).await {
             Ok(Ok(Answer::Progress(matched))) => matched,
             _ => BTreeMap::new(),
         }
@@ -343,12 +345,14 @@ impl<R: Runtime> Reporter<R> {
         let matched = self.matched_indexes().await;
         let uptime = self.uptime_seconds();
         let measured = lock(&self.measured);
-        let progress = matched.into_iter().map(|(id, index)| LogProgress {
-            member_id: id.0,
-            matched_index: index.0,
-            stalled_seconds: measured.stalls.seconds(uptime, id, index),
-        });
-        progress.collect()
+        matched
+            .into_iter()
+            .map(|(id, index)| LogProgress {
+                member_id: id.0,
+                matched_index: index.0,
+                stalled_seconds: measured.stalls.seconds(uptime, id, index),
+            })
+            .collect()
     }
 
     fn scrub(&self, used_bytes: u64) -> ScrubState {
@@ -357,13 +361,13 @@ impl<R: Runtime> Reporter<R> {
         let options = &member.settings().integrity;
         let ledger = member.ledger();
         // By default, the pause after a pass is 19 times as long as the pass, and up to a day on a quiet member.
-        let pass = used_bytes.checked_div(options.scrub_bytes_per_second).unwrap_or(0);
-        let round = pass.saturating_mul(20).saturating_add(options.check_interval.as_secs());
+        let pass_seconds = used_bytes.checked_div(options.scrub_bytes_per_second).unwrap_or(0);
+        let round_seconds = pass_seconds.saturating_mul(20).saturating_add(options.check_interval.as_secs());
         let quiet_seconds = if options.check_interval.is_zero() { QUIET_PAUSE_MS.get() / 1000 } else { 0 };
         ScrubState {
             read_at: checked.tables.get().min(checked.log.get()) as i64,
             compared_at: checked.contents.get().max(checked.hash_kv.get()) as i64,
-            due_seconds: round.saturating_mul(2).saturating_add(quiet_seconds + SCRUB_GRACE_SECONDS),
+            due_seconds: round_seconds.saturating_mul(2).saturating_add(quiet_seconds + SCRUB_GRACE_SECONDS),
             repairs: ledger.count(),
             repaired_at: ledger.last_time() as i64,
         }
@@ -416,21 +420,32 @@ fn totals<R: Runtime>(sources: &Sources<R>, resources: Resources) -> Totals {
         watches_compacted: member.stats().watches_compacted.get(),
         ..Totals::default()
     };
+
     for (_, fsyncs) in histograms(&metrics.disk.wal_fsync) {
         totals.fsyncs.add(&fsyncs);
     }
     for (metric, requests) in histograms(&metrics.server.request_seconds) {
-        let has = |value: &str| metric.get_label().iter().any(|label| label.value() == value);
         // Skip the member's own startup requests, which are slow because they wait for the first election.
-        if has("ClusterMemberAttrSet") || has("ClusterVersionSet") {
+        if has_label(&metric, "ClusterMemberAttrSet") || has_label(&metric, "ClusterVersionSet") {
             continue;
         }
-        let kind = if has("Range") || has("ReadonlyTxn") { &mut totals.reads } else { &mut totals.writes };
-        *kind += requests.count;
-        totals.failures += if has("false") { requests.count } else { 0 };
+        if has_label(&metric, "Range") || has_label(&metric, "ReadonlyTxn") {
+            totals.reads += requests.count;
+        } else {
+            totals.writes += requests.count;
+        }
+        // This is the value of the label `success`.
+        if has_label(&metric, "false") {
+            totals.failures += requests.count;
+        }
         totals.requests.add(&requests);
     }
     totals
+}
+
+/// Returns whether any label of `metric` has the given `value`.
+fn has_label(metric: &Metric, value: &str) -> bool {
+    metric.get_label().iter().any(|label| label.value() == value)
 }
 
 fn histograms(family: &impl Collector) -> impl Iterator<Item = (Metric, Buckets)> {
@@ -440,7 +455,7 @@ fn histograms(family: &impl Collector) -> impl Iterator<Item = (Metric, Buckets)
             at_most: histogram
                 .get_bucket()
                 .iter()
-                .map(|one| (one.upper_bound(), one.cumulative_count()))
+                .map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()))
                 .collect(),
             count: histogram.get_sample_count(),
             sum_seconds: histogram.get_sample_sum(),

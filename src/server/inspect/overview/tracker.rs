@@ -46,8 +46,9 @@ impl Tracker {
         }
         for finding in findings {
             let key = (finding.kind, finding.subject.clone());
-            let (found, had_begun) =
-                self.0.get(&key).map_or((1, false), |old| (old.found + 1, old.has_begun));
+            let previous = self.0.get(&key);
+            let found = previous.map_or(0, |tracked| tracked.found) + 1;
+            let had_begun = previous.is_some_and(|tracked| tracked.has_begun);
             let found_min = if finding.is_planned { PLANNED_FOUND_MIN } else { FOUND_MIN };
             let has_begun = had_begun || found >= found_min;
             if has_begun && !had_begun {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 use tokio::time::Instant;
 
@@ -39,7 +38,9 @@ impl<R: Runtime> Inspector<R> {
             .inspect_machine(move |machine| page(machine.leases(), request.from_id, limit))
             .await?;
         let ids: Vec<i64> = page.leases.iter().map(|lease| lease.id).collect();
-        let ((mut holders, absent), remaining) = tokio::join!(self.holders(ids.clone()), self.remaining(ids));
+        let (holders, remaining) = tokio::join!(self.holders(ids.clone()), self.remaining_ttls(ids));
+        let (mut holders, absent) = holders;
+
         for lease in &mut page.leases {
             lease.granted_seconds = lease.granted_seconds.max(self.member.limits().lease_ttl_min);
             lease.remaining_seconds = remaining.get(&lease.id).copied().unwrap_or(-1);
@@ -53,26 +54,29 @@ impl<R: Runtime> Inspector<R> {
 
     /// Returns the remaining TTL in seconds of each lease in `ids`, by lease id. A lease is omitted if the leader does
     /// not report its TTL within `PEER_TIMEOUT`.
-    async fn remaining(&self, ids: Vec<i64>) -> BTreeMap<i64, i64> {
-        let ask = |id| async move {
-            let info = self.member.lease_info(LeaseId(id), false).await.ok()?;
-            Some((id, info.map_or(0, |info| info.ttl.max(0))))
-        };
-        let answers = stream::iter(ids)
-            .map(ask)
+    async fn remaining_ttls(&self, ids: Vec<i64>) -> BTreeMap<i64, i64> {
+        stream::iter(ids)
+            .map(|id| async move {
+                let info = self.member.lease_info(LeaseId(id), false).await.ok()?;
+                let ttl = info.map_or(0, |info| info.ttl.max(0));
+                Some((id, ttl))
+            })
             .buffer_unordered(TTL_REQUESTS_MAX)
-            .take_until(self.member.sleep(PEER_TIMEOUT));
-        answers.filter_map(std::future::ready).collect().await
+            .take_until(self.member.sleep(PEER_TIMEOUT))
+            .filter_map(std::future::ready)
+            .collect()
+            .await
     }
 
     /// Queries all members for the holders of `leases`. The holder of a lease is the client that any member most
     /// recently saw use it. Returns the holders by lease id, and the members that failed to respond.
     pub(super) async fn holders(&self, leases: Vec<i64>) -> (BTreeMap<i64, LeaseHolder>, Vec<Absent>) {
         let request = HoldersRequest { leases };
-        let (parts, absent) = self.gather::<HoldersResponse>(REQUEST_KIND, &request, |_| true).await;
+        let (mut parts, absent) = self.gather::<HoldersResponse>(REQUEST_KIND, &request, |_| true).await;
+        parts.push(self.own_holders(&request));
+
         let mut holders = BTreeMap::<i64, LeaseHolder>::new();
-        for mut holder in parts.into_iter().chain([self.own_holders(&request)]).flat_map(|part| part.holders)
-        {
+        for mut holder in parts.into_iter().flat_map(|part| part.holders) {
             if let Some(other) = holders.remove(&holder.lease) {
                 let held_seconds = holder.held_seconds.max(other.held_seconds);
                 let newest = if other.idle_seconds < holder.idle_seconds { other } else { holder };
@@ -85,35 +89,41 @@ impl<R: Runtime> Inspector<R> {
 
     pub(super) fn own_holders(&self, request: &HoldersRequest) -> HoldersResponse {
         let now = Instant::now();
-        let holders = request.leases.iter().filter_map(|&lease| {
-            let holder = self.usage.accounts.holder(LeaseId(lease))?;
-            let [held_seconds, idle_seconds] =
-                [holder.since, holder.seen].map(|then| (now - then).as_secs_f64());
-            Some(LeaseHolder { lease, caller: Some(caller(&holder.caller)), held_seconds, idle_seconds })
-        });
-        HoldersResponse { holders: holders.collect() }
+        let mut holders = Vec::new();
+        for &lease in &request.leases {
+            let Some(holder) = self.usage.accounts.holder(LeaseId(lease)) else { continue };
+            holders.push(LeaseHolder {
+                lease,
+                caller: Some(caller(&holder.caller)),
+                held_seconds: (now - holder.since).as_secs_f64(),
+                idle_seconds: (now - holder.seen).as_secs_f64(),
+            });
+        }
+        HoldersResponse { holders }
     }
 }
 
 /// Returns up to `limit` leases, starting at `from_id`. They are ordered by id as an unsigned number, which is how
 /// users see lease ids.
 fn page(book: &Book, from_id: u64, limit: usize) -> LeasesResponse {
+    // The book is ordered by signed id. In unsigned order, the negative ids come after the positive ones.
     let first = from_id.cast_signed();
-    let positive = book.iter_from(LeaseId(first.max(0))).take_while(|_| first >= 0);
-    let negative =
-        book.iter_from(LeaseId(if first < 0 { first } else { i64::MIN })).take_while(|(id, _)| id.0 < 0);
-    let mut wanted = positive.chain(negative);
-    let leases = wanted.by_ref().take(limit).map(|(id, lease)| {
-        let cut = |key: &Bytes| key.slice(..key.len().min(KEY_BYTES_MAX));
-        LeaseState {
+    let positive = if first >= 0 { Some(book.iter_from(LeaseId(first))) } else { None };
+    let first_negative = if first < 0 { first } else { i64::MIN };
+    let negative = book.iter_from(LeaseId(first_negative)).take_while(|(id, _)| id.0 < 0);
+    let mut wanted = positive.into_iter().flatten().chain(negative);
+
+    let mut leases = Vec::new();
+    for (id, lease) in wanted.by_ref().take(limit) {
+        let keys = lease.keys().take(KEYS_MAX).map(|key| key.slice(..key.len().min(KEY_BYTES_MAX))).collect();
+        leases.push(LeaseState {
             id: id.0,
             granted_seconds: lease.ttl,
             key_count: lease.key_count() as u64,
-            keys: lease.keys().take(KEYS_MAX).map(cut).collect(),
+            keys,
             ..LeaseState::default()
-        }
-    });
-    let leases = leases.collect();
+        });
+    }
     let next_id = wanted.next().map_or(0, |(id, _)| id.0.cast_unsigned());
     LeasesResponse { leases, count: book.len() as u64, next_id, ..LeasesResponse::default() }
 }

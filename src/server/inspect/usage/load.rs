@@ -25,46 +25,56 @@ impl<R: Runtime> Inspector<R> {
     pub(super) fn own_load(&self) -> LoadResponse {
         let (windows, period) = self.usage.accounts.load(Instant::now());
         let seconds = period.as_secs_f64().max(1.0);
-        let rates = |counts: Counts| {
-            let Counts { reads, writes, others, errors, received, sent } = counts;
-            let [reads, writes, others, errors, received_bytes, sent_bytes] =
-                [reads, writes, others, errors, received, sent].map(|count| count as f64 / seconds);
-            Some(Rates { reads, writes, others, errors, received_bytes, sent_bytes })
-        };
-        let prefix = |(prefix, is_key, counts): (Vec<u8>, _, _)| PrefixLoad {
-            prefix: prefix.into(),
-            is_key,
-            rates: rates(counts),
-        };
-        let windows = windows.into_iter().map(|window| {
-            let users = window.users.into_iter().map(|(of, counts)| CallerLoad {
-                caller: of.map(|of| pb::Caller { user: of.user.clone(), ..pb::Caller::default() }),
-                rates: rates(counts),
+
+        // Each window's counts are divided by the whole period, so that the sum of the parts is the overall rate.
+        let mut parts = Vec::with_capacity(windows.len());
+        for window in windows {
+            let prefixes = window.prefixes.into_iter().map(|(prefix, is_key, counts)| PrefixLoad {
+                prefix: prefix.into(),
+                is_key,
+                rates: Some(rates(counts, seconds)),
             });
-            let clients = window.clients.into_iter();
-            LoadResponse {
-                total: rates(window.total),
-                prefixes: window.prefixes.into_iter().map(prefix).collect(),
+            let users = window.users.into_iter().map(|(client, counts)| CallerLoad {
+                caller: client
+                    .map(|client| pb::Caller { user: client.user.clone(), ..pb::Caller::default() }),
+                rates: Some(rates(counts, seconds)),
+            });
+            let clients = window.clients.into_iter().map(|(client, counts)| CallerLoad {
+                caller: client.as_deref().map(caller),
+                rates: Some(rates(counts, seconds)),
+            });
+            parts.push(LoadResponse {
+                total: Some(rates(window.total, seconds)),
+                prefixes: prefixes.collect(),
                 users: users.collect(),
-                clients: clients
-                    .map(|(of, counts)| CallerLoad {
-                        caller: of.as_deref().map(caller),
-                        rates: rates(counts),
-                    })
-                    .collect(),
+                clients: clients.collect(),
                 ..LoadResponse::default()
-            }
-        });
+            });
+        }
+
         let slow =
             self.usage.accounts.slow().iter().map(|slow| slow_request(self.member.id().0, slow)).collect();
         let slow_seconds = self.member.limits().slow_request.as_secs_f64();
-        LoadResponse { seconds, slow, slow_seconds, ..merge(windows) }
+        LoadResponse { seconds, slow, slow_seconds, ..merge(parts) }
+    }
+}
+
+fn rates(counts: Counts, seconds: f64) -> Rates {
+    let Counts { reads, writes, others, errors, received, sent } = counts;
+    Rates {
+        reads: reads as f64 / seconds,
+        writes: writes as f64 / seconds,
+        others: others as f64 / seconds,
+        errors: errors as f64 / seconds,
+        received_bytes: received as f64 / seconds,
+        sent_bytes: sent as f64 / seconds,
     }
 }
 
 fn slow_request(member_id: u64, slow: &Slow) -> pb::SlowRequest {
-    let stages = slow.stages.iter();
-    let stages: Vec<_> = stages
+    let stages: Vec<_> = slow
+        .stages
+        .iter()
         .map(|(stage, took)| pb::StageTime { stage: stage.name().into(), seconds: took.as_secs_f64() })
         .collect();
     pb::SlowRequest {
@@ -100,41 +110,54 @@ pub(super) fn merge(parts: impl IntoIterator<Item = LoadResponse>) -> LoadRespon
         }
         for (rows, sums) in [(part.users, &mut users), (part.clients, &mut clients)] {
             for CallerLoad { caller, rates } in rows {
-                add(sums.entry(caller.map(|of| (of.user, of.host, of.agent))).or_default(), rates);
+                let name = caller.map(|caller| (caller.user, caller.host, caller.agent));
+                add(sums.entry(name).or_default(), rates);
             }
         }
     }
+
     all.slow.sort_by_key(|slow| std::cmp::Reverse(slow.unix_millis));
     all.slow.truncate(SLOW_MAX);
-    let prefixes = busiest_first(prefixes).into_iter().take(PREFIXES_MAX);
-    all.prefixes =
-        prefixes.map(|((prefix, is_key), rates)| PrefixLoad { prefix, is_key, rates: Some(rates) }).collect();
+    all.prefixes = busiest_first(prefixes)
+        .into_iter()
+        .take(PREFIXES_MAX)
+        .map(|((prefix, is_key), rates)| PrefixLoad { prefix, is_key, rates: Some(rates) })
+        .collect();
     all.prefixes.sort_by(|a, b| (&a.prefix, a.is_key).cmp(&(&b.prefix, b.is_key)));
     LoadResponse { users: callers(users), clients: callers(clients), ..all }
 }
 
+/// Returns a row for each of the busiest callers, and a last one without a name for the sum of all others.
 fn callers(mut sums: BTreeMap<Name, Rates>) -> Vec<CallerLoad> {
     let mut rest = sums.remove(&None);
     let mut listed = busiest_first(sums);
     for (_, rates) in listed.split_off(CALLERS_MAX.min(listed.len())) {
         add(rest.get_or_insert_default(), Some(rates));
     }
-    let row = |(name, rates): (Name, _)| CallerLoad {
-        caller: name.map(|(user, host, agent)| pb::Caller { user, host, agent }),
-        rates: Some(rates),
-    };
-    listed.into_iter().chain(rest.map(|rest| (None, rest))).map(row).collect()
+    if let Some(rest) = rest {
+        listed.push((None, rest));
+    }
+    listed
+        .into_iter()
+        .map(|(name, rates)| CallerLoad {
+            caller: name.map(|(user, host, agent)| pb::Caller { user, host, agent }),
+            rates: Some(rates),
+        })
+        .collect()
 }
 
 /// Sorts `sums` by load, highest first. The sort is stable, so a prefix comes before the equally busy prefixes and keys
 /// under it.
 fn busiest_first<K>(sums: BTreeMap<K, Rates>) -> Vec<(K, Rates)> {
-    let weight = |of: &Rates| {
-        (of.reads + of.writes + of.others) * REQUEST_BYTES as f64 + of.received_bytes + of.sent_bytes
-    };
     let mut sorted: Vec<_> = sums.into_iter().collect();
     sorted.sort_by(|(_, a), (_, b)| weight(b).total_cmp(&weight(a)));
     sorted
+}
+
+/// Expresses a load in bytes per second, where each request counts as `REQUEST_BYTES` beyond its traffic.
+fn weight(rates: &Rates) -> f64 {
+    let requests = rates.reads + rates.writes + rates.others;
+    requests * REQUEST_BYTES as f64 + rates.received_bytes + rates.sent_bytes
 }
 
 fn add(sum: &mut Rates, rates: Option<Rates>) {

@@ -45,17 +45,22 @@ fn name_of(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
         return None;
     }
     let slash = key.iter().rposition(|byte| *byte == b'/')?;
-    let written = i64::from_str_radix(str::from_utf8(&key[slash + 1..]).ok()?, 16).ok()?;
-    (written == lease.0 && key_of(&key[..slash], lease) == key).then_some(&key[..slash])
+    let name = &key[..slash];
+    let suffix = str::from_utf8(&key[slash + 1..]).ok()?;
+    let lease_in_key = i64::from_str_radix(suffix, 16).ok()?;
+    if lease_in_key == lease.0 && key_of(name, lease) == key { Some(name) } else { None }
 }
 
 impl Queues {
     /// Bounds memory by keeping only the `LOCKS_MAX` longest of the fully scanned lock queues. A queue that keys after
     /// the scan position `key` may still join is always kept.
     fn drop_shortest(&mut self, key: &[u8]) {
-        let complete = self.by_name.iter().filter(|(name, _)| !key.starts_with(name));
-        let mut complete: Vec<_> =
-            complete.map(|(name, queue)| (Reverse(queue.length), name.clone())).collect();
+        let mut complete: Vec<_> = self
+            .by_name
+            .iter()
+            .filter(|(name, _)| !key.starts_with(name))
+            .map(|(name, queue)| (Reverse(queue.length), name.clone()))
+            .collect();
         complete.sort_unstable();
         for (_, name) in complete.iter().skip(LOCKS_MAX) {
             self.by_name.remove(name);
@@ -73,7 +78,9 @@ impl Survey for Queues {
     fn visit(&mut self, KeyFacts { key, created, lease, .. }: KeyFacts<'_>) {
         let Some(name) = name_of(key, lease) else { return };
         let queue = self.by_name.entry(name.to_vec()).or_default();
-        self.count += u64::from(queue.length == 0);
+        if queue.length == 0 {
+            self.count += 1;
+        }
         queue.length += 1;
         queue.first.insert(created, lease);
         if queue.first.len() > QUEUE_MAX {
@@ -96,22 +103,25 @@ fn read<T: Tables>(store: &Store<T>, name: Vec<u8>, queue: Queue) -> Result<Opti
     // A busy lock has changed hands since the scan, so rescan its keys. They are few, unless unrelated keys share the
     // prefix.
     let mut walk = Walk::under(&[&name[..], b"/"].concat());
-    let mut now = Queues::default();
+    let mut rescanned = Queues::default();
     let more = walk.step(store, |key| {
         if name_of(key.key, key.lease) == Some(&name) {
-            now.visit(key)
+            rescanned.visit(key)
         }
     });
     if store.is_retired() {
         return Err(Refusal::Compacted.into());
     }
-    let queue = if more { queue } else { now.by_name.remove(&name).unwrap_or_default() };
+    // If one step did not cover the prefix, the rescan is incomplete, and the earlier state has to do.
+    let queue = if more { queue } else { rescanned.by_name.remove(&name).unwrap_or_default() };
+
     let mut contenders = Vec::new();
     for (created, lease) in &queue.first {
         let key = key_of(&name, *lease);
         let found = store.range(&RangeRequest::of(KeyRange::single(key.clone())))?;
-        if let Some(kv) =
-            found.kvs.first().and_then(|kv| kv.decode().ok()).filter(|kv| kv.created == *created)
+        if let Some(encoded) = found.kvs.first()
+            && let Ok(kv) = encoded.decode()
+            && kv.created == *created
         {
             let value = Bytes::copy_from_slice(&kv.value[..kv.value.len().min(VALUE_BYTES_MAX)]);
             contenders.push(Contender {
@@ -123,10 +133,15 @@ fn read<T: Tables>(store: &Store<T>, name: Vec<u8>, queue: Queue) -> Result<Opti
             });
         }
     }
-    Ok((!contenders.is_empty()).then(|| LockState {
+    if contenders.is_empty() {
+        return Ok(None);
+    }
+
+    let departed = queue.first.len() - contenders.len();
+    Ok(Some(LockState {
         name: name.into(),
         is_election: contenders.iter().any(|contender| !contender.value.is_empty()),
-        queue_length: queue.length - (queue.first.len() - contenders.len()) as u64,
+        queue_length: queue.length - departed as u64,
         queue: contenders,
     }))
 }
@@ -139,16 +154,27 @@ impl<R: Runtime> Inspector<R> {
             let store = state.store().clone();
             let mut unread = found.result.by_name.clone().into_iter();
             let mut locks = Vec::new();
-            let step = move || match unread.next() {
-                Some((name, queue)) => {
-                    read(&store, name, queue).map(|lock| locks.extend(lock)).err().map(Err)
+            // Each step reads one lock, and returns `None` if the reader should call it again.
+            let step = move || {
+                let Some((name, queue)) = unread.next() else {
+                    return Some(Ok(std::mem::take(&mut locks)));
+                };
+                match read(&store, name, queue) {
+                    Ok(lock) => {
+                        locks.extend(lock);
+                        None
+                    }
+                    Err(error) => Some(Err(error)),
                 }
-                None => Some(Ok(std::mem::take(&mut locks))),
             };
-            let asker = connection.clone().into();
-            async move { handle.checked(handle.readers().chunked.run(asker, step).await?) }
+            let requester = connection.clone().into();
+            async move {
+                let result = handle.readers().chunked.run(requester, step).await?;
+                handle.checked(result)
+            }
         });
         let mut locks = reading.await?;
+
         let leases = locks.iter().flat_map(|lock| &lock.queue).map(|contender| contender.lease);
         let (holders, absent) = self.holders(leases.collect()).await;
         let timeline = self.usage.timeline();
@@ -159,7 +185,9 @@ impl<R: Runtime> Inspector<R> {
             contender.seconds = timeline.age(created, now).as_secs_f64();
             contender.at_least = timeline.is_before_start(created);
         }
-        let count = found.result.count - (found.result.by_name.len() - locks.len()) as u64;
+
+        let released = found.result.by_name.len() - locks.len();
+        let count = found.result.count - released as u64;
         Ok(LocksResponse { header: convert::now(self.member.header()), absent, locks, count })
     }
 }

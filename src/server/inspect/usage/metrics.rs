@@ -38,57 +38,69 @@ pub(super) fn feed<R: Runtime>(
     metrics: &Metrics,
     prefixes: Option<usize>,
 ) -> impl Future<Output = ()> + use<R> {
-    let shown = metrics.add_prefixes();
-    let (counted, newest) = watch::channel(Vec::<PrefixSize>::new());
+    let gauges = metrics.add_prefixes();
+    let (sizes_sender, newest_sizes) = watch::channel(Vec::<PrefixSize>::new());
     let scraped = handle.downgrade();
     let member = handle.downgrade();
     metrics.on_scrape(move || {
         let is_open = scraped.upgrade().is_some_and(|handle| !handle.state().users().enabled());
+        let default_prefixes = if is_open { PREFIXES } else { 0 };
+        let prefixes = prefixes.unwrap_or(default_prefixes);
         if let Some(handle) = scraped.upgrade() {
-            show_quotas(&handle, &shown, prefixes.map_or(is_open, |prefixes| prefixes > 0));
+            export_quotas(&handle, &gauges, prefixes > 0);
         }
-        shown.keys.reset();
-        shown.bytes.reset();
-        for row in newest.borrow().iter().take(prefixes.unwrap_or(if is_open { PREFIXES } else { 0 })) {
+        gauges.keys.reset();
+        gauges.bytes.reset();
+        for row in newest_sizes.borrow().iter().take(prefixes) {
             let label = label(&row.prefix);
-            shown.keys.with_label_values(&[&label]).set(row.keys as i64);
-            shown.bytes.with_label_values(&[&label, "live"]).set(row.bytes as i64);
-            shown.bytes.with_label_values(&[&label, "history"]).set(row.history_bytes as i64);
+            gauges.keys.with_label_values(&[&label]).set(row.keys as i64);
+            gauges.bytes.with_label_values(&[&label, "live"]).set(row.bytes as i64);
+            gauges.bytes.with_label_values(&[&label, "history"]).set(row.history_bytes as i64);
         }
     });
+
     async move {
-        while prefixes != Some(0) {
-            let (Some(handle), Some(state)) = (member.upgrade(), state.upgrade()) else { return };
+        if prefixes == Some(0) {
+            return;
+        }
+        loop {
+            let Some(handle) = member.upgrade() else { return };
+            let Some(state) = state.upgrade() else { return };
             let all = Bytes::new();
             if let Ok(found) =
                 state.sizes.get(&handle, &all, survey::FOR_METRICS, Connection::default()).await
             {
-                counted.send_replace(largest(&found.result));
+                sizes_sender.send_replace(largest(&found.result));
             }
-            drop((handle, state));
+            // This task must not keep the member or the state alive while it sleeps.
+            drop(handle);
+            drop(state);
             tokio::time::sleep(EVERY).await;
         }
     }
 }
 
-fn show_quotas<R: Runtime>(handle: &Handle<R>, shown: &PrefixMetrics, names_prefixes: bool) {
-    let quotas = quotas::of(handle);
-    shown.quota_ratio.set(quotas.iter().map(|quota| quota.ratio()).fold(0.0, f64::max));
-    shown
-        .quota_refusals
-        .inc_by(handle.stats().quota_refusals.get().saturating_sub(shown.quota_refusals.get()));
-    shown.quota_limits.reset();
-    shown.quota_used.reset();
-    if names_prefixes {
-        for quota in quotas.iter() {
-            for (resource, used, limit) in
-                [("bytes", quota.used_bytes, quota.max_bytes), ("keys", quota.used_keys, quota.max_keys)]
-            {
-                let Some(limit) = limit else { continue };
-                let labels = [&label(&quota.prefix), resource];
-                shown.quota_limits.with_label_values(&labels).set(limit as i64);
-                shown.quota_used.with_label_values(&labels).set(used as i64);
-            }
+/// Sets the metrics of the prefix quotas. Those that have a prefix as a label are set only if `names_prefixes`.
+fn export_quotas<R: Runtime>(handle: &Handle<R>, gauges: &PrefixMetrics, names_prefixes: bool) {
+    let quotas = quotas::list(handle);
+    let highest_ratio = quotas.iter().map(|quota| quota.ratio()).fold(0.0, f64::max);
+    gauges.quota_ratio.set(highest_ratio);
+    let new_refusals = handle.stats().quota_refusals.get().saturating_sub(gauges.quota_refusals.get());
+    gauges.quota_refusals.inc_by(new_refusals);
+
+    gauges.quota_limits.reset();
+    gauges.quota_used.reset();
+    if !names_prefixes {
+        return;
+    }
+    for quota in &quotas {
+        let resources =
+            [("bytes", quota.used_bytes, quota.max_bytes), ("keys", quota.used_keys, quota.max_keys)];
+        for (resource, used, limit) in resources {
+            let Some(limit) = limit else { continue };
+            let labels = [&label(&quota.prefix), resource];
+            gauges.quota_limits.with_label_values(&labels).set(limit as i64);
+            gauges.quota_used.with_label_values(&labels).set(used as i64);
         }
     }
 }
@@ -96,10 +108,13 @@ fn show_quotas<R: Runtime>(handle: &Handle<R>, shown: &PrefixMetrics, names_pref
 /// Returns the prefixes in `rows` that are shallow enough to be metric labels, largest first. The first is the empty
 /// prefix, which covers the whole store.
 fn largest(rows: &[PrefixSize]) -> Vec<PrefixSize> {
-    let short = rows.iter().filter(|row| !row.is_key && prefix_ends(&row.prefix, 0).count() <= DEPTH_MAX);
-    let mut short: Vec<PrefixSize> = short.cloned().collect();
-    short.sort_by_key(|row| Reverse(row.bytes + row.history_bytes));
-    short
+    let mut shallow: Vec<PrefixSize> = rows
+        .iter()
+        .filter(|row| !row.is_key && prefix_ends(&row.prefix, 0).count() <= DEPTH_MAX)
+        .cloned()
+        .collect();
+    shallow.sort_by_key(|row| Reverse(row.bytes + row.history_bytes));
+    shallow
 }
 
 /// Formats a key prefix as a metric label, in Go's quoted form without the surrounding quotes. Distinct prefixes get

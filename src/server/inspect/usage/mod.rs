@@ -82,7 +82,8 @@ impl UsageState {
 async fn record_revisions<R: Runtime>(member: WeakHandle<R>, state: Weak<UsageState>) {
     loop {
         tokio::time::sleep(TICK).await;
-        let (Some(handle), Some(state)) = (member.upgrade(), state.upgrade()) else { return };
+        let Some(handle) = member.upgrade() else { return };
+        let Some(state) = state.upgrade() else { return };
         state.timeline().record(handle.state().store().revision(), Instant::now());
     }
 }
@@ -92,11 +93,14 @@ fn caller(caller: &Caller) -> pb::Caller {
 }
 
 impl<R: Runtime> Inspector<R> {
-    pub(super) async fn serve_usage(&self, question: &str, body: Bytes) -> Option<Vec<u8>> {
-        Some(match question {
+    pub(super) async fn serve_usage(&self, kind: &str, body: Bytes) -> Option<Vec<u8>> {
+        Some(match kind {
             load::REQUEST_KIND => self.own_load().encode_to_vec(),
             watches::REQUEST_KIND => self.own_watches().await.ok()?.encode_to_vec(),
-            leases::REQUEST_KIND => self.own_holders(&Message::decode(body).ok()?).encode_to_vec(),
+            leases::REQUEST_KIND => {
+                let request = Message::decode(body).ok()?;
+                self.own_holders(&request).encode_to_vec()
+            }
             _ => return None,
         })
     }
@@ -105,17 +109,18 @@ impl<R: Runtime> Inspector<R> {
     /// Returns the responses, and the members that failed to respond.
     async fn parts<A: Message + Default>(
         &self,
-        question: &str,
+        kind: &str,
         scope: Option<pb::Scope>,
         own: impl Future<Output = Result<A, Refusal>>,
     ) -> Result<(Vec<A>, Vec<pb::Absent>), Refusal> {
         let handle = &self.member;
-        let only = scope.unwrap_or_default().member_id;
-        if only != 0 && handle.view().roster.members().all(|member| member.id.0 != only) {
+        let member_id = scope.unwrap_or_default().member_id;
+        let wants_all = member_id == 0;
+        if !wants_all && handle.view().roster.members().all(|member| member.id.0 != member_id) {
             return Err(Refusal::MemberNotFound);
         }
-        let (mut parts, absent) = self.gather(question, &(), |other| [0, other.id.0].contains(&only)).await;
-        if [0, handle.id().0].contains(&only) {
+        let (mut parts, absent) = self.gather(kind, &(), |other| wants_all || other.id.0 == member_id).await;
+        if wants_all || handle.id().0 == member_id {
             parts.push(own.await?);
         }
         Ok((parts, absent))

@@ -28,11 +28,14 @@ pub(super) struct Largest {
 }
 
 impl Largest {
+    /// Lists a prefix or key if it is among the largest so far, and evicts the smallest if the list is full.
     fn offer(listed: &mut Listed, name: &[u8], is_key: bool, sizes: Sizes) {
         if listed.len() == LISTED_MAX {
             let Some(smallest) = listed.first_entry() else { return };
             let (bytes, Reverse((other, other_is_key))) = smallest.key();
-            if (sizes.all_bytes(), Reverse((name, is_key))) < (*bytes, Reverse((&other[..], *other_is_key))) {
+            let rank = (sizes.all_bytes(), Reverse((name, is_key)));
+            let smallest_rank = (*bytes, Reverse((&other[..], *other_is_key)));
+            if rank < smallest_rank {
                 return;
             }
             smallest.remove();
@@ -81,14 +84,19 @@ impl Survey for Largest {
 
     fn finish(mut self) -> Vec<PrefixSize> {
         self.close(0);
-        let (length, all) = self.open[0];
-        let listed = self.listed.into_iter().map(|((_, Reverse(name)), sizes)| (name, sizes));
-        let sorted: BTreeMap<_, _> = listed.chain([((self.path[..length].to_vec(), false), all)]).collect();
-        let row = |((prefix, is_key), sizes): ((Vec<u8>, bool), Sizes)| {
-            let Sizes { keys, bytes, history_revisions, history_bytes } = sizes;
-            PrefixSize { prefix: prefix.into(), is_key, keys, bytes, history_revisions, history_bytes }
-        };
-        sorted.into_iter().map(row).collect()
+        let (length, total) = self.open[0];
+        let mut by_name: BTreeMap<_, _> =
+            self.listed.into_iter().map(|((_, Reverse(name)), sizes)| (name, sizes)).collect();
+        // The prefix that the scan was requested for is always listed.
+        by_name.insert((self.path[..length].to_vec(), false), total);
+
+        by_name
+            .into_iter()
+            .map(|((prefix, is_key), sizes)| {
+                let Sizes { keys, bytes, history_revisions, history_bytes } = sizes;
+                PrefixSize { prefix: prefix.into(), is_key, keys, bytes, history_revisions, history_bytes }
+            })
+            .collect()
     }
 }
 

@@ -56,7 +56,7 @@ impl<T> Found<T> {
 
 pub(super) struct Surveys<S: Survey> {
     /// The cached scan results, newest first. The lock is held during a scan, so only one scan runs at a time.
-    kept: Mutex<VecDeque<Arc<Found<S::Result>>>>,
+    cache: Mutex<VecDeque<Arc<Found<S::Result>>>>,
     /// Counts the client requests that are waiting for a scan: each holds a clone of this `Arc`. A scan pauses between
     /// steps only if there are none.
     requests: Arc<()>,
@@ -64,7 +64,7 @@ pub(super) struct Surveys<S: Survey> {
 
 impl<S: Survey> Default for Surveys<S> {
     fn default() -> Self {
-        Self { kept: Mutex::default(), requests: Arc::default() }
+        Self { cache: Mutex::default(), requests: Arc::default() }
     }
 }
 
@@ -78,14 +78,17 @@ impl<S: Survey> Surveys<S> {
         factor: u32,
         connection: Connection,
     ) -> Result<Arc<Found<S::Result>>, Refusal> {
-        let _waiting = (factor != FOR_METRICS).then(|| Arc::clone(&self.requests));
-        let mut kept = self.kept.lock().await;
+        // This is taken before the lock, so that a scan for the metrics stops pausing while a client waits behind it.
+        let _waiting = if factor == FOR_METRICS { None } else { Some(Arc::clone(&self.requests)) };
+        let mut cache = self.cache.lock().await;
         let mut store = handle.readable_state().await?.store().clone();
         let mut state = (store.revision(), handle.compacted());
-        let last = kept.iter().find(|found| found.prefix == *prefix);
-        if let Some(last) = last.filter(|last| last.state == state || last.age() < last.took * factor) {
-            return Ok(Arc::clone(last));
+        if let Some(cached) = cache.iter().find(|found| found.prefix == *prefix)
+            && (cached.state == state || cached.age() < cached.took * factor)
+        {
+            return Ok(Arc::clone(cached));
         }
+
         let mut progress = (Walk::under(prefix), S::begin(prefix));
         let mut took = Duration::ZERO;
         let survey = loop {
@@ -97,9 +100,9 @@ impl<S: Survey> Surveys<S> {
                 let more = walk.step(&scanned, |key| survey.visit(key));
                 Some((walk, survey, more, start.elapsed()))
             };
-            let (walk, survey, more, step) =
+            let (walk, survey, more, step_took) =
                 handle.readers().chunked.run(connection.clone().into(), step).await?;
-            took += step;
+            took += step_took;
             if store.is_retired() {
                 // A snapshot replaces the key index, so begin again with the new one.
                 store = handle.readable_state().await?.store().clone();
@@ -111,15 +114,17 @@ impl<S: Survey> Surveys<S> {
                 break survey;
             }
             progress = (walk, survey);
-            if Arc::strong_count(&self.requests) == 1 {
-                tokio::time::sleep((step * PAUSE_FACTOR).min(PAUSE_MAX)).await;
+            let is_client_waiting = Arc::strong_count(&self.requests) > 1;
+            if !is_client_waiting {
+                tokio::time::sleep((step_took * PAUSE_FACTOR).min(PAUSE_MAX)).await;
             }
         };
+
         let found =
             Found { result: survey.finish(), prefix: prefix.to_vec(), state, ended: Instant::now(), took };
-        kept.retain(|other| other.prefix != found.prefix);
-        kept.truncate(CACHED_MAX - 1);
-        kept.push_front(Arc::new(found));
-        Ok(Arc::clone(&kept[0]))
+        cache.retain(|other| other.prefix != found.prefix);
+        cache.truncate(CACHED_MAX - 1);
+        cache.push_front(Arc::new(found));
+        Ok(Arc::clone(&cache[0]))
     }
 }

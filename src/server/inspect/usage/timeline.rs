@@ -29,7 +29,7 @@ impl Timeline {
         self.0.push((revision, now));
         if self.0.len() > SAMPLES_MAX {
             // The revisions of a sample that is dropped get the time of the next one that is kept.
-            let first = self.0[0].0;
+            let (first, _) = self.0[0];
             let mut next = None;
             self.0.reverse();
             self.0.retain(|&(revision, seen)| {
@@ -46,13 +46,17 @@ impl Timeline {
 
     /// Returns a lower bound on the time since `revision` was written.
     pub fn age(&self, revision: Revision, now: Instant) -> Duration {
-        let seen = self.0.get(self.0.partition_point(|(sample, _)| *sample < revision));
-        seen.map_or(Duration::ZERO, |(_, seen)| now - *seen)
+        let position = self.0.partition_point(|(sample, _)| *sample < revision);
+        match self.0.get(position) {
+            Some((_, seen_at)) => now - *seen_at,
+            None => Duration::ZERO,
+        }
     }
 
     /// Whether `revision` was written before the member started.
     pub fn is_before_start(&self, revision: Revision) -> bool {
-        revision <= self.0[0].0
+        let (revision_at_start, _) = self.0[0];
+        revision <= revision_at_start
     }
 
     /// Returns the newest revision that is known to be at least `age` old, or revision 0 if there is none.

@@ -37,7 +37,7 @@ impl<R: Runtime> Inspector<R> {
                 watch_id: lag.id.0,
                 range_end: lag.range.wire_end(),
                 key: lag.range.start,
-                caller: stream.as_ref().map(|(of, _)| caller(of)),
+                caller: stream.as_ref().map(|(client, _)| caller(client)),
                 lag_revisions,
                 lag_seconds: if lag_revisions > 0 { timeline.age(lag.lacks, now).as_secs_f64() } else { 0.0 },
                 pending_bytes: lag.stream_bytes as u64,

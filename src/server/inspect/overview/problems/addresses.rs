@@ -36,7 +36,7 @@ impl Findings<'_> {
                  survivors names: --force-new-cluster gives it its new address."
                     .to_owned()
             };
-            let severity = if is_lost || has_moved && !self.has_leader() {
+            let severity = if is_lost || (has_moved && !self.has_leader()) {
                 Severity::Critical
             } else {
                 Severity::Warning
@@ -53,10 +53,14 @@ impl Findings<'_> {
             for link in links.iter().filter(|link| link.from.id == member.id) {
                 // Orchestrators remove the name of a member that is down.
                 let is_expected = !self.runs(link.to);
-                let relevant =
-                    link.state.lookups.iter().filter(|lookup| !(lookup.is_unknown_name && is_expected));
-                lookups.extend(relevant.map(|lookup| (link, lookup)));
+                for lookup in &link.state.lookups {
+                    if lookup.is_unknown_name && is_expected {
+                        continue;
+                    }
+                    lookups.push((link, lookup));
+                }
             }
+
             let failed = lookups.iter().find(|(_, lookup)| !lookup.error.is_empty());
             let slow = lookups.iter().find(|(_, lookup)| lookup.seconds >= LOOKUP_SECONDS_MAX);
             let name = label(member);
@@ -76,13 +80,8 @@ impl Findings<'_> {
             let advice = "Repair the name servers in its /etc/resolv.conf, or their record of that name. Each new connection \
                 between members needs it.";
             let is_cause = !link.state.is_connected && (kind == Kind::LookupFailed || self.runs(link.to));
-            self.add(
-                if is_cause { Severity::Critical } else { Severity::Warning },
-                kind,
-                member.id,
-                summary,
-                advice,
-            );
+            let severity = if is_cause { Severity::Critical } else { Severity::Warning };
+            self.add(severity, kind, member.id, summary, advice);
         }
     }
 }

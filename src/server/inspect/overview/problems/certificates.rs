@@ -119,16 +119,15 @@ impl<'c> Findings<'c> {
             }
         }
         for (flag, groups) in files.into_iter().filter(|(_, groups)| groups.len() > 1) {
-            let phrases = groups
+            let phrases: Vec<String> = groups
                 .into_iter()
-                .map(|((count, _), names)| format!("{} on {}", counted(count, "CA"), listed(names)));
-            let summary = format!(
-                "The members trust different CAs in {flag}: {}.",
-                phrases.collect::<Vec<_>>().join("; ")
-            );
+                .map(|((count, _), names)| format!("{} on {}", counted(count, "CA"), listed(names)))
+                .collect();
+            let summary = format!("The members trust different CAs in {flag}: {}.", phrases.join("; "));
             let advice = "Copy the same CAs to all members, before the next step of a rotation. A member that has a retired CA \
                 still admits its certificates.";
-            self.add(Severity::Warning, Kind::TrustedCasDiffer, 0, summary, advice).subject = flag.to_owned();
+            let finding = self.add(Severity::Warning, Kind::TrustedCasDiffer, 0, summary, advice);
+            finding.subject = flag.to_owned();
         }
     }
 
@@ -158,7 +157,8 @@ impl<'c> Findings<'c> {
              connection, without a restart."
         };
         let summary = format!("{} {what}.", uses.in_files("certificate"));
-        self.add(severity, kind, uses.member_id(), summary, advice).subject = uses.subject();
+        let finding = self.add(severity, kind, uses.member_id(), summary, advice);
+        finding.subject = uses.subject();
     }
 
     fn other_authority(&mut self, uses: &Uses<'_>) {
@@ -178,7 +178,8 @@ impl<'c> Findings<'c> {
         let summary = format!("{} {what}.", uses.in_files("trusted CA"));
         let advice = "If no client or member relies on it, remove it from that file. Otherwise replace it there by one with \
             the same key and subject. Neither needs a restart.";
-        self.add(Severity::Warning, kind, uses.member_id(), summary, advice).subject = uses.subject();
+        let finding = self.add(Severity::Warning, kind, uses.member_id(), summary, advice);
+        finding.subject = uses.subject();
     }
 
     fn client_certificate(&mut self, uses: &Uses<'_>) {
@@ -197,6 +198,7 @@ impl<'c> Findings<'c> {
         );
         let advice =
             "Give the client a new certificate, and have it connect again, for example by restarting it.";
-        self.add(severity, kind, uses.member_id(), summary, advice).subject = uses.subject();
+        let finding = self.add(severity, kind, uses.member_id(), summary, advice);
+        finding.subject = uses.subject();
     }
 }

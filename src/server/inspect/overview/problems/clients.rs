@@ -22,6 +22,7 @@ impl Findings<'_> {
             let advice = "If that client does not log in again by itself, restart it.";
             self.add(Severity::Notice, Kind::InvalidTokens, 0, summary, advice);
         }
+
         let watches: u64 = self.reports().map(|(_, report)| report.watches_compacted).sum();
         if watches >= WATCHES_COMPACTED_MIN {
             let summary = format!(
@@ -32,8 +33,12 @@ impl Findings<'_> {
                 the same revision never recovers.";
             self.add(Severity::Notice, Kind::WatchesCompacted, 0, summary, advice);
         }
-        let open = self.reports().filter(|(_, report)| report.v2.is_some_and(|v2| v2.is_open));
-        let names: Vec<String> = open.map(|(member, _)| label(member)).collect();
+
+        let names: Vec<String> = self
+            .reports()
+            .filter(|(_, report)| report.v2.is_some_and(|v2| v2.is_open))
+            .map(|(member, _)| label(member))
+            .collect();
         if !names.is_empty() {
             let summary = format!(
                 "Authentication is on, but anybody may write through the v2 API of {}, which has its own users.",
@@ -45,17 +50,18 @@ impl Findings<'_> {
         }
     }
 
-    /// Describes the requests in the part `of` of all reports, if there are at least `count_min`.
-    fn refused(&self, of: fn(&MemberReport) -> Option<&RefusedRequests>, count_min: u64) -> Option<String> {
-        let all: Vec<&RefusedRequests> = self.reports().filter_map(|(_, report)| of(report)).collect();
+    /// Describes the requests in the given `part` of all reports, if there are at least `count_min`.
+    fn refused(&self, part: fn(&MemberReport) -> Option<&RefusedRequests>, count_min: u64) -> Option<String> {
+        let all: Vec<&RefusedRequests> = self.reports().filter_map(|(_, report)| part(report)).collect();
         let count = all.iter().map(|refused| refused.count).sum();
         if count < count_min {
             return None;
         }
         let requests = counted(count, "request");
-        Some(match all.iter().max_by_key(|refused| refused.count)?.last_host.as_str() {
-            "" => requests,
-            host => format!("{requests}, most recently from {host}"),
-        })
+        let most_refused = all.iter().max_by_key(|refused| refused.count)?;
+        match most_refused.last_host.as_str() {
+            "" => Some(requests),
+            host => Some(format!("{requests}, most recently from {host}")),
+        }
     }
 }

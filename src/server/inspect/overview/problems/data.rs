@@ -1,39 +1,48 @@
-//! Finds the problems that concern the safety of stored data: a CORRUPT alarm, a backup that is late, fails or lacks its key, and overdue
-//! scrubber passes.
+//! Finds the problems that concern the safety of stored data: a CORRUPT alarm, a backup that is late, fails or lacks
+//! its key, and overdue scrubber passes.
 
 use super::{DAY, Findings, HOUR, Kind, Severity, counted, label, listed, span};
 use crate::{
     state::{Alarm, AlarmKind},
-    wire::kontikipb::{BackupKey, MemberState},
+    wire::kontikipb::MemberState,
 };
+
+/// The members that the alarms of one kind name.
+pub(super) struct Alarmed {
+    /// The id of the affected member, or 0 unless there is exactly one.
+    pub member_id: u64,
+    /// A phrase such as " for m1 and m2" for the problem's summary.
+    pub names: String,
+}
+
+fn count_voters(members: &[&MemberState]) -> usize {
+    members.iter().filter(|member| !member.is_learner).count()
+}
 
 impl Findings<'_> {
     pub(super) fn corruption(&mut self, alarms: &[Alarm]) {
-        if let Some((id, names)) = self.alarmed(alarms, AlarmKind::Corrupt) {
+        if let Some(Alarmed { member_id, names }) = self.alarmed(alarms, AlarmKind::Corrupt) {
             let summary = format!(
                 "The alarm CORRUPT is raised{names}: data is damaged, or differs between members. Writes are refused."
             );
-            self.add(Severity::Critical, Kind::Corrupt, id, summary, self.corruption_advice(alarms))
-                .subject
-                .clear();
+            let advice = self.corruption_advice(alarms);
+            self.add_once(Severity::Critical, Kind::Corrupt, member_id, summary, advice);
         }
     }
 
     /// Returns the advice for a CORRUPT alarm, which depends on how many voters are named by no such alarm and whether
     /// they are reachable. An alarm for member id 0 names all members.
     fn corruption_advice(&self, alarms: &[Alarm]) -> &'static str {
-        let names = |alarm: &Alarm, id| alarm.kind == AlarmKind::Corrupt && [0, id].contains(&alarm.member.0);
-        let (named, intact): (Vec<_>, Vec<_>) = self
-            .cluster
-            .members
-            .iter()
-            .partition(|member| alarms.iter().any(|alarm| names(alarm, member.id)));
-        let voters = |members: &[&MemberState]| members.iter().filter(|member| !member.is_learner).count();
+        let (named, intact): (Vec<_>, Vec<_>) = self.cluster.members.iter().partition(|member| {
+            alarms.iter().any(|alarm| {
+                alarm.kind == AlarmKind::Corrupt && (alarm.member.0 == 0 || alarm.member.0 == member.id)
+            })
+        });
         if named.is_empty() {
             "The member with the damaged data has been removed. Run kontiki ctl alarm disarm."
         } else if intact.iter().any(|member| !member.is_learner && !member.reachable) {
             "Start the voters that are down: it takes a majority to decide whose data are right."
-        } else if voters(&intact) >= voters(&named) {
+        } else if count_voters(&intact) >= count_voters(&named) {
             "Unless it is repairing itself, replace each named member: remove it, run kontiki ctl alarm disarm once none is \
              left, and add it again with an empty data directory."
         } else {
@@ -43,16 +52,18 @@ impl Findings<'_> {
         }
     }
 
-    /// Returns `None` if no alarm of `kind` is active. Otherwise returns the id of the affected member (0 unless there
-    /// is exactly one), and a phrase such as " for m1 and m2" for the problem's summary.
-    pub(super) fn alarmed(&self, alarms: &[Alarm], kind: AlarmKind) -> Option<(u64, String)> {
+    /// Returns the members that the alarms of `kind` name, or `None` if no such alarm is active.
+    pub(super) fn alarmed(&self, alarms: &[Alarm], kind: AlarmKind) -> Option<Alarmed> {
         let ids: Vec<u64> =
             alarms.iter().filter(|alarm| alarm.kind == kind).map(|alarm| alarm.member.0).collect();
+        if ids.is_empty() {
+            return None;
+        }
         let members: Vec<_> = self.cluster.members.iter().filter(|member| ids.contains(&member.id)).collect();
-        (!ids.is_empty()).then(|| match members[..] {
-            [] => (0, String::new()),
-            [only] => (only.id, format!(" for {}", label(only))),
-            _ => (0, format!(" for {}", listed(members.into_iter().map(label)))),
+        Some(match members[..] {
+            [] => Alarmed { member_id: 0, names: String::new() },
+            [only] => Alarmed { member_id: only.id, names: format!(" for {}", label(only)) },
+            _ => Alarmed { member_id: 0, names: format!(" for {}", listed(members.into_iter().map(label))) },
         })
     }
 
@@ -60,9 +71,11 @@ impl Findings<'_> {
     pub(super) fn plain_uploads(&mut self) {
         let mut keys = self.reports().filter_map(|(_, report)| report.backup_key.as_ref());
         let is_encrypted = keys.any(|key| !key.id.is_empty());
-        let older =
-            self.reports().filter(|(_, report)| report.backup.is_some() && report.backup_key.is_none());
-        let names: Vec<String> = older.map(|(member, _)| label(member)).collect();
+        let names: Vec<String> = self
+            .reports()
+            .filter(|(_, report)| report.backup.is_some() && report.backup_key.is_none())
+            .map(|(member, _)| label(member))
+            .collect();
         if !is_encrypted || names.is_empty() {
             return;
         }
@@ -92,16 +105,17 @@ impl Findings<'_> {
         let advice = "Restart each such member with a --backup-key-file that has this key. If the key is lost, so is that \
             archive: give all members a new --backup-url.";
         let member_id = if lacking.len() == 1 { first.id } else { 0 };
-        self.add(severity, Kind::BackupKeyMissing, member_id, summary, advice).subject.clear();
+        self.add_once(severity, Kind::BackupKeyMissing, member_id, summary, advice);
     }
 
     /// Reports an archive whose key no member prefers. One outdated key file can switch a new archive to a retired key,
     /// and an archive never switches back.
     pub(super) fn outdated_backup_key(&mut self) {
         let keys: Vec<_> = self.reports().filter_map(|(_, report)| report.backup_key.as_ref()).collect();
-        let is_outdated = |key: &&BackupKey| !key.id.is_empty() && !key.is_missing && key.id != key.first_id;
+        let is_outdated =
+            keys.iter().all(|key| !key.id.is_empty() && !key.is_missing && key.id != key.first_id);
         // A member without a report may be the one that prefers the key.
-        if keys.len() < self.cluster.members.len() || !keys.iter().all(is_outdated) {
+        if keys.len() < self.cluster.members.len() || !is_outdated {
             return;
         }
         let Some(key) = keys.first() else { return };
@@ -119,16 +133,18 @@ impl Findings<'_> {
         if self.has_critical(Kind::BackupKeyMissing) {
             return;
         }
+        let Some(backup) = self.cluster.backup else { return };
         // Without a leader the backup's age grows even though nothing is written, so only failures are reported.
-        let Some(backup) =
-            self.cluster.backup.filter(|backup| self.cluster.leader_id != 0 || backup.failures > 0)
-        else {
+        if self.cluster.leader_id == 0 && backup.failures == 0 {
             return;
-        };
+        }
+
         let age = span(backup.age_seconds);
         let failures = counted(backup.failures, "time");
         let severity = if backup.age_seconds >= HOUR { Severity::Critical } else { Severity::Warning };
-        match (backup.age_seconds > backup.due_seconds, backup.failures > 0) {
+        let is_late = backup.age_seconds > backup.due_seconds;
+        let has_failed = backup.failures > 0;
+        match (is_late, has_failed) {
             (true, true) => {
                 let summary =
                     format!("The continuous backup is failing, and lacks the changes of the last {age}.");
@@ -155,12 +171,13 @@ impl Findings<'_> {
         let members = &self.cluster.members;
         let uptimes =
             members.iter().map(|member| member.report.as_ref().map_or(0, |report| report.uptime_seconds));
-        let together = uptimes.min().filter(|_| members.len() > 1).unwrap_or(0);
+        let shared_uptime = if members.len() > 1 { uptimes.min().unwrap_or(0) } else { 0 };
+
         for (member, report) in self.reports() {
             let name = label(member);
             let Some(scrub) = &report.scrub else { continue };
             let unread = self.age(scrub.read_at).min(report.uptime_seconds);
-            let uncompared = self.age(scrub.compared_at).min(together);
+            let uncompared = self.age(scrub.compared_at).min(shared_uptime);
             if unread > scrub.due_seconds {
                 let summary = format!(
                     "Member {name} has not finished a check of its files for {}. Damage could go unnoticed.",

@@ -25,7 +25,7 @@ impl Findings<'_> {
             let Some(disk) = &report.disk else { continue };
             // A member also counts as low while the snapshot that it needs does not fit.
             let lacks_snapshot = disk.refused_snapshot_bytes > disk.data_free_bytes;
-            if disk.is_full || disk.is_low && !lacks_snapshot {
+            if disk.is_full || (disk.is_low && !lacks_snapshot) {
                 self.out_of_space(member, disk);
             } else {
                 self.filling(member, disk);

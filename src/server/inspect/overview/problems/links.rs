@@ -7,9 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::{Findings, Kind, Severity, label, listed, listed_few, span};
-use crate::wire::kontikipb::{
-    CertificateState, LinkState, MemberReport, MemberState, OverviewResponse, link_state::Rejected,
-};
+use crate::wire::kontikipb::{LinkState, MemberReport, MemberState, OverviewResponse, link_state::Rejected};
 
 /// How many seconds a member may run after its start before a missing link is reported.
 const CONNECT_SECONDS: u64 = 10;
@@ -60,6 +58,11 @@ impl Link<'_> {
     }
 }
 
+/// Returns whether `member` has run for long enough to have connected. A member without a report is assumed to have.
+fn is_settled(member: &MemberState) -> bool {
+    member.report.as_ref().is_none_or(|report| report.uptime_seconds >= CONNECT_SECONDS)
+}
+
 /// Groups `links` by their two members.
 fn by_pair<'c>(links: impl IntoIterator<Item = Link<'c>>) -> Vec<Vec<Link<'c>>> {
     let mut pairs: BTreeMap<(u64, u64), Vec<Link<'c>>> = BTreeMap::new();
@@ -99,14 +102,15 @@ impl<'c> Findings<'c> {
         advice: &str,
     ) {
         let Some(first) = links.first() else { return };
-        let in_all = |member: &&MemberState| links.iter().all(|link| link.joins(member.id));
-        let (member_id, summary) = match [first.from, first.to].into_iter().filter(in_all).collect::<Vec<_>>()
-            [..]
-        {
+        let in_all_links: Vec<&MemberState> = [first.from, first.to]
+            .into_iter()
+            .filter(|member| links.iter().all(|link| link.joins(member.id)))
+            .collect();
+        let (member_id, summary) = match in_all_links[..] {
             [common] => (common.id, format!("{summary} Member {} is part of each such link.", label(common))),
             _ => (0, summary),
         };
-        self.add(severity, kind, member_id, summary, advice).subject.clear();
+        self.add_once(severity, kind, member_id, summary, advice);
     }
 
     pub(super) fn rejected_certificates(&mut self) {
@@ -140,26 +144,12 @@ impl<'c> Findings<'c> {
 
     /// Reports members that run, but have no Raft streams between them for a reason that no earlier rule has found.
     pub(super) fn links_down(&mut self) {
-        let links = self.links;
-        let is_settled = |member: &MemberState| {
-            member.report.as_ref().is_none_or(|report| report.uptime_seconds >= CONNECT_SECONDS)
-        };
-        let is_explained = |link: &Link<'_>| {
-            links.iter().any(|other| other.pair() == link.pair() && other.rejects_certificate())
-                || self.has(Kind::AddressMismatch, link.to.id) && self.has_critical(Kind::AddressMismatch)
-                || self.has(Kind::LookupFailed, link.from.id)
-        };
-        let is_down = |link: &&Link<'_>| {
-            // A new member accepts streams only from the members that it has learned of.
-            let has_joined = !link.to.client_urls.is_empty();
-            !link.state.is_connected
-                && self.runs(link.to)
-                && has_joined
-                && is_settled(link.from)
-                && is_settled(link.to)
-        };
-        let down: Vec<Link<'c>> =
-            links.iter().filter(is_down).filter(|link| !is_explained(link)).copied().collect();
+        let down: Vec<Link<'c>> = self
+            .links
+            .iter()
+            .filter(|link| self.is_down(link) && !self.is_outage_explained(link))
+            .copied()
+            .collect();
         let phrases = down.iter().map(|link| match link.state.connect_error.as_str() {
             "" => format!("from {} to {}", label(link.from), label(link.to)),
             error => format!("from {} to {} ({error})", label(link.from), label(link.to)),
@@ -171,11 +161,38 @@ impl<'c> Findings<'c> {
         self.add_for_links(severity, Kind::LinkDown, &down, summary, advice);
     }
 
+    /// Returns whether `link` is not connected, although both of its members run and have had time to connect.
+    fn is_down(&self, link: &Link<'_>) -> bool {
+        // A new member accepts streams only from the members that it has learned of.
+        let has_joined = !link.to.client_urls.is_empty();
+        !link.state.is_connected
+            && self.runs(link.to)
+            && has_joined
+            && is_settled(link.from)
+            && is_settled(link.to)
+    }
+
+    /// Returns whether an earlier rule has found why `link` is down.
+    fn is_outage_explained(&self, link: &Link<'_>) -> bool {
+        let is_rejected =
+            self.links.iter().any(|other| other.pair() == link.pair() && other.rejects_certificate());
+        let has_moved =
+            self.has(Kind::AddressMismatch, link.to.id) && self.has_critical(Kind::AddressMismatch);
+        is_rejected || has_moved || self.has(Kind::LookupFailed, link.from.id)
+    }
+
+    /// Returns whether the process of `member` was found to be paused or throttled.
+    fn is_starved(&self, member: &MemberState) -> bool {
+        self.has(Kind::ProcessPaused, member.id) || self.has(Kind::CpuThrottled, member.id)
+    }
+
     pub(super) fn slow_links(&mut self) {
-        // A member that can't run responds late to everybody.
-        let is_starved = |id| self.has(Kind::ProcessPaused, id) || self.has(Kind::CpuThrottled, id);
         let mut links = self.links.to_vec();
-        links.retain(|link| link.state.is_connected && !is_starved(link.from.id) && !is_starved(link.to.id));
+        // A member that can't run responds late to everybody.
+        links.retain(|link| {
+            link.state.is_connected && !self.is_starved(link.from) && !self.is_starved(link.to)
+        });
+
         let mut slow = Vec::new();
         let mut phrases = Vec::new();
         for pair in by_pair(links) {
@@ -238,21 +255,19 @@ impl<'c> Findings<'c> {
         if self.has_any(Kind::CertificateExpired) {
             return;
         }
-        let links = self.links;
-        let is_misjudged = |link: &&Link<'_>| {
-            let is_valid = |one: &CertificateState| one.not_before <= self.cluster.unix_seconds;
-            link.state.rejected() == Rejected::OwnAsExpired && link.report.certificates.iter().all(is_valid)
-        };
-        let Some(link) = links.iter().find(is_misjudged) else { return };
+        let now = self.cluster.unix_seconds;
+        let misjudged = self.links.iter().find(|link| {
+            link.state.rejected() == Rejected::OwnAsExpired
+                && link.report.certificates.iter().all(|certificate| certificate.not_before <= now)
+        });
+        let Some(link) = misjudged else { return };
         let summary = format!(
             "The clock of member {} is probably wrong: it rejects the certificate of {} for its dates, which are valid \
              by this member's clock. Its copy of the CA may also have expired.",
             label(link.to),
             label(link.from)
         );
-        self.add(Severity::Critical, Kind::ClockDifference, link.to.id, summary, CLOCK_ADVICE)
-            .subject
-            .clear();
+        self.add_once(Severity::Critical, Kind::ClockDifference, link.to.id, summary, CLOCK_ADVICE);
     }
 
     fn measured_clocks(&mut self) {
@@ -272,11 +287,12 @@ impl<'c> Findings<'c> {
             )
         });
         let summary = format!("The members' clocks differ: {}.", listed_few(phrases));
-        let breaks_certificates =
-            links.iter().any(|link| link.state.clock_ahead_seconds.abs() > CERTIFICATE_CLOCK_SECONDS)
-                && [Kind::CertificateExpired, Kind::CertificateNotYetValid, Kind::PeerCertificateRejected]
-                    .iter()
-                    .any(|kind| self.has_any(*kind));
+
+        let is_large =
+            links.iter().any(|link| link.state.clock_ahead_seconds.abs() > CERTIFICATE_CLOCK_SECONDS);
+        let certificate_kinds =
+            [Kind::CertificateExpired, Kind::CertificateNotYetValid, Kind::PeerCertificateRejected];
+        let breaks_certificates = is_large && certificate_kinds.iter().any(|kind| self.has_any(*kind));
         let severity = if breaks_certificates { Severity::Critical } else { Severity::Warning };
         self.add_for_links(severity, Kind::ClockDifference, &links, summary, CLOCK_ADVICE);
     }

@@ -3,12 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::{Findings, Kind, Severity, counted, label, links::Link, listed, span};
-use crate::{
-    membership::majority,
-    types::NodeId,
-    wire::kontikipb::{MemberReport, MemberState},
-};
+use super::{Findings, Kind, Severity, counted, label, listed, span};
+use crate::{membership::majority, types::NodeId, wire::kontikipb::MemberState};
 
 /// A member that is at least this many entries behind is reported as lagging. etcd rejects proposals at the same
 /// distance.
@@ -30,38 +26,50 @@ const CAUSE_ADVICE: &str =
 const ELECTION_ADVICE: &str = "An election takes a few seconds. If this lasts, read the members' logs, and check their \
     disks and the network between them.";
 
+struct VoterCounts {
+    total: u64,
+    reachable: u64,
+    /// The size of a quorum.
+    needed: u64,
+}
+
 impl Findings<'_> {
-    /// Returns the number of voters, the number of reachable voters, and the quorum size. A restricted response (for a
-    /// caller who is not root) does not identify learners, so they count as voters.
-    fn voters(&self) -> (u64, u64, u64) {
-        let voters = || self.cluster.members.iter().filter(|member| !member.is_learner);
-        let all = voters().count() as u64;
-        (all, voters().filter(|member| member.reachable).count() as u64, majority(all as usize) as u64)
+    /// Counts the voters. A restricted response (for a caller who is not root) does not identify learners, so they
+    /// count as voters.
+    fn voter_counts(&self) -> VoterCounts {
+        let voters = self.cluster.members.iter().filter(|member| !member.is_learner);
+        let total = voters.clone().count();
+        let reachable = voters.filter(|member| member.reachable).count();
+        VoterCounts { total: total as u64, reachable: reachable as u64, needed: majority(total) as u64 }
     }
 
     /// Returns whether any member is known to have a leader. A member relays only to one that has.
     pub(super) fn has_leader(&self) -> bool {
-        let relays = |report: &MemberReport| {
-            self.member(report.relay_target_id).is_some_and(|target| target.reachable)
-        };
-        self.cluster.leader_id != 0
-            || self.reports().any(|(_, report)| report.leader_id != 0 || relays(report))
+        if self.cluster.leader_id != 0 {
+            return true;
+        }
+        self.reports().any(|(_, report)| {
+            let relays = self.member(report.relay_target_id).is_some_and(|target| target.reachable);
+            report.leader_id != 0 || relays
+        })
     }
 
     /// Returns whether there is a sign that the process of `member` runs, even if this member can't reach it.
     pub(super) fn runs(&self, member: &MemberState) -> bool {
-        let responds =
-            |link: &Link<'_>| link.state.is_connected && !link.state.is_silent || link.rejects_certificate();
-        member.reachable
-            || member.report.is_some()
-            || self.links.iter().any(|link| link.to.id == member.id && responds(link))
+        if member.reachable || member.report.is_some() {
+            return true;
+        }
+        self.links.iter().filter(|link| link.to.id == member.id).any(|link| {
+            let responds = link.state.is_connected && !link.state.is_silent;
+            responds || link.rejects_certificate()
+        })
     }
 
     /// Returns whether too few voters can be reached, and no member has a leader. A leader proves a quorum, whatever
     /// the requests for this overview have found.
     fn lacks_quorum(&self) -> bool {
-        let (_, reachable, needed) = self.voters();
-        reachable < needed && !self.has_leader()
+        let voters = self.voter_counts();
+        voters.reachable < voters.needed && !self.has_leader()
     }
 
     /// Returns whether the members may be dialling addresses at which nobody is any more, or can't find any.
@@ -72,23 +80,32 @@ impl Findings<'_> {
     /// Returns for how many seconds the leader has seen `member` store none of the entries that it lacks, if that is
     /// too long.
     fn stalled_seconds(&self, member: &MemberState) -> Option<u64> {
-        let progress = self.reports().flat_map(|(_, report)| &report.progress);
-        let seconds =
-            progress.filter(|one| one.member_id == member.id).map(|one| one.stalled_seconds).max()?;
+        let reported_seconds = self
+            .reports()
+            .flat_map(|(_, report)| &report.progress)
+            .filter(|progress| progress.member_id == member.id)
+            .map(|progress| progress.stalled_seconds)
+            .max()?;
         // A member that has just started has been absent for most of that time.
-        let uptime = member.report.as_ref().map_or(u64::MAX, |report| report.uptime_seconds);
-        Some(seconds.min(uptime)).filter(|seconds| *seconds >= STALL_SECONDS_MAX)
+        let seconds = match &member.report {
+            Some(report) => reported_seconds.min(report.uptime_seconds),
+            None => reported_seconds,
+        };
+        if seconds >= STALL_SECONDS_MAX { Some(seconds) } else { None }
     }
 
     /// Returns how many voters can be reached and store entries.
     fn working_voters(&self) -> u64 {
-        let works = |member: &&MemberState| member.reachable && self.stalled_seconds(member).is_none();
-        self.cluster.members.iter().filter(|member| !member.is_learner).filter(works).count() as u64
+        self.cluster
+            .members
+            .iter()
+            .filter(|member| !member.is_learner && member.reachable && self.stalled_seconds(member).is_none())
+            .count() as u64
     }
 
     /// Reports the voters that respond but store no entries, unless an earlier rule has found why.
     pub(super) fn stalled_replication(&mut self) {
-        let (_, _, needed) = self.voters();
+        let needed = self.voter_counts().needed;
         let links = self.links;
         for member in self.cluster.members.iter().filter(|member| member.reachable && !member.is_learner) {
             let Some(seconds) = self.stalled_seconds(member) else { continue };
@@ -99,12 +116,11 @@ impl Findings<'_> {
                     && link.state.is_silent
             });
             let disk_kinds = [Kind::DiskFull, Kind::DiskStalled, Kind::DiskTooSmall];
-            if is_cut_off
-                || self.cluster.restricted
-                || disk_kinds.iter().any(|kind| self.has(*kind, member.id))
-            {
+            let has_disk_problem = disk_kinds.iter().any(|kind| self.has(*kind, member.id));
+            if is_cut_off || self.cluster.restricted || has_disk_problem {
                 continue;
             }
+
             let (severity, effect) = if self.working_voters() < needed {
                 (Severity::Critical, "No quorum stores new entries, so writes fail.")
             } else {
@@ -123,8 +139,7 @@ impl Findings<'_> {
 
     /// Returns whether a server responds at the peer URL of `member`, but not as that member.
     fn has_impostor(&self, member: &MemberState) -> bool {
-        let links = self.links;
-        let mut states = links.iter().filter(|link| link.to.id == member.id).map(|link| link.state);
+        let mut states = self.links.iter().filter(|link| link.to.id == member.id).map(|link| link.state);
         states.any(|state| !state.is_connected && state.is_silent && state.connect_error.is_empty())
     }
 
@@ -134,12 +149,13 @@ impl Findings<'_> {
             return;
         }
         let cluster = self.cluster;
-        let (voters, reachable, needed) = self.voters();
+        let VoterCounts { total: voters, reachable, needed } = self.voter_counts();
         if reachable >= needed {
             let summary = format!("Enough voters can be reached, but they have elected nobody. {EFFECT}");
             self.add(Severity::Critical, Kind::NoLeader, 0, summary, ELECTION_ADVICE);
             return;
         }
+
         let lost: Vec<_> =
             cluster.members.iter().filter(|member| !member.is_learner && !member.reachable).collect();
         let summary = if cluster.restricted {
@@ -199,7 +215,7 @@ impl Findings<'_> {
 
     fn unreachable(&mut self, member: &MemberState) {
         let name = label(member);
-        let (_, _, needed) = self.voters();
+        let needed = self.voter_counts().needed;
         let working = self.working_voters();
         let (severity, effect) = if self.cluster.restricted || working < needed {
             (Severity::Warning, String::new())
@@ -211,6 +227,8 @@ impl Findings<'_> {
             let spare = counted(working - needed, "more voter");
             (Severity::Warning, format!(" The cluster can lose {spare}."))
         };
+
+        // A member publishes its client URLs when it first starts. A restricted response has none for any member.
         if member.client_urls.is_empty() && !self.cluster.restricted {
             let urls = member.peer_urls.join(", ");
             let summary = format!("Member {name} at {urls} has never started.{effect}");
@@ -232,6 +250,7 @@ impl Findings<'_> {
             self.add(severity, Kind::NeverStarted, member.id, summary, &advice);
             return;
         }
+
         let stopped = if member.was_stopped { " It was stopped on request." } else { "" };
         let summary = format!("Member {name} cannot be reached ({}).{stopped}{effect}", member.reason);
         let mut advice = "Start it. If it runs, repair the network to its peer URL.".to_owned();
@@ -242,7 +261,8 @@ impl Findings<'_> {
         } else if !self.lacks_quorum() {
             advice += " If its disk is lost, remove it and add a new member.";
         }
-        self.add(severity, Kind::Unreachable, member.id, summary, &advice).is_planned = member.was_stopped;
+        let finding = self.add(severity, Kind::Unreachable, member.id, summary, &advice);
+        finding.is_planned = member.was_stopped;
     }
 
     /// Reports a running member that relays, knows no leader or lags behind, and a learner that is ready for promotion.
@@ -258,8 +278,9 @@ impl Findings<'_> {
             let advice = "Its clients are served, but it is of little use to the quorum. Unless the list names the cause, \
                 check its disk and its link to the leader.";
             self.add(Severity::Warning, Kind::Relaying, member.id, summary, advice);
-        } else if report
-            .is_some_and(|report| report.leader_id == 0 && report.uptime_seconds >= FIND_LEADER_SECONDS)
+        } else if let Some(report) = report
+            && report.leader_id == 0
+            && report.uptime_seconds >= FIND_LEADER_SECONDS
         {
             let summary = format!(
                 "Member {name} runs, but knows no leader. Its clients' writes and linearizable reads fail."
@@ -268,6 +289,7 @@ impl Findings<'_> {
             self.add(Severity::Warning, Kind::CutOff, member.id, summary, advice);
             return;
         }
+
         let is_close = lag < LAG_ENTRIES_MAX;
         if member.is_learner && member.lag_known && is_close && !member.client_urls.is_empty() {
             let summary = format!("The learner {name} has caught up, and does not vote yet.");
@@ -295,9 +317,10 @@ impl Findings<'_> {
 
     pub(super) fn versions(&mut self) {
         let mut runners: BTreeMap<String, Vec<String>> = BTreeMap::new();
-        for member in
-            self.cluster.members.iter().filter(|member| member.reachable && !member.etcd_version.is_empty())
-        {
+        for member in &self.cluster.members {
+            if !member.reachable || member.etcd_version.is_empty() {
+                continue;
+            }
             let program = match (member.runs_etcd, member.kontiki_version.as_str()) {
                 (true, _) => format!("etcd {}", member.etcd_version),
                 (false, "") => "an earlier release of Kontiki".to_owned(),
@@ -306,9 +329,11 @@ impl Findings<'_> {
             runners.entry(program).or_default().push(label(member));
         }
         if runners.len() > 1 {
-            let parts = runners.into_iter().map(|(program, names)| format!("{program} on {}", listed(names)));
-            let summary =
-                format!("The members run different versions: {}.", parts.collect::<Vec<_>>().join("; "));
+            let phrases: Vec<String> = runners
+                .into_iter()
+                .map(|(program, names)| format!("{program} on {}", listed(names)))
+                .collect();
+            let summary = format!("The members run different versions: {}.", phrases.join("; "));
             let advice = "That is safe during an upgrade. Finish it, one member at a time: until then, some checks and \
                 figures leave members out.";
             self.add(Severity::Notice, Kind::MixedVersions, 0, summary, advice);

@@ -145,6 +145,13 @@ impl<'c> Findings<'c> {
         self.found.last_mut().expect("it was just added")
     }
 
+    /// Records a problem of a kind that is listed only once. It has no subject, so that it remains the same problem
+    /// over time when `member_id` changes.
+    fn add_once(&mut self, severity: Severity, kind: Kind, member_id: u64, summary: String, advice: &str) {
+        let finding = self.add(severity, kind, member_id, summary, advice);
+        finding.subject.clear();
+    }
+
     /// Returns whether a problem of `kind` was found for the member `member_id`.
     fn has(&self, kind: Kind, member_id: u64) -> bool {
         self.found.iter().any(|finding| finding.kind == kind && finding.problem.member_id == member_id)
@@ -217,7 +224,10 @@ fn percent(used: u64, limit: u64) -> u64 {
 
 /// Formats a duration in the largest unit that fits into it at least twice, such as "90 minutes" or "2 hours".
 fn span(seconds: u64) -> String {
-    let units = [(DAY, "day"), (HOUR, "hour"), (60, "minute")];
-    let (length, unit) = units.into_iter().find(|(length, _)| seconds >= 2 * length).unwrap_or((1, "second"));
-    counted(seconds / length, unit)
+    for (length, unit) in [(DAY, "day"), (HOUR, "hour"), (60, "minute")] {
+        if seconds >= 2 * length {
+            return counted(seconds / length, unit);
+        }
+    }
+    counted(seconds, "second")
 }

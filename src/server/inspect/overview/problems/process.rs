@@ -30,10 +30,14 @@ impl Findings<'_> {
             self.memory(member, process);
             self.cpu(member, process, report.election_timeout_millis);
         }
+
         let links = self.links;
         for member in &self.cluster.members {
             let counts = links.iter().filter(|link| link.to.id == member.id).map(|link| link.state.crashes);
-            let Some(crashes) = counts.max().filter(|crashes| *crashes >= CRASHES_MIN) else { continue };
+            let crashes = counts.max().unwrap_or(0);
+            if crashes < CRASHES_MIN {
+                continue;
+            }
             let summary = format!(
                 "The process of member {} has ended {crashes} times in ten minutes without warning.",
                 label(member)
@@ -47,19 +51,20 @@ impl Findings<'_> {
     fn open_files(&mut self, member: &MemberState, process: &ProcessState) {
         let ProcessState { connections, connections_max, open_files, open_files_max, .. } = *process;
         let name = label(member);
-        let (used, summary) = if percent(connections, connections_max) >= percent(open_files, open_files_max)
-        {
+        let connections_percent = percent(connections, connections_max);
+        let files_percent = percent(open_files, open_files_max);
+        let (used, summary) = if connections_percent >= files_percent {
             let summary = format!(
                 "Member {name} has {connections} client connections, and its limit on open files leaves room for \
                  {connections_max}. Further ones are closed."
             );
-            (percent(connections, connections_max), summary)
+            (connections_percent, summary)
         } else {
             let summary = format!(
                 "Member {name} has {open_files} open files, and its limit is {open_files_max}. There, it can neither \
                  accept connections nor create files."
             );
-            (percent(open_files, open_files_max), summary)
+            (files_percent, summary)
         };
         if used >= FILES_PERCENT_MAX {
             let advice = "Unless a client leaks connections, raise the member's hard limit on open files, such as systemd's \

@@ -1,7 +1,7 @@
 //! Finds the problems with the backend quota and the quotas by prefix: one that is reached, nearly reached or filling,
 //! and the usual causes of that.
 
-use super::{Detail, Findings, HOUR, Kind, Severity, label, listed_few, percent, rate, span};
+use super::{Detail, Findings, HOUR, Kind, Severity, data::Alarmed, label, listed_few, percent, rate, span};
 use crate::{
     go::{self, human_size},
     state::{Alarm, AlarmKind},
@@ -34,7 +34,7 @@ impl<'c> Findings<'c> {
     }
 
     pub(super) fn quota(&mut self, alarms: &[Alarm]) {
-        if let Some((id, names)) = self.alarmed(alarms, AlarmKind::NoSpace) {
+        if let Some(Alarmed { member_id, names }) = self.alarmed(alarms, AlarmKind::NoSpace) {
             let usage = match self.fullest() {
                 Some((member, report)) if report.quota_bytes > 0 => {
                     format!(" Member {} now uses {}% of its quota.", label(member), percent_used(report))
@@ -48,15 +48,18 @@ impl<'c> Findings<'c> {
             let advice = format!(
                 "{RAISE_QUOTA} Once there is free space, run kontiki ctl alarm disarm. {WHAT_COUNTS}"
             );
-            self.add(Severity::Critical, Kind::NoSpace, id, summary, &advice).subject.clear();
+            self.add_once(Severity::Critical, Kind::NoSpace, member_id, summary, &advice);
             return;
         }
+
         let Some((member, report)) = self.fullest() else { return };
         let percent = percent_used(report);
-        let kind = match report.quota_forecast {
-            _ if percent >= QUOTA_PERCENT_MAX => Kind::NearQuota,
-            Some(_) => Kind::QuotaFilling,
-            None => return,
+        let kind = if percent >= QUOTA_PERCENT_MAX {
+            Kind::NearQuota
+        } else if report.quota_forecast.is_some() {
+            Kind::QuotaFilling
+        } else {
+            return;
         };
         let forecast =
             report.quota_forecast.map(|forecast| format!(", and will reach it {}", rate(&forecast)));
@@ -67,7 +70,7 @@ impl<'c> Findings<'c> {
         );
         let advice = format!("{RAISE_QUOTA} {WHAT_COUNTS}");
         // Which member is fullest may change with each write.
-        self.add(Severity::Warning, kind, member.id, summary, &advice).subject.clear();
+        self.add_once(Severity::Warning, kind, member.id, summary, &advice);
     }
 
     /// Returns the severity of a problem that fills the backend, and is at least `mildest`.
@@ -104,7 +107,7 @@ impl<'c> Findings<'c> {
         let Some((_, report)) = self.fullest() else { return };
         let Some(compaction) = report.compaction else { return };
         let is_automatic =
-            self.reports().any(|(_, report)| report.compaction.is_some_and(|one| one.is_automatic));
+            self.reports().any(|(_, report)| report.compaction.is_some_and(|state| state.is_automatic));
         // Clients such as Kubernetes compact every few minutes.
         let has_stopped = compaction.compact_revision == 0 || compaction.unchanged_seconds >= HOUR;
         let revisions = (compaction.revision - compaction.compact_revision).unsigned_abs();
@@ -114,6 +117,7 @@ impl<'c> Findings<'c> {
         if is_automatic || !has_stopped || !is_mostly_history || !is_large || is_mostly_v2 {
             return;
         }
+
         let since = match compaction.compact_revision {
             0 => "has never been compacted".to_owned(),
             _ => format!("has not been compacted for at least {}", span(compaction.unchanged_seconds)),
@@ -133,9 +137,13 @@ impl<'c> Findings<'c> {
     }
 
     pub(super) fn prefix_quotas(&mut self, detail: Detail) {
-        let percents =
-            self.cluster.quotas.iter().map(|quota| ((quota.ratio() * 100.0) as u64, &quota.prefix));
-        let mut near: Vec<_> = percents.filter(|(percent, _)| *percent >= QUOTA_PERCENT_MAX).collect();
+        let mut near: Vec<_> = self
+            .cluster
+            .quotas
+            .iter()
+            .map(|quota| ((quota.ratio() * 100.0) as u64, &quota.prefix))
+            .filter(|(percent, _)| *percent >= QUOTA_PERCENT_MAX)
+            .collect();
         near.sort_by_key(|(percent, _)| std::cmp::Reverse(*percent));
         if !near.is_empty() {
             let named = near.iter().map(|(percent, prefix)| match detail {
@@ -149,11 +157,16 @@ impl<'c> Findings<'c> {
             let advice = format!("Raise the quota with kontiki ctl quota set. {WHAT_COUNTS}");
             self.add(Severity::Warning, Kind::NearPrefixQuota, 0, summary, &advice);
         }
+
         let Some((_, leader)) = self.reports().find(|(member, _)| member.is_leader) else { return };
         for member in self.cluster.members.iter().filter(|member| member.lag_entries == 0) {
-            let hash =
-                member.report.as_ref().map(|report| report.quotas_hash).or(member.runs_etcd.then_some(0));
-            if hash.is_some_and(|hash| hash != leader.quotas_hash) {
+            let hash = match &member.report {
+                Some(report) => report.quotas_hash,
+                // etcd has no quotas by prefix, and 0 is the hash of no quotas.
+                None if member.runs_etcd => 0,
+                None => continue,
+            };
+            if hash != leader.quotas_hash {
                 let summary = format!("Member {} has other quotas by prefix than the leader.", label(member));
                 let advice = "One of them runs, or ran, etcd or a release without quotas. Upgrade it, compare kontiki ctl \
                     quota list on both, and run kontiki ctl quota set for each prefix that differs, even if you then remove its quota.";

@@ -11,10 +11,16 @@ const P99_COUNT_MIN: u64 = 100;
 /// On a quiet cluster, this many measurements suffice if their median is above the limit of the 99th percentile.
 const FEW_COUNT_MIN: u64 = 3;
 
-/// The fsync latencies in seconds, as (median, 99th percentile), above which a disk is reported as slow. The second
-/// value is the threshold of etcd's fsync alert.
-const FSYNC_MAX: (f64, f64) = (0.05, 0.5);
-const REQUEST_MAX: (f64, f64) = (0.25, 1.0);
+/// The latencies above which something is reported as slow.
+#[derive(Clone, Copy)]
+struct LatencyLimits {
+    median_seconds: f64,
+    p99_seconds: f64,
+}
+
+/// The limits for a disk's fsyncs. That of the 99th percentile is the threshold of etcd's fsync alert.
+const FSYNC_MAX: LatencyLimits = LatencyLimits { median_seconds: 0.05, p99_seconds: 0.5 };
+const REQUEST_MAX: LatencyLimits = LatencyLimits { median_seconds: 0.25, p99_seconds: 1.0 };
 
 /// The number of leader elections in 15 minutes at which the overview starts to warn, as in etcd's alert. One more is
 /// allowed for each member that was restarted in that time.
@@ -23,11 +29,11 @@ const LEADER_CHANGES_SECONDS: u64 = 15 * 60;
 
 /// Returns a phrase that describes `latency` if its median or 99th percentile exceeds the given limit in seconds, and
 /// there are enough measurements to tell.
-fn too_slow(latency: Option<&Latency>, (median_max, p99_max): (f64, f64)) -> Option<String> {
+fn too_slow(latency: Option<&Latency>, limits: LatencyLimits) -> Option<String> {
     let Latency { count, median_seconds: median, p99_seconds: p99 } = *latency?;
-    let is_slow = count >= FEW_COUNT_MIN && median > p99_max
-        || count >= MEDIAN_COUNT_MIN && median > median_max
-        || count >= P99_COUNT_MIN && p99 > p99_max;
+    let is_slow = (count >= FEW_COUNT_MIN && median > limits.p99_seconds)
+        || (count >= MEDIAN_COUNT_MIN && median > limits.median_seconds)
+        || (count >= P99_COUNT_MIN && p99 > limits.p99_seconds);
     if !is_slow {
         return None;
     }
@@ -40,6 +46,12 @@ fn too_slow(latency: Option<&Latency>, (median_max, p99_max): (f64, f64)) -> Opt
 
 impl Findings<'_> {
     pub(super) fn speed(&mut self) {
+        self.slow_fsyncs();
+        self.frequent_elections();
+        self.slow_requests();
+    }
+
+    fn slow_fsyncs(&mut self) {
         for (member, report) in self.reports() {
             let Some(how) = too_slow(report.fsync.as_ref(), FSYNC_MAX) else { continue };
             let summary = format!("The disk of member {} syncs slowly: {how}.", label(member));
@@ -48,6 +60,9 @@ impl Findings<'_> {
                 in --wal-dir.";
             self.add(Severity::Warning, Kind::SlowFsync, member.id, summary, advice);
         }
+    }
+
+    fn frequent_elections(&mut self) {
         let frequent = self.reports().filter(|(_, report)| {
             let window = report.uptime_seconds.min(LEADER_CHANGES_SECONDS);
             let restarts = self.reports().filter(|(_, other)| other.uptime_seconds < window).count();
@@ -61,14 +76,24 @@ impl Findings<'_> {
                 with a longer --election-timeout.";
             self.add(Severity::Warning, Kind::LeaderChanges, 0, summary, advice);
         }
-        let slow = self.reports().filter_map(|(member, report)| {
-            let latency = report.requests.as_ref().filter(|_| report.leader_id != 0)?;
-            Some((member, latency.p99_seconds, too_slow(Some(latency), REQUEST_MAX)?))
-        });
-        if let Some((member, _, how)) = slow.max_by(|a, b| a.1.total_cmp(&b.1)) {
+    }
+
+    /// Reports the member with the slowest requests, among those that have a leader.
+    fn slow_requests(&mut self) {
+        let mut slow = Vec::new();
+        for (member, report) in self.reports() {
+            if report.leader_id != 0
+                && let Some(latency) = &report.requests
+                && let Some(how) = too_slow(Some(latency), REQUEST_MAX)
+            {
+                slow.push((member, latency.p99_seconds, how));
+            }
+        }
+        let slowest = slow.into_iter().max_by(|(_, a, _), (_, b, _)| a.total_cmp(b));
+        if let Some((member, _, how)) = slowest {
             let summary = format!("Requests to member {} are slow: {how}.", label(member));
             let advice = "kontiki ctl top shows who sends them, and in which stage they wait.";
-            self.add(Severity::Warning, Kind::SlowRequests, member.id, summary, advice).subject.clear();
+            self.add_once(Severity::Warning, Kind::SlowRequests, member.id, summary, advice);
         }
     }
 }
