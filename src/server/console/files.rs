@@ -14,7 +14,7 @@ use crate::server::net::answers::{TEXT, answer, not_allowed, not_found};
 
 struct File {
     name: &'static str,
-    kind: &'static str,
+    content_type: &'static str,
     text: &'static str,
     etag: HeaderValue,
 }
@@ -27,9 +27,9 @@ static FILES: LazyLock<[File; 5]> = LazyLock::new(|| {
         ("icon.svg", "image/svg+xml", include_str!("assets/icon.svg")),
         ("licenses.txt", TEXT, include_str!("assets/licenses.txt")),
     ];
-    files.map(|(name, kind, text)| {
+    files.map(|(name, content_type, text)| {
         let etag = format!("\"{:x}\"", xxh3_64(text.as_bytes())).try_into().expect("invalid ETag");
-        File { name, kind, text, etag }
+        File { name, content_type, text, etag }
     })
 });
 
@@ -39,10 +39,10 @@ pub(super) fn serve(name: &str, request: &Request<Body>) -> Response<Body> {
     let Some(file) = FILES.iter().find(|file| file.name == name) else { return not_found() };
     let mut response = match *request.method() {
         Method::GET | Method::HEAD if request.headers().get(header::IF_NONE_MATCH) == Some(&file.etag) => {
-            answer(StatusCode::NOT_MODIFIED, file.kind, "")
+            answer(StatusCode::NOT_MODIFIED, file.content_type, "")
         }
         // The router drops the body for HEAD.
-        Method::GET | Method::HEAD => answer(StatusCode::OK, file.kind, file.text),
+        Method::GET | Method::HEAD => answer(StatusCode::OK, file.content_type, file.text),
         _ => return not_allowed("GET, HEAD"),
     };
     response.headers_mut().insert(header::ETAG, file.etag.clone());

@@ -60,26 +60,31 @@ impl Hosts {
 
 /// Rejects an API call that does not come from the console's own page. The error is the text for the 403 response.
 pub(super) fn check_caller(request: &Request<Body>) -> Result<(), &'static str> {
-    let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
-    // `Sec-Fetch-Site` is correct even behind a reverse proxy, but browsers send it only over TLS and to loopback.
-    let is_own = match (header("sec-fetch-site"), header("origin")) {
-        (Some(site), _) => site == "same-origin",
-        (None, Some(origin)) => origin.split_once("://").is_some_and(|(_, authority)| {
-            // nginx's `Host $host` drops the port. A page on another port still fails on the preflight request.
-            let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
-            [authority, host].iter().any(|name| name.eq_ignore_ascii_case(authority_of(request)))
-        }),
-        (None, None) => true,
-    };
-    if !is_own {
+    if !is_same_origin(request) {
         return Err(
             "the console takes no requests from other sites; a reverse proxy has to pass the Host header on",
         );
     }
-    if header(MARK).is_none() {
+    if !request.headers().contains_key(MARK) {
         return Err("this API is for the console's own page: programs use gRPC, or the JSON gateway at /v3/");
     }
     Ok(())
+}
+
+/// Returns whether `request` comes from the console's own origin, or names no origin at all.
+fn is_same_origin(request: &Request<Body>) -> bool {
+    // `Sec-Fetch-Site` is correct even behind a reverse proxy, but browsers send it only over TLS and to loopback.
+    if let Some(site) = request.headers().get("sec-fetch-site") {
+        return site == "same-origin";
+    }
+    let Some(origin) = request.headers().get(header::ORIGIN) else { return true };
+    let origin = origin.to_str().unwrap_or_default();
+    let Some((_, authority)) = origin.split_once("://") else { return false };
+
+    // nginx's `Host $host` drops the port. A page on another port still fails on the preflight request.
+    let host = authority.rsplit_once(':').map_or(authority, |(host, _)| host);
+    let own_authority = authority_of(request);
+    authority.eq_ignore_ascii_case(own_authority) || host.eq_ignore_ascii_case(own_authority)
 }
 
 /// Adds the security headers that every console response needs, and forbids caching unless `response` already has a

@@ -54,7 +54,10 @@ pub(super) fn router(
     }
     let hosts = Arc::new(Hosts::of(config));
     let api = gateway::router_with_certificates(API, grpc.clone(), metrics);
-    Router::new().fallback(async move |request| guard::protect(respond(&hosts, &startup, api, request).await))
+    Router::new().fallback(async move |request| {
+        let response = respond(&hosts, &startup, api, request).await;
+        guard::protect(response)
+    })
 }
 
 /// Returns the URLs at which a browser can open this member's console.
@@ -78,7 +81,10 @@ async fn respond(
     }
     let path = request.uri().path();
     if !path.starts_with(API) {
-        return path.strip_prefix(FILES).map_or_else(to_page, |name| files::serve(name, &request));
+        return match path.strip_prefix(FILES) {
+            Some(name) => files::serve(name, &request),
+            None => redirect_to_page(),
+        };
     }
     if let Err(text) = guard::check_caller(&request) {
         return go_error(StatusCode::FORBIDDEN, text);
@@ -87,6 +93,7 @@ async fn respond(
         let status = serde_json::json!({ "code": tonic::Code::Unavailable as i32, "message": STARTING });
         return answer(StatusCode::SERVICE_UNAVAILABLE, "application/json", status.to_string());
     }
+
     // Credentials with a scheme, such as `Basic`, are meant for a reverse proxy. The page sends its token as
     // `Grpc-Metadata-Token`.
     if request.headers().get(header::AUTHORIZATION).is_some_and(|value| value.as_bytes().contains(&b' ')) {
@@ -100,7 +107,7 @@ async fn respond(
 
 /// Redirects `/console` to `/console/`. The location is relative, like all of the console's URLs, so a reverse proxy
 /// may serve the console under a path prefix.
-fn to_page() -> Response<Body> {
+fn redirect_to_page() -> Response<Body> {
     let mut response = answer(StatusCode::TEMPORARY_REDIRECT, TEXT, "");
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("console/"));
     response

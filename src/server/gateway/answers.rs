@@ -59,50 +59,63 @@ impl ResponseReader {
     /// Starts reading the next response message. Returns `None` at the end of a successful call, and the error status
     /// of a failed one.
     pub async fn next(&mut self) -> Result<Option<Text>, Status> {
-        let Some(prefix) = self.deadline.keep(self.exactly(5)).await?? else { return Ok(None) };
+        // A gRPC message begins with a byte of flags, and its length in four bytes.
+        let Some(prefix) = self.deadline.keep(self.read_exact(5)).await?? else { return Ok(None) };
         let bytes = (&prefix[1..]).get_u32() as usize;
         if bytes > CHUNK_BYTES && Transcoder::supports(&self.json.0) {
             self.large = Some((Transcoder::new(self.json.0.clone(), bytes), bytes));
             return Ok(Some(Text::Chunked));
         }
-        let message = self.exactly(bytes).await?.ok_or_else(malformed)?;
-        self.json.encode(message.into()).map(|text| Some(Text::Whole(text)))
+        let message = self.read_exact(bytes).await?.ok_or_else(malformed)?;
+        let text = self.json.encode(message.into())?;
+        Ok(Some(Text::Whole(text)))
     }
 
     /// Returns the next chunk of the current large message's JSON, or `None` once the message is complete. The chunk
     /// keeps its source bytes alive, and with them their memory reservation.
     pub async fn chunk(&mut self) -> Result<Option<Bytes>, Status> {
-        let Some((mut transcoder, left)) = self.large.take() else { return Ok(None) };
-        let source = self.up_to(left.min(CHUNK_BYTES)).await?.ok_or_else(malformed)?;
-        let turn = TRANSCODING.acquire().await;
+        let Some((mut transcoder, remaining)) = self.large.take() else { return Ok(None) };
+        let source = self.read_up_to(remaining.min(CHUNK_BYTES)).await?.ok_or_else(malformed)?;
+
+        let permit = TRANSCODING.acquire().await;
         let transcode = move || {
-            let _turn = turn;
-            (transcoder.push(&source), transcoder, source)
+            // The thread holds the permit, because it keeps running if this future is dropped.
+            let _permit = permit;
+            let text = transcoder.push(&source);
+            (text, transcoder, source)
         };
         let (text, transcoder, source) = spawn_blocking(transcode).await.map_err(|_| Refusal::Stopped)?;
-        match left - source.len() {
-            0 if !transcoder.is_done() => return Err(malformed()),
-            0 => {}
-            left => self.large = Some((transcoder, left)),
+
+        let remaining = remaining - source.len();
+        if remaining > 0 {
+            self.large = Some((transcoder, remaining));
+        } else if !transcoder.is_done() {
+            return Err(malformed());
         }
         Ok(Some(Permit::tie(source, text)))
     }
 
-    async fn exactly(&mut self, bytes: usize) -> Result<Option<Vec<u8>>, Status> {
+    /// Reads the next `bytes` of the body. Returns `None` if the call ends successfully before that.
+    async fn read_exact(&mut self, bytes: usize) -> Result<Option<Vec<u8>>, Status> {
         let mut all = Vec::new();
         while all.len() < bytes {
-            let Some(more) = self.up_to(bytes - all.len()).await? else { return Ok(None) };
+            let Some(more) = self.read_up_to(bytes - all.len()).await? else { return Ok(None) };
             all.extend_from_slice(&more);
         }
         Ok(Some(all))
     }
 
-    async fn up_to(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
+    /// Reads at most `bytes_max` of the body. At its end, returns `None`, or the error status of a failed call.
+    async fn read_up_to(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
         while self.data.is_empty() {
             let Some(frame) = self.body.frame().await else {
-                return self.status.take().filter(|status| status.code() != Code::Ok).map_or(Ok(None), Err);
+                return match self.status.take() {
+                    Some(status) if status.code() != Code::Ok => Err(status),
+                    _ => Ok(None),
+                };
             };
-            match frame.map_err(|error| Status::unavailable(error.to_string()))?.into_data() {
+            let frame = frame.map_err(|error| Status::unavailable(error.to_string()))?;
+            match frame.into_data() {
                 Ok(data) => self.data = data,
                 Err(frame) => self.status = frame.trailers_ref().and_then(Status::from_header_map),
             }

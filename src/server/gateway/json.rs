@@ -2,8 +2,7 @@
 //! files, 64-bit integers as strings, bytes in base64, and empty fields omitted. Type errors get Go's texts.
 
 use base64::{
-    DecodeError, Engine,
-    alphabet::{self, Alphabet},
+    DecodeError, Engine, alphabet,
     engine::{
         DecodePaddingMode,
         general_purpose::{GeneralPurpose, GeneralPurposeConfig, STANDARD},
@@ -23,15 +22,13 @@ pub(super) struct Json(pub MessageDescriptor);
 impl Json {
     /// Converts an encoded message to JSON.
     pub fn encode(&self, message: Bytes) -> Result<String, Status> {
-        let wrong = |error: &dyn std::fmt::Display| {
-            Status::internal(format!("failed to marshal response to JSON: {error}"))
-        };
-        let message = DynamicMessage::decode(self.0.clone(), message).map_err(|error| wrong(&error))?;
+        let message = DynamicMessage::decode(self.0.clone(), message).map_err(marshal_error)?;
         let mut text = Vec::new();
         let options = SerializeOptions::new().use_proto_field_name(true);
         let mut serializer = serde_json::Serializer::new(&mut text);
-        message.serialize_with_options(&mut serializer, &options).map_err(|error| wrong(&error))?;
-        String::from_utf8(text).map(escaped).map_err(|error| wrong(&error))
+        message.serialize_with_options(&mut serializer, &options).map_err(marshal_error)?;
+        let text = String::from_utf8(text).map_err(marshal_error)?;
+        Ok(escaped(text))
     }
 
     /// Converts a client's JSON to an encoded protobuf message. Unknown fields are ignored.
@@ -41,9 +38,14 @@ impl Json {
             return Ok(Vec::new());
         }
         let options = DeserializeOptions::new().deny_unknown_fields(false);
-        let message = DynamicMessage::deserialize_with_options(self.0.clone(), value, &options);
-        Ok(message.map_err(|error| Status::invalid_argument(error.to_string()))?.encode_to_vec())
+        let message = DynamicMessage::deserialize_with_options(self.0.clone(), value, &options)
+            .map_err(|error| Status::invalid_argument(error.to_string()))?;
+        Ok(message.encode_to_vec())
     }
+}
+
+fn marshal_error(error: impl std::fmt::Display) -> Status {
+    Status::internal(format!("failed to marshal response to JSON: {error}"))
 }
 
 /// Checks the types in a JSON `value` against the descriptor `message`, and returns Go's error text on a mismatch.
@@ -56,13 +58,16 @@ fn check(value: &mut Value, message: &MessageDescriptor) -> Result<(), String> {
     };
     for (name, value) in fields {
         let field = message.get_field_by_json_name(name).or_else(|| message.get_field_by_name(name));
-        match (field, value) {
-            (None, _) | (_, Value::Null) => {}
-            (Some(field), Value::Array(values)) if field.is_list() => {
-                values.iter_mut().try_for_each(|value| check_one(value, &field.kind()))?;
+        let Some(field) = field else { continue };
+        match value {
+            Value::Null => {}
+            Value::Array(values) if field.is_list() => {
+                for value in values {
+                    check_one(value, &field.kind())?;
+                }
             }
-            (Some(field), other) if field.is_list() => return Err(type_error(other, "[]json.RawMessage")),
-            (Some(field), value) => check_one(value, &field.kind())?,
+            other if field.is_list() => return Err(type_error(other, "[]json.RawMessage")),
+            value => check_one(value, &field.kind())?,
         }
     }
     Ok(())
@@ -72,7 +77,9 @@ fn check_one(value: &mut Value, kind: &Kind) -> Result<(), String> {
     match (kind, value) {
         (Kind::Message(inner), value) => check(value, inner),
         (Kind::Enum(kind), Value::String(text)) if kind.get_value_by_name(text).is_none() => {
-            let quoted = Value::from(Value::from(text.as_str()).to_string());
+            // The error text quotes the value's JSON form, which has quotes of its own.
+            let as_json = Value::from(text.as_str()).to_string();
+            let quoted = Value::from(as_json);
             Err(format!("unknown value {quoted} for enum {}", kind.full_name()))
         }
         (Kind::Bytes, Value::String(text)) => {
@@ -99,9 +106,10 @@ fn check_base64(text: &str) -> Result<(), String> {
     const LAX: GeneralPurposeConfig = GeneralPurposeConfig::new()
         .with_decode_allow_trailing_bits(true)
         .with_decode_padding_mode(DecodePaddingMode::Indifferent);
-    let decodes = |alphabet: &Alphabet| GeneralPurpose::new(alphabet, LAX).decode(text).is_ok();
-    if decodes(&alphabet::STANDARD) || decodes(&alphabet::URL_SAFE) {
-        return Ok(());
+    for alphabet in [&alphabet::STANDARD, &alphabet::URL_SAFE] {
+        if GeneralPurpose::new(alphabet, LAX).decode(text).is_ok() {
+            return Ok(());
+        }
     }
     let at = match STANDARD.decode(text) {
         Err(DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _)) => at,
@@ -158,10 +166,13 @@ pub(super) fn text(text: &str) -> String {
 
 /// Escapes the characters in `json` that are special in HTML, as Go's JSON library does. A plain replacement is safe,
 /// because these characters can occur only inside JSON strings.
-fn escaped(json: String) -> String {
+fn escaped(mut json: String) -> String {
     if !json.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {
         return json;
     }
     let escapes = [('<', "003c"), ('>', "003e"), ('&', "0026"), ('\u{2028}', "2028"), ('\u{2029}', "2029")];
-    escapes.into_iter().fold(json, |json, (letter, code)| json.replace(letter, &format!("\\u{code}")))
+    for (letter, code) in escapes {
+        json = json.replace(letter, &format!("\\u{code}"));
+    }
+    json
 }

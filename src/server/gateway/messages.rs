@@ -1,8 +1,6 @@
 //! Reads the JSON objects in a gateway request's body, and converts each to a framed gRPC message, within the size and
 //! memory limits. It also handles the `Grpc-Timeout` header.
 
-use std::fmt::Display;
-
 use axum::body::Body;
 use bytes::{Buf, Bytes, BytesMut};
 use http_body_util::BodyExt;
@@ -60,9 +58,11 @@ struct Nesting {
 
 impl Nesting {
     /// Scans the next bytes of JSON, and returns whether a top-level value may have ended in `data`.
-    fn pass(&mut self, data: &[u8]) -> bool {
-        data.iter().fold(false, |is_reached, byte| {
-            match (std::mem::take(&mut self.escaped), self.in_string, byte) {
+    fn scan(&mut self, data: &[u8]) -> bool {
+        let mut may_have_ended = false;
+        for byte in data {
+            let is_escaped = std::mem::take(&mut self.escaped);
+            match (is_escaped, self.in_string, byte) {
                 (false, true, b'\\') => self.escaped = true,
                 (false, _, b'"') => self.in_string = !self.in_string,
                 (_, false, b'{' | b'[') => {
@@ -74,8 +74,11 @@ impl Nesting {
                 _ => {}
             }
             self.values_max = self.values_max.max(self.values);
-            is_reached || self.depth == 0 && !self.in_string && !byte.is_ascii_whitespace()
-        })
+            if self.depth == 0 && !self.in_string && !byte.is_ascii_whitespace() {
+                may_have_ended = true;
+            }
+        }
+        may_have_ended
     }
 }
 
@@ -100,7 +103,9 @@ impl RequestReader {
         self.memory = None;
         loop {
             if self.buffer.len() > 16 * SMALL_BYTES
-                && self.txn_ops_max.is_some_and(|max| operations::needed(&self.buffer) > Some(max))
+                && let Some(ops_max) = self.txn_ops_max
+                && let Some(ops) = operations::needed(&self.buffer)
+                && ops > ops_max
             {
                 return Err(Refusal::TooManyOps.into());
             }
@@ -108,46 +113,60 @@ impl RequestReader {
                 Limit::Memory.reached();
                 return Err(Refusal::RequestTooLarge.into());
             }
+
             let mut values = Deserializer::from_slice(&self.buffer).into_iter::<Value>();
             match values.next() {
                 Some(Ok(value)) => {
-                    let read = values.byte_offset();
-                    self.buffer.advance(read);
-                    if read >= self.buffer.len() {
+                    let parsed_bytes = values.byte_offset();
+                    self.buffer.advance(parsed_bytes);
+                    if parsed_bytes >= self.buffer.len() {
+                        // Copying the rest frees the allocation, which `advance` alone keeps.
                         self.buffer = self.buffer[..].into();
                     }
                     self.memory = self.upload.finish();
-                    return self.json.decode(value).map(|message| Some(framed(&message)));
+                    let message = self.json.decode(value)?;
+                    return Ok(Some(framed(&message)));
                 }
                 Some(Err(error)) if !error.is_eof() || self.ended => {
                     let text = syntax::error_text(&self.buffer).unwrap_or_else(|| error.to_string());
                     return Err(Status::invalid_argument(text));
                 }
                 None if self.ended => return Ok(None),
-                Some(Err(_)) | None => while !self.read().await? {},
+                Some(Err(_)) | None => loop {
+                    let is_worth_parsing = self.read_frame().await?;
+                    if is_worth_parsing {
+                        break;
+                    }
+                },
             }
         }
     }
 
     /// Reads one body frame into the buffer. Returns whether it is worth trying to parse the buffer.
-    async fn read(&mut self) -> Result<bool, Status> {
+    async fn read_frame(&mut self) -> Result<bool, Status> {
         let before = self.buffer.len();
-        let bytes =
-            self.body.size_hint().upper().map_or(usize::MAX, |rest| before.saturating_add(rest as usize));
-        self.upload.admit(before, bytes.min(self.bytes_max)).await?;
-        let broken = |error: &dyn Display| Status::invalid_argument(error.to_string());
+        let expected_bytes = match self.body.size_hint().upper() {
+            Some(rest) => before.saturating_add(rest as usize),
+            None => usize::MAX,
+        };
+        self.upload.admit(before, expected_bytes.min(self.bytes_max)).await?;
+
         match self.body.frame().await {
-            Some(frame) => {
-                let frame = frame.map_err(|error| broken(&error))?;
-                self.buffer.extend_from_slice(frame.data_ref().map_or(&[][..], |data| data));
+            Some(Ok(frame)) => {
+                if let Some(data) = frame.data_ref() {
+                    self.buffer.extend_from_slice(data);
+                }
             }
+            Some(Err(error)) => return Err(Status::invalid_argument(error.to_string())),
             None => self.ended = true,
         }
         if self.buffer.len() > self.bytes_max {
             return Err(Status::resource_exhausted("etcdserver: request is too large"));
         }
         self.upload.advance(self.buffer.len() - before);
-        Ok(self.nesting.pass(&self.buffer[before..]) || self.ended || before < SMALL_BYTES)
+
+        let may_be_complete = self.nesting.scan(&self.buffer[before..]);
+        Ok(may_be_complete || self.ended || before < SMALL_BYTES)
     }
 }
 
@@ -168,7 +187,8 @@ impl Deadline {
     /// Awaits `work`, and fails with `DeadlineExceeded` if the deadline passes first.
     pub async fn keep<T>(self, work: impl Future<Output = T>) -> Result<T, Status> {
         let Some(deadline) = self.0 else { return Ok(work.await) };
-        let ended = tokio::time::timeout_at(deadline, work).await;
-        ended.map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
+        tokio::time::timeout_at(deadline, work)
+            .await
+            .map_err(|_| Status::deadline_exceeded("context deadline exceeded"))
     }
 }

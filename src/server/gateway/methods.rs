@@ -88,6 +88,20 @@ pub(super) struct Rpc {
 }
 
 impl Rpc {
+    /// Looks up the gRPC `method`, such as `/etcdserverpb.KV/Put`, in the descriptors.
+    fn find(method: &'static str) -> Option<Self> {
+        let (service, name) = method.trim_start_matches('/').split_once('/')?;
+        let service = DESCRIPTORS.get_service_by_name(service)?;
+        let descriptor = service.methods().find(|method| method.name() == name)?;
+        Some(Self {
+            uri: Uri::from_static(method),
+            input: descriptor.input(),
+            client_streams: descriptor.is_client_streaming(),
+            server_streams: descriptor.is_server_streaming(),
+            output: descriptor.output(),
+        })
+    }
+
     /// Returns the JSON converter for this method's response messages.
     pub fn json(&self) -> Json {
         Json(self.output.clone())
@@ -99,20 +113,8 @@ pub(super) struct Methods(BTreeMap<&'static str, Rpc>);
 
 impl Methods {
     pub fn new() -> Self {
-        let rpc = |(path, method): (&'static str, &'static str)| {
-            let (service, name) = method.trim_start_matches('/').split_once('/')?;
-            let found =
-                DESCRIPTORS.get_service_by_name(service)?.methods().find(|method| method.name() == name)?;
-            let rpc = Rpc {
-                uri: Uri::from_static(method),
-                input: found.input(),
-                client_streams: found.is_client_streaming(),
-                server_streams: found.is_server_streaming(),
-                output: found.output(),
-            };
-            Some((path, rpc))
-        };
-        Self(PATHS.into_iter().filter_map(rpc).collect())
+        let methods = PATHS.into_iter().filter_map(|(path, method)| Some((path, Rpc::find(method)?)));
+        Self(methods.collect())
     }
 
     pub fn get(&self, path: &str) -> Option<&Rpc> {

@@ -58,7 +58,7 @@ pub(crate) fn routes(grpc: GrpcRouter, metrics: Arc<Metrics>) -> Router {
     let gateway = Arc::new(Gateway { grpc, metrics, methods: Methods::new() });
     Router::new().fallback(move |request| {
         let gateway = Arc::clone(&gateway);
-        gateway.answer(request)
+        gateway.serve(request)
     })
 }
 
@@ -85,14 +85,15 @@ fn path(request: &Request<Body>) -> Option<&str> {
 }
 
 impl Gateway {
-    async fn answer(self: Arc<Self>, mut request: Request<Body>) -> Response<Body> {
+    async fn serve(self: Arc<Self>, mut request: Request<Body>) -> Response<Body> {
         if path(&request).is_none() {
             return not_found();
         }
         // Always remove the certificate name: it must not authenticate the request even if auth is enabled while the
         // body is read.
-        let named = request.extensions_mut().remove::<CommonName>().is_some_and(|name| !name.0.is_empty());
-        if named && self.grpc.services().member.auth_revision().is_some() {
+        let has_common_name =
+            request.extensions_mut().remove::<CommonName>().is_some_and(|name| !name.0.is_empty());
+        if has_common_name && self.grpc.services().member.auth_revision().is_some() {
             let text = "CommonName of client sending a request against gateway will be ignored and not used as expected";
             // Drain the body, or a client that is still sending would see a broken stream instead of this error.
             drop(axum::body::to_bytes(request.into_body(), self.json_bytes_max()).await);
@@ -117,43 +118,51 @@ impl Gateway {
         if request.method() != Method::POST {
             return go_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
         }
+
         let (head, body) = request.into_parts();
         let upload = Upload::new(
             self.grpc.services().budget.clone(),
             head.extensions.get().cloned().unwrap_or_default(),
         );
-        let mut asked = RequestReader::new(body, rpc.input.clone(), self.json_bytes_max(), upload);
+        let mut requests = RequestReader::new(body, rpc.input.clone(), self.json_bytes_max(), upload);
         if rpc.input.name() == "TxnRequest" {
-            asked.txn_ops_max = Some(self.grpc.services().member.limits().txn_ops_max);
+            requests.txn_ops_max = Some(self.grpc.services().member.limits().txn_ops_max);
         }
-        let first = match asked.next().await {
+        let first = match requests.next().await {
             Ok(first) => first,
             Err(status) => return refusal(&status),
         };
-        // A request that may block on other clients must not hold memory that they are waiting for.
-        let memory = asked
-            .memory
-            .take()
-            .filter(|_| rpc.uri.path().starts_with("/etcdserverpb.KV/") && !rpc.server_streams);
+
+        // A request that may block on other clients must not hold memory that they are waiting for. A unary KV request
+        // holds its permit until this function returns.
+        let mut memory = requests.memory.take();
+        let is_unary_kv = rpc.uri.path().starts_with("/etcdserverpb.KV/") && !rpc.server_streams;
+        if !is_unary_kv {
+            memory = None;
+        }
         let reserved = if memory.is_some() { BodyMemory::Reserved } else { BodyMemory::Unreserved };
+
         // An empty body is one empty message. For a stream of requests, it is no message at all.
-        let sent = if rpc.client_streams {
-            let rest = stream::unfold(asked, async |mut asked| Some((asked.next().await.ok()??, asked)));
+        let grpc_body = if rpc.client_streams {
+            let rest = stream::unfold(requests, async |mut requests| match requests.next().await {
+                Ok(Some(message)) => Some((message, requests)),
+                Ok(None) | Err(_) => None,
+            });
             Body::from_stream(stream::iter(first).chain(rest).map(Ok::<Bytes, Infallible>))
         } else {
             Body::from(first.unwrap_or_else(|| crate::wire::grpc::framed(&[])))
         };
-        let answers = match Deadline::of(&head.headers) {
-            Ok(deadline) => deadline.keep(self.call(rpc, &head, sent, reserved, deadline)).await,
+        let responses = match Deadline::of(&head.headers) {
+            Ok(deadline) => deadline.keep(self.call(rpc, &head, grpc_body, reserved, deadline)).await,
             Err(status) => Err(status),
         };
-        match answers {
-            Ok(answers) if rpc.server_streams => {
+        match responses {
+            Ok(responses) if rpc.server_streams => {
                 let budget = self.grpc.services().budget.clone();
                 let connection = head.extensions.get().cloned().unwrap_or_default();
-                lines(answers, move |bytes| budget.spare_of_pool(&connection, bytes)).await
+                streaming_response(responses, move |bytes| budget.spare_of_pool(&connection, bytes)).await
             }
-            Ok(answers) => one(answers).await,
+            Ok(responses) => unary_response(responses).await,
             Err(status) => refusal(&status),
         }
     }
@@ -180,6 +189,7 @@ impl Gateway {
         if let Some(name) = head.extensions.get::<CommonName>() {
             request.extensions_mut().insert(name.clone());
         }
+
         let call = self.metrics.grpc.begin(rpc.uri.path(), request.headers());
         let request = match &call {
             Some(call) => request.map(|body| call.request(body)),
@@ -188,6 +198,7 @@ impl Gateway {
         let connection = head.extensions.get::<Connection>().cloned().unwrap_or_default();
         let Ok(response) =
             self.grpc.over(&connection).serve(request.map(tonic::body::Body::new), memory, None).await;
+
         let (head, body) = response.into_parts();
         let body = match call {
             Some(call) => Body::new(call.response(&head.headers, body)),
@@ -205,48 +216,57 @@ fn metadata(headers: &HeaderMap) -> HeaderMap {
         (header::TE, HeaderValue::from_static("trailers")),
     ]);
     for (name, value) in headers {
-        let marked = name.as_str().strip_prefix("grpc-metadata-").map(str::as_bytes);
-        let own = [header::AUTHORIZATION.as_str(), header::USER_AGENT.as_str(), "traceparent"]
-            .contains(&name.as_str());
-        let name =
-            if own { Some(name.clone()) } else { marked.and_then(|name| HeaderName::from_bytes(name).ok()) };
-        if let Some(name) = name.filter(|name| ![header::CONTENT_TYPE, header::TE].contains(name)) {
+        if let Some(name) = metadata_name(name) {
             metadata.append(name, value.clone());
         }
     }
     metadata
 }
 
+/// Returns the name under which the HTTP header `name` is passed on as gRPC metadata, or `None` if it is dropped.
+fn metadata_name(name: &HeaderName) -> Option<HeaderName> {
+    if name == header::AUTHORIZATION || name == header::USER_AGENT || name == "traceparent" {
+        return Some(name.clone());
+    }
+    let stripped = name.as_str().strip_prefix("grpc-metadata-")?;
+    let name = HeaderName::from_bytes(stripped.as_bytes()).ok()?;
+    // The gateway sets these two itself.
+    if name == header::CONTENT_TYPE || name == header::TE { None } else { Some(name) }
+}
+
 /// Builds the HTTP response for a unary call: its one message as JSON, or its error.
-async fn one(mut answers: ResponseReader) -> Response<Body> {
-    let text = match answers.next().await {
+async fn unary_response(mut responses: ResponseReader) -> Response<Body> {
+    let text = match responses.next().await {
         Ok(Some(Text::Whole(text))) => text,
-        Ok(Some(Text::Chunked)) => return success(Body::from_stream(pieces(answers))),
+        Ok(Some(Text::Chunked)) => return success(Body::from_stream(chunks(responses))),
         Ok(None) => "{}".into(),
         Err(status) => return refusal(&status),
     };
     // The status follows the message.
-    answers.next().await.map_or_else(|status| refusal(&status), |_| success(Body::from(text)))
+    match responses.next().await {
+        Ok(_) => success(Body::from(text)),
+        Err(status) => refusal(&status),
+    }
 }
 
 /// Streams the JSON of one large response message in chunks. An error aborts the body, so that the client can't mistake
 /// a partial message for a complete one.
-fn pieces(mut answers: ResponseReader) -> impl Stream<Item = Result<Bytes, Status>> {
+fn chunks(mut responses: ResponseReader) -> impl Stream<Item = Result<Bytes, Status>> {
     try_stream! {
-        while let Some(chunk) = answers.chunk().await? {
+        while let Some(chunk) = responses.chunk().await? {
             yield chunk;
         }
-        answers.next().await?;
+        responses.next().await?;
     }
 }
 
 /// Builds the HTTP response for a server-streaming call, with one line of JSON per message. As in etcd, the HTTP
 /// headers are not sent until the first line is ready.
-async fn lines(
-    mut answers: ResponseReader,
+async fn streaming_response(
+    mut responses: ResponseReader,
     spare: impl Fn(usize) -> Option<Permit> + Send + Sync + 'static,
 ) -> Response<Body> {
-    let first = match answers.next().await {
+    let first = match responses.next().await {
         Ok(Some(message)) => message,
         Ok(None) => return success(Body::empty()),
         Err(status) => {
@@ -256,12 +276,13 @@ async fn lines(
             return response;
         }
     };
-    unbuffered(success(Body::from_stream(lines_from(first, answers, spare))))
+    let body = Body::from_stream(lines_from(first, responses, spare));
+    unbuffered(success(body))
 }
 
 fn lines_from(
     first: Text,
-    mut answers: ResponseReader,
+    mut responses: ResponseReader,
     spare: impl Fn(usize) -> Option<Permit>,
 ) -> impl Stream<Item = Result<Bytes, Status>> {
     try_stream! {
@@ -274,8 +295,10 @@ fn lines_from(
                     // spare memory.
                     let mut line = Vec::from("{\"result\":");
                     let mut permits = Vec::new();
-                    while let Some(chunk) = answers.chunk().await? {
-                        if (1..LINE_BYTES_MAX).contains(&line.len()) && let Some(permit) = spare(chunk.len()) {
+                    while let Some(chunk) = responses.chunk().await? {
+                        // An empty `line` means that its start has been sent, so joining the rest would gain nothing.
+                        let may_join = !line.is_empty() && line.len() < LINE_BYTES_MAX;
+                        if may_join && let Some(permit) = spare(chunk.len()) {
                             permits.push(permit);
                             line.extend_from_slice(&chunk);
                             continue;
@@ -294,7 +317,7 @@ fn lines_from(
                     return;
                 }
             }
-            next = answers.next().await;
+            next = responses.next().await;
         }
     }
 }

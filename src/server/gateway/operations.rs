@@ -25,8 +25,10 @@ struct Operation {
 
 fn limit_of<'de, D: Deserializer<'de>>(json: D) -> Result<u32, D::Error> {
     let Transaction { compare, success, failure } = Option::deserialize(json)?.unwrap_or_default();
-    let [success, failure] = [success, failure].map(Option::unwrap_or_default);
-    let longest = compare.unwrap_or_default().len().max(success.len()).max(failure.len());
+    let compare = compare.unwrap_or_default();
+    let success = success.unwrap_or_default();
+    let failure = failure.unwrap_or_default();
+    let longest = compare.len().max(success.len()).max(failure.len());
     let nested = success.iter().chain(&failure).map(|operation| operation.request_txn).max();
     Ok(longest as u32 + nested.unwrap_or(0))
 }

@@ -46,20 +46,25 @@ const READ_BYTES: usize = 4 << 10;
 
 /// Returns whether a request's headers ask for an upgrade to a WebSocket.
 pub(super) fn is_upgrade(headers: &HeaderMap) -> bool {
-    names(headers, header::CONNECTION, "upgrade") && names(headers, header::UPGRADE, "websocket")
+    has_token(headers, header::CONNECTION, "upgrade") && has_token(headers, header::UPGRADE, "websocket")
 }
 
-fn names(headers: &HeaderMap, name: header::HeaderName, word: &str) -> bool {
-    let values = headers.get_all(name).iter().filter_map(|value| value.to_str().ok());
-    values.flat_map(|value| value.split(',')).any(|value| value.trim().eq_ignore_ascii_case(word))
+/// Returns whether the comma-separated values of the header `name` include `word`, in any case.
+fn has_token(headers: &HeaderMap, name: header::HeaderName, word: &str) -> bool {
+    headers
+        .get_all(name)
+        .iter()
+        .filter_map(|value| value.to_str().ok())
+        .flat_map(|value| value.split(','))
+        .any(|value| value.trim().eq_ignore_ascii_case(word))
 }
 
 /// Upgrades the connection to a WebSocket, and returns the handshake response. A spawned task then passes the client's
-/// messages, each at most `bytes_max` long, to `answer` as the body of one request.
+/// messages, each at most `bytes_max` long, to `handler` as the body of one request.
 pub(super) async fn open<F>(
     request: Request<Body>,
     bytes_max: usize,
-    answer: impl FnOnce(Request<Body>) -> F + Send + 'static,
+    handler: impl FnOnce(Request<Body>) -> F + Send + 'static,
 ) -> Response<Body>
 where
     F: Future<Output = Response<Body>> + Send + 'static,
@@ -68,24 +73,27 @@ where
         return go_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed");
     }
     let (mut head, _) = request.into_parts();
-    let is_known = head.headers.get(header::SEC_WEBSOCKET_VERSION).is_some_and(|version| version == "13");
-    let key = head.headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_known);
-    let Some((key, upgrade)) = key.zip(head.extensions.remove::<OnUpgrade>()) else {
-        return go_error(StatusCode::BAD_REQUEST, "Bad Request");
-    };
+    if head.headers.get(header::SEC_WEBSOCKET_VERSION).is_none_or(|version| version != "13") {
+        return bad_request();
+    }
+    let Some(key) = head.headers.get(header::SEC_WEBSOCKET_KEY) else { return bad_request() };
+    let Some(upgrade) = head.extensions.remove::<OnUpgrade>() else { return bad_request() };
+
     // The WebSocket holds a request slot, so that its connection counts as open until it closes.
     let connection = head.extensions.get::<Connection>().cloned().unwrap_or_default();
-    let Ok(place) = connection.places().clone().acquire_owned().await else {
+    let Ok(slot) = connection.places().clone().acquire_owned().await else {
         return go_error(StatusCode::SERVICE_UNAVAILABLE, "Service Unavailable");
     };
+
     let mut response = Response::builder()
         .status(StatusCode::SWITCHING_PROTOCOLS)
         .header(header::CONNECTION, "upgrade")
         .header(header::UPGRADE, "websocket")
         .header(header::SEC_WEBSOCKET_ACCEPT, derive_accept_key(key.as_bytes()));
-    if names(&head.headers, header::SEC_WEBSOCKET_PROTOCOL, BEARER) {
+    if has_token(&head.headers, header::SEC_WEBSOCKET_PROTOCOL, BEARER) {
         response = response.header(header::SEC_WEBSOCKET_PROTOCOL, BEARER);
     }
+
     let config = WebSocketConfig::default()
         .read_buffer_size(READ_BYTES)
         .max_message_size(Some(bytes_max))
@@ -93,10 +101,18 @@ where
     tokio::spawn(async move {
         let Ok(io) = upgrade.await else { return };
         let socket = WebSocketStream::from_raw_socket(TokioIo::new(io), Role::Server, Some(config)).await;
-        tokio::select! { biased; () = run_socket(socket, as_post(head), answer) => {}, () = connection.evicted() => {} }
-        drop(place);
+        tokio::select! {
+            biased;
+            () = run_socket(socket, as_post(head), handler) => {}
+            () = connection.evicted() => {}
+        }
+        drop(slot);
     });
     response.body(Body::empty()).expect("invalid header in a websocket's handshake")
+}
+
+fn bad_request() -> Response<Body> {
+    go_error(StatusCode::BAD_REQUEST, "Bad Request")
 }
 
 /// Converts the head of a WebSocket handshake into that of the equivalent POST request, moving any token into the
@@ -109,32 +125,42 @@ fn as_post(mut head: Parts) -> Parts {
     head
 }
 
+/// Returns the `Authorization` value for the token in a handshake. A cookie takes precedence over a subprotocol.
 fn token(headers: &HeaderMap) -> Option<HeaderValue> {
-    let text = |name| headers.get(name).and_then(|value| value.to_str().ok());
-    let cookies = text(header::COOKIE).unwrap_or_default().split(';');
-    let cookie = cookies.filter_map(|cookie| cookie.trim().strip_prefix("token=")).next();
-    let protocol =
-        || text(header::SEC_WEBSOCKET_PROTOCOL)?.split_once("Bearer,").map(|(_, token)| token.trim());
-    HeaderValue::from_str(&format!("{BEARER} {}", cookie.or_else(protocol)?)).ok()
+    let token = cookie_token(headers).or_else(|| subprotocol_token(headers))?;
+    HeaderValue::from_str(&format!("{BEARER} {token}")).ok()
+}
+
+fn cookie_token(headers: &HeaderMap) -> Option<&str> {
+    let cookies = headers.get(header::COOKIE)?.to_str().ok()?;
+    cookies.split(';').find_map(|cookie| cookie.trim().strip_prefix("token="))
+}
+
+fn subprotocol_token(headers: &HeaderMap) -> Option<&str> {
+    let protocols = headers.get(header::SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
+    let (_, token) = protocols.split_once("Bearer,")?;
+    Some(token.trim())
 }
 
 async fn run_socket<F: Future<Output = Response<Body>>>(
     socket: WebSocketStream<TokioIo<Upgraded>>,
     head: Parts,
-    answer: impl FnOnce(Request<Body>) -> F,
+    handler: impl FnOnce(Request<Body>) -> F,
 ) {
     let (mut to_client, from_client) = socket.split();
     let (sender, received) = mpsc::channel(1);
     let messages = futures_util::stream::unfold(received, async |mut received| {
-        Some((Ok::<Bytes, Infallible>(received.recv().await?), received))
+        let message = received.recv().await?;
+        Some((Ok::<Bytes, Infallible>(message), received))
     });
-    let answered = async {
-        let response = answer(Request::from_parts(head, Body::from_stream(messages))).await;
-        lines(response.into_body(), &mut to_client).await;
+    let responding = async {
+        let request = Request::from_parts(head, Body::from_stream(messages));
+        let response = handler(request).await;
+        send_lines(response.into_body(), &mut to_client).await;
     };
     tokio::select! {
         biased;
-        () = answered => {}
+        () = responding => {}
         // Once the client has disconnected, it needs no response.
         () = listen(from_client, sender) => {}
     }
@@ -169,24 +195,26 @@ fn fragments(line: &[u8]) -> std::slice::Chunks<'_, u8> {
 
 /// Sends each line of a response body as one WebSocket message, fragmenting long lines, which axum's WebSockets can't
 /// do. Returns `None` if the body fails or the client has disconnected.
-async fn lines<S: Sink<Message> + Unpin>(mut answer: Body, to_client: &mut S) -> Option<()> {
+async fn send_lines<S: Sink<Message> + Unpin>(mut body: Body, to_client: &mut S) -> Option<()> {
+    // The next frame is `Text` at the start of a line, and `Continue` within one.
     let mut kind = Data::Text;
     loop {
-        let (data, is_last) = match answer.frame().await {
-            Some(frame) => (frame.ok()?.into_data().unwrap_or_default(), answer.is_end_stream()),
+        let (data, is_last) = match body.frame().await {
+            Some(Ok(frame)) => (frame.into_data().unwrap_or_default(), body.is_end_stream()),
+            Some(Err(_)) => return None,
             None if kind == Data::Text => return Some(()),
+            // The body has ended within a line, whose message still needs a final frame.
             None => ("\n".into(), true),
         };
         let parts: Vec<_> = data.split_inclusive(|byte| *byte == b'\n').flat_map(fragments).collect();
-        for (number, part) in (1..).zip(&parts) {
-            let part = *part;
-            let is_last = is_last && number == parts.len();
-            let (text, ends) = part.strip_suffix(b"\n").map_or((part, is_last), |text| (text, true));
-            to_client
-                .send(Message::Frame(Frame::message(data.slice_ref(text), OpCode::Data(kind), ends)))
-                .await
-                .ok()?;
-            kind = if ends { Data::Text } else { Data::Continue };
+        for (index, &part) in parts.iter().enumerate() {
+            let (text, ends_message) = match part.strip_suffix(b"\n") {
+                Some(text) => (text, true),
+                None => (part, is_last && index + 1 == parts.len()),
+            };
+            let frame = Frame::message(data.slice_ref(text), OpCode::Data(kind), ends_message);
+            to_client.send(Message::Frame(frame)).await.ok()?;
+            kind = if ends_message { Data::Text } else { Data::Continue };
         }
         if is_last {
             return Some(());

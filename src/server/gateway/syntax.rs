@@ -5,7 +5,8 @@
 /// is valid.
 pub(super) fn error_text(text: &[u8]) -> Option<String> {
     let mut reader = Reader { text, at: 0 };
-    reader.value(0).err().map(|wrong| reader.describe(&wrong, "unexpected EOF"))
+    let error = reader.value(0).err()?;
+    Some(reader.describe(&error, "unexpected EOF"))
 }
 
 /// Returns Go's error text for the first syntax error in `text`, which must be exactly one JSON value, as for Go's
@@ -13,11 +14,15 @@ pub(super) fn error_text(text: &[u8]) -> Option<String> {
 #[cfg(not(fuzzing))]
 pub(crate) fn document_error_text(text: &[u8]) -> Option<String> {
     let mut reader = Reader { text, at: 0 };
-    let wrong = match reader.value(0) {
-        Ok(()) => reader.blank().ok().map(|_| SyntaxError::BadChar("after top-level value"))?,
-        Err(wrong) => wrong,
+    let error = match reader.value(0) {
+        Ok(()) => match reader.skip_whitespace() {
+            Ok(_) => SyntaxError::BadChar("after top-level value"),
+            // The text ends after the value, as it should.
+            Err(_) => return None,
+        },
+        Err(error) => error,
     };
-    Some(reader.describe(&wrong, "unexpected end of JSON input"))
+    Some(reader.describe(&error, "unexpected end of JSON input"))
 }
 
 /// The maximum nesting depth of JSON objects and arrays that the syntax checker accepts.
@@ -37,17 +42,17 @@ struct Reader<'t> {
 }
 
 impl Reader<'_> {
-    fn describe(&self, wrong: &SyntaxError, at_end: &str) -> String {
-        match wrong {
+    fn describe(&self, error: &SyntaxError, at_end: &str) -> String {
+        match error {
             SyntaxError::End => at_end.to_owned(),
             SyntaxError::Deep => "exceeded max depth".to_owned(),
-            SyntaxError::BadChar(place) => {
+            SyntaxError::BadChar(context) => {
                 let letter = match self.text.get(self.at).copied().unwrap_or_default() {
                     b'\'' => r"'\''".to_owned(),
                     b'"' => "'\"'".to_owned(),
                     letter => format!("'{}'", char::from(letter).escape_debug()),
                 };
-                format!("invalid character {letter} {place}")
+                format!("invalid character {letter} {context}")
             }
         }
     }
@@ -56,7 +61,8 @@ impl Reader<'_> {
         self.text.get(self.at).copied().ok_or(SyntaxError::End)
     }
 
-    fn blank(&mut self) -> Result<u8, SyntaxError> {
+    /// Skips whitespace, and returns the next byte without consuming it.
+    fn skip_whitespace(&mut self) -> Result<u8, SyntaxError> {
         while self.peek()?.is_ascii_whitespace() {
             self.at += 1;
         }
@@ -67,7 +73,7 @@ impl Reader<'_> {
         if depth > DEPTH_MAX {
             return Err(SyntaxError::Deep);
         }
-        match self.blank()? {
+        match self.skip_whitespace()? {
             b'{' => self.object(depth),
             b'[' => self.list(depth),
             b'"' => self.string(),
@@ -96,9 +102,9 @@ impl Reader<'_> {
     /// report if the second character of that rest does not match.
     fn literal(&mut self, steps: &[(&str, &'static str)]) -> Result<(), SyntaxError> {
         self.at += 1;
-        for (rest, place) in steps {
+        for (rest, context) in steps {
             if Some(&self.peek()?) != rest.as_bytes().get(1) {
-                return Err(SyntaxError::BadChar(place));
+                return Err(SyntaxError::BadChar(context));
             }
             self.at += 1;
         }
@@ -107,21 +113,21 @@ impl Reader<'_> {
 
     fn object(&mut self, depth: usize) -> Result<(), SyntaxError> {
         self.at += 1;
-        if self.blank()? == b'}' {
+        if self.skip_whitespace()? == b'}' {
             self.at += 1;
             return Ok(());
         }
         loop {
-            if self.blank()? != b'"' {
+            if self.skip_whitespace()? != b'"' {
                 return Err(SyntaxError::BadChar("looking for beginning of object key string"));
             }
             self.string()?;
-            if self.blank()? != b':' {
+            if self.skip_whitespace()? != b':' {
                 return Err(SyntaxError::BadChar("after object key"));
             }
             self.at += 1;
             self.value(depth + 1)?;
-            let next = self.blank()?;
+            let next = self.skip_whitespace()?;
             if next != b',' && next != b'}' {
                 return Err(SyntaxError::BadChar("after object key:value pair"));
             }
@@ -134,13 +140,13 @@ impl Reader<'_> {
 
     fn list(&mut self, depth: usize) -> Result<(), SyntaxError> {
         self.at += 1;
-        if self.blank()? == b']' {
+        if self.skip_whitespace()? == b']' {
             self.at += 1;
             return Ok(());
         }
         loop {
             self.value(depth + 1)?;
-            let next = self.blank()?;
+            let next = self.skip_whitespace()?;
             if next != b',' && next != b']' {
                 return Err(SyntaxError::BadChar("after array element"));
             }
@@ -203,9 +209,9 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn digits(&mut self, place: &'static str) -> Result<(), SyntaxError> {
+    fn digits(&mut self, context: &'static str) -> Result<(), SyntaxError> {
         if !self.peek()?.is_ascii_digit() {
-            return Err(SyntaxError::BadChar(place));
+            return Err(SyntaxError::BadChar(context));
         }
         while self.text.get(self.at).is_some_and(u8::is_ascii_digit) {
             self.at += 1;

@@ -7,7 +7,7 @@
 use std::io::Write as _;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use prost_reflect::{Kind, MessageDescriptor};
+use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
 
 use super::json;
 use crate::varint::take_varint;
@@ -17,8 +17,36 @@ struct Open {
     message: MessageDescriptor,
     /// The offset in the protobuf input at which this message ends.
     end: usize,
-    /// The number of the field most recently written for this message, and whether that field is repeated.
-    last: Option<(u32, bool)>,
+    /// The field most recently written for this message.
+    last: Option<WrittenField>,
+}
+
+#[derive(Clone, Copy)]
+struct WrittenField {
+    number: u32,
+    /// Whether the field is repeated, in which case its JSON array is still open.
+    is_list: bool,
+}
+
+impl Open {
+    /// Writes what precedes a value of `field`: a comma within an array, or else the end of the previous field and
+    /// the name of this one.
+    fn begin_value(&mut self, field: &FieldDescriptor, out: &mut Vec<u8>) {
+        let previous = self.last.replace(WrittenField { number: field.number(), is_list: field.is_list() });
+        let before_name = match previous {
+            Some(previous) if previous.is_list && previous.number == field.number() => {
+                out.push(b',');
+                return;
+            }
+            Some(previous) if previous.is_list => "],\"",
+            Some(_) => ",\"",
+            None => "\"",
+        };
+        let after_name = if field.is_list() { "\":[" } else { "\":" };
+        for part in [before_name, field.name(), after_name] {
+            out.extend_from_slice(part.as_bytes());
+        }
+    }
 }
 
 pub(super) struct Transcoder {
@@ -29,7 +57,7 @@ pub(super) struct Transcoder {
     position: usize,
     pending: Vec<u8>,
     /// Inside a `bytes` field, how many of its bytes remain to be converted to base64.
-    bytes_left: Option<usize>,
+    bytes_remaining: Option<usize>,
     out: Vec<u8>,
 }
 
@@ -42,7 +70,7 @@ impl Transcoder {
 
     pub fn new(message: MessageDescriptor, bytes: usize) -> Self {
         let open = vec![Open { message, end: bytes, last: None }];
-        Self { open, position: 0, pending: Vec::new(), bytes_left: None, out: b"{".into() }
+        Self { open, position: 0, pending: Vec::new(), bytes_remaining: None, out: b"{".into() }
     }
 
     /// Returns whether the JSON output is complete. If it is not after the last input chunk, the message was malformed.
@@ -66,38 +94,37 @@ impl Transcoder {
     /// Converts the next protobuf token in `input` to JSON, and returns the number of input bytes consumed. Returns
     /// `None` if more input is needed.
     fn token(&mut self, input: &[u8]) -> Option<usize> {
-        if let Some(left) = self.bytes_left {
-            return self.base64(input, left);
+        if let Some(remaining) = self.bytes_remaining {
+            return self.base64(input, remaining);
         }
         if let Some(ended) = self.open.pop_if(|open| open.end <= self.position) {
-            self.out.extend_from_slice(if matches!(ended.last, Some((_, true))) { b"]}" } else { b"}" });
+            if ended.last.is_some_and(|field| field.is_list) {
+                self.out.push(b']');
+            }
+            self.out.push(b'}');
             return Some(0);
         }
+
         let open = self.open.last_mut()?;
         let mut rest = input;
         let out = &mut self.out;
+        // The lowest three bits of a tag are the wire type. `value` is a scalar, or the length of what follows.
         let number = (take_varint(&mut rest)? >> 3) as u32;
         let value = take_varint(&mut rest)?;
         let field = open.message.get_field(number)?;
         let head = input.len() - rest.len();
         let kind = field.kind();
         let text = if kind == Kind::String { rest.get(..value as usize)? } else { &[] };
-        match open.last.replace((number, field.is_list())) {
-            Some((last, true)) if last == number => out.push(b','),
-            last => {
-                let before = last.map_or("\"", |(_, is_list)| if is_list { "],\"" } else { ",\"" });
-                for part in [before, field.name(), if field.is_list() { "\":[" } else { "\":" }] {
-                    out.extend_from_slice(part.as_bytes());
-                }
-            }
-        }
+
+        // Nothing is written before this point, because an incomplete token is read again with the next chunk.
+        open.begin_value(&field, out);
         let written = match kind {
             Kind::Message(message) => {
                 self.open.push(Open { message, end: self.position + head + value as usize, last: None });
                 out.write_all(b"{")
             }
             Kind::Bytes => {
-                self.bytes_left = Some(value as usize);
+                self.bytes_remaining = Some(value as usize);
                 out.write_all(b"\"")
             }
             Kind::String => out.write_all(json::text(&String::from_utf8_lossy(text)).as_bytes()),
@@ -109,17 +136,31 @@ impl Transcoder {
             Kind::Uint64 => write!(out, "\"{value}\""),
             _ => write!(out, "{}", value as i64),
         };
-        written.ok().map(|()| head + text.len())
+        written.ok()?;
+        Some(head + text.len())
     }
 
-    fn base64(&mut self, input: &[u8], left: usize) -> Option<usize> {
-        let used =
-            if input.len() >= left { left } else { Some(input.len() / 3 * 3).filter(|whole| *whole > 0)? };
+    /// Converts the start of `input`, within a `bytes` field that has `remaining` bytes to go. Returns as `token` does.
+
+    fn base64(&mut self, input: &[u8], remaining: usize) -> Option<usize> {
+        let used = if input.len() >= remaining {
+            remaining
+        } else if input.len() >= 3 {
+            // Only whole groups of three bytes can be encoded without padding.
+            input.len() / 3 * 3
+        } else {
+            return None;
+        };
         let start = self.out.len();
         self.out.resize(start + used.div_ceil(3) * 4, 0);
         STANDARD.encode_slice(&input[..used], &mut self.out[start..]).ok()?;
-        self.bytes_left = Some(left - used).filter(|left| *left > 0);
-        self.out.extend(self.bytes_left.is_none().then_some(b'"'));
+
+        if used < remaining {
+            self.bytes_remaining = Some(remaining - used);
+        } else {
+            self.bytes_remaining = None;
+            self.out.push(b'"');
+        }
         Some(used)
     }
 }

@@ -89,6 +89,12 @@ struct Volume {
     bytes: IntCounter,
 }
 
+impl Volume {
+    fn new(messages: &IntCounterVec, bytes: &IntCounter, labels: &[&str]) -> Self {
+        Self { messages: messages.with_label_values(labels), bytes: bytes.clone() }
+    }
+}
+
 /// The Prometheus metrics of all gRPC methods: calls by status code, messages, bytes and, optionally, latency.
 pub struct GrpcMetrics {
     methods: BTreeMap<&'static str, Arc<Method>>,
@@ -112,10 +118,12 @@ impl GrpcMetrics {
             "RPCs completed, by status code.",
             &["grpc_type", "grpc_service", "grpc_method", "grpc_code"],
         );
-        let seconds = extensive.then(|| {
+        let seconds = if extensive {
             let buckets = vec![0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0];
-            builder.histograms("grpc_server_handling_seconds", "Latency of RPCs.", &LABELS, buckets)
-        });
+            Some(builder.histograms("grpc_server_handling_seconds", "Latency of RPCs.", &LABELS, buckets))
+        } else {
+            None
+        };
         let client_requests = builder.counters(
             "etcd_server_client_requests_total",
             "Client requests, by type and client API version.",
@@ -127,26 +135,27 @@ impl GrpcMetrics {
         );
         let sent_bytes = builder
             .counter("etcd_network_client_grpc_sent_bytes_total", "Bytes of messages sent to clients.");
-        let volume = |messages: &IntCounterVec, bytes: &IntCounter, labels: &[&str]| Volume {
-            messages: messages.with_label_values(labels),
-            bytes: bytes.clone(),
-        };
+
         let mut methods = BTreeMap::new();
         for &api::Method { path, streaming: kind, .. } in METHODS {
             let (service, method) = split_path(path);
             let labels = [kind, service, method];
-            let api = STREAM_APIS.iter().find(|(stream, _)| *stream == path);
+            let receive_failures = if let Some(family) = stream_failures
+                && let Some((_, api)) = STREAM_APIS.iter().find(|(stream, _)| *stream == path)
+            {
+                Some(family.with_label_values(&["receive", *api]))
+            } else {
+                None
+            };
             let counters = Method {
                 started: started.with_label_values(&labels),
                 handled: CODES.map(|code| handled.with_label_values(&[kind, service, method, code])),
-                received: volume(&received, &received_bytes, &labels),
-                sent: volume(&sent, &sent_bytes, &labels),
+                received: Volume::new(&received, &received_bytes, &labels),
+                sent: Volume::new(&sent, &sent_bytes, &labels),
                 seconds: seconds.as_ref().map(|family| family.with_label_values(&labels)),
                 kind: if kind == "unary" { kind } else { "stream" },
                 requests: Default::default(),
-                receive_failures: stream_failures
-                    .zip(api)
-                    .map(|(family, (_, api))| family.with_label_values(&["receive", *api])),
+                receive_failures,
             };
             methods.insert(path, Arc::new(counters));
         }
@@ -160,10 +169,10 @@ impl GrpcMetrics {
         method.started.inc();
         let version = headers.get(&CLIENT_VERSION).and_then(|value| value.to_str().ok());
         let label = self.version_label(version);
-        let of_label = || self.client_requests.with_label_values(&[method.kind, label]);
+        let look_up_counter = || self.client_requests.with_label_values(&[method.kind, label]);
         match USUAL_VERSIONS.iter().position(|usual| *usual == label) {
-            Some(at) => method.requests[at].get_or_init(of_label).inc(),
-            None => of_label().inc(),
+            Some(position) => method.requests[position].get_or_init(look_up_counter).inc(),
+            None => look_up_counter().inc(),
         }
         Some(Call(CallGuard { method, started: Instant::now(), code: None }))
     }
@@ -180,11 +189,14 @@ impl GrpcMetrics {
             return "unknown";
         }
         let mut seen = lock(&self.client_versions);
-        if seen.contains(version) || (seen.len() < CLIENT_VERSIONS_MAX && seen.insert(version.to_owned())) {
-            version
-        } else {
-            "unknown"
+        if seen.contains(version) {
+            return version;
         }
+        if seen.len() >= CLIENT_VERSIONS_MAX {
+            return "unknown";
+        }
+        seen.insert(version.to_owned());
+        version
     }
 }
 
@@ -272,16 +284,16 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Counted<B> {
         let volume = match part {
             Part::Uncounted => return Poll::Ready(next),
             Part::Request(method) => &method.received,
-            Part::Response(ending) => {
+            Part::Response(call) => {
                 if let Some(trailers) = frame.trailers_ref() {
-                    ending.code = Some(code_of(trailers).unwrap_or(UNKNOWN));
-                    if let Some(failures) = &ending.method.receive_failures
+                    call.code = Some(code_of(trailers).unwrap_or(UNKNOWN));
+                    if let Some(failures) = &call.method.receive_failures
                         && is_transport_error(trailers)
                     {
                         failures.inc();
                     }
                 }
-                &ending.method.sent
+                &call.method.sent
             }
         };
         if let Some(data) = frame.data_ref() {

@@ -68,8 +68,8 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub(crate) struct Builder<'a>(&'a Registry);
 
 impl Builder<'_> {
-    fn add<C: Collector + Clone + 'static>(&self, made: prometheus::Result<C>) -> C {
-        let collector = made.expect("invalid metric name or buckets");
+    fn add<C: Collector + Clone + 'static>(&self, collector: prometheus::Result<C>) -> C {
+        let collector = collector.expect("invalid metric name or buckets");
         self.0.register(Box::new(collector.clone())).expect("duplicate metric name");
         collector
     }
@@ -129,9 +129,9 @@ macro_rules! families {
 }
 pub(crate) use families;
 
-/// Raises the Prometheus counter `shown` to the total `count`. Does nothing if the counter is already that high.
-pub(crate) fn catch_up(shown: &IntCounter, count: u64) {
-    shown.inc_by(count.saturating_sub(shown.get()));
+/// Raises the Prometheus `counter` to the total `count`. Does nothing if the counter is already that high.
+pub(crate) fn catch_up(counter: &IntCounter, count: u64) {
+    counter.inc_by(count.saturating_sub(counter.get()));
 }
 
 /// Converts `value` for an integer gauge, saturating at `i64::MAX`.
@@ -415,7 +415,9 @@ impl Metrics {
         self.process.refresh();
         // The lock is held until rendering is done, because some hooks clear a metric family before they refill it.
         let hooks = lock(&self.hooks);
-        hooks.iter().for_each(|hook| hook());
+        for hook in hooks.iter() {
+            hook();
+        }
         page(&self.registry)
     }
 }

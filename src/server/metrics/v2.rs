@@ -3,7 +3,7 @@
 
 use prometheus::{HistogramVec, IntCounter, IntCounterVec, IntGauge};
 
-use super::{Builder, Metrics, doubling, families};
+use super::{Builder, Metrics, catch_up, doubling, families};
 use crate::v2::{Action, Stats};
 
 families! {
@@ -37,7 +37,6 @@ impl V2Metrics {
     /// Updates the metrics from the v2 store's `stats`. As in etcd, the counts of reads and writes include failed
     /// operations.
     pub fn show(&self, stats: &Stats) {
-        let catch_up = |shown: &IntCounter, count: u64| shown.inc_by(count.saturating_sub(shown.get()));
         for (family, action, count) in [
             (&self.reads, Action::Get, stats.gets_success + stats.gets_fail),
             (&self.writes, Action::Set, stats.sets_success + stats.sets_fail),
