@@ -49,7 +49,10 @@ impl Call {
 
     /// Returns the client's address for log messages, or `unix` if the connection has none.
     pub fn remote(&self) -> String {
-        self.connection().remote().map_or_else(|| "unix".into(), |address| address.to_string())
+        match self.connection().remote() {
+            Some(address) => address.to_string(),
+            None => "unix".into(),
+        }
     }
 
     pub fn is_read(&self) -> bool {
@@ -71,15 +74,19 @@ impl Call {
     ) -> Result<Vec<u8>, Failure> {
         let mut bytes = Vec::new();
         let mut upload = Upload::new(self.budget.clone(), self.connection.clone());
-        let length = body.size_hint().upper().map_or(bytes_max, |length| bytes_max.min(length as usize));
+        let expected_bytes = match body.size_hint().upper() {
+            Some(length) => bytes_max.min(length as usize),
+            None => bytes_max,
+        };
         while let Some(frame) = body.frame().await {
-            let data = frame.map_err(|error| invalid(error.to_string()))?.into_data().unwrap_or_default();
+            let frame = frame.map_err(|error| invalid(error.to_string()))?;
+            let data = frame.into_data().unwrap_or_default();
             if bytes.len() + data.len() > bytes_max {
                 return Err(invalid("http: POST too large".into()));
             }
             bytes.extend_from_slice(&data);
             upload.advance(data.len());
-            upload.admit(bytes.len(), COPIES * length).await?;
+            upload.admit(bytes.len(), COPIES * expected_bytes).await?;
         }
         if let Some(permit) = upload.finish() {
             self.memory.get_or_init(|| permit);

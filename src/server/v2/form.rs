@@ -27,10 +27,9 @@ impl Form {
             return Err("invalid semicolon separator in query".into());
         }
         for field in fields {
-            let mut parts = field.splitn(2, |byte| *byte == b'=').map(unescape_field);
-            let mut next = || parts.next().transpose().map(Option::unwrap_or_default);
-            let name = next()?;
-            let value = next()?;
+            let mut parts = field.splitn(2, |byte| *byte == b'=');
+            let name = unescape_field(parts.next().unwrap_or_default())?;
+            let value = unescape_field(parts.next().unwrap_or_default())?;
             self.0.entry(name).or_insert(value);
         }
         Ok(())
@@ -44,7 +43,8 @@ impl Form {
 fn unescape_field(encoded: &[u8]) -> Result<String, String> {
     // Validate before replacing `+`, so that an error quotes the original text.
     go::url::path_unescape(encoded)?;
-    unescape(&encoded.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect::<Vec<_>>())
+    let with_spaces: Vec<u8> = encoded.iter().map(|byte| if *byte == b'+' { b' ' } else { *byte }).collect();
+    unescape(&with_spaces)
 }
 
 /// Percent-decodes a URL path. Each byte that is not valid UTF-8 becomes U+FFFD, as it does in etcd's responses and
@@ -71,7 +71,8 @@ pub(super) fn is_form(content_type: &str) -> Result<bool, String> {
     let rest = after_token(media_type).ok_or("mime: no media type")?;
     if !rest.is_empty() {
         let subtype = rest.strip_prefix('/').ok_or("mime: expected slash after first token")?;
-        if !after_token(subtype).ok_or("mime: expected token after slash")?.is_empty() {
+        let after_subtype = after_token(subtype).ok_or("mime: expected token after slash")?;
+        if !after_subtype.is_empty() {
             return Err("mime: unexpected content after media subtype".into());
         }
     }
@@ -85,7 +86,7 @@ pub(super) fn is_form(content_type: &str) -> Result<bool, String> {
 /// token.
 fn after_token(text: &str) -> Option<&str> {
     let rest = text.trim_start_matches(|c: char| c.is_ascii_graphic() && !r#"()<>@,;:\"/[]?="#.contains(c));
-    (rest.len() < text.len()).then_some(rest)
+    if rest.len() < text.len() { Some(rest) } else { None }
 }
 
 /// Skips one media type parameter, `; name=value` or `; name="value"`, at the start of `text` and returns the rest.
@@ -98,7 +99,9 @@ fn after_parameter(text: &str) -> Option<&str> {
     loop {
         match letters.next()? {
             '"' => return Some(letters.as_str()),
-            '\\' => _ = letters.next(),
+            '\\' => {
+                letters.next();
+            }
             _ => {}
         }
     }

@@ -62,8 +62,11 @@ impl<'v> Fields<'v> {
     }
 
     fn get(self, name: &str) -> &'v Value {
-        let found = self.0.and_then(|fields| fields.iter().rfind(|(key, _)| key.eq_ignore_ascii_case(name)));
-        found.map_or(&Value::Null, |(_, value)| value)
+        let Some(fields) = self.0 else { return &Value::Null };
+        match fields.iter().rfind(|(key, _)| key.eq_ignore_ascii_case(name)) {
+            Some((_, value)) => value,
+            None => &Value::Null,
+        }
     }
 
     pub fn is_absent(self) -> bool {

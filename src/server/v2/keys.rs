@@ -42,53 +42,90 @@ fn line(event: Event) -> Bytes {
     json::line(&event).into_bytes().into_boxed_slice().into()
 }
 
+/// A request to `/v2/keys`, as parsed from its form.
+struct KeysRequest {
+    request: v2::Request,
+    /// The value of the field `noValueOnSuccess`.
+    omits_nodes: bool,
+}
+
+/// The result of a request to `/v2/keys`, with its event encoded as JSON.
+struct EncodedResult {
+    status: StatusCode,
+    /// The index of the v2 store.
+    etcd_index: u64,
+    text: Bytes,
+}
+
 impl<R: Runtime> Api<R> {
     pub(super) async fn keys(&self, call: &Call, key: &str, body: Body) -> Outcome {
         let started = Instant::now();
         let form = read_form(call, body).await?;
-        let (mut request, omits_nodes) = parse(&call.head.method, key, &form, self.host.store.now())?;
+        let KeysRequest { mut request, omits_nodes } =
+            parse(&call.head.method, key, &form, self.host.store.now())?;
         drop(form);
+
         let permit = self.require_access(call, key, request.recursive).await?;
-        request.hidden = request.hidden && self.require_root(call).await.is_ok();
+        if request.hidden && self.require_root(call).await.is_err() {
+            request.hidden = false;
+        }
         let method = if request.quorum { "QGET" } else { call.head.method.as_str() };
         if request.wait || !call.is_read() {
             self.reserve_result(call, &request).await;
         }
+
         let outcome = if request.wait {
             self.wait(request, permit, call.connection().clone()).await
         } else {
             self.metrics.received.with_label_values(&[method]).inc();
-            self.execute(call, request, omits_nodes).await.inspect(|_| {
+            let outcome = self.execute(call, request, omits_nodes).await;
+            if outcome.is_ok() {
                 self.metrics.seconds.with_label_values(&[method]).observe(started.elapsed().as_secs_f64());
-            })
+            }
+            outcome
         };
-        outcome.inspect_err(|failure| {
+        if let Err(failure) = &outcome {
             self.metrics.failed.with_label_values(&[method, failure.status().as_str()]).inc();
-        })
+        }
+        outcome
     }
 
     async fn execute(&self, call: &Call, request: v2::Request, omits_nodes: bool) -> Outcome {
         // Nobody closes the semaphore.
-        let _place = call.connection().places().acquire().await;
+        let _slot = call.connection().places().acquire().await;
         let lists_hidden = request.hidden;
         let connection = call.connection();
-        let (status, etcd_index, text) = if call.is_read() {
+        let EncodedResult { status, etcd_index, text } = if call.is_read() {
             self.read(request, connection).await?
         } else {
-            let mut event = for_client(self.host.store.request(request).await.map_err(failure)?);
-            let status = if event.is_created() { StatusCode::CREATED } else { StatusCode::OK };
-            let writes = [Action::Set, Action::CompareAndSwap, Action::Create, Action::Update];
-            if omits_nodes && writes.contains(&event.action) {
-                event.node = None;
-                event.prev_node = None;
-            }
-            (status, event.etcd_index, self.encode_metered(event, connection).await?)
+            self.write(request, omits_nodes, connection).await?
         };
-        let mut response = paced(answer(status, JSON, "").map(|_| text), &self.host.budget, connection);
+
+        let response = answer(status, JSON, "").map(|_| text);
+        let mut response = paced(response, &self.host.budget, connection);
         if lists_hidden {
             response.headers_mut().insert(HIDDEN_HEADER, header::HeaderValue::from_static("true"));
         }
         Ok(self.with_indexes(response, etcd_index))
+    }
+
+    async fn write(
+        &self,
+        request: v2::Request,
+        omits_nodes: bool,
+        connection: &Connection,
+    ) -> Result<EncodedResult, Failure> {
+        let event = self.host.store.request(request).await.map_err(failure)?;
+        let mut event = for_client(event);
+        let status = if event.is_created() { StatusCode::CREATED } else { StatusCode::OK };
+        let writes = [Action::Set, Action::CompareAndSwap, Action::Create, Action::Update];
+        if omits_nodes && writes.contains(&event.action) {
+            event.node = None;
+            event.prev_node = None;
+        }
+        let etcd_index = event.etcd_index;
+        let text = self.encode_metered(event, connection).await?;
+        Ok(EncodedResult { status, etcd_index, text })
     }
 
     async fn encode_metered(&self, event: Event, connection: &Connection) -> Result<Bytes, Refusal> {
@@ -99,28 +136,28 @@ impl<R: Runtime> Api<R> {
         if is_long { spawn_blocking(encode).await.map_err(|_| Refusal::Stopped) } else { Ok(encode()) }
     }
 
-    /// Executes a read, and returns the HTTP status, the store's index and the JSON body. If the memory budget cannot
-    /// hold the response, discards it, waits for enough memory, and repeats the read.
-    async fn read(
-        &self,
-        request: v2::Request,
-        connection: &Connection,
-    ) -> Result<(StatusCode, u64, Bytes), Failure> {
+    /// Executes a read. If the memory budget cannot hold the response, discards it, waits for enough memory, and
+    /// repeats the read.
+    async fn read(&self, request: v2::Request, connection: &Connection) -> Result<EncodedResult, Failure> {
         let mut permit = None;
-        let mut turn = None;
+        let mut listing_guard = None;
         loop {
-            if turn.is_none() && self.host.store.result_bytes(&request) > INLINE_BYTES_MAX {
-                turn = Some(self.listing.lock().await);
+            if listing_guard.is_none() && self.host.store.result_bytes(&request) > INLINE_BYTES_MAX {
+                listing_guard = Some(self.listing.lock().await);
             }
             let event = self.host.store.request(request.clone()).await.map_err(failure)?;
             let etcd_index = event.etcd_index;
             let is_long = event.node.as_ref().is_some_and(|node| size(node) > INLINE_BYTES_MAX);
-            turn = turn.or_else(|| is_long.then(|| self.listing.try_lock().ok())?);
-            if is_long && turn.is_none() {
-                drop(event);
-                turn = Some(self.listing.lock().await);
-                continue;
+            if is_long && listing_guard.is_none() {
+                listing_guard = self.listing.try_lock().ok();
+                if listing_guard.is_none() {
+                    // The listing must not take memory while this waits for the lock, so it is read again afterwards.
+                    drop(event);
+                    listing_guard = Some(self.listing.lock().await);
+                    continue;
+                }
             }
+
             let budget = self.host.budget.clone();
             let client = connection.clone();
             let reserved = permit.take();
@@ -132,9 +169,11 @@ impl<R: Runtime> Api<R> {
             };
             let held =
                 if is_long { spawn_blocking(encode).await.map_err(|_| Refusal::Stopped)? } else { encode() };
-            turn = None;
+
+            // The lock is released before any wait for memory.
+            listing_guard = None;
             match held {
-                Ok(text) => return Ok((StatusCode::OK, etcd_index, text)),
+                Ok(text) => return Ok(EncodedResult { status: StatusCode::OK, etcd_index, text }),
                 Err(bytes) => permit = Some(self.host.budget.plans.acquire("", connection, bytes).await),
             }
         }
@@ -166,8 +205,8 @@ impl<R: Runtime> Api<R> {
                 if !permit.holds(&*store).await.unwrap_or(false) {
                     return;
                 }
-                for await piece in chunks(text, &budget, &connection) {
-                    yield piece;
+                for await chunk in chunks(text, &budget, &connection) {
+                    yield chunk;
                 }
             }
         };
@@ -189,31 +228,47 @@ impl<R: Runtime> Api<R> {
 /// Parses the form fields of a request's body and URL query. A field in the body takes precedence over one in the
 /// query.
 async fn read_form(call: &Call, body: Body) -> Result<Form, Failure> {
-    let invalid = |cause: String| Failure::coded(ErrorCode::INVALID_FORM, cause);
     let mut form = Form::default();
     if [Method::PUT, Method::POST].contains(&call.head.method) {
-        let body = call.read(body, form::BODY_BYTES_MAX, invalid).await?;
-        if form::is_form(&String::from_utf8_lossy(call.header(header::CONTENT_TYPE))).map_err(invalid)? {
-            form.add(&body).map_err(invalid)?;
+        let body = call.read(body, form::BODY_BYTES_MAX, invalid_form).await?;
+        let content_type = String::from_utf8_lossy(call.header(header::CONTENT_TYPE));
+        if form::is_form(&content_type).map_err(invalid_form)? {
+            form.add(&body).map_err(invalid_form)?;
         }
     }
-    form.add(call.head.uri.query().unwrap_or_default().as_bytes()).map_err(invalid)?;
+    let query = call.head.uri.query().unwrap_or_default();
+    form.add(query.as_bytes()).map_err(invalid_form)?;
     Ok(form)
 }
 
-/// Builds the v2 store request for `key` from the form's fields, validating them in etcd's order. The `bool` is the
-/// value of the `noValueOnSuccess` field.
-fn parse(method: &Method, key: &str, form: &Form, now: Timestamp) -> Result<(v2::Request, bool), Failure> {
-    let invalid = |code, name: &str| Failure::coded(code, format!("invalid value for {name}"));
-    let number = |name: &str, code| {
-        let parsed = form.get(name).map(|text| go::unsigned(text, 10)).transpose();
-        parsed.map_err(|_| invalid(code, &format!("{name:?}")))
-    };
-    let optional = |name: &str, shown: &str| {
-        form.get(name).map(go::parse_bool).transpose().map_err(|_| invalid(ErrorCode::INVALID_FIELD, shown))
-    };
-    let flag = |name: &str| optional(name, &format!("{name:?}")).map(Option::unwrap_or_default);
+fn invalid_form(cause: String) -> Failure {
+    Failure::coded(ErrorCode::INVALID_FORM, cause)
+}
 
+fn invalid_value(code: ErrorCode, name: &str) -> Failure {
+    Failure::coded(code, format!("invalid value for {name}"))
+}
+
+/// Parses the field `name` as a number, if it is present. A malformed one fails with `code`.
+fn number(form: &Form, name: &str, code: ErrorCode) -> Result<Option<u64>, Failure> {
+    let Some(text) = form.get(name) else { return Ok(None) };
+    go::unsigned(text, 10).map(Some).map_err(|_| invalid_value(code, &format!("{name:?}")))
+}
+
+/// Parses the field `name` as a boolean that is false by default.
+fn flag(form: &Form, name: &str) -> Result<bool, Failure> {
+    let Some(text) = form.get(name) else { return Ok(false) };
+    go::parse_bool(text).map_err(|_| invalid_value(ErrorCode::INVALID_FIELD, &format!("{name:?}")))
+}
+
+/// Parses the field `name` as a boolean, if it is present. Unlike that of [`flag`], the error does not quote the name.
+fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, Failure> {
+    let Some(text) = form.get(name) else { return Ok(None) };
+    go::parse_bool(text).map(Some).map_err(|_| invalid_value(ErrorCode::INVALID_FIELD, name))
+}
+
+/// Builds the v2 store request for `key` from the form's fields, validating them in etcd's order.
+fn parse(method: &Method, key: &str, form: &Form, now: Timestamp) -> Result<KeysRequest, Failure> {
     let kind = match *method {
         Method::PUT => v2::Method::Put,
         Method::POST => v2::Method::Post,
@@ -221,36 +276,38 @@ fn parse(method: &Method, key: &str, form: &Form, now: Timestamp) -> Result<(v2:
         _ => v2::Method::Get,
     };
     let mut request = v2::Request::new(kind, format!("{KEYS}{}", key.trim_end_matches('/')));
-    request.prev_index = number("prevIndex", ErrorCode::INDEX_NAN)?.unwrap_or(0);
-    request.since = number("waitIndex", ErrorCode::INDEX_NAN)?.unwrap_or(0);
-    request.recursive = flag("recursive")?;
-    request.sorted = flag("sorted")?;
-    let wait = flag("wait")?;
-    request.dir = flag("dir")?;
-    request.quorum = flag("quorum")? && method == Method::GET;
-    request.stream = flag("stream")?;
+    request.prev_index = number(form, "prevIndex", ErrorCode::INDEX_NAN)?.unwrap_or(0);
+    request.since = number(form, "waitIndex", ErrorCode::INDEX_NAN)?.unwrap_or(0);
+    request.recursive = flag(form, "recursive")?;
+    request.sorted = flag(form, "sorted")?;
+    let wait = flag(form, "wait")?;
+    request.dir = flag(form, "dir")?;
+    request.quorum = flag(form, "quorum")? && method == Method::GET;
+    request.stream = flag(form, "stream")?;
     request.hidden = form.get(HIDDEN_FIELD) == Some("true") && method == Method::GET;
     if wait && method != Method::GET {
         return Err(Failure::coded(ErrorCode::INVALID_FIELD, r#""wait" can only be used with GET requests"#));
     }
     request.wait = wait && !request.quorum;
+
     if form.get("prevValue") == Some("") {
         return Err(Failure::coded(ErrorCode::PREV_VALUE_REQUIRED, r#""prevValue" cannot be empty"#));
     }
     request.prev_value = form.get("prevValue").unwrap_or_default().to_owned();
     request.value = form.get("value").unwrap_or_default().to_owned();
-    let omits_nodes = flag("noValueOnSuccess")?;
-    let ttl = if form.get("ttl") == Some("") { None } else { number("ttl", ErrorCode::TTL_NAN)? };
+    let omits_nodes = flag(form, "noValueOnSuccess")?;
+
+    let ttl = if form.get("ttl") == Some("") { None } else { number(form, "ttl", ErrorCode::TTL_NAN)? };
     request.expiration = ttl.and_then(|seconds| expiration(now, seconds));
-    request.prev_exist = optional("prevExist", "prevExist")?;
-    request.refresh = optional("refresh", "refresh")?.unwrap_or(false);
+    request.prev_exist = optional_flag(form, "prevExist")?;
+    request.refresh = optional_flag(form, "refresh")?.unwrap_or(false);
     if request.refresh && !request.value.is_empty() {
         return Err(Failure::coded(ErrorCode::REFRESH_VALUE, "A value was provided on a refresh"));
     }
     if request.refresh && ttl.is_none() {
         return Err(Failure::coded(ErrorCode::REFRESH_TTL_REQUIRED, "No TTL value set"));
     }
-    Ok((request, omits_nodes))
+    Ok(KeysRequest { request, omits_nodes })
 }
 
 /// Returns the time at which a TTL of `seconds` expires. Returns `None` if that is after the year 2262, the limit of a

@@ -49,7 +49,7 @@ struct MembersJson {
 impl<R: Runtime> Api<R> {
     pub(super) fn machines(&self) -> Response<Body> {
         let mut urls: Vec<_> =
-            self.host.member.members().into_iter().flat_map(|one| one.client_urls).collect();
+            self.host.member.members().into_iter().flat_map(|member| member.client_urls).collect();
         urls.sort();
         answer(StatusCode::OK, TEXT, urls.join(", "))
     }
@@ -64,14 +64,16 @@ impl<R: Runtime> Api<R> {
             }
             (&Method::GET, "leader") => {
                 let id = *member.leader().borrow();
-                let leader = member.members().into_iter().find(|one| Some(one.id) == id);
-                let leader = leader.ok_or_else(|| {
-                    Failure::Message(StatusCode::SERVICE_UNAVAILABLE, "During election".into())
-                })?;
+                let Some(leader) = member.members().into_iter().find(|member| Some(member.id) == id) else {
+                    return Err(Failure::Message(StatusCode::SERVICE_UNAVAILABLE, "During election".into()));
+                };
                 Ok(response(StatusCode::OK, &MemberJson::from(leader)))
             }
             (&Method::GET, _) => Err(Failure::Message(StatusCode::NOT_FOUND, "Not found".into())),
-            (&Method::POST, _) => self.add_member(read_peer_urls(call, body).await?).await,
+            (&Method::POST, _) => {
+                let peer_urls = read_peer_urls(call, body).await?;
+                self.add_member(peer_urls).await
+            }
             (_, "") => Ok(go_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed")),
             (method, id) => {
                 let id = go::unsigned(id, 16).map(NodeId).map_err(|_| no_such_member(id))?;
@@ -116,7 +118,10 @@ impl<R: Runtime> Api<R> {
     fn require_no_v3_auth(&self) -> Result<(), Failure> {
         let cause =
             "v3 authentication is enabled, so the v2 API can't change members: use the v3 API as root";
-        self.host.member.auth_revision().map_or(Ok(()), |_| Err(Failure::Internal(cause.into())))
+        if self.host.member.auth_revision().is_some() {
+            return Err(Failure::Internal(cause.into()));
+        }
+        Ok(())
     }
 }
 

@@ -32,7 +32,11 @@ pub(super) fn chunks(
     }
     stream::iter(std::iter::from_fn(move || {
         pace.advance(CHUNK_BYTES);
-        (!text.is_empty()).then(|| Ok(Permit::tie(pace.clone(), text.split_to(text.len().min(CHUNK_BYTES)))))
+        if text.is_empty() {
+            return None;
+        }
+        let chunk = text.split_to(text.len().min(CHUNK_BYTES));
+        Some(Ok(Permit::tie(pace.clone(), chunk)))
     }))
 }
 
@@ -55,11 +59,14 @@ impl<R: Runtime> Api<R> {
     /// Waits until memory is reserved for the result of a write or a watch, and stores the reservation in `call`.
     /// Unlike a read, such a request cannot be repeated if its result does not fit. Small results need no reservation.
     pub(super) async fn reserve_result(&self, call: &Call, request: &Request) {
-        let needed = || self.host.store.result_bytes(request);
-        while let bytes @ CHUNK_BYTES.. = needed() {
+        loop {
+            let bytes = self.host.store.result_bytes(request);
+            if bytes < CHUNK_BYTES {
+                return;
+            }
             let permit = self.host.budget.plans.acquire("", call.connection(), COPIES * bytes).await;
             // The value may have grown meanwhile.
-            if needed() <= 2 * bytes {
+            if self.host.store.result_bytes(request) <= 2 * bytes {
                 call.result_memory.get_or_init(|| permit);
                 return;
             }
@@ -71,7 +78,8 @@ impl<R: Runtime> Api<R> {
     pub(super) async fn meter_failure(&self, call: &Call, response: Response<Body>) -> Response<Body> {
         let (head, body) = response.into_parts();
         let budget = &self.host.budget;
-        let text = budget.hold(call.connection(), to_bytes(body, usize::MAX).await.unwrap_or_default());
+        let body = to_bytes(body, usize::MAX).await.unwrap_or_default();
+        let text = budget.hold(call.connection(), body);
         paced(Response::from_parts(head, text), budget, call.connection())
     }
 }

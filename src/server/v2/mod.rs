@@ -97,6 +97,7 @@ impl<R: Runtime> Api<R> {
             method = %call.head.method, "request-uri" = %call.head.uri, "remote-addr" = call.remote(),
             "handling HTTP request"
         );
+
         if let Some(allowed) = route.methods()
             && !allowed.split(',').any(|method| method == call.head.method.as_str())
         {
@@ -107,9 +108,13 @@ impl<R: Runtime> Api<R> {
         {
             return self.failed(&call, &route, failure);
         }
+
         let mut response = match self.handle(&call, &route, body).await {
             Ok(response) => response,
-            Err(failure) => self.meter_failure(&call, self.failed(&call, &route, failure)).await,
+            Err(failure) => {
+                let response = self.failed(&call, &route, failure);
+                self.meter_failure(&call, response).await
+            }
         };
         if route.sends_cluster_id() {
             let cluster = self.host.member.header().cluster.to_string();

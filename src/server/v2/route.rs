@@ -29,24 +29,20 @@ impl Route {
     /// Returns the route for a percent-decoded URL path, or `None` if there is none. Keys and names are normalized, so
     /// that escaped dots and slashes cannot reach outside the route's directory in the store.
     pub fn of(path: &str) -> Option<Self> {
-        let below =
-            |prefix| path.strip_prefix(prefix).filter(|rest: &&str| rest.is_empty() || rest.starts_with('/'));
-        let named = |rest: &str, all, one: fn(String) -> Self| match &v2::clean(rest)[1..] {
-            "" => all,
-            name if name.contains('/') => Self::InvalidAuthPath,
-            name => one(name.to_owned()),
-        };
-        if let Some(rest) = below("/v2/keys") {
+        if let Some(rest) = below(path, "/v2/keys") {
             let clean = v2::clean(rest);
-            let slash = rest.ends_with('/') || (clean == "/" && !rest.is_empty());
-            return Some(Self::Keys(format!(
-                "{}{}",
-                clean.trim_end_matches('/'),
-                if slash { "/" } else { "" }
-            )));
+            let ends_with_slash = rest.ends_with('/') || (clean == "/" && !rest.is_empty());
+            let suffix = if ends_with_slash { "/" } else { "" };
+            return Some(Self::Keys(format!("{}{suffix}", clean.trim_end_matches('/'))));
         }
-        if let Some(rest) = below("/v2/members") {
+        if let Some(rest) = below(path, "/v2/members") {
             return Some(Self::Members(rest.strip_prefix('/').unwrap_or(rest).to_owned()));
+        }
+        if let Some(rest) = below(path, "/v2/auth/users") {
+            return Some(Self::of_records(rest, Self::Users, Self::User));
+        }
+        if let Some(rest) = below(path, "/v2/auth/roles") {
+            return Some(Self::of_records(rest, Self::Roles, Self::Role));
         }
         match path {
             "/v2/machines" => Some(Self::Machines),
@@ -54,9 +50,17 @@ impl Route {
             "/v2/stats/leader" => Some(Self::LeaderStats),
             "/v2/stats/store" => Some(Self::StoreStats),
             "/v2/auth/enable" => Some(Self::AuthEnable),
-            _ => below("/v2/auth/users")
-                .map(|rest| named(rest, Self::Users, Self::User))
-                .or_else(|| below("/v2/auth/roles").map(|rest| named(rest, Self::Roles, Self::Role))),
+            _ => None,
+        }
+    }
+
+    /// Returns the route for the `rest` of a path below the users or roles: `all` if it has no name, and otherwise
+    /// `one` with that name.
+    fn of_records(rest: &str, all: Self, one: fn(String) -> Self) -> Self {
+        match &v2::clean(rest)[1..] {
+            "" => all,
+            name if name.contains('/') => Self::InvalidAuthPath,
+            name => one(name.to_owned()),
         }
     }
 
@@ -95,6 +99,12 @@ impl Route {
             Self::Machines | Self::SelfStats | Self::LeaderStats | Self::StoreStats | Self::InvalidAuthPath
         )
     }
+}
+
+/// Returns the rest of `path` after `directory`, if it is that directory or lies below it.
+fn below<'p>(path: &'p str, directory: &str) -> Option<&'p str> {
+    let rest = path.strip_prefix(directory)?;
+    if rest.is_empty() || rest.starts_with('/') { Some(rest) } else { None }
 }
 
 #[cfg(test)]

@@ -116,7 +116,10 @@ pub(super) fn follow_leader<R: Runtime>(host: &Host<R>) -> watch::Receiver<Times
                 () = sender.closed() => false,
                 changed = leader.changed() => changed.is_ok(),
             };
-            let Some(store) = store.upgrade().filter(|_| changed) else { return };
+            if !changed {
+                return;
+            }
+            let Some(store) = store.upgrade() else { return };
             sender.send_replace(store.now());
         }
     });
@@ -129,10 +132,10 @@ pub(super) fn register(store: &Arc<dyn V2Api>, metrics: &Metrics) -> V2Metrics {
     let families = metrics.add_v2();
     // A weak reference avoids a cycle: the store refers to the member, which holds the metrics, which hold this hook.
     let store = Arc::downgrade(store);
-    let shown = families.clone();
+    let scraped = families.clone();
     metrics.on_scrape(move || {
         if let Some(store) = store.upgrade() {
-            shown.show(&store.store_stats());
+            scraped.show(&store.store_stats());
         }
     });
     families

@@ -48,9 +48,14 @@ impl Permit {
         if !records.enabled().await? {
             return Ok(true);
         }
-        let user = records.user(self.user.as_deref().unwrap_or_default(), Read::Local).await?;
-        let user = user.filter(|user| self.password.as_ref().is_none_or(|hash| *hash == user.password));
-        self.is_granted_to(user.map_or(Sender::Guest, Sender::User), records).await
+        let name = self.user.as_deref().unwrap_or_default();
+        let sender = match records.user(name, Read::Local).await? {
+            Some(user) if self.password.as_ref().is_none_or(|hash| *hash == user.password) => {
+                Sender::User(user)
+            }
+            _ => Sender::Guest,
+        };
+        self.is_granted_to(sender, records).await
     }
 
     async fn is_granted_to(&self, sender: Sender, records: Records<'_>) -> Result<bool, Failure> {
@@ -86,9 +91,13 @@ impl<R: Runtime> Api<R> {
     }
 
     pub(in crate::server::v2) async fn require_root(&self, call: &Call) -> Result<(), Failure> {
-        let permitted = !self.records().enabled().await?
-            || matches!(self.sender(call).await?, Sender::User(user) if user.is_root());
-        permitted.then_some(()).ok_or_else(|| Failure::Message(StatusCode::UNAUTHORIZED, INSUFFICIENT.into()))
+        if !self.records().enabled().await? {
+            return Ok(());
+        }
+        match self.sender(call).await? {
+            Sender::User(user) if user.is_root() => Ok(()),
+            _ => Err(Failure::Message(StatusCode::UNAUTHORIZED, INSUFFICIENT.into())),
+        }
     }
 
     /// Checks that the sender of `call` may read or write `key`, depending on the HTTP method. Returns a `Permit` with
@@ -105,13 +114,18 @@ impl<R: Runtime> Api<R> {
         if !self.records().enabled().await? {
             return Ok(permit);
         }
+
         let sender = self.sender(call).await?;
         if let Sender::User(user) = &sender {
             permit.user = Some(user.user.clone());
-            permit.password = (!call.header(header::AUTHORIZATION).is_empty()).then(|| user.password.clone());
+            if !call.header(header::AUTHORIZATION).is_empty() {
+                permit.password = Some(user.password.clone());
+            }
         }
-        let permitted = permit.is_granted_to(sender, self.records()).await?;
-        permitted.then_some(permit).ok_or_else(|| Failure::coded(ErrorCode::UNAUTHORIZED, INSUFFICIENT))
+        if !permit.is_granted_to(sender, self.records()).await? {
+            return Err(Failure::coded(ErrorCode::UNAUTHORIZED, INSUFFICIENT));
+        }
+        Ok(permit)
     }
 
     /// Authenticates the sender of `call`. The `Authorization` header takes precedence over the client's certificate.
@@ -119,8 +133,12 @@ impl<R: Runtime> Api<R> {
         let authorization = call.header(header::AUTHORIZATION);
         if authorization.is_empty() {
             let Some(CommonName(name)) = call.head.extensions.get() else { return Ok(Sender::Guest) };
-            return Ok(self.records().user(name, Read::Local).await?.map_or(Sender::Guest, Sender::User));
+            return match self.records().user(name, Read::Local).await? {
+                Some(user) => Ok(Sender::User(user)),
+                None => Ok(Sender::Guest),
+            };
         }
+
         let Some((name, password)) = basic_credentials(authorization) else { return Ok(Sender::Rejected) };
         let Some(user) = self.records().user(&name, Read::Local).await? else { return Ok(Sender::Rejected) };
         let asker = Asker { user: name, connection: call.connection().clone() };
@@ -138,9 +156,12 @@ impl<R: Runtime> Api<R> {
 /// other value.
 fn basic_credentials(authorization: &[u8]) -> Option<(String, String)> {
     const SCHEME: &[u8] = b"Basic ";
-    let (_, encoded) = authorization
-        .split_at_checked(SCHEME.len())
-        .filter(|(scheme, _)| scheme.eq_ignore_ascii_case(SCHEME))?;
-    let decoded = String::from_utf8(STANDARD.decode(encoded).ok()?).ok()?;
-    decoded.split_once(':').map(|(name, password)| (name.to_owned(), password.to_owned()))
+    let (scheme, encoded) = authorization.split_at_checked(SCHEME.len())?;
+    if !scheme.eq_ignore_ascii_case(SCHEME) {
+        return None;
+    }
+    let decoded = STANDARD.decode(encoded).ok()?;
+    let text = String::from_utf8(decoded).ok()?;
+    let (name, password) = text.split_once(':')?;
+    Some((name.to_owned(), password.to_owned()))
 }

@@ -47,13 +47,13 @@ struct Roles {
 impl<R: Runtime> Api<R> {
     pub(super) async fn enable(&self, call: &Call) -> Outcome {
         let records = self.records();
-        let conflict = |message| Err(refused(StatusCode::CONFLICT, message));
-        match (&call.head.method, records.enabled().await?) {
-            (&Method::GET, enabled) => return Ok(response(StatusCode::OK, &json!({"enabled": enabled}))),
-            (&Method::PUT, true) => return conflict("already enabled"),
+        let is_enabled = records.enabled().await?;
+        match (&call.head.method, is_enabled) {
+            (&Method::GET, _) => return Ok(response(StatusCode::OK, &json!({"enabled": is_enabled}))),
+            (&Method::PUT, true) => return Err(refused(StatusCode::CONFLICT, "already enabled")),
             (&Method::PUT, false) => {
                 if records.user(ROOT, Read::Quorum).await?.is_none() {
-                    return conflict("No root user available, please create one");
+                    return Err(refused(StatusCode::CONFLICT, "No root user available, please create one"));
                 }
                 if records.role(GUEST, Read::Quorum).await?.is_none() {
                     self.create_role(&Role::unrestricted(GUEST)).await?;
@@ -61,7 +61,8 @@ impl<R: Runtime> Api<R> {
                 records.set_enabled(true).await?;
                 tracing::info!("enabled auth");
             }
-            (_, false) => return conflict("already disabled"),
+            // The only other method that the route allows is DELETE.
+            (_, false) => return Err(refused(StatusCode::CONFLICT, "already disabled")),
             (_, true) => {
                 records.set_enabled(false).await?;
                 tracing::info!("disabled auth");
@@ -75,10 +76,12 @@ impl<R: Runtime> Api<R> {
         let mut users = Vec::new();
         for name in records.names::<User>().await? {
             if let Some(user) = records.user(&name, Read::Local).await? {
-                users.push(UserWithRoles { roles: records.roles(user.roles()).await?, user: user.user });
+                let roles = records.roles(user.roles()).await?;
+                users.push(UserWithRoles { user: user.user, roles });
             }
         }
-        Ok(response(StatusCode::OK, &Users { users: Some(users).filter(|users| !users.is_empty()) }))
+        let users = if users.is_empty() { None } else { Some(users) };
+        Ok(response(StatusCode::OK, &Users { users }))
     }
 
     pub(super) async fn user(&self, call: &Call, name: &str, body: Body) -> Outcome {
@@ -87,15 +90,16 @@ impl<R: Runtime> Api<R> {
             Method::GET => {
                 let user = records.user(name, Read::Local).await?.ok_or_else(|| missing::<User>(name))?;
                 let roles = records.roles(user.roles()).await?;
-                if let Some(name) =
-                    user.roles().iter().find(|name| roles.iter().all(|role| role.role != **name))
-                {
-                    return Err(missing::<Role>(name));
+                for role_name in user.roles() {
+                    if !roles.iter().any(|role| role.role == *role_name) {
+                        return Err(missing::<Role>(role_name));
+                    }
                 }
                 Ok(response(StatusCode::OK, &UserWithRoles { user: user.user, roles }))
             }
             Method::PUT => {
-                let (status, user) = self.put_user(call, read_record(call, name, body).await?).await?;
+                let requested = read_record(call, name, body).await?;
+                let (status, user) = self.put_user(call, requested).await?;
                 Ok(response(status, &User { password: String::new(), ..user }))
             }
             _ => {
@@ -165,7 +169,8 @@ impl<R: Runtime> Api<R> {
         let mut names = self.records().names::<Role>().await?;
         names.push(ROOT.into());
         names.sort();
-        Ok(response(StatusCode::OK, &Roles { roles: self.records().roles(&names).await? }))
+        let roles = self.records().roles(&names).await?;
+        Ok(response(StatusCode::OK, &Roles { roles }))
     }
 
     pub(super) async fn role(&self, call: &Call, name: &str, body: Body) -> Outcome {
@@ -178,7 +183,8 @@ impl<R: Runtime> Api<R> {
             Method::PUT => {
                 let role: Role = read_record(call, name, body).await?;
                 if role.is_change() {
-                    return Ok(response(StatusCode::OK, &self.update_role(&role).await?));
+                    let updated = self.update_role(&role).await?;
+                    return Ok(response(StatusCode::OK, &updated));
                 }
                 self.create_role(&role).await?;
                 Ok(response(StatusCode::CREATED, &role))

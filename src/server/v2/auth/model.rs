@@ -40,9 +40,10 @@ pub trait Record: Serialize + PartialEq + Sized {
     /// Parses a user or role from the first JSON value in `text`, ignoring anything after it. Returns `None` if that
     /// value is invalid.
     fn parse(text: &[u8]) -> Option<Self> {
-        let value =
-            serde_json::Deserializer::from_slice(text).into_iter::<serde_json::Value>().next()?.ok()?;
-        Fields::of(&value).and_then(Self::read).ok()
+        let mut values = serde_json::Deserializer::from_slice(text).into_iter::<serde_json::Value>();
+        let value = values.next()?.ok()?;
+        let fields = Fields::of(&value).ok()?;
+        Self::read(fields).ok()
     }
 }
 
@@ -101,16 +102,22 @@ impl User {
     /// Returns a copy of this user with the role grants and revocations in `change` applied. Fails on a duplicate
     /// grant, or on revoking a role that the user lacks.
     pub fn changed(&self, change: &Self) -> Result<Self, Failure> {
-        let conflict =
-            |what, role| refused(StatusCode::CONFLICT, format!("{what} role {role} for user {}", self.user));
         let mut roles: BTreeSet<_> = self.roles().iter().collect();
-        if let Some(role) = change.grant.iter().find(|role| !roles.insert(*role)) {
-            return Err(conflict("Granting duplicate", role));
+        for role in &change.grant {
+            if !roles.insert(role) {
+                return Err(self.role_conflict("Granting duplicate", role));
+            }
         }
-        if let Some(role) = change.revoke.iter().find(|role| !roles.remove(role)) {
-            return Err(conflict("Revoking ungranted", role));
+        for role in &change.revoke {
+            if !roles.remove(role) {
+                return Err(self.role_conflict("Revoking ungranted", role));
+            }
         }
         Ok(Self { roles: Some(roles.into_iter().cloned().collect()), ..self.clone() })
+    }
+
+    fn role_conflict(&self, what: &str, role: &str) -> Failure {
+        refused(StatusCode::CONFLICT, format!("{what} role {role} for user {}", self.user))
     }
 }
 
@@ -154,12 +161,14 @@ impl Role {
     /// Returns whether this role permits reading `key`, or writing it if `write` is set. A permission pattern is an
     /// exact key or a prefix followed by `*`, and only a prefix permits a `recursive` request.
     pub fn permits(&self, key: &str, write: bool, recursive: bool) -> bool {
-        let Patterns { read: readable, write: writable } = &self.permissions.kv;
-        let matches = |pattern: &String| match pattern.strip_suffix('*') {
+        if self.role == ROOT {
+            return true;
+        }
+        let patterns = if write { &self.permissions.kv.write } else { &self.permissions.kv.read };
+        patterns.iter().flatten().any(|pattern| match pattern.strip_suffix('*') {
             Some(prefix) => key.starts_with(prefix),
             None => !recursive && key == pattern,
-        };
-        self.role == ROOT || (if write { writable } else { readable }).iter().flatten().any(matches)
+        })
     }
 
     /// Returns whether there is a key that this role may write.
@@ -178,27 +187,28 @@ impl Role {
     pub fn changed(&self, change: &Self) -> Result<Self, Failure> {
         let grant = change.grant.clone().unwrap_or_default();
         let revoke = change.revoke.clone().unwrap_or_default();
-        let changed = |access: &str, held: &List, grant: List, revoke: List| {
-            let mut patterns: BTreeSet<String> = held.iter().flatten().cloned().collect();
-            if let Some(pattern) =
-                grant.into_iter().flatten().find(|pattern| !patterns.insert(pattern.clone()))
-            {
-                return Err(refused(
-                    StatusCode::CONFLICT,
-                    format!("Granting duplicate {access} permission {pattern}"),
-                ));
-            }
-            for pattern in revoke.into_iter().flatten() {
-                patterns.remove(&pattern);
-            }
-            Ok(Some(patterns.into_iter().collect()))
-        };
         let kv = Patterns {
-            read: changed("read", &self.permissions.kv.read, grant.kv.read, revoke.kv.read)?,
-            write: changed("write", &self.permissions.kv.write, grant.kv.write, revoke.kv.write)?,
+            read: changed_patterns("read", &self.permissions.kv.read, grant.kv.read, revoke.kv.read)?,
+            write: changed_patterns("write", &self.permissions.kv.write, grant.kv.write, revoke.kv.write)?,
         };
         Ok(Self { role: self.role.clone(), permissions: Permissions { kv }, ..Self::default() })
     }
+}
+
+/// Returns the `held` patterns with `grant` added and `revoke` removed, sorted. `access` is `read` or `write`.
+fn changed_patterns(access: &str, held: &List, grant: List, revoke: List) -> Result<List, Failure> {
+    let mut patterns: BTreeSet<String> = held.iter().flatten().cloned().collect();
+    for pattern in grant.unwrap_or_default() {
+        if patterns.contains(&pattern) {
+            let message = format!("Granting duplicate {access} permission {pattern}");
+            return Err(refused(StatusCode::CONFLICT, message));
+        }
+        patterns.insert(pattern);
+    }
+    for pattern in revoke.unwrap_or_default() {
+        patterns.remove(&pattern);
+    }
+    Ok(Some(patterns.into_iter().collect()))
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize)]
@@ -214,9 +224,12 @@ struct Patterns {
 
 impl Permissions {
     fn read(fields: Fields<'_>) -> Result<Option<Self>, Mismatch> {
+        if fields.is_absent() {
+            return Ok(None);
+        }
         let kv = fields.object("kv")?;
         let kv = Patterns { read: kv.list("read")?, write: kv.list("write")? };
-        Ok((!fields.is_absent()).then_some(Self { kv }))
+        Ok(Some(Self { kv }))
     }
 
     pub fn is_empty(&self) -> bool {

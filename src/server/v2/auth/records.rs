@@ -85,7 +85,9 @@ impl Records<'_> {
             request.dir = true;
             self.attempt(request, ErrorCode::NODE_EXIST).await?;
         }
-        self.attempt(put(enabled_path(), false.to_string(), false), ErrorCode::NODE_EXIST).await.map(drop)
+        let request = put(enabled_path(), false.to_string(), false);
+        self.attempt(request, ErrorCode::NODE_EXIST).await?;
+        Ok(())
     }
 
     async fn get<T: Record>(self, name: &str, read: Read) -> Result<Option<T>, Failure> {
@@ -94,10 +96,10 @@ impl Records<'_> {
             return Ok(None);
         }
         let Some(node) = self.node(path::<T>(name), read).await? else { return Ok(None) };
-        let record = T::parse(node.value.unwrap_or_default().as_bytes());
-        record
-            .map(Some)
-            .ok_or_else(|| Failure::Internal(format!("invalid JSON in the v2 store at {:?}", node.key)))
+        match T::parse(node.value.unwrap_or_default().as_bytes()) {
+            Some(record) => Ok(Some(record)),
+            None => Err(Failure::Internal(format!("invalid JSON in the v2 store at {:?}", node.key))),
+        }
     }
 
     pub async fn user(self, name: &str, read: Read) -> Result<Option<User>, Failure> {
@@ -141,8 +143,10 @@ impl Records<'_> {
 
     pub async fn update<T: Record + Sync>(self, record: &T) -> Result<(), Failure> {
         let request = put(path::<T>(record.name()), go::json(record), true);
-        let updated = self.attempt(request, ErrorCode::KEY_NOT_FOUND).await?;
-        updated.map(drop).ok_or_else(|| missing::<T>(record.name()))
+        match self.attempt(request, ErrorCode::KEY_NOT_FOUND).await? {
+            Some(_) => Ok(()),
+            None => Err(missing::<T>(record.name())),
+        }
     }
 
     /// Deletes the v2 user or role `name`, and returns whether it existed.
