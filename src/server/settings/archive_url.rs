@@ -49,18 +49,24 @@ impl ArchiveUrl {
     /// Parses a directory path, or a `file`, `s3`, `gs` or `az` URL. The error never quotes `text`, which may contain a
     /// password.
     pub fn parse(text: &str) -> Result<Self, String> {
-        let is_scheme =
-            |word: &str| !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || c == '+');
-        let Some((scheme, rest)) = text.split_once(":/").filter(|(scheme, _)| is_scheme(scheme.trim()))
-        else {
-            return match mistake(text) {
-                _ if text.is_empty() => Err(format!("it is empty: {FORMS}")),
-                Some(mistake) => {
-                    Err(format!("{mistake}: {FORMS}. If a directory has this name, give its file:/// URL"))
-                }
-                None => Ok(Self::Directory(text.into())),
-            };
-        };
+        if text.is_empty() {
+            return Err(format!("it is empty: {FORMS}"));
+        }
+        if let Some((scheme, rest)) = text.split_once(":/")
+            && is_scheme(scheme.trim())
+        {
+            return Self::parse_url(scheme, rest);
+        }
+        match mistake(text) {
+            Some(mistake) => {
+                Err(format!("{mistake}: {FORMS}. If a directory has this name, give its file:/// URL"))
+            }
+            None => Ok(Self::Directory(text.into())),
+        }
+    }
+
+    /// Parses a URL from its `scheme`, and the `rest` after the first `:/`.
+    fn parse_url(scheme: &str, rest: &str) -> Result<Self, String> {
         let scheme = scheme.to_ascii_lowercase();
         let rest = rest
             .strip_prefix('/')
@@ -70,6 +76,7 @@ impl ArchiveUrl {
                         in environment variables, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL"
                 .into());
         }
+
         let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
         let path = unescape(path).ok_or("the URL has an invalid %-escape: write % as %25")?;
         match Service::ALL.into_iter().find(|service| service.scheme() == scheme) {
@@ -89,20 +96,26 @@ impl ArchiveUrl {
     }
 
     fn in_bucket(service: Service, bucket: &str, prefix: &str) -> Result<Self, String> {
-        let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._".contains(c);
-        if !bucket.starts_with(|c: char| c.is_ascii_alphanumeric()) || !bucket.chars().all(is_plain) {
+        let is_plain = bucket.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
+        if !bucket.starts_with(|c: char| c.is_ascii_alphanumeric()) || !is_plain {
             return Err(format!(
                 "{}:// must be followed by the name of a bucket, of letters, digits, '-', '.' and '_'. The address of a \
                  server goes into an environment variable, such as AWS_ENDPOINT_URL",
                 service.scheme()
             ));
         }
-        let is_odd = |segment: &str| ["", ".", ".."].contains(&segment) || segment.contains(char::is_control);
-        if !prefix.is_empty() && prefix.split('/').any(is_odd) {
+        let has_odd_segment = prefix
+            .split('/')
+            .any(|segment| ["", ".", ".."].contains(&segment) || segment.contains(char::is_control));
+        if !prefix.is_empty() && has_odd_segment {
             return Err("the prefix must have no control character, and no empty, '.' or '..' segment".into());
         }
         Ok(Self::Bucket { service, bucket: bucket.into(), prefix: prefix.into() })
     }
+}
+
+fn is_scheme(word: &str) -> bool {
+    !word.is_empty() && word.chars().all(|c| c.is_ascii_alphanumeric() || c == '+')
 }
 
 /// Returns a reason if `path` was probably not meant as a local directory, for example if it is a mistyped URL or has
@@ -115,12 +128,15 @@ fn mistake(path: &str) -> Option<&'static str> {
     // A leading `//` may come from a script that joins paths, so it is accepted if the top-level directory exists.
     let is_local =
         Path::new(path).ancestors().any(|dir| dir.parent() == Some(Path::new("/")) && dir.is_dir());
-    let lacks_colon = (path[first.len()..].starts_with("//") && !is_local)
-        || (SCHEMES.contains(&first.split(' ').next()?) && path.contains(['/', ' ']));
+    let has_slashes_of_url = path[first.len()..].starts_with("//") && !is_local;
+    let first_word = first.split(' ').next()?;
+    let starts_with_scheme = SCHEMES.contains(&first_word) && path.contains(['/', ' ']);
+    let lacks_colon = has_slashes_of_url || starts_with_scheme;
     let has_variable = path
         .split('$')
         .skip(1)
         .any(|rest| rest.starts_with(|c: char| c.is_alphabetic() || "_{(".contains(c)));
+
     if path.trim() != path || path.contains(char::is_control) {
         Some("it has a space at an end, or a control character")
     } else if path.starts_with("./") || path.starts_with("../") {
@@ -139,7 +155,8 @@ fn mistake(path: &str) -> Option<&'static str> {
 }
 
 fn unescape(path: &str) -> Option<String> {
-    String::from_utf8(go::url::path_unescape(path.as_bytes()).ok()?).ok()
+    let bytes = go::url::path_unescape(path.as_bytes()).ok()?;
+    String::from_utf8(bytes).ok()
 }
 
 impl fmt::Display for ArchiveUrl {

@@ -6,7 +6,7 @@
 //! in etcd.
 
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     net::{IpAddr, Ipv4Addr},
     path::PathBuf,
     time::Duration,
@@ -26,8 +26,7 @@ use crate::{
     auth::password::{COST_MAX, COST_MIN},
     go,
     membership::{
-        BootstrapError, Roster,
-        resolved::{self, Resolved},
+        BootstrapError,
         urls::{Url, UrlError},
     },
     node::Retention,
@@ -47,7 +46,7 @@ const ELECTION_MS_MAX: u64 = 50_000;
 /// The warning that is logged at startup if `--unsafe-no-fsync` is set.
 const NO_FSYNC: &str = "--unsafe-no-fsync: the WAL is not synced. If the machine fails, acknowledged writes \
     are lost, and this member may not start again. Use it for tests only";
-const NAME_DEFAULT: &str = "default";
+pub(super) const NAME_DEFAULT: &str = "default";
 /// The default of `--initial-cluster`, as written in etcd's help and sample configuration file.
 pub(crate) const INITIAL_CLUSTER_DEFAULT: &str = "default=http://localhost:2380";
 
@@ -210,9 +209,8 @@ pub struct Config {
 
 impl Default for Config {
     fn default() -> Self {
-        let urls = |text: &str| Url::parse_list(text).expect("invalid default URL");
-        let peer = "http://localhost:2380";
-        let client = "http://localhost:2379";
+        let peer_urls = Url::parse_list("http://localhost:2380").expect("invalid default URL");
+        let client_urls = Url::parse_list("http://localhost:2379").expect("invalid default URL");
         Self {
             name: NAME_DEFAULT.into(),
             data_dir: PathBuf::new(),
@@ -229,12 +227,12 @@ impl Default for Config {
             unsafe_no_fsync: false,
             force_new_cluster: false,
             take_over_etcd: false,
-            listen_peer: urls(peer),
-            listen_client: urls(client),
+            listen_peer: peer_urls.clone(),
+            listen_client: client_urls.clone(),
             listen_client_http: Vec::new(),
             listen_metrics: Vec::new(),
-            advertise_peer: urls(peer),
-            advertise_client: urls(client),
+            advertise_peer: peer_urls,
+            advertise_client: client_urls,
             client_tls: TlsFiles::default(),
             peer_tls: TlsFiles::default(),
             tls: TlsRules::default(),
@@ -331,16 +329,20 @@ impl Config {
     /// explicit advertise URLs, as etcd does. Other machines could not reach it at the default, `localhost`. Returns
     /// whether any URL was replaced. Call this before [`Config::check`].
     pub fn advertise_host(&mut self, host: Ipv4Addr) -> bool {
-        let advertise = |listen: &[Url], advertised: &mut Vec<Url>| {
-            let Some(all) = listen.first().filter(|url| url.host() == "0.0.0.0") else { return false };
-            let found = Url::parse(&all.to_string().replacen("0.0.0.0", &host.to_string(), 1));
-            found.map(|url| *advertised = vec![url]).is_ok()
-        };
-        let peers = !self.given.contains("initial-advertise-peer-urls")
-            && advertise(&self.listen_peer, &mut self.advertise_peer);
-        let clients = !self.given.contains("advertise-client-urls")
-            && advertise(&self.listen_client, &mut self.advertise_client);
-        peers || clients
+        let mut is_replaced = false;
+        if !self.given.contains("initial-advertise-peer-urls")
+            && let Some(url) = url_at_host(&self.listen_peer, host)
+        {
+            self.advertise_peer = vec![url];
+            is_replaced = true;
+        }
+        if !self.given.contains("advertise-client-urls")
+            && let Some(url) = url_at_host(&self.listen_client, host)
+        {
+            self.advertise_client = vec![url];
+            is_replaced = true;
+        }
+        is_replaced
     }
 
     /// Validates the options. Also fills in those that are derived from others, and those for which zero means the
@@ -353,8 +355,8 @@ impl Config {
             check_bind(url)?;
         }
         check_advertised("initial-advertise-peer-urls", &self.advertise_peer)?;
-        let given = |flag: &str| self.given.contains(flag);
-        let advertise_client = given("advertise-client-urls") || !given("listen-client-urls");
+        let advertise_client =
+            self.given.contains("advertise-client-urls") || !self.given.contains("listen-client-urls");
         if advertise_client {
             check_advertised("advertise-client-urls", &self.advertise_client)?;
         }
@@ -367,6 +369,7 @@ impl Config {
         self.gates.check()?;
         self.tracing.check()?;
         tls::check(&self.tls_config())?;
+
         if !self.peer_tls.is_given() {
             // Only a listener with TLS reads the revocation list, so the file need not exist.
             self.peer_tls.crl.clear();
@@ -414,107 +417,32 @@ impl Config {
         }
     }
 
-    /// Sets `initial_cluster` to this member alone, at its advertised peer URLs, if the operator has not set it. As in
-    /// etcd, a member that has the default name and explicit advertise URLs gets etcd's default value instead.
-    fn default_initial_cluster(&mut self) {
-        let is_default = self.initial_cluster == INITIAL_CLUSTER_DEFAULT && self.name != NAME_DEFAULT;
-        if !self.initial_cluster.is_empty() && !is_default {
-            return;
-        }
-        if self.name == NAME_DEFAULT && self.given.contains("initial-advertise-peer-urls") {
-            self.initial_cluster = INITIAL_CLUSTER_DEFAULT.into();
-        } else {
-            let name = if self.name.is_empty() { NAME_DEFAULT } else { &self.name };
-            self.initial_cluster = pairs(name, self.advertise_peer.iter().map(Url::to_string));
-        }
-    }
-
-    /// Parses `initial_cluster` into a map from each member's name to its sorted peer URLs.
-    pub fn initial_members(&self) -> Result<BTreeMap<String, Vec<String>>, ConfigError> {
-        let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
-        for pair in self.initial_cluster.split(',').filter(|pair| !pair.is_empty()) {
-            let (name, url) = pair.split_once('=').unwrap_or((pair, ""));
-            let url = Url::parse(url).map_err(ConfigError::InitialCluster)?;
-            members.entry(name.into()).or_default().push(url);
-        }
-        let texts = |mut urls: Vec<Url>| {
-            urls.sort();
-            urls.iter().map(Url::to_string).collect()
-        };
-        Ok(members.into_iter().map(|(name, urls)| (name, texts(urls))).collect())
-    }
-
-    /// Returns the cluster's initial membership, for a member that has no data yet. In a new cluster, this member's
-    /// URLs in `initial_cluster` must equal those that it advertises. Host names are not resolved here, because the
-    /// server does that earlier, in `discovery`.
-    pub fn initial_roster(&self) -> Result<Roster, ConfigError> {
-        let members = self.initial_members()?;
-        let given = self.given_urls()?;
-        if self.initial_state == InitialState::New {
-            self.check_advertised_in_cluster(&given, &Resolved::new())?;
-        }
-        let mut urls = BTreeSet::new();
-        if members.values().flatten().any(|url| !urls.insert(url)) {
-            let all = members.iter().map(|(name, urls)| pairs(name, urls.iter().cloned()));
-            return Err(ConfigError::DuplicateUrl(all.collect::<Vec<_>>().join(",")));
-        }
-        Ok(Roster::initial(&members, &self.initial_cluster_token)?)
-    }
-
-    /// Returns the peer URLs that `initial_cluster` lists for this member, or an error if it does not list this
-    /// member's name.
-    pub(crate) fn given_urls(&self) -> Result<Vec<Url>, ConfigError> {
-        let members = self.initial_members()?;
-        let own = members.get(&self.name).ok_or_else(|| ConfigError::LocalName(self.name.clone()))?;
-        own.iter().map(|url| Url::parse(url).map_err(ConfigError::InitialCluster)).collect()
-    }
-
-    /// Checks that this member's advertised peer URLs match `given`, its URLs in `--initial-cluster`. URLs also match
-    /// if their hosts have the same address in `resolved`.
-    pub(crate) fn check_advertised_in_cluster(
-        &self,
-        given: &[Url],
-        resolved: &Resolved,
-    ) -> Result<(), ConfigError> {
-        let mut advertised = self.advertise_peer.clone();
-        advertised.sort();
-        let Err(why) = resolved::compare(&advertised, given, resolved) else { return Ok(()) };
-        let beyond = |these: &[Url], those: &[Url]| -> Vec<String> {
-            these.iter().filter(|url| !those.contains(url)).map(Url::to_string).collect()
-        };
-        let all = beyond(&advertised, &[]);
-        let missing = beyond(given, &advertised);
-        if !missing.is_empty() {
-            let missing = pairs(&self.name, missing.into_iter());
-            return Err(ConfigError::NotAdvertised { missing, advertised: all.join(","), why });
-        }
-        let missing = beyond(&advertised, given).join(",");
-        Err(ConfigError::NotInCluster { missing, cluster: pairs(&self.name, all.into_iter()) })
-    }
-
     /// Parses the auto-compaction mode and retention into a retention policy. In revision mode, a duration is read as
     /// its number of nanoseconds, as etcd does.
     pub fn auto_compaction(&self) -> Result<Retention, ConfigError> {
         let text = self.auto_compaction_retention.as_str();
-        let wrong = || ConfigError::AutoCompactionRetention(text.into());
+
         let number = match text.parse::<i64>() {
             Ok(number) if number >= 0 => Some(number),
             Err(_) if text.is_empty() => Some(0),
             Ok(_) | Err(_) => None,
         };
-        let nanoseconds = |text| go::parse_nanoseconds(text).map_err(|_| wrong());
+
         match self.auto_compaction_mode.as_str() {
             // Without a mode, etcd 3.5 treats any number as zero, which disables automatic compaction.
             "" if number.is_some() => Ok(Retention::All),
             "periodic" | "" => {
                 let period = match number {
                     Some(hours) => Duration::from_secs(hours.unsigned_abs().saturating_mul(3_600)),
-                    None => Duration::from_nanos(nanoseconds(text)?.max(0).unsigned_abs()),
+                    None => Duration::from_nanos(retention_nanoseconds(text)?.max(0).unsigned_abs()),
                 };
                 Ok(if period.is_zero() { Retention::All } else { Retention::Period(period) })
             }
             "revision" => {
-                let revisions = number.map_or_else(|| nanoseconds(text), Ok)?;
+                let revisions = match number {
+                    Some(revisions) => revisions,
+                    None => retention_nanoseconds(text)?,
+                };
                 Ok(if revisions <= 0 { Retention::All } else { Retention::Revisions(revisions) })
             }
             other => Err(ConfigError::AutoCompactionMode(other.into())),
@@ -571,6 +499,21 @@ impl Config {
     }
 }
 
+/// Returns the first of the `listen` URLs with `host` in place of `0.0.0.0`, or `None` if it has another host.
+fn url_at_host(listen: &[Url], host: Ipv4Addr) -> Option<Url> {
+    let first = listen.first()?;
+    if first.host() != "0.0.0.0" {
+        return None;
+    }
+    let text = first.to_string().replacen("0.0.0.0", &host.to_string(), 1);
+    Url::parse(&text).ok()
+}
+
+/// Parses a value of `--auto-compaction-retention` as a Go duration.
+fn retention_nanoseconds(text: &str) -> Result<i64, ConfigError> {
+    go::parse_nanoseconds(text).map_err(|_| ConfigError::AutoCompactionRetention(text.into()))
+}
+
 /// Rejects a listen URL with a host name other than `localhost`, as etcd does, because a name may resolve to a
 /// different address on another machine.
 fn check_bind(url: &Url) -> Result<(), ConfigError> {
@@ -586,9 +529,4 @@ fn check_advertised(flag: &'static str, urls: &[Url]) -> Result<(), ConfigError>
         Some(url) => Err(ConfigError::AdvertiseHost { flag, url: url.clone() }),
         None => Ok(()),
     }
-}
-
-/// Formats one member's `urls` in the syntax of `--initial-cluster`: `name=url,name=url`.
-fn pairs(name: &str, urls: impl Iterator<Item = String>) -> String {
-    urls.map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
 }

@@ -76,9 +76,16 @@ impl Default for Discovery {
             user: String::new(),
             password: String::new(),
         };
-        let [srv, srv_name, url, proxy] = Default::default();
+
         #[allow(deprecated)]
-        Self { srv, srv_name, url, proxy, falls_back: false, registry }
+        Self {
+            srv: String::new(),
+            srv_name: String::new(),
+            url: String::new(),
+            proxy: String::new(),
+            falls_back: false,
+            registry,
+        }
     }
 }
 
@@ -112,14 +119,15 @@ impl Discovery {
     }
 
     /// Validates the discovery options, in particular that at most one way of finding the initial members is
-    /// configured. `named` is true if `--initial-cluster` is set, which counts as one way.
-    pub(super) fn check(&self, named: bool) -> Result<(), DiscoveryError> {
+    /// configured. A value of `--initial-cluster` counts as one way.
+    pub(super) fn check(&self, has_initial_cluster: bool) -> Result<(), DiscoveryError> {
         #[allow(deprecated)]
         if self.falls_back {
             return Err(DiscoveryError::NoProxy);
         }
         let registry = &self.registry;
-        let ways = [named, !self.srv.is_empty(), !self.url.is_empty(), !registry.endpoints.is_empty()];
+        let ways =
+            [has_initial_cluster, !self.srv.is_empty(), !self.url.is_empty(), !registry.endpoints.is_empty()];
         if ways.into_iter().filter(|way| *way).count() > 1 {
             let other = if registry.endpoints.is_empty() { "discovery" } else { "discovery-endpoints" };
             return Err(DiscoveryError::Several(other));

@@ -92,28 +92,34 @@ impl Extensions {
             return Err(ExtensionsError::MemoryBudget(self.memory_budget_bytes));
         }
         self.check_backups()?;
-        match self.v2.stage(config) {
-            stage if self.v2.enabled && stage != V2Deprecation::NotYet => {
-                Err(ExtensionsError::V2Deprecated(stage))
-            }
-            _ => Ok(()),
+        let stage = self.v2.stage(config);
+        if self.v2.enabled && stage != V2Deprecation::NotYet {
+            return Err(ExtensionsError::V2Deprecated(stage));
         }
+        Ok(())
     }
 
     fn check_backups(&self) -> Result<(), ExtensionsError> {
         const SECOND: Duration = Duration::from_secs(1);
-        self.backup_url.as_deref().map(ArchiveUrl::parse).transpose().map_err(ExtensionsError::BackupUrl)?;
-        let unless_off = |duration: Duration| Some(duration).filter(|duration| !duration.is_zero());
-        for (flag, given, min) in [
-            ("backup-max-lag", Some(self.backup.lag_max), SECOND / 10),
-            ("backup-snapshot-interval", Some(self.backup.snapshot_interval), SECOND),
-            ("backup-retention", unless_off(self.backup.retention), SECOND),
-            ("snap-db-interval", unless_off(self.snap_db_interval), SECOND),
-        ] {
-            if let Some(given) = given.filter(|given| *given < min) {
-                return Err(ExtensionsError::TooShort { flag, given, min });
-            }
+        if let Some(url) = &self.backup_url {
+            ArchiveUrl::parse(url).map_err(ExtensionsError::BackupUrl)?;
+        }
+        check_at_least("backup-max-lag", self.backup.lag_max, SECOND / 10)?;
+        check_at_least("backup-snapshot-interval", self.backup.snapshot_interval, SECOND)?;
+        // For these two, zero has a meaning of its own.
+        if !self.backup.retention.is_zero() {
+            check_at_least("backup-retention", self.backup.retention, SECOND)?;
+        }
+        if !self.snap_db_interval.is_zero() {
+            check_at_least("snap-db-interval", self.snap_db_interval, SECOND)?;
         }
         Ok(())
     }
+}
+
+fn check_at_least(flag: &'static str, given: Duration, min: Duration) -> Result<(), ExtensionsError> {
+    if given < min {
+        return Err(ExtensionsError::TooShort { flag, given, min });
+    }
+    Ok(())
 }

@@ -139,9 +139,9 @@ impl Gates {
     /// Returns `(name, stage, enabled)` for every feature gate, including `AllAlpha` and `AllBeta`, for the metrics.
     pub fn all(&self) -> impl Iterator<Item = (&'static str, &'static str, bool)> {
         let gates = GATES.iter().map(|gate| (gate.name, gate.stage.name(), self.enabled(gate.name)));
-        let groups = [(ALL_ALPHA, Stage::Alpha), (ALL_BETA, Stage::Beta)];
-        let set = |name| self.named.get(name).is_some_and(|on| *on);
-        gates.chain(groups.map(|(name, stage)| (name, stage.name(), set(name))))
+        let groups = [(ALL_ALPHA, Stage::Alpha), (ALL_BETA, Stage::Beta)]
+            .map(|(name, stage)| (name, stage.name(), self.named.get(name) == Some(&true)));
+        gates.chain(groups)
     }
 
     /// Parses a value of `--feature-gates` (`NAME=true,NAME=false`), and merges it into the gates that are already set.
@@ -157,9 +157,11 @@ impl Gates {
                 "0" | "f" | "F" | "FALSE" | "false" | "False" => false,
                 _ => return Err(GateError::Value { gate: name.into(), value: value.into() }),
             };
-            let known = GATES.iter().map(|gate| gate.name).chain([ALL_ALPHA, ALL_BETA]);
-            let known = known.into_iter().find(|known| *known == name);
-            named.insert(known.ok_or_else(|| GateError::Unknown(name.into()))?, on);
+            let mut known_names = GATES.iter().map(|gate| gate.name).chain([ALL_ALPHA, ALL_BETA]);
+            let Some(known) = known_names.find(|known| *known == name) else {
+                return Err(GateError::Unknown(name.into()));
+            };
+            named.insert(known, on);
         }
         self.named = named;
         Ok(())
@@ -178,8 +180,15 @@ impl Gates {
             Stage::Alpha => ALL_ALPHA,
             Stage::Beta => ALL_BETA,
         };
-        let set = self.named.get(name).or_else(|| self.flagged.get(gate.flag));
-        *set.or_else(|| self.named.get(stage)).unwrap_or(&gate.default)
+        if let Some(&on) = self.named.get(name) {
+            on
+        } else if let Some(&on) = self.flagged.get(gate.flag) {
+            on
+        } else if let Some(&on) = self.named.get(stage) {
+            on
+        } else {
+            gate.default
+        }
     }
 
     /// Checks that no gate is set both by name and by its etcd 3.5 flag, and that `LeaseCheckpointPersist` is enabled
@@ -201,23 +210,26 @@ impl Gates {
     /// Returns the feature gates that were set but have no effect in Kontiki, each as the command-line option that set
     /// it and the reason.
     pub fn idle(&self) -> Vec<(String, &'static str)> {
-        let idle = GATES.iter().filter(|gate| !gate.idle.is_empty());
-        idle.filter_map(|gate| {
-            let option = match self.named.get(gate.name) {
-                Some(on) => format!("--feature-gates={}={on}", gate.name),
-                None => format!("--{}={}", gate.flag, self.flagged.get(gate.flag)?),
-            };
-            Some((option, gate.idle))
-        })
-        .collect()
+        let mut options = Vec::new();
+        for gate in GATES.iter().filter(|gate| !gate.idle.is_empty()) {
+            if let Some(on) = self.named.get(gate.name) {
+                options.push((format!("--feature-gates={}={on}", gate.name), gate.idle));
+            } else if let Some(on) = self.flagged.get(gate.flag) {
+                options.push((format!("--{}={}", gate.flag, on), gate.idle));
+            }
+        }
+        options
     }
 
     /// Returns a `--help` line for each feature gate that has an effect in Kontiki:
     /// `NAME=true|false (ALPHA - default=false)`.
     pub fn help() -> Vec<String> {
-        let line = |gate: &Gate| {
-            format!("{}=true|false ({} - default={})", gate.name, gate.stage.name(), gate.default)
-        };
-        GATES.iter().filter(|gate| gate.idle.is_empty()).map(line).collect()
+        GATES
+            .iter()
+            .filter(|gate| gate.idle.is_empty())
+            .map(|gate| {
+                format!("{}=true|false ({} - default={})", gate.name, gate.stage.name(), gate.default)
+            })
+            .collect()
     }
 }

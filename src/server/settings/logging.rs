@@ -61,11 +61,11 @@ impl Logging {
         if !["json", "console"].contains(&format.as_str()) {
             return Err(LoggingError::LogFormat(format.clone()));
         }
-        let has = |name| outputs.len() > 1 && outputs.iter().any(|output| output == name);
-        if has("default") {
+        let has_several_outputs = outputs.len() > 1;
+        if has_several_outputs && outputs.iter().any(|output| output == "default") {
             return Err(LoggingError::LogOutputs);
         }
-        if has(JOURNAL) {
+        if has_several_outputs && outputs.iter().any(|output| output == JOURNAL) {
             let quoted: Vec<_> = outputs.iter().map(|output| format!("{output:?}")).collect();
             return Err(LoggingError::JournalOutputs(quoted.join(" ")));
         }
@@ -75,7 +75,10 @@ impl Logging {
 
     /// Parses the rotation options of the log file. Returns `None` if rotation is disabled.
     pub fn file_rotation(&self) -> Result<Option<LogRotation>, RotationError> {
-        self.rotated.then(|| LogRotation::parse(&self.rotation, &self.outputs)).transpose()
+        if !self.rotated {
+            return Ok(None);
+        }
+        LogRotation::parse(&self.rotation, &self.outputs).map(Some)
     }
 }
 
@@ -136,12 +139,16 @@ impl LogRotation {
     /// file.
     pub fn parse(text: &str, outputs: &[String]) -> Result<Self, RotationError> {
         let streams = ["default", "stderr", "stdout", JOURNAL];
-        if outputs.iter().filter(|output| !streams.contains(&output.as_str())).count() != 1 {
+        let file_count = outputs.iter().filter(|output| !streams.contains(&output.as_str())).count();
+        if file_count != 1 {
             return Err(RotationError::Outputs);
         }
-        serde_json::from_str(text).map_err(|error| match error.is_data() {
-            true => RotationError::Value(error.to_string()),
-            false => RotationError::Syntax(error.to_string()),
+        serde_json::from_str(text).map_err(|error| {
+            if error.is_data() {
+                RotationError::Value(error.to_string())
+            } else {
+                RotationError::Syntax(error.to_string())
+            }
         })
     }
 

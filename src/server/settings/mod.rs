@@ -11,6 +11,7 @@ mod credentials;
 mod discovery;
 mod extensions;
 pub mod gates;
+mod initial_cluster;
 mod limits;
 mod logging;
 pub(crate) mod member;

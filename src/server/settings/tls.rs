@@ -157,21 +157,29 @@ const OLD_NAMES: [&str; 2] =
 /// Returns the canonical name of the cipher suite `name`, or `None` if rustls does not support it.
 fn known_suite(name: &str) -> Option<String> {
     let full = if OLD_NAMES.contains(&name) { format!("{name}_SHA256") } else { name.to_owned() };
-    SUITES.contains(&(full.as_str(), true)).then_some(full)
+    if SUITES.contains(&(full.as_str(), true)) { Some(full) } else { None }
+}
+
+/// Returns whether etcd knows the cipher suite `name`.
+fn is_etcd_suite(name: &str) -> bool {
+    OLD_NAMES.contains(&name) || SUITES.iter().any(|(suite, _)| *suite == name)
+}
+
+fn parse_version(text: &str, default: TlsVersion) -> Result<TlsVersion, TlsError> {
+    match text {
+        "" => Ok(default),
+        "TLS1.2" => Ok(TlsVersion::V12),
+        "TLS1.3" => Ok(TlsVersion::V13),
+        other => Err(TlsError::Version(other.into())),
+    }
 }
 
 impl TlsRules {
     /// Parses the allowed TLS versions into `(minimum, maximum)`. Fails if one is unknown, or if the minimum is above
     /// the maximum.
     pub fn versions(&self) -> Result<(TlsVersion, TlsVersion), TlsError> {
-        let read = |text: &str, default| match text {
-            "" => Ok(default),
-            "TLS1.2" => Ok(TlsVersion::V12),
-            "TLS1.3" => Ok(TlsVersion::V13),
-            other => Err(TlsError::Version(other.into())),
-        };
-        let min = read(&self.min_version, TlsVersion::V12)?;
-        let max = read(&self.max_version, TlsVersion::V13)?;
+        let min = parse_version(&self.min_version, TlsVersion::V12)?;
+        let max = parse_version(&self.max_version, TlsVersion::V13)?;
         if min > max {
             return Err(TlsError::VersionOrder(self.min_version.clone(), self.max_version.clone()));
         }
@@ -192,8 +200,9 @@ impl TlsRules {
     /// that rustls supports.
     pub fn check(&self) -> Result<(), TlsError> {
         self.check_as_etcd()?;
-        let ours = self.known_suites().iter().any(|name| name.contains("_WITH_"));
-        if !self.cipher_suites.is_empty() && !ours {
+        // Only the names of TLS 1.2 suites contain `_WITH_`.
+        let has_usable_suite = self.known_suites().iter().any(|name| name.contains("_WITH_"));
+        if !self.cipher_suites.is_empty() && !has_usable_suite {
             return Err(TlsError::NoSuite(self.cipher_suites.join(",")));
         }
         Ok(())
@@ -206,8 +215,7 @@ impl TlsRules {
         if min == TlsVersion::V13 && !self.cipher_suites.is_empty() {
             return Err(TlsError::SuitesOf13);
         }
-        let exists = |name: &str| OLD_NAMES.contains(&name) || SUITES.iter().any(|(suite, _)| *suite == name);
-        if let Some(unknown) = self.cipher_suites.iter().find(|name| !exists(name)) {
+        if let Some(unknown) = self.cipher_suites.iter().find(|name| !is_etcd_suite(name)) {
             return Err(TlsError::Suite(unknown.clone()));
         }
         Ok(())
@@ -258,39 +266,54 @@ pub(super) struct TlsConfig<'a> {
 }
 
 /// Validates the TLS options, and checks that every listen URL with a TLS scheme has a certificate.
-pub(super) fn check(asked: &TlsConfig<'_>) -> Result<(), TlsError> {
-    let TlsConfig { client_tls, peer_tls, tls, .. } = asked;
+pub(super) fn check(config: &TlsConfig<'_>) -> Result<(), TlsError> {
+    let TlsConfig { client_tls, peer_tls, tls, .. } = config;
     // As in etcd, options that only a listener with a certificate would use don't stop a member without one.
-    if client_tls.is_given() || peer_tls.is_given() { tls.check() } else { tls.check_as_etcd() }?;
+    if client_tls.is_given() || peer_tls.is_given() {
+        tls.check()?;
+    } else {
+        tls.check_as_etcd()?;
+    }
     if (client_tls.auto || peer_tls.auto) && tls.self_signed_years == 0 {
         return Err(TlsError::Validity);
     }
     // The key pairs are checked even without a TLS listener, because outgoing peer connections use them, too.
-    if peer_tls.is_given() { peer_tls.check() } else { peer_tls.check_key_pairs() }?;
-    let secure = |urls: &'_ [Url]| urls.iter().find(|url| url.scheme().is_tls()).cloned();
-    if let Some(url) = secure(asked.listen_peer)
+    if peer_tls.is_given() {
+        peer_tls.check()?;
+    } else {
+        peer_tls.check_key_pairs()?;
+    }
+
+    if let Some(url) = first_tls_url(config.listen_peer)
         && !peer_tls.is_given()
     {
         return Err(TlsError::PeerCertificate(url.address().into()));
     }
-    let clients = secure(asked.listen_client).or_else(|| secure(asked.listen_client_http));
-    let metrics = secure(asked.listen_metrics);
-    if clients.is_some() || metrics.is_some() {
-        client_tls.check()?;
+
+    let client_url = first_tls_url(config.listen_client).or_else(|| first_tls_url(config.listen_client_http));
+    if client_url.is_none() && first_tls_url(config.listen_metrics).is_none() {
+        return Ok(());
     }
-    match (clients, metrics) {
-        (Some(url), _) if !client_tls.is_given() => Err(TlsError::ClientCertificate(url)),
-        (_, Some(_)) if !client_tls.is_given() => Err(TlsError::MetricsCertificate),
-        (_, _) => Ok(()),
+    client_tls.check()?;
+    if client_tls.is_given() {
+        return Ok(());
+    }
+    match client_url {
+        Some(url) => Err(TlsError::ClientCertificate(url.clone())),
+        None => Err(TlsError::MetricsCertificate),
     }
 }
 
+fn first_tls_url(urls: &[Url]) -> Option<&Url> {
+    urls.iter().find(|url| url.scheme().is_tls())
+}
+
 /// Returns the warnings to log at startup about TLS options that have no effect.
-pub(super) fn warnings(asked: &TlsConfig<'_>) -> Vec<String> {
+pub(super) fn warnings(config: &TlsConfig<'_>) -> Vec<String> {
     let mut warnings = Vec::new();
     let sides = [
-        ("peer", asked.peer_tls, [asked.listen_peer, &[]]),
-        ("client", asked.client_tls, [asked.listen_client, asked.listen_client_http]),
+        ("peer", config.peer_tls, [config.listen_peer, &[]]),
+        ("client", config.client_tls, [config.listen_client, config.listen_client_http]),
     ];
     for (who, files, urls) in sides {
         for url in urls.into_iter().flatten().filter(|url| !url.scheme().is_tls()) {
@@ -315,7 +338,7 @@ pub(super) fn warnings(asked: &TlsConfig<'_>) -> Vec<String> {
             ));
         }
     }
-    let dropped: Vec<&str> = asked.tls.dropped_suites().collect();
+    let dropped: Vec<&str> = config.tls.dropped_suites().collect();
     if !dropped.is_empty() {
         warnings.push(format!("--cipher-suites: ignoring unsupported cipher suites: {}", dropped.join(",")));
     }

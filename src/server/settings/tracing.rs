@@ -48,8 +48,10 @@ impl Default for Tracing {
 impl Tracing {
     /// Checks that the sampling rate is between 0 and one million, if tracing is enabled.
     pub(super) fn check(&self) -> Result<(), TracingError> {
+        if !self.enabled {
+            return Ok(());
+        }
         match self.samples {
-            _ if !self.enabled => Ok(()),
             ..0 => Err(TracingError::Negative),
             0..=MILLION => Ok(()),
             _ => Err(TracingError::TooMany),

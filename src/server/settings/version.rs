@@ -37,7 +37,9 @@ impl ClientVersion {
     /// 3.6.
     pub(crate) fn parse(text: &str) -> Self {
         let mut numbers = text.split('.').map_while(|number| number.parse::<u32>().ok());
-        if numbers.next().zip(numbers.next()) >= Some((3, 6)) { Self::Since3_6 } else { Self::Before3_6 }
+        let Some(major) = numbers.next() else { return Self::Before3_6 };
+        let Some(minor) = numbers.next() else { return Self::Before3_6 };
+        if (major, minor) >= (3, 6) { Self::Since3_6 } else { Self::Before3_6 }
     }
 }
 
