@@ -75,7 +75,7 @@ pub struct Connection(Arc<State>);
 struct State {
     /// The client's address, or `None` on a Unix socket.
     remote: Option<SocketAddr>,
-    places: Arc<Semaphore>,
+    slots: Arc<Semaphore>,
     holdings: [Holding; 6],
     transferred: Arc<AtomicU64>,
     /// Signals eviction: this semaphore has no permits, and is closed when the server decides to disconnect the client.
@@ -103,15 +103,15 @@ impl PartialEq for Connection {
 impl Connection {
     /// Creates the state for a connection from a client at `remote`, which is `None` on a Unix socket.
     pub fn of(remote: Option<SocketAddr>) -> Self {
-        let holding = |_| Holding {
+        let holdings = std::array::from_fn(|_| Holding {
             allowance: Semaphore::new(ALLOWANCE_BYTES),
             pooled: AtomicUsize::new(0),
             cap: OnceLock::new(),
-        };
+        });
         Self(Arc::new(State {
             remote,
-            places: Arc::new(Semaphore::new(REQUESTS_MAX)),
-            holdings: std::array::from_fn(holding),
+            slots: Arc::new(Semaphore::new(REQUESTS_MAX)),
+            holdings,
             transferred: Arc::default(),
             evicted: Semaphore::new(0),
             preferred_window: OnceLock::new(),
@@ -171,8 +171,9 @@ impl Connection {
     /// of the number of bytes that streams leave unread while they wait for memory. The server must enlarge the
     /// connection-level window by that number.
     pub(crate) fn open_windows(&self, bytes_max: u32) -> (u32, watch::Receiver<usize>) {
-        let bytes = self.0.preferred_window.get().map_or(bytes_max, |bytes| bytes_max.min(*bytes));
-        (*self.0.stream_window.get_or_init(|| bytes), self.parked().subscribe())
+        let preferred = self.0.preferred_window.get().copied().unwrap_or(bytes_max);
+        let window = *self.0.stream_window.get_or_init(|| preferred.min(bytes_max));
+        (window, self.parked().subscribe())
     }
 
     /// Returns the HTTP/2 stream window in bytes, or `None` if [`Self::open_windows`] has not been called for this
@@ -188,26 +189,33 @@ impl Connection {
     /// Records that a stream leaves `bytes` unread while it waits for memory. Returns the total unread bytes of all
     /// streams on the connection, and a guard that removes the record when dropped.
     pub(super) fn park(&self, bytes: usize) -> (usize, impl Send) {
-        struct Parked<'a>(&'a watch::Sender<usize>, usize);
+        struct Parked<'a> {
+            total: &'a watch::Sender<usize>,
+            bytes: usize,
+        }
+
         impl Drop for Parked<'_> {
             fn drop(&mut self) {
-                self.0.send_modify(|all| *all -= self.1);
+                self.total.send_modify(|total| *total -= self.bytes);
             }
         }
-        self.parked().send_modify(|all| *all += bytes);
-        (*self.parked().borrow(), Parked(self.parked(), bytes))
+
+        let total = self.parked();
+        total.send_modify(|total| *total += bytes);
+        let unread_bytes = *total.borrow();
+        (unread_bytes, Parked { total, bytes })
     }
 
     /// Waits until no request on this connection holds a request slot. A WebSocket keeps its slot after the HTTP
     /// connection has been upgraded, so this also waits for WebSockets.
     pub async fn ended(&self) {
         // Nobody closes the semaphore.
-        drop(self.0.places.acquire_many(REQUESTS_MAX as u32).await);
+        drop(self.0.slots.acquire_many(REQUESTS_MAX as u32).await);
     }
 
     /// Returns the semaphore that limits how many of this connection's requests are served concurrently.
     pub fn places(&self) -> &Arc<Semaphore> {
-        &self.0.places
+        &self.0.slots
     }
 }
 
@@ -239,7 +247,11 @@ impl From<Connection> for Asker {
 /// everything. However many small holders there are, together they add less than another `max`.
 pub fn fits(total: usize, own: usize, holders: usize, max: usize) -> bool {
     const NEWCOMERS_PART: usize = 16;
-    total <= max || own.saturating_mul(holders.max(1)).saturating_mul(NEWCOMERS_PART) <= max
+    if total <= max {
+        return true;
+    }
+    let if_all_held_as_much = own.saturating_mul(holders.max(1));
+    if_all_held_as_much.saturating_mul(NEWCOMERS_PART) <= max
 }
 
 #[cfg(test)]

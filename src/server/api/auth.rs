@@ -48,8 +48,9 @@ async fn hashed(client: &Client, password: &str, asker: Asker) -> Result<Passwor
     if password.len() > PASSWORD_BYTES_MAX {
         return Err(Refusal::PasswordTooLong);
     }
-    let hash = client.member().hash_password(password.to_owned(), asker);
-    Ok(Password::hashed(&client.during(Stage::Authorize, hash).await?))
+    let hashing = client.member().hash_password(password.to_owned(), asker);
+    let hash = client.during(Stage::Authorize, hashing).await?;
+    Ok(Password::hashed(&hash))
 }
 
 /// Verifies the password of `asker.user`. Returns the auth revision at which the password was valid.
@@ -58,21 +59,25 @@ async fn check_password(client: &Client, password: &str, asker: Asker) -> Result
     if !users.enabled() {
         return Err(Refusal::AuthNotEnabled);
     }
-    let found = users.user(&asker.user).ok_or(Refusal::AuthFailed)?;
-    if found.no_password == Some(true) {
+    let user = users.user(&asker.user).ok_or(Refusal::AuthFailed)?;
+    if user.no_password == Some(true) {
         return Err(Refusal::NoPasswordUser);
     }
-    match client.member().compare_password(password.to_owned(), found.password.clone(), asker).await? {
-        true => Ok(users.revision()),
-        false => Err(Refusal::AuthFailed),
+
+    let matches = client.member().compare_password(password.to_owned(), user.password.clone(), asker).await?;
+    if !matches {
+        return Err(Refusal::AuthFailed);
     }
+    Ok(users.revision())
 }
 
 /// Logs a failed login, subject to a rate limit, and converts `refusal` to a gRPC status. Do not call this through
 /// `inspect_err`: Rust 1.95 miscompiles the unwinding of that call at `opt-level = 1`.
 fn refuse_login(client: &Client, user: &str, refusal: Refusal) -> Status {
-    let remote = client.connection().remote();
-    let remote = remote.map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
+    let remote = client
+        .connection()
+        .remote()
+        .map(|address| SocketAddr::new(address.ip().to_canonical(), address.port()));
     if matches!(refusal, Refusal::AuthFailed | Refusal::NoPasswordUser)
         && client.services().failed_logins.admit(client.member(), remote.map(|address| address.ip()))
     {
@@ -121,10 +126,14 @@ pub(super) async fn authenticate(
     client.admit(OnLearner::Refuse)?;
     let pb::AuthenticateRequest { name, password } = request;
     client.read_barrier().await?;
+
     loop {
         let asker = Asker { user: name.clone(), connection: client.connection().clone() };
-        let checked = client.during(Stage::Authorize, check_password(&client, &password, asker)).await;
-        let checked = checked.map_err(|refusal| refuse_login(&client, &name, refusal))?;
+        let checked_revision = client
+            .during(Stage::Authorize, check_password(&client, &password, asker))
+            .await
+            .map_err(|refusal| refuse_login(&client, &name, refusal))?;
+
         let action = Action::Authenticate { user: name.clone(), nonce: client.member().new_nonce() };
         // A token in the request does not matter: the password proves who the user is.
         let (reply, header) = client.propose_as(Who::default(), Command::Auth(action)).await?;
@@ -132,13 +141,14 @@ pub(super) async fn authenticate(
             return Err(error::internal(error::OTHER_REPLY));
         };
         // If the password may have changed between the check and the apply of this entry, check it again.
-        if revision == checked {
-            let header = Some(convert::full(header));
-            // Signing a token takes time, too.
-            client.usage().awaits(Stage::Authorize);
-            let token = client.member().token(token, &name, revision)?;
-            return Ok(pb::AuthenticateResponse { header, token });
+        if revision != checked_revision {
+            continue;
         }
+
+        // Signing a token takes time, too.
+        client.usage().awaits(Stage::Authorize);
+        let token = client.member().token(token, &name, revision)?;
+        return Ok(pb::AuthenticateResponse { header: Some(convert::full(header)), token });
     }
 }
 

@@ -47,12 +47,14 @@ impl Call {
     /// Splits the call into the request body and the response encoder. As in etcd, the response is compressed only if
     /// the request was.
     pub fn open(self) -> (RequestBody, Encoder) {
-        let accepts_gzip = || {
-            let accepted = self.head.headers.get(&ACCEPTED).and_then(|names| names.to_str().ok());
-            accepted.is_some_and(|names| names.split(',').any(|name| name.trim() == "gzip"))
-        };
-        let compresses = self.body.is_compressed && accepts_gzip();
+        let compresses = self.body.is_compressed && self.accepts_gzip();
         (self.body, Encoder { client: self.client, compresses })
+    }
+
+    /// Returns whether the client lists gzip among the compression formats that it accepts.
+    fn accepts_gzip(&self) -> bool {
+        let accepted = self.head.headers.get(&ACCEPTED).and_then(|names| names.to_str().ok());
+        accepted.is_some_and(|names| names.split(',').any(|name| name.trim() == "gzip"))
     }
 
     /// Converts the call back into an HTTP request with an undecoded body, for a server that does its own decoding.
@@ -63,12 +65,14 @@ impl Call {
     /// Buffers the body and returns a copy of the HTTP request, so that the call can still be served locally
     /// afterwards. Returns `None` if the message exceeds the size limit.
     pub async fn copy_request(&mut self) -> Result<Option<http::Request<Body>>, Status> {
-        let body = self.body.metered.buffer().await?;
-        Ok(body.map(|body| http::Request::from_parts(self.head_to_pass_on(), Body::new(Full::new(body)))))
+        let Some(bytes) = self.body.metered.buffer().await? else { return Ok(None) };
+        let body = Body::new(Full::new(bytes));
+        Ok(Some(http::Request::from_parts(self.head_to_pass_on(), body)))
     }
 
     fn head_to_pass_on(&self) -> http::request::Parts {
         let mut head = self.head.clone();
+        // The server that gets the request must not compress the response to an uncompressed request either.
         if !self.body.is_compressed {
             head.headers.remove(&ACCEPTED);
         }
@@ -135,10 +139,12 @@ where
         let mut reservation = encoder.client.reservation();
         let (request, _permit) = body.message::<Q>(client).await?;
         let mut response = handler(client.clone(), request.clone()).await?;
+
         let bytes = response.encoded_len();
         if !reservation.try_reserve(bytes) {
             drop(response);
-            client.during(Stage::Read, reservation.reserve(&client.who().await?.user, bytes)).await;
+            let who = client.who().await?;
+            client.during(Stage::Read, reservation.reserve(&who.user, bytes)).await;
             response = handler(client.clone(), request).await?;
         }
         Ok(encoder.unary(reservation.attach(response)))
@@ -158,9 +164,15 @@ where
     responding(async move {
         let client = encoder.client.clone();
         let is_compressed = body.is_compressed;
-        let request = body.message::<Q>(&client).await?.0;
-        let borrow = || client.services().budget.borrow(client.connection(), request.encoded_len());
-        let _permit = is_compressed.then(borrow).transpose()?;
+        let (request, decoding_permit) = body.message::<Q>(&client).await?;
+        // Other requests wait for the pool that this permit is from.
+        drop(decoding_permit);
+
+        let _permit = if is_compressed {
+            Some(client.services().budget.borrow(client.connection(), request.encoded_len())?)
+        } else {
+            None
+        };
         let response = handler(client, request).await?;
         Ok(encoder.unary(encoded(response)))
     })
@@ -176,7 +188,8 @@ where
 {
     let (body, encoder) = call.open();
     responding(async move {
-        let request = body.message(&encoder.client).await?.0;
+        let (request, decoding_permit) = body.message(&encoder.client).await?;
+        drop(decoding_permit);
         let responses = handler(encoder.client.clone(), request).await?;
         Ok(encoder.stream(responses, None))
     })
@@ -192,7 +205,10 @@ where
 {
     let (body, encoder) = call.open();
     let responses = handler(encoder.client.clone(), body.messages(&encoder.client));
-    responding(async move { Ok(encoder.stream(responses.await?.map_ok(|message| (message, None)), None)) })
+    responding(async move {
+        let unreserved = responses.await?.map_ok(|message| (message, None));
+        Ok(encoder.stream(unreserved, None))
+    })
 }
 
 /// Serves a bidirectional `Watch` call. The encoder reports how fast the client reads the responses, so that the watch
@@ -217,8 +233,12 @@ pub(super) fn own(mut call: Call) -> Responding {
     let own = call.own.take();
     let client = call.client.clone();
     let (service, _) = split_path(uri.path());
-    own.and_then(|own| own.serve(service, client, call.into_request()))
-        .unwrap_or_else(|| refuse(error::unknown_service(service)))
+    if let Some(own) = own
+        && let Some(response) = own.serve(service, client, call.into_request())
+    {
+        return response;
+    }
+    refuse(error::unknown_service(service))
 }
 
 pub(super) fn refuse(status: Status) -> Responding {

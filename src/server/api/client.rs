@@ -99,7 +99,10 @@ impl Client {
     /// Other requests get `header` unchanged.
     fn of_endpoint(&self, header: Header) -> Header {
         let endpoint = self.context().relayed.as_ref().and_then(|relayed| relayed.endpoint);
-        endpoint.map_or(header, |(member, term)| Header { member, term, ..header })
+        match endpoint {
+            Some((member, term)) => Header { member, term, ..header },
+            None => header,
+        }
     }
 
     /// Creates an empty memory reservation for this request's response. Values that do not fit in the budget are
@@ -122,9 +125,9 @@ impl Client {
     pub async fn during<T>(&self, stage: Stage, work: impl Future<Output = T>) -> T {
         let micros = self.member().micros();
         self.usage().begin(stage, micros);
-        let done = work.await;
+        let result = work.await;
         self.passed(stage, None);
-        done
+        result
     }
 
     /// Awaits `wait`, which needs the rest of the cluster and proposes nothing. If this member has no leader meanwhile,
@@ -137,13 +140,17 @@ impl Client {
             match &self.context().redirect {
                 Some(redirect) if !self.context().has_proposed() => {
                     let member = self.member();
-                    let hold = || member.sleep(redirect.hold(member.request_timeout()));
-                    redirect.until_due(member.leader().clone(), hold).await;
+                    let sleep_for_hold = || member.sleep(redirect.hold(member.request_timeout()));
+                    redirect.until_due(member.leader().clone(), sleep_for_hold).await;
                 }
                 _ => std::future::pending().await,
             }
         };
-        tokio::select! { biased; done = wait => done, () = redirected => Err(Refusal::NoLeader) }
+        tokio::select! {
+            biased;
+            result = wait => result,
+            () = redirected => Err(Refusal::NoLeader),
+        }
     }
 
     /// Holds back a write that may be redirected while this member has no leader. Once the write is proposed, it could
@@ -154,7 +161,12 @@ impl Client {
             return Ok(());
         }
         let mut leader = self.member().leader().clone();
-        let has_leader = async { leader.wait_for(Option::is_some).await.map(drop).or(Err(Refusal::Stopped)) };
+        let has_leader = async {
+            match leader.wait_for(Option::is_some).await {
+                Ok(_) => Ok(()),
+                Err(_) => Err(Refusal::Stopped),
+            }
+        };
         Box::pin(self.unless_cut_off(has_leader)).await
     }
 
@@ -162,7 +174,9 @@ impl Client {
     /// API version, and a call that requires a leader while there is none.
     pub fn admit(&self, learner: OnLearner) -> Result<(), Refusal> {
         // Validating a token may have to wait until this member has applied the login.
-        self.passed(Stage::Receive, self.token().map(|_| Stage::Authorize));
+        let next_stage = if self.token().is_some() { Some(Stage::Authorize) } else { None };
+        self.passed(Stage::Receive, next_stage);
+
         let member = self.member();
         let context = self.context();
         if learner == OnLearner::Refuse && member.is_learner() {
@@ -185,16 +199,18 @@ impl Client {
         if self.member().auth_revision().is_none() {
             return Ok(Who::default());
         }
+
         if let Some((user, password)) = self.0.lasting_user.get() {
             let users = self.member().users().await;
-            let is_same = PasswordDigest::of(&users, user) == *password;
-            return is_same
-                .then(|| Who { user: user.clone(), revision: users.revision() })
-                .ok_or(Refusal::InvalidAuthToken);
+            if PasswordDigest::of(&users, user) != *password {
+                return Err(Refusal::InvalidAuthToken);
+            }
+            return Ok(Who { user: user.clone(), revision: users.revision() });
         }
+
         let RequestContext { token, name, token_user, .. } = self.context();
-        let vouched = token_user.get().and_then(|user| user.at(self.member().auth_revision()));
-        let who = match (vouched, token, name) {
+        let validated_by_peer = token_user.get().and_then(|user| user.at(self.member().auth_revision()));
+        let who = match (validated_by_peer, token, name) {
             (Some(who), ..) => who,
             (None, Some(token), _) => self.unless_cut_off(self.member().who(token)).await?,
             (None, None, Some(CommonName(name))) => {
@@ -234,18 +250,23 @@ impl Client {
     /// whether the caller was authenticated, which is `false` while auth is disabled.
     pub async fn authorize_watch(&self, watcher: &WatchClient, range: &KeyRange) -> Result<bool, Refusal> {
         let who = self.need(&[Need::of_watch(range)]).await?;
-        let is_authenticated = who != Who::default();
-        if is_authenticated {
-            if let Some(known) = self.context().relayed.as_ref().and_then(|relayed| relayed.password)
-                && known != PasswordDigest::of(&*self.member().users().await, &who.user)
-            {
+        if who == Who::default() {
+            if let RequestContext { token: None, name: Some(CommonName(name)), .. } = self.context() {
+                watcher.user.get_or_init(|| name.to_string());
+            }
+            return Ok(false);
+        }
+
+        // A mirrored watch stream has only its user's name. The digest rules out a later user of that name.
+        let relayed_digest = self.context().relayed.as_ref().and_then(|relayed| relayed.password);
+        if let Some(relayed_digest) = relayed_digest {
+            let users = self.member().users().await;
+            if relayed_digest != PasswordDigest::of(&users, &who.user) {
                 return Err(Refusal::AuthFailed);
             }
-            watcher.user.get_or_init(|| who.user);
-        } else if let RequestContext { token: None, name: Some(CommonName(name)), .. } = self.context() {
-            watcher.user.get_or_init(|| name.to_string());
         }
-        Ok(is_authenticated)
+        watcher.user.get_or_init(|| who.user);
+        Ok(true)
     }
 
     /// Waits until this member has applied every entry that the cluster had committed when the call began, as a
@@ -308,21 +329,23 @@ impl Client {
         needs: impl FnOnce() -> Vec<Need>,
         read: impl FnOnce(String) -> F,
     ) -> Result<T, Refusal> {
-        let (checked, user) = match self.member().auth_revision() {
+        let (checked_revision, user) = match self.member().auth_revision() {
             None => (None, String::new()),
-            Some(now) => {
+            Some(revision) => {
                 let who = Box::pin(self.need(&needs())).await?;
                 // If the check accepted a token from an older auth revision, only later changes matter.
-                (Some(who.revision.max(now)), who.user)
+                (Some(who.revision.max(revision)), who.user)
             }
         };
+
         self.passed(Stage::Authorize, Some(Stage::Read));
-        let found = read(user).await?;
+        let result = read(user).await?;
         self.passed(Stage::Read, None);
-        match self.member().auth_revision() {
-            None => Ok(found),
-            now if now == checked => Ok(found),
-            Some(_) => Err(Refusal::AuthOldRevision),
+
+        let current_revision = self.member().auth_revision();
+        if current_revision.is_some() && current_revision != checked_revision {
+            return Err(Refusal::AuthOldRevision);
         }
+        Ok(result)
     }
 }

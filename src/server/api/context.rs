@@ -41,7 +41,8 @@ pub(crate) struct TokenUser(pub Who);
 
 impl TokenUser {
     pub fn at(&self, auth_revision: Option<u64>) -> Option<Who> {
-        (auth_revision == Some(self.0.revision)).then(|| self.0.clone())
+        let Self(who) = self;
+        if auth_revision == Some(who.revision) { Some(who.clone()) } else { None }
     }
 }
 
@@ -160,16 +161,24 @@ impl RequestContext {
         let headers = &head.headers;
         let relayed = head.extensions.get::<Relayed>().cloned();
         let token = token(headers).map(Arc::<str>::from);
+
         // A JSON gateway in front of this member presents its own certificate, which does not identify its client.
-        let name = head.extensions.get::<CommonName>().filter(|_| header(headers, GATEWAY_KEY).is_none());
+        let mut name = head.extensions.get::<CommonName>();
+        if name.is_some() && header(headers, GATEWAY_KEY).is_some() {
+            name = None;
+        }
         let credentials = token.as_ref().or(name.map(|name| &name.0));
         usage.credentials = credentials.map(|text| xxhash_rust::xxh3::xxh3_64(text.as_bytes()));
-        let token_user = token.as_ref().and(relayed.as_ref()).and_then(|relayed| relayed.token_user.clone());
+
+        let token_user = match &relayed {
+            Some(Relayed { token_user: Some(user), .. }) if token.is_some() => OnceLock::from(user.clone()),
+            _ => OnceLock::new(),
+        };
         let version = header(headers, "client-api-version").map(HeaderValue::as_bytes).unwrap_or_default();
         Self {
             token,
             name: name.cloned(),
-            token_user: token_user.map_or_else(OnceLock::new, OnceLock::from),
+            token_user,
             wants_leader: header(headers, "hasleader").is_some_and(|value| value.as_bytes() == b"true"),
             client_version: str::from_utf8(version).ok().map(ClientVersion::parse),
             relayed: relayed.map(Box::new),
@@ -209,13 +218,17 @@ impl RequestContext {
     /// Adds `data` to the count of received body bytes. For a single-message request, also keeps the start of the body
     /// for logging.
     pub fn note_received(&self, data: &Bytes, has_single_message: bool) {
-        let before = {
-            let received = &mut self.usage().received;
-            std::mem::replace(received, *received + data.len() as u64)
-        };
-        if has_single_message && before == 0 {
-            lock(&self.held).first_bytes =
-                data.get(..FIRST_BYTES_MAX).map_or_else(|| data.clone(), Bytes::copy_from_slice);
+        let mut usage = self.usage();
+        let is_first = usage.received == 0;
+        usage.received += data.len() as u64;
+        drop(usage);
+
+        if has_single_message && is_first {
+            let first_bytes = match data.get(..FIRST_BYTES_MAX) {
+                Some(start) => Bytes::copy_from_slice(start),
+                None => data.clone(),
+            };
+            lock(&self.held).first_bytes = first_bytes;
         }
     }
 

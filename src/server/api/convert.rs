@@ -54,8 +54,8 @@ fn raws(kvs: Vec<KvBytes>) -> Vec<RawKeyValue> {
     kvs.into_iter().map(raw).collect()
 }
 
-pub(super) fn range(header: Option<ResponseHeader>, found: RangeResponse) -> pb::RangeResponse {
-    pb::RangeResponse { header, kvs: raws(found.kvs), more: found.more, count: found.count }
+pub(super) fn range(header: Option<ResponseHeader>, result: RangeResponse) -> pb::RangeResponse {
+    pb::RangeResponse { header, kvs: raws(result.kvs), more: result.more, count: result.count }
 }
 
 /// Converts one chunk of a streamed range to a `RangeResponse`. Only the last chunk carries the header, `more` and
@@ -70,30 +70,32 @@ pub(super) fn range_chunk(header: Header, chunk: RangeChunk) -> pb::RangeRespons
     }
 }
 
-pub(super) fn put(header: Option<ResponseHeader>, done: PutResponse) -> pb::PutResponse {
-    pb::PutResponse { header, prev_kv: done.prev_kv.map(raw) }
+pub(super) fn put(header: Option<ResponseHeader>, result: PutResponse) -> pb::PutResponse {
+    pb::PutResponse { header, prev_kv: result.prev_kv.map(raw) }
 }
 
-pub(super) fn delete(header: Option<ResponseHeader>, done: DeleteResponse) -> pb::DeleteRangeResponse {
-    pb::DeleteRangeResponse { header, deleted: done.deleted, prev_kvs: raws(done.prev_kvs) }
+pub(super) fn delete(header: Option<ResponseHeader>, result: DeleteResponse) -> pb::DeleteRangeResponse {
+    pb::DeleteRangeResponse { header, deleted: result.deleted, prev_kvs: raws(result.prev_kvs) }
 }
 
 /// Converts a transaction's result to a `TxnResponse`. A nested transaction gets a header that is present but empty.
-pub(super) fn txn(header: Option<ResponseHeader>, done: TxnResponse) -> pb::TxnResponse {
-    let responses = done
+pub(super) fn txn(header: Option<ResponseHeader>, result: TxnResponse) -> pb::TxnResponse {
+    let responses = result
         .responses
         .into_iter()
         .map(|response| {
             let response = match response {
-                OpResponse::Range(found) => Response::ResponseRange(range(inner(found.revision), found)),
-                OpResponse::Put(done) => Response::ResponsePut(put(inner(done.revision), done)),
-                OpResponse::Delete(done) => Response::ResponseDeleteRange(delete(inner(done.revision), done)),
-                OpResponse::Txn(done) => Response::ResponseTxn(txn(inner(Revision(0)), done)),
+                OpResponse::Range(result) => Response::ResponseRange(range(inner(result.revision), result)),
+                OpResponse::Put(result) => Response::ResponsePut(put(inner(result.revision), result)),
+                OpResponse::Delete(result) => {
+                    Response::ResponseDeleteRange(delete(inner(result.revision), result))
+                }
+                OpResponse::Txn(result) => Response::ResponseTxn(txn(inner(Revision(0)), result)),
             };
             ResponseOp { response: Some(response) }
         })
         .collect();
-    pb::TxnResponse { header, succeeded: done.succeeded, responses }
+    pb::TxnResponse { header, succeeded: result.succeeded, responses }
 }
 
 pub(super) fn member(member: membership::Member) -> pb::Member {

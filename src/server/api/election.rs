@@ -14,8 +14,9 @@ use super::{
     convert,
     encode::CHUNK_BYTES,
     error,
+    queue_keys::{self, Position},
     stream_end::closing,
-    wait_queue::{self, Claim, Position},
+    wait_queue::{self, Claim},
 };
 use crate::{
     error::Refusal,
@@ -39,9 +40,10 @@ pub(super) async fn campaign(
         lost: Refusal::NotElected,
     };
     let acquired = wait_queue::acquire(&client, claim).await?;
+
     let Position { key, created, lease } = acquired.position;
     let leader = Some(pb::LeaderKey { name, key, rev: created.0, lease: lease.0 });
-    Ok(pb::CampaignResponse { header: Some(convert::full(acquired.taken)), leader })
+    Ok(pb::CampaignResponse { header: Some(convert::full(acquired.joined)), leader })
 }
 
 pub(super) async fn proclaim(
@@ -55,10 +57,7 @@ pub(super) async fn proclaim(
         if position.lease == LeaseId(0) {
             position.lease = wait_queue::new_session(&client).await?;
         }
-        match wait_queue::put_at(&client, &position, value).await? {
-            (true, header) => Ok(header),
-            (false, _) => Err(Refusal::NotElected),
-        }
+        queue_keys::put_at(&client, &position, value).await?.ok_or(Refusal::NotElected)
     };
     let header = proclaimed.await.map_err(|refusal| client.explain(error::without_code(refusal)))?;
     Ok(pb::ProclaimResponse { header: Some(convert::full(header)) })
@@ -66,10 +65,9 @@ pub(super) async fn proclaim(
 
 pub(super) async fn leader(client: Client, request: pb::LeaderRequest) -> Result<pb::LeaderResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    match wait_queue::first_of(&client, &request.name).await.map_err(error::without_code)? {
-        (Some(kv), header) => Ok(leader_response(header, RawKeyValue::encode(&kv))),
-        (None, _) => Err(error::without_code(Refusal::NobodyElected)),
-    }
+    let (leader, header) = queue_keys::first_of(&client, &request.name).await.map_err(error::without_code)?;
+    let Some(leader) = leader else { return Err(error::without_code(Refusal::NobodyElected)) };
+    Ok(leader_response(header, RawKeyValue::encode(&leader)))
 }
 
 pub(super) async fn observe(
@@ -85,18 +83,19 @@ pub(super) async fn observe(
 /// value share one buffer.
 fn reserve_value(client: &Client, mut leader: pb::LeaderResponse) -> Reserved<pb::LeaderResponse> {
     let mut reservation = client.reservation();
-    if let Some(kv) = leader.kv.as_mut().filter(|kv| kv.0.len() > CHUNK_BYTES) {
-        reservation.held_elsewhere = kv.0.len();
-        kv.0 = client.services().budget.hold(client.connection(), kv.0.clone());
+    if let Some(RawKeyValue(encoded)) = &mut leader.kv
+        && encoded.len() > CHUNK_BYTES
+    {
+        reservation.held_elsewhere = encoded.len();
+        *encoded = client.services().budget.hold(client.connection(), encoded.clone());
     }
     (leader, Some(Box::new(reservation)))
 }
 
 pub(super) async fn resign(client: Client, request: pb::ResignRequest) -> Result<pb::ResignResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    let leader = request.leader;
-    let resigned = async { wait_queue::leave(&client, &position_of(leader)?).await };
-    let header = resigned.await.map_err(error::without_code)?;
+    let position = position_of(request.leader).map_err(error::without_code)?;
+    let header = queue_keys::leave(&client, &position).await.map_err(error::without_code)?;
     Ok(pb::ResignResponse { header: Some(convert::full(header)) })
 }
 
@@ -124,7 +123,8 @@ fn leaders(
             let response = leader_response(header, RawKeyValue::encode(&leader));
             drop(leader);
             yield response;
-            let mut watch = wait_queue::open(&client, create).await.map_err(error::without_code)?;
+
+            let mut watch = queue_keys::open_watch(&client, create).await.map_err(error::without_code)?;
             'led: loop {
                 let frame = next_frame(&mut watch).await.map_err(error::without_code)?;
                 // The watch's start revision was compacted, so values may be missing. The next round reads the newest.
@@ -164,13 +164,14 @@ fn leaders(
 /// header has a revision at which that key was the leader.
 async fn elected(client: &Client, name: &[u8]) -> Result<(Header, KeyValue), Refusal> {
     loop {
-        let (found, header) = wait_queue::first_of(client, name).await?;
-        if let Some(leader) = found {
+        let (first, header) = queue_keys::first_of(client, name).await?;
+        if let Some(leader) = first {
             return Ok((header, leader));
         }
+
         let create =
-            Create { no_delete: true, ..Create::of(wait_queue::queue_range(name), header.revision.next()) };
-        let mut watch = wait_queue::open(client, create).await?;
+            Create { no_delete: true, ..Create::of(queue_keys::queue_range(name), header.revision.next()) };
+        let mut watch = queue_keys::open_watch(client, create).await?;
         loop {
             let frame = next_frame(&mut watch).await?;
             if frame.canceled {
@@ -191,6 +192,7 @@ async fn next_frame(watch: &mut WatchStream) -> Result<Frame, Refusal> {
 }
 
 fn first_put(frame: &Frame) -> Result<Option<KeyValue>, Refusal> {
-    let put = frame.events.iter().find(|event| !event.deleted);
-    put.map(|event| event.kv.decode()).transpose().map_err(|_| Refusal::Corrupt)
+    let Some(put) = frame.events.iter().find(|event| !event.deleted) else { return Ok(None) };
+    let kv = put.kv.decode().map_err(|_| Refusal::Corrupt)?;
+    Ok(Some(kv))
 }

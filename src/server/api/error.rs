@@ -20,7 +20,10 @@ impl From<WriteError> for Status {
 pub(super) fn for_client(status: &Status, context: &RequestContext) -> Option<Status> {
     let refusal = Refusal::of_text(status.message())?;
     let code = context.client_version?.code(refusal);
-    (code != refusal.code()).then(|| Status::new(Code::from_i32(code as i32), status.message()))
+    if code == refusal.code() {
+        return None;
+    }
+    Some(Status::new(Code::from_i32(code as i32), status.message()))
 }
 
 /// Returns an `Internal` status for a bug in the member, such as a reply of the wrong type or a truncated body.
@@ -77,9 +80,10 @@ pub(super) fn from_transport(status: Status, message_bytes_max: usize) -> Status
 /// Returns whether `status` says that a request was larger than the member allows, before or after [`reworded`].
 pub(super) fn is_too_large(status: &Status) -> bool {
     let text = status.message();
-    text.starts_with(TONIC_TOO_LARGE)
-        || text.starts_with(GRPC_TOO_LARGE)
-        || status.code() == Code::InvalidArgument && Refusal::of_text(text) == Some(Refusal::RequestTooLarge)
+    if text.starts_with(TONIC_TOO_LARGE) || text.starts_with(GRPC_TOO_LARGE) {
+        return true;
+    }
+    status.code() == Code::InvalidArgument && Refusal::of_text(text) == Some(Refusal::RequestTooLarge)
 }
 
 /// The start of grpc-go's error for a message above its size limit.

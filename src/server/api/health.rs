@@ -36,6 +36,8 @@ pub(super) async fn watch(
             let unknown = HealthCheckResponse { status: ServingStatus::ServiceUnknown as i32 };
             let sent = if is_known { status(&client) } else { unknown };
             yield Ok((sent, None));
+
+            // The status of an unknown service never changes.
             while !is_known || status(&client) == sent {
                 client.member().sleep(WATCH_PERIOD).await;
             }

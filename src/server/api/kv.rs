@@ -62,13 +62,15 @@ pub(super) async fn range(
     let request = admit_range(&client, request, mvcc::check_range)?;
     let timer = RequestTimer::request(member, "Range");
     confirm(&client, serializable).await?;
+
     let mut reservation = client.reservation();
-    let found = client
+    let result = client
         .read(|| Need::of_range(&request), |user| member.range(&request, user, &mut reservation))
         .await?;
     timer.succeeded();
-    let header = convert::at(client.header(), found.revision);
-    Ok(respond(&client, reservation, convert::range(header, found)))
+
+    let header = convert::at(client.header(), result.revision);
+    Ok(respond(&client, reservation, convert::range(header, result)))
 }
 
 pub(super) async fn range_stream(
@@ -79,8 +81,12 @@ pub(super) async fn range_stream(
     let request = admit_range(&client, request, mvcc::check_range_stream)?;
     confirm(&client, serializable).await?;
     // All chunks are read at one revision: the one at the time of this call.
-    let read = |user| client.member().range_chunks(&request, user, client.reservation());
-    let chunks = client.read(|| Need::of_range(&request), read).await?;
+    let chunks = client
+        .read(
+            || Need::of_range(&request),
+            |user| client.member().range_chunks(&request, user, client.reservation()),
+        )
+        .await?;
     Ok(Box::pin(chunks.map(move |chunk| {
         let (chunk, reservation) = chunk?;
         let range_response = Some(convert::range_chunk(client.header(), chunk));
@@ -98,9 +104,11 @@ pub(super) async fn put(
     let request = requests::put(request);
     let mut reservation = client.reservation();
     mvcc::check_put(&request)?;
+
     let (reply, header) = client.write(Command::Put(request), &mut reservation).await?;
-    let Reply::Put(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    Ok(respond(&client, reservation, convert::put(convert::at(header, done.revision), done)))
+    let Reply::Put(result) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
+    let response = convert::put(convert::at(header, result.revision), result);
+    Ok(respond(&client, reservation, response))
 }
 
 pub(super) async fn delete_range(
@@ -112,9 +120,11 @@ pub(super) async fn delete_range(
     let mut reservation = client.reservation();
     client.usage().keys(&request.range, true);
     mvcc::check_delete(&request)?;
+
     let (reply, header) = client.write(Command::Delete(request), &mut reservation).await?;
-    let Reply::Delete(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    Ok(respond(&client, reservation, convert::delete(convert::at(header, done.revision), done)))
+    let Reply::Delete(result) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
+    let response = convert::delete(convert::at(header, result.revision), result);
+    Ok(respond(&client, reservation, response))
 }
 
 pub(super) async fn txn(
@@ -125,23 +135,28 @@ pub(super) async fn txn(
     let member = client.member();
     let kind = kind(&request);
     let mut reservation = client.reservation();
-    client.usage().keys(&first_keys(&request).unwrap_or(KeyRange::single(Bytes::new())), kind == Kind::Write);
+    client.usage().keys(&first_keys(&request), kind == Kind::Write);
+
     // The quota does not apply to a transaction that puts nothing, as in etcd since 3.5.7.
     if let Some(cost) = quota::txn(&request) {
         quota::check(member, cost).await?;
     }
     let request = requests::txn(request);
     mvcc::check_txn(&request, member.limits().txn_ops_max)?;
+
     let (reply, header) = if kind == Kind::Write {
         client.write(Command::Txn(request), &mut reservation).await?
     } else {
         confirm(&client, kind == Kind::SerializableRead).await?;
-        let read =
-            client.read(|| Need::of_txn(&request), |user| member.read_txn(&request, user, &mut reservation));
-        (Reply::Txn(read.await?), client.header())
+        let result = client
+            .read(|| Need::of_txn(&request), |user| member.read_txn(&request, user, &mut reservation))
+            .await?;
+        (Reply::Txn(result), client.header())
     };
-    let Reply::Txn(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    Ok(respond(&client, reservation, convert::txn(convert::at(header, done.revision), done)))
+
+    let Reply::Txn(result) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
+    let response = convert::txn(convert::at(header, result.revision), result);
+    Ok(respond(&client, reservation, response))
 }
 
 pub(super) async fn compact(
@@ -160,17 +175,23 @@ pub(super) async fn compact(
 }
 
 /// Returns the key range of a transaction's first write, or else of its first read or comparison. Usage accounting
-/// attributes the transaction to that range.
-fn first_keys(request: &pb::TxnRequest) -> Option<KeyRange> {
-    let range = |key: &Bytes, end: &Bytes| Some(KeyRange::from_wire(key.clone(), end.clone()));
+/// attributes the transaction to that range. An empty transaction gets the empty key.
+fn first_keys(request: &pb::TxnRequest) -> KeyRange {
     let ops = request.success.iter().chain(&request.failure).filter_map(|op| op.request.as_ref());
-    match ops.min_by_key(|op| matches!(op, request_op::Request::RequestRange(_))) {
-        Some(request_op::Request::RequestRange(op)) => range(&op.key, &op.range_end),
-        Some(request_op::Request::RequestPut(op)) => range(&op.key, &Bytes::new()),
-        Some(request_op::Request::RequestDeleteRange(op)) => range(&op.key, &op.range_end),
-        Some(request_op::Request::RequestTxn(nested)) => first_keys(nested),
-        None => request.compare.first().and_then(|compare| range(&compare.key, &compare.range_end)),
-    }
+    // Ranges sort last, and `min_by_key` returns the first of equal elements.
+    let chosen = ops.min_by_key(|op| matches!(op, request_op::Request::RequestRange(_)));
+
+    let (key, range_end) = match chosen {
+        Some(request_op::Request::RequestRange(op)) => (op.key.clone(), op.range_end.clone()),
+        Some(request_op::Request::RequestPut(op)) => (op.key.clone(), Bytes::new()),
+        Some(request_op::Request::RequestDeleteRange(op)) => (op.key.clone(), op.range_end.clone()),
+        Some(request_op::Request::RequestTxn(nested)) => return first_keys(nested),
+        None => match request.compare.first() {
+            Some(compare) => (compare.key.clone(), compare.range_end.clone()),
+            None => return KeyRange::single(Bytes::new()),
+        },
+    };
+    KeyRange::from_wire(key, range_end)
 }
 
 /// How a transaction is executed: through the Raft log, or as a local read.

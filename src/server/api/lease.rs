@@ -31,11 +31,13 @@ pub(super) async fn lease_grant(
     let pb::LeaseGrantRequest { ttl, id } = request;
     client.need(&[Need::User]).await?;
     quota::check(client.member(), quota::LEASE_BYTES).await?;
+
     let id = if id == 0 { client.member().new_lease_id() } else { LeaseId(id) };
     let ttl = ttl.max(client.member().limits().lease_ttl_min);
     let (reply, header) = client.write(Command::LeaseGrant { id, ttl }, &mut client.reservation()).await?;
     let Reply::LeaseGrant { id, ttl } = reply else { return Err(error::internal(error::OTHER_REPLY)) };
     client.usage().granted(id);
+
     let header = Some(convert::full(header));
     Ok(pb::LeaseGrantResponse { header, id: id.0, ttl, error: String::new() })
 }
@@ -59,30 +61,28 @@ pub(super) async fn lease_time_to_live(
     client.admit(OnLearner::Refuse)?;
     let pb::LeaseTimeToLiveRequest { id, keys } = request;
     client.need(&[Need::User]).await?;
+
     // Take the header before the read. A client that watches the keys from that revision on then misses
     // nothing.
     let header = convert::now(client.header());
     // Only the leader knows the time that is left.
-    let info = client.unless_cut_off(client.member().lease_info(LeaseId(id), keys));
-    let info = client.during(Stage::Confirm, info);
+    let from_leader = client.unless_cut_off(client.member().lease_info(LeaseId(id), keys));
+    let lookup = client.during(Stage::Confirm, from_leader);
     // Reading a lease's time to live needs no permission. Reading its keys does.
-    let needs = || if keys { vec![Need::ReadLeased(LeaseId(id))] } else { Vec::new() };
-    let info = client.read(needs, |_| info).await?;
+    let info = client
+        .read(|| if keys { vec![Need::ReadLeased(LeaseId(id))] } else { Vec::new() }, |_| lookup)
+        .await?;
+    let Some(info) = info else {
+        return Ok(pb::LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() });
+    };
+
     // Keys may have been attached since the check, so check again. etcd would return them unchecked.
-    if let (Some(info), Some(_)) = (&info, client.member().auth_revision()) {
-        let shown = info.keys.iter().map(|key| Need::Read(KeyRange::single(key.clone())));
-        client.need(&shown.collect::<Vec<_>>()).await?;
+    if client.member().auth_revision().is_some() {
+        let key_needs: Vec<_> =
+            info.keys.iter().map(|key| Need::Read(KeyRange::single(key.clone()))).collect();
+        client.need(&key_needs).await?;
     }
-    Ok(match info {
-        Some(info) => pb::LeaseTimeToLiveResponse {
-            header,
-            id,
-            ttl: info.ttl,
-            granted_ttl: info.granted,
-            keys: info.keys,
-        },
-        None => pb::LeaseTimeToLiveResponse { header, id, ttl: -1, granted_ttl: 0, keys: Vec::new() },
-    })
+    Ok(pb::LeaseTimeToLiveResponse { header, id, ttl: info.ttl, granted_ttl: info.granted, keys: info.keys })
 }
 
 pub(super) async fn lease_leases(
@@ -90,10 +90,9 @@ pub(super) async fn lease_leases(
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    let needs = || vec![Need::User, Need::ReadAllLeased];
     let header = convert::now(client.header());
-    let leases = client.read(needs, |_| client.member().lease_list()).await?;
-    let leases = leases.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
+    let ids = client.read(|| vec![Need::User, Need::ReadAllLeased], |_| client.member().lease_list()).await?;
+    let leases = ids.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
     Ok(pb::LeaseLeasesResponse { header, leases })
 }
 
@@ -112,17 +111,51 @@ pub(crate) type Renewed = Vec<Result<pb::LeaseKeepAliveResponse, Status>>;
 pub(crate) type Renew =
     Arc<dyn for<'a> Fn(&'a Client, &'a [LeaseId]) -> BoxFuture<'a, Renewed> + Send + Sync>;
 
-/// Serves a `LeaseKeepAlive` stream, using `renew` for each batch of leases. While `covered` returns `true`, the relay
-/// serves the renewals, so the stream stays open without a local leader.
+/// Serves a `LeaseKeepAlive` stream, using `renew` for each batch of leases. While `is_relayed` returns `true`, the
+/// relay serves the renewals, so the stream stays open without a local leader.
 pub(crate) fn keep_alive_with(
     client: Client,
     requests: Messages<pb::LeaseKeepAliveRequest>,
-    covered: Option<IsRelayed>,
+    is_relayed: Option<IsRelayed>,
     renew: Renew,
 ) -> Result<Messages<pb::LeaseKeepAliveResponse>, Status> {
     client.admit(OnLearner::Refuse)?;
-    let closing = closing(&client, covered);
+    let closing = closing(&client, is_relayed);
     Ok(keep_alives(client, renew, requests, closing).boxed())
+}
+
+/// What follows a batch of renewals on a keep-alive stream.
+enum AfterBatch {
+    /// The client may send more requests.
+    Continue,
+    /// The client has half-closed the stream.
+    End,
+    Fail(Status),
+}
+
+/// Appends to `ids` the lease of the request `first`, and those of the `requests` that have already arrived, up to
+/// `batch_max` in all. Does not wait.
+fn read_batch(
+    first: Option<Result<pb::LeaseKeepAliveRequest, Status>>,
+    requests: &mut WhenWoken<Messages<pb::LeaseKeepAliveRequest>>,
+    batch_max: usize,
+    ids: &mut Vec<LeaseId>,
+) -> AfterBatch {
+    let mut next = first;
+    loop {
+        match next {
+            Some(Ok(request)) => ids.push(LeaseId(request.id)),
+            Some(Err(status)) => return AfterBatch::Fail(status),
+            None => return AfterBatch::End,
+        }
+        if ids.len() >= batch_max {
+            return AfterBatch::Continue;
+        }
+        match requests.next().now_or_never() {
+            Some(request) => next = request,
+            None => return AfterBatch::Continue,
+        }
+    }
 }
 
 /// Returns the responses of a keep-alive stream, in request order. Requests that have already arrived are renewed as
@@ -146,22 +179,9 @@ fn keep_alives(
                 Some(refusal) = closing.next() => Some(Err(refusal.into())),
                 request = requests.next() => request,
             };
-            let mut next = first;
-            // When the requests end or fail, the stream ends too, after the earlier ones are answered.
-            let end = loop {
-                match next {
-                    Some(Ok(request)) => ids.push(LeaseId(request.id)),
-                    Some(Err(status)) => break Some(Err(status)),
-                    None => break Some(Ok(())),
-                }
-                if ids.len() >= member.limits().keep_alive_batch_max {
-                    break None;
-                }
-                match requests.next().now_or_never() {
-                    Some(request) => next = request,
-                    None => break None,
-                }
-            };
+            let after_batch = read_batch(first, &mut requests, member.limits().keep_alive_batch_max, &mut ids);
+
+            // The memory budget may cover only a part of the batch at a time.
             while !ids.is_empty() {
                 let renewing = async {
                     let (count, _permit) = budget.for_renewals(client.connection(), ids.len()).await;
@@ -183,10 +203,12 @@ fn keep_alives(
                     yield response;
                 }
             }
-            match end {
-                None => {}
-                Some(Ok(())) => return,
-                Some(Err(status)) => {
+
+            // When the requests end or fail, the stream ends too, after the responses to the earlier ones.
+            match after_batch {
+                AfterBatch::Continue => {}
+                AfterBatch::End => return,
+                AfterBatch::Fail(status) => {
                     yield Err(error::from_transport(status, member.limits().message_bytes_max()));
                     return;
                 }
@@ -199,27 +221,37 @@ fn keep_alives(
 pub(crate) async fn renew(client: &Client, mut ids: &[LeaseId]) -> Renewed {
     // Take the header before the renewal, so that its revision is never newer than the renewal.
     let header = convert::now(client.header());
-    let refused = refused_lease(client, &mut ids).await;
+    let denied = refused_lease(client, &mut ids).await;
+
     let renewed = if ids.is_empty() { Ok(Vec::new()) } else { client.member().lease_renew(ids).await };
-    let (ttls, refused) = renewed.map_or_else(|refusal| (Vec::new(), Some(refusal)), |ttls| (ttls, refused));
+    let ttls = match renewed {
+        Ok(ttls) => ttls,
+        Err(refusal) => return vec![Err(refusal.into())],
+    };
+
     let responses =
         ids.iter().zip(ttls).map(|(id, ttl)| Ok(pb::LeaseKeepAliveResponse { header, id: id.0, ttl }));
-    responses.chain(refused.map(|refusal| Err(refusal.into()))).collect()
+    let last_error = denied.map(|refusal| Err(refusal.into()));
+    responses.chain(last_error).collect()
 }
 
 /// Checks the client's permission to renew `ids`. If a lease is denied, truncates `ids` to the leases before it, which
 /// can still be renewed, and returns the error.
 async fn refused_lease(client: &Client, ids: &mut &[LeaseId]) -> Option<Refusal> {
-    let needs = |ids: &[LeaseId]| -> Vec<Need> {
-        [Need::User].into_iter().chain(ids.iter().map(|id| Need::WriteLeased(*id))).collect()
-    };
-    let mut refused = client.need(&needs(ids)).await.err()?;
-    for at in 0..ids.len() {
-        if let Err(refusal) = client.need(&needs(&ids[at..=at])).await {
-            refused = refusal;
-            *ids = &ids[..at];
-            break;
+    let Err(batch_refusal) = client.need(&renewal_needs(ids)).await else { return None };
+
+    // The check of the whole batch does not say which lease was denied.
+    for position in 0..ids.len() {
+        if let Err(refusal) = client.need(&renewal_needs(&ids[position..=position])).await {
+            *ids = &ids[..position];
+            return Some(refusal);
         }
     }
-    Some(refused)
+    Some(batch_refusal)
+}
+
+/// Returns the permissions that a client needs to renew the leases `ids`.
+fn renewal_needs(ids: &[LeaseId]) -> Vec<Need> {
+    let per_lease = ids.iter().map(|id| Need::WriteLeased(*id));
+    std::iter::once(Need::User).chain(per_lease).collect()
 }

@@ -39,8 +39,7 @@ pub(super) async fn unlock(client: Client, request: pb::UnlockRequest) -> Result
         return Err(error::without_code(Refusal::EmptyKey));
     }
     let delete = DeleteRequest { range: KeyRange::single(key), prev_kv: false };
-    let answer = client.propose(Command::Delete(delete)).await;
-    let (reply, header) = answer.map_err(error::without_code)?;
-    let Reply::Delete(done) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    Ok(pb::UnlockResponse { header: convert::at(header, done.revision) })
+    let (reply, header) = client.propose(Command::Delete(delete)).await.map_err(error::without_code)?;
+    let Reply::Delete(result) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
+    Ok(pb::UnlockResponse { header: convert::at(header, result.revision) })
 }

@@ -67,12 +67,13 @@ impl Window {
             self.end_micros = now_micros + WINDOW.as_micros() as u64;
             self.lines.clear();
         }
-        let of_source = self.lines.get(&source).copied().unwrap_or(0);
-        if of_source >= LINES_PER_SOURCE_MAX || self.lines.values().sum::<u32>() >= LINES_MAX {
+
+        let source_lines = self.lines.get(&source).copied().unwrap_or(0);
+        if source_lines >= LINES_PER_SOURCE_MAX || self.lines.values().sum::<u32>() >= LINES_MAX {
             self.suppressed += 1;
             return false;
         }
-        self.lines.insert(source, of_source + 1);
+        self.lines.insert(source, source_lines + 1);
         true
     }
 }

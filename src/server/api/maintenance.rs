@@ -37,8 +37,9 @@ const BLOB_BYTES: usize = 32 * 1024;
 pub(super) async fn alarm(client: Client, request: pb::AlarmRequest) -> Result<pb::AlarmResponse, Status> {
     client.admit(OnLearner::Refuse)?;
     let pb::AlarmRequest { action, member_id, alarm } = request;
-    let asks = action == alarm_request::AlarmAction::Get as i32;
-    client.need(&[if asks { Need::User } else { Need::Root }]).await?;
+    let only_lists = action == alarm_request::AlarmAction::Get as i32;
+    client.need(&[if only_lists { Need::User } else { Need::Root }]).await?;
+
     let kind = match AlarmType::try_from(alarm) {
         Ok(AlarmType::None) => AlarmKind::None,
         Ok(AlarmType::Nospace) => AlarmKind::NoSpace,
@@ -52,6 +53,7 @@ pub(super) async fn alarm(client: Client, request: pb::AlarmRequest) -> Result<p
         Ok(alarm_request::AlarmAction::Deactivate) => AlarmAction::Deactivate,
         Err(_) => return Err(Refusal::UnknownMethod.into()),
     };
+
     let alarm = Alarm { member: NodeId(member_id), kind };
     let (reply, header) = client.propose(Command::Alarm { action, alarm }).await?;
     let Reply::Alarms(alarms) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
@@ -165,13 +167,19 @@ pub(super) async fn downgrade(
         }
         Ok(DowngradeAction::Cancel) => {
             client.read_barrier().await?;
-            client.member().downgrade_target().ok_or(Refusal::NoDowngrade)?;
+            if client.member().downgrade_target().is_none() {
+                return Err(Refusal::NoDowngrade.into());
+            }
             Some(Command::SetDowngrade { enabled: false, version: String::new() })
         }
         Err(_) => return Err(Refusal::UnknownMethod.into()),
     };
+
     let header = match command {
-        Some(command) => client.propose(command).await?.1,
+        Some(command) => {
+            let (_, header) = client.propose(command).await?;
+            header
+        }
         None => client.header(),
     };
     let version = cluster_version(&client)?.major_minor();
@@ -232,35 +240,34 @@ fn errors(status: &super::Status) -> Vec<String> {
 /// Streams a backup in messages of `BLOB_BYTES`, followed by one with the SHA-256 of the whole backup. The messages'
 /// `remaining_bytes` excludes the hash.
 fn blobs(body: SnapshotBody) -> impl Stream<Item = Result<pb::SnapshotResponse, Status>> + Send {
-    let SnapshotBody { bytes: mut remaining_bytes, mut pieces } = body;
-    let message =
-        |remaining_bytes, blob| pb::SnapshotResponse { remaining_bytes, blob, ..Default::default() };
+    let SnapshotBody { bytes: mut remaining_bytes, pieces: mut chunks } = body;
     stream! {
         let mut hash = Sha256::new();
         // A blob is copied only if it spans two chunks.
-        let mut begun = BytesMut::new();
-        let mut piece = Bytes::new();
+        let mut partial_blob = BytesMut::new();
+        let mut chunk = Bytes::new();
         while remaining_bytes > 0 {
             let blob_bytes = BLOB_BYTES.min(usize::try_from(remaining_bytes).unwrap_or(BLOB_BYTES));
-            if begun.len() + piece.len() < blob_bytes {
-                begun.extend_from_slice(&piece);
-                let Some(next) = pieces.recv().await else {
+            if partial_blob.len() + chunk.len() < blob_bytes {
+                partial_blob.extend_from_slice(&chunk);
+                let Some(next) = chunks.recv().await else {
                     yield Err(error::internal("snapshot stream ended unexpectedly"));
                     return;
                 };
-                piece = next;
+                chunk = next;
                 continue;
             }
-            let mut blob = piece.split_to(blob_bytes - begun.len());
-            if !begun.is_empty() {
-                begun.extend_from_slice(&blob);
-                blob = begun.split().freeze();
+
+            let mut blob = chunk.split_to(blob_bytes - partial_blob.len());
+            if !partial_blob.is_empty() {
+                partial_blob.extend_from_slice(&blob);
+                blob = partial_blob.split().freeze();
             }
             hash.update(&blob);
             remaining_bytes -= blob_bytes as u64;
-            yield Ok(message(remaining_bytes, blob));
+            yield Ok(pb::SnapshotResponse { remaining_bytes, blob, ..Default::default() });
         }
-        yield Ok(message(0, hash.finalize().into()));
+        yield Ok(pb::SnapshotResponse { remaining_bytes: 0, blob: hash.finalize().into(), ..Default::default() });
     }
 }
 

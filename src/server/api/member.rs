@@ -51,8 +51,8 @@ pub enum WriteError {
     /// The write failed with one of etcd's standard errors.
     #[error(transparent)]
     Refused(#[from] Refusal),
-    /// The write would exceed the quota of a key prefix, or is a deletion that the disks have no room for. The string
-    /// is the error message.
+    /// The write would exceed the quota of a key prefix, or is a deletion that the disks have no space for. The
+    /// string is the error message.
     #[error("{0}")]
     OverQuota(String),
 }
@@ -131,8 +131,8 @@ pub(crate) trait LocalMember: Send + Sync + 'static {
     /// linearizable read requires.
     async fn read_barrier(&self) -> Result<(), Refusal>;
 
-    /// Reads a range from this member's applied state, and reserves the response's memory in `reservation`. If it must wait
-    /// for memory, it queues fairly under the name `user`.
+    /// Reads a range from this member's applied state, and reserves the response's memory in `reservation`. If it must
+    /// wait for memory, it queues fairly under the name `user`.
     async fn range(
         &self,
         request: &RangeRequest,

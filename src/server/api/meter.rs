@@ -88,17 +88,17 @@ impl Metered {
         counting: Counting,
     ) -> Self {
         let slot = if admission_mode == AdmissionMode::Queued { Slot::Wanted } else { Slot::Settled };
-        let (messages, admission, held, peeked) = Default::default();
+
         Self {
             body,
             client,
             admission_mode,
             counting,
-            messages,
+            messages: Framing::default(),
             upload,
-            admission,
-            held,
-            peeked,
+            admission: None,
+            held: None,
+            peeked: None,
             ended: false,
             slot,
         }
@@ -115,21 +115,30 @@ impl Metered {
     /// Scans newly received `data` for a gRPC length prefix and, if it finds one, starts reserving memory for that
     /// message.
     fn count(&mut self, data: &[u8]) -> Result<(), Refusal> {
-        let (Some(upload), Counting { message_bytes_max, unzips }) = (&mut self.upload, self.counting) else {
-            return Ok(());
-        };
+        let Some(upload) = &mut self.upload else { return Ok(()) };
         upload.advance(data.len());
         let Some((is_zipped, length)) = self.messages.pass(data).last_prefix else { return Ok(()) };
+        // A new message begins, so the memory of the previous one is released.
         upload.finish();
+
+        let Counting { message_bytes_max, unzips } = self.counting;
         let bytes =
             if is_zipped && unzips { (length * GZIP_RATIO_MAX).min(message_bytes_max) } else { length };
+        // A message above the size limit needs no memory, because it is rejected without being read.
+        if bytes <= UNCOUNTED_BYTES_MAX.get() || length > message_bytes_max {
+            return Ok(());
+        }
+
         match self.admission_mode {
-            _ if bytes <= UNCOUNTED_BYTES_MAX.get() || length > message_bytes_max => {}
+            // On a stream, only a partly received message counts.
             AdmissionMode::Messages if !self.messages.is_in_message() => {}
             // These requests may hold memory for as long as other clients like, so they use the overflow pool.
             AdmissionMode::Exempt | AdmissionMode::Messages => upload.borrow(bytes)?,
-            AdmissionMode::Queued if upload.try_reserve(bytes) => {}
-            AdmissionMode::Queued => self.admission = Some(Box::pin(upload.wait(bytes))),
+            AdmissionMode::Queued => {
+                if !upload.try_reserve(bytes) {
+                    self.admission = Some(Box::pin(upload.wait(bytes)));
+                }
+            }
         }
         Ok(())
     }
@@ -142,11 +151,17 @@ impl Metered {
             self.admission = None;
             upload.permit = Some(admitted?);
         }
-        if self.messages.is_in_message() || !self.ended && self.admission_mode != AdmissionMode::Messages {
+
+        let has_single_message = self.admission_mode != AdmissionMode::Messages;
+        let awaits_end_of_body = has_single_message && !self.ended;
+        if self.messages.is_in_message() || awaits_end_of_body {
             upload.expect_more();
-        } else if let Some(permit) = upload.finish()
-            && self.admission_mode != AdmissionMode::Messages
-        {
+            return Poll::Ready(Ok(()));
+        }
+
+        // A single message keeps its memory while its handler runs. A stream's message releases it now.
+        let permit = upload.finish();
+        if has_single_message && let Some(permit) = permit {
             self.client.context().hold_memory(permit);
         }
         Poll::Ready(Ok(()))
@@ -156,33 +171,62 @@ impl Metered {
     /// exceeds the size limit.
     pub async fn buffer(&mut self) -> Result<Option<Bytes>, Status> {
         let bytes_max = self.counting.message_bytes_max;
-        if let Some(whole) = self.whole().await?.filter(|whole| unframed(whole.clone(), bytes_max).is_some())
+        if let Some(whole) = self.whole().await?
+            && unframed(whole.clone(), bytes_max).is_some()
         {
             return Ok(Some(whole));
         }
+
         let mut bytes = Vec::new();
         let mut length = None;
         let mut is_valid = true;
         while is_valid && let Some(frame) = self.frame().await {
             bytes.extend_from_slice(&frame?.into_data().unwrap_or_default());
-            length =
-                length.or_else(|| Some(Framing::default().pass(bytes.get(..PREFIX_BYTES)?).last_prefix?.1));
+            if length.is_none() {
+                length = declared_length(&bytes);
+            }
             is_valid = length.is_none_or(|length| length <= bytes_max);
             // A handler ignores what follows the first message.
             bytes.truncate(PREFIX_BYTES + length.unwrap_or(0));
         }
+
         let bytes = Bytes::from(bytes.into_boxed_slice());
         self.peeked = Some(Frame::data(bytes.clone()));
-        Ok(is_valid.then_some(bytes))
+        if is_valid { Ok(Some(bytes)) } else { Ok(None) }
     }
 
     /// Peeks at the first frame, and returns its bytes if they are the entire body. The frame is not consumed.
     pub async fn whole(&mut self) -> Result<Option<Bytes>, Status> {
         let first = self.frame().await.transpose()?;
-        let whole = first.as_ref().and_then(Frame::data_ref).filter(|_| self.is_end_stream()).cloned();
+        let whole = match &first {
+            Some(frame) if self.is_end_stream() => frame.data_ref().cloned(),
+            _ => None,
+        };
         self.peeked = first;
         Ok(whole)
     }
+
+    /// Counts the `next` frame of the body, where `None` is its end, and withholds it. Returns the frame that was
+    /// withheld before, if `next` replaces it.
+    fn withhold(&mut self, next: Option<Frame<Bytes>>) -> Result<Option<Frame<Bytes>>, Refusal> {
+        self.ended = next.is_none() || self.body.is_end_stream();
+        let Some(frame) = next else { return Ok(None) };
+        if let Some(data) = frame.data_ref() {
+            // Some clients end the body with an empty frame.
+            if data.is_empty() {
+                return Ok(None);
+            }
+            self.count(data)?;
+        }
+        Ok(self.held.replace(frame))
+    }
+}
+
+/// Returns the message length in the gRPC prefix at the start of `body`, or `None` if the prefix is incomplete.
+fn declared_length(body: &[u8]) -> Option<usize> {
+    let prefix = body.get(..PREFIX_BYTES)?;
+    let (_, length) = Framing::default().pass(prefix).last_prefix?;
+    Some(length)
 }
 
 impl HttpBody for Metered {
@@ -197,26 +241,20 @@ impl HttpBody for Metered {
         if let Some(frame) = this.peeked.take() {
             return Poll::Ready(Some(Ok(frame)));
         }
+
         while !this.ended {
             ready!(this.poll_admission(context))?;
             let passed = match Pin::new(&mut this.body).poll_frame(context) {
                 Poll::Pending if this.held.is_none() => return Poll::Pending,
                 Poll::Pending => this.held.take(),
-                Poll::Ready(next) => {
-                    let next = next.transpose()?;
-                    this.ended = next.is_none() || this.body.is_end_stream();
-                    // Some clients end the body with an empty frame.
-                    let next = next.filter(|frame| !frame.data_ref().is_some_and(Bytes::is_empty));
-                    if let Some(data) = next.as_ref().and_then(Frame::data_ref) {
-                        this.count(data).map_err(Status::from)?;
-                    }
-                    if next.is_some() { std::mem::replace(&mut this.held, next) } else { None }
-                }
+                Poll::Ready(next) => this.withhold(next.transpose()?).map_err(Status::from)?,
             };
             if passed.is_some() {
                 return this.pass(passed);
             }
         }
+
+        // The handler gets the final frame only once the request has its memory and its slot.
         ready!(this.poll_admission(context))?;
         ready!(this.slot.poll(this.client.context(), context));
         let last = this.held.take();
@@ -245,12 +283,12 @@ impl Slot {
         let slot = match self {
             Self::Settled => return Poll::Ready(()),
             Self::Wanted => {
-                let places = request.connection.places();
-                match places.clone().try_acquire_owned() {
+                let slots = request.connection.places();
+                match slots.clone().try_acquire_owned() {
                     Ok(slot) => Ok(slot),
                     Err(_) => {
                         Limit::Requests.reached();
-                        *self = Self::Waits(Box::pin(places.clone().acquire_owned()));
+                        *self = Self::Waits(Box::pin(slots.clone().acquire_owned()));
                         return self.poll(request, context);
                     }
                 }

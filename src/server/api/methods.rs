@@ -94,8 +94,8 @@ pub(crate) enum Runs {
     Task,
 }
 
-/// Builds the method table from rows of the form `Name: adapter(handler), AdmissionMode, Relaying, Runs;`, where the adapter
-/// is a function in [`call`].
+/// Builds the method table from rows of the form `Name: adapter(handler), AdmissionMode, Relaying, Runs;`, where the
+/// adapter is a function in [`call`].
 macro_rules! methods {
     ($($service:literal { $($name:ident: $form:ident($handler:path), $admission_mode:ident, $relaying:ident$(($needs:ident))?, $runs:ident;)+ })+) => {
         &[$($(Method {
@@ -213,8 +213,10 @@ impl Method {
 
     /// Looks up the gRPC method for an HTTP request path.
     pub fn find(path: &str) -> Option<&'static Self> {
-        let own = || OWN_SERVICES.iter().find(|own| path.starts_with(own.path));
-        METHODS.iter().find(|method| method.path == path).or_else(own)
+        if let Some(method) = METHODS.iter().find(|method| method.path == path) {
+            return Some(method);
+        }
+        OWN_SERVICES.iter().find(|own| path.starts_with(own.path))
     }
 
     /// Returns whether a call to `path` runs in its connection's task, rather than in a spawned one.
@@ -237,7 +239,8 @@ impl Method {
     /// only the method is unknown.
     pub(super) fn unknown(path: &str) -> tonic::Status {
         let (service, _) = split_path(path);
-        let is_known = METHODS.iter().any(|method| split_path(method.path).0 == service);
+        let is_known =
+            METHODS.iter().map(|method| split_path(method.path)).any(|(known, _)| known == service);
         if is_known { error::unknown_method(path) } else { error::unknown_service(service) }
     }
 }

@@ -6,7 +6,7 @@ use crate::{
     auth::Who,
     error::Refusal,
     state::{Alarm, AlarmAction, AlarmKind, Command},
-    wire::etcdserverpb::{TxnRequest, request_op},
+    wire::etcdserverpb::{RequestOp, TxnRequest, request_op},
 };
 
 /// The bytes that a put counts against the backend quota, in addition to its key and value.
@@ -23,19 +23,21 @@ pub(crate) fn put(key: &[u8], value: &[u8]) -> u64 {
 /// Returns the bytes that a transaction counts against the backend quota: the puts in its larger branch. Returns `None`
 /// if neither branch has a put.
 pub(super) fn txn(request: &TxnRequest) -> Option<u64> {
-    let cost = |ops: &[crate::wire::etcdserverpb::RequestOp]| {
-        ops.iter()
-            .map(|op| match &op.request {
-                Some(request_op::Request::RequestPut(request)) => put(&request.key, &request.value),
-                Some(request_op::Request::RequestTxn(nested)) => txn(nested).unwrap_or(0),
-                Some(request_op::Request::RequestRange(_))
-                | Some(request_op::Request::RequestDeleteRange(_))
-                | None => 0,
-            })
-            .sum::<u64>()
-    };
-    let dearer = cost(&request.success).max(cost(&request.failure));
-    (dearer > 0).then_some(dearer)
+    let bytes = branch(&request.success).max(branch(&request.failure));
+    if bytes > 0 { Some(bytes) } else { None }
+}
+
+/// Returns the bytes that the puts in one branch of a transaction count against the backend quota.
+fn branch(ops: &[RequestOp]) -> u64 {
+    ops.iter()
+        .map(|op| match &op.request {
+            Some(request_op::Request::RequestPut(request)) => put(&request.key, &request.value),
+            Some(request_op::Request::RequestTxn(nested)) => txn(nested).unwrap_or(0),
+            Some(request_op::Request::RequestRange(_))
+            | Some(request_op::Request::RequestDeleteRange(_))
+            | None => 0,
+        })
+        .sum()
 }
 
 /// Rejects a write of `cost` bytes with `NoSpace` if the store would reach the backend quota. In that case, also raises

@@ -66,42 +66,66 @@ impl RequestMessage for Transaction {
     fn expansion(bytes: &[u8], limits: &Limits) -> Result<usize, Refusal> {
         const OPERATION_BYTES: usize = 400;
         const SMALL_OPERATIONS_MAX: usize = 1_024;
-        const REQUEST_TXN: u64 = 4;
+
         let mut operations = 0;
         let mut next = Some((bytes, limits.txn_ops_max));
         let mut nested = Vec::new();
         let mut has_too_many = false;
         let mut is_nested = false;
-        while let Some((mut txn, ops_max)) = next {
-            let mut lengths = [0; 3];
+        while let Some((txn, ops_max)) = next {
             let first_nested = nested.len();
-            while let Some(field) = take_field(&mut txn) {
-                let (list @ 1..=3, Field::Bytes(mut operation)) = field else { continue };
-                lengths[list as usize - 1] += 1;
-                while list > 1
-                    && let Some(field) = take_field(&mut operation)
-                {
-                    if let (REQUEST_TXN, Field::Bytes(inner @ [_, ..])) = field {
-                        nested.push((inner, ops_max));
-                    }
-                }
-            }
+            let lengths = list_lengths(txn, |inner| nested.push((inner, ops_max)));
+            let longest = lengths.into_iter().max().unwrap_or(0);
+
             // As in `mvcc::check_txn`, a nested transaction's limit is its parent's limit minus the parent's longest
             // list.
-            let longest = lengths.into_iter().fold(0, usize::max);
-            nested[first_nested..].iter_mut().for_each(|(_, left)| *left = ops_max.saturating_sub(longest));
+            for (_, nested_ops_max) in &mut nested[first_nested..] {
+                *nested_ops_max = ops_max.saturating_sub(longest);
+            }
+
             operations += lengths.iter().sum::<usize>();
             has_too_many |= longest > ops_max;
             next = nested.pop();
             is_nested |= next.is_some();
         }
-        match operations > SMALL_OPERATIONS_MAX {
-            true if has_too_many => Err(Refusal::TooManyOps),
+
+        if operations > SMALL_OPERATIONS_MAX {
+            if has_too_many {
+                return Err(Refusal::TooManyOps);
+            }
             // A nested transaction goes through the log, even if it only reads.
-            true if is_nested && bytes.len() > limits.request_bytes_max => Err(Refusal::RequestTooLarge),
-            _ => Ok(operations * OPERATION_BYTES),
+            if is_nested && bytes.len() > limits.request_bytes_max {
+                return Err(Refusal::RequestTooLarge);
+            }
+        }
+        Ok(operations * OPERATION_BYTES)
+    }
+}
+
+/// Returns the lengths of the lists `compare`, `success` and `failure` in the encoded `TxnRequest` `txn`. Calls
+/// `on_nested` with the encoding of each non-empty transaction among their operations.
+fn list_lengths<'a>(mut txn: &'a [u8], mut on_nested: impl FnMut(&'a [u8])) -> [usize; 3] {
+    // The protobuf field numbers in `TxnRequest`, and that of a nested transaction in `RequestOp`.
+    const COMPARE: u64 = 1;
+    const FAILURE: u64 = 3;
+    const REQUEST_TXN: u64 = 4;
+
+    let mut lengths = [0; 3];
+    while let Some(field) = take_field(&mut txn) {
+        let (list @ COMPARE..=FAILURE, Field::Bytes(mut operation)) = field else { continue };
+        lengths[(list - COMPARE) as usize] += 1;
+        if list == COMPARE {
+            continue;
+        }
+        while let Some(field) = take_field(&mut operation) {
+            if let (REQUEST_TXN, Field::Bytes(inner)) = field
+                && !inner.is_empty()
+            {
+                on_nested(inner);
+            }
         }
     }
+    lengths
 }
 
 /// A pointer to the [`RequestMessage::expansion`] function of one message type, which estimates the extra memory that
@@ -119,7 +143,7 @@ pub(crate) struct RequestBody {
 impl RequestBody {
     /// Decodes the body of a client-streaming call as a stream of request messages.
     pub(crate) fn messages<T: Message + Default + 'static>(self, client: &Client) -> Messages<T> {
-        let encoding = self.is_compressed.then_some(CompressionEncoding::Gzip);
+        let encoding = if self.is_compressed { Some(CompressionEncoding::Gzip) } else { None };
         let bytes_max = client.member().limits().message_bytes_max();
         Streaming::new_request(Codec::<(), T>::default().decoder(), self.metered, encoding, Some(bytes_max))
             .boxed()
@@ -142,6 +166,7 @@ impl RequestBody {
         expansion: Expansion,
     ) -> Result<(Bytes, Option<Permit>), Status> {
         let bytes_max = client.member().limits().message_bytes_max();
+        // A body that is one frame with one uncompressed message needs no stream decoder.
         let message = match self.metered.whole().await?.and_then(|whole| unframed(whole, bytes_max)) {
             Some(message) => message,
             None if self.is_compressed => {
@@ -150,6 +175,7 @@ impl RequestBody {
             }
             None => Box::pin(only_message(Body::new(self.metered), None, bytes_max)).await?,
         };
+
         let bytes = expansion(&message, client.member().limits())?;
         if bytes < UNCOUNTED_BYTES_MAX.get() {
             return Ok((message, None));
@@ -208,16 +234,18 @@ async fn decompressed(
         }
     }
     drop(body);
+
     let framed = Bytes::from(framed);
     let pool = &client.services().budget.operations;
     let decompress =
         || only_message(Body::new(Full::new(framed.clone())), Some(CompressionEncoding::Gzip), bytes_max);
-    let first = decompress().await?;
-    let bytes = first.len() + expansion(&first, client.member().limits())?;
+    let message = decompress().await?;
+    let bytes = message.len() + expansion(&message, client.member().limits())?;
     if let Some(permit) = pool.try_acquire(client.connection(), bytes) {
-        return Ok((first, permit));
+        return Ok((message, permit));
     }
-    drop(first);
+
+    drop(message);
     let permit = pool.acquire("", client.connection(), bytes).await;
     Ok((decompress().await?, permit))
 }

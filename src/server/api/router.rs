@@ -118,7 +118,12 @@ impl GrpcRouter {
         let uri = head.uri.clone();
         let method = Method::find(head.uri.path());
         let traced = self.spans.as_ref().and_then(|spans| spans.begin(&uri, &head.headers)).map(Box::new);
-        let usage = RequestUsage::new(micros, traced.as_ref().map(|traced| traced.trace()).or(trace));
+        let trace = match &traced {
+            Some(traced) => Some(traced.trace()),
+            None => trace,
+        };
+
+        let usage = RequestUsage::new(micros, trace);
         let mut context = RequestContext::of(&head, self.connection.clone(), usage);
         // A relayed call may look up a write that another member has proposed.
         if let Some(method) = method
@@ -128,12 +133,16 @@ impl GrpcRouter {
         {
             context.redirect = Redirect::of(method.path, &head.headers);
         }
+
         let client = Client::new(self.services.clone(), context);
         let recorder = Some(self.account.open(&head.headers, client.clone()));
-        let inner = method
-            .ok_or_else(|| Method::unknown(uri.path()))
-            .and_then(|method| self.dispatch(method, client.clone(), (head, body), memory))
-            .unwrap_or_else(call::refuse);
+        let inner = match method {
+            Some(method) => {
+                self.dispatch(method, client.clone(), (head, body), memory).unwrap_or_else(call::refuse)
+            }
+            None => call::refuse(Method::unknown(uri.path())),
+        };
+
         // Other methods wait for an event, or last as long as the client likes. Kontiki's own services may wait for
         // hung members, and would crowd the interesting requests out of the list of slow ones.
         let is_timed =
@@ -155,13 +164,17 @@ impl GrpcRouter {
             Some(b"gzip") => true,
             Some(name) => return Err(error::unknown_compression(&String::from_utf8_lossy(name))),
         };
+
         let Services { member, budget, .. } = &*self.services;
         // The adapters in `call` reserve a compressed message's real size themselves. tonic's servers do not.
         let counting =
             Counting { message_bytes_max: member.limits().message_bytes_max(), unzips: method.is_own() };
-        let upload =
-            (memory == BodyMemory::Unreserved).then(|| Upload::new(budget.clone(), self.connection.clone()));
+        let upload = match memory {
+            BodyMemory::Unreserved => Some(Upload::new(budget.clone(), self.connection.clone())),
+            BodyMemory::Reserved => None,
+        };
         let metered = Box::new(Metered::new(body, client.clone(), method.admission_mode, upload, counting));
+
         // Only Kontiki's own services run behind tonic's generated servers.
         let own = if method.is_own() { self.own.clone() } else { None };
         let call = Call { client, head, body: RequestBody { metered, is_compressed }, own };
@@ -175,7 +188,8 @@ impl GrpcRouter {
 impl PerConnection for GrpcRouter {
     fn over(&self, connection: &Connection) -> Self {
         // A request that waits for memory fills its stream's window.
-        connection.prefer_window((self.services.budget.bytes_max / 1024).clamp(64 << 10, 1 << 30) as u32);
+        let window_bytes = (self.services.budget.bytes_max / 1024).clamp(64 << 10, 1 << 30);
+        connection.prefer_window(window_bytes as u32);
         Self {
             services: Arc::new(Services::clone(&self.services)),
             connection: connection.clone(),
@@ -220,6 +234,7 @@ impl Future for Answer {
         if self.client.context().is_redirected() && response.headers().contains_key(Status::GRPC_STATUS) {
             response = Status::unavailable(redirect::TEXT).into_http();
         }
+
         // A status in the headers means that there is no message: a handler or tonic rejected the request.
         let mut status = Status::from_header_map(response.headers());
         if let Some(status) = &mut status
@@ -229,14 +244,18 @@ impl Future for Answer {
             response.headers_mut().insert(Status::GRPC_STATUS, (expected.code() as i32).into());
             *status = expected;
         }
-        if let (Some(status), Some(recorder)) = (&status, &self.recorder) {
+
+        if let Some(status) = &status
+            && let Some(recorder) = &self.recorder
+        {
             recorder.note_failure(status);
         }
         if let Some(traced) = self.traced.take() {
             response = traced.end_with(response);
         }
-        let uncounted =
-            self.settle(status.as_ref().map_or(Code::Ok, Status::code), Some(response.body_mut()));
+        let code = status.as_ref().map_or(Code::Ok, Status::code);
+        let uncounted = self.settle(code, Some(response.body_mut()));
+
         if let Some(status) = status {
             // tonic's generated servers report an unknown method without naming it.
             if status.code() == Code::Unimplemented && status.message().is_empty() {
@@ -247,10 +266,11 @@ impl Future for Answer {
                 response = Status::new(code, text).into_http();
             }
         }
-        Poll::Ready(Ok(match uncounted {
-            Some(recorder) => response.map(|body| recorder.count(body)),
-            None => response,
-        }))
+
+        if let Some(recorder) = uncounted {
+            response = response.map(|body| recorder.count(body));
+        }
+        Poll::Ready(Ok(response))
     }
 }
 
@@ -272,6 +292,6 @@ impl Answer {
         let ended = self.client.services().now();
         self.stopwatch.responded(&recorder, ended, code, response);
         self.client.context().release();
-        recorder.answered(ended, code)
+        recorder.responded(ended, code)
     }
 }

@@ -48,7 +48,8 @@ impl Services {
 
     /// Converts a reading of the member's clock, in microseconds, to an `Instant`.
     pub fn instant(&self, micros: u64) -> Instant {
-        self.epoch.0 + Duration::from_micros(micros.saturating_sub(self.epoch.1))
+        let (epoch, epoch_micros) = self.epoch;
+        epoch + Duration::from_micros(micros.saturating_sub(epoch_micros))
     }
 }
 

@@ -24,12 +24,14 @@ pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool
         loop {
             scheduler.sleep(Duration::from_millis(TICK_MS)).await;
             let Some(pace) = pace.upgrade() else { return };
+
             let held = pool.held_by(&pace.connection).max(shared);
-            let is_in_the_way = held > 0 && pool.keeps_waiting(&pace.connection, held);
+            let blocks_others = held > 0 && pool.keeps_waiting(&pace.connection, held);
             stalled.tick(&pace, TICK_MS);
-            if !is_in_the_way {
+            if !blocks_others {
                 stalled.reset();
             }
+
             // Waits for buffers time out quickly, so here the client's idle time from before the wait counts too.
             let buffered = buffers.held_by(&pace.connection);
             let blocks_buffers = stalled.is_frozen()
@@ -39,7 +41,8 @@ pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool
                 || stalled.has_timed_out(held, pool.capacity())
                 || stalled.idle_millis() >= IDLE_MS
             {
-                return pace.connection.evict(held + buffered);
+                pace.connection.evict(held + buffered);
+                return;
             }
         }
     }));

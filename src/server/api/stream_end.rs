@@ -14,7 +14,7 @@ pub(crate) type IsRelayed = Box<dyn Fn() -> bool + Send + Sync>;
 /// requires a leader and there has been none for too long.
 pub(super) fn closing(
     client: &Client,
-    covered: Option<IsRelayed>,
+    is_relayed: Option<IsRelayed>,
 ) -> impl Future<Output = Refusal> + Send + use<> {
     let member = Arc::clone(&client.services().member);
     let wants_leader = client.context().wants_leader;
@@ -25,21 +25,27 @@ pub(super) fn closing(
             if stopped {
                 return Refusal::Stopped;
             }
-            let lost = async {
+
+            let timed_out = async {
                 // Tolerate a brief loss of the relay target, like a brief loss of the leader.
-                let samples = if covered.is_some() { 6 } else { 1 };
-                let mut uncovered = 0;
-                while uncovered < samples {
+                let samples = if is_relayed.is_some() { 6 } else { 1 };
+                let mut unrelayed_samples = 0;
+                while unrelayed_samples < samples {
                     member.sleep(member.limits().leaderless_max / samples).await;
-                    uncovered =
-                        if covered.as_ref().is_some_and(|covered| covered()) { 0 } else { uncovered + 1 };
+                    if let Some(is_relayed) = &is_relayed
+                        && is_relayed()
+                    {
+                        unrelayed_samples = 0;
+                    } else {
+                        unrelayed_samples += 1;
+                    }
                 }
             };
-            let found = async { leader.wait_for(Option::is_some).await.is_err() };
+            let leader_returns = async { leader.wait_for(Option::is_some).await.is_ok() };
             tokio::select! {
                 biased;
-                stopped = found => if stopped { return Refusal::Stopped },
-                () = lost => return Refusal::NoLeader,
+                is_running = leader_returns => if !is_running { return Refusal::Stopped },
+                () = timed_out => return Refusal::NoLeader,
             }
         }
     }

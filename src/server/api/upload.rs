@@ -48,7 +48,8 @@ impl Upload {
     /// Reserves `bytes` for the request body from the overflow pool, which no other request waits for. Fails instead of
     /// waiting if that pool is exhausted.
     pub fn borrow(&mut self, bytes: usize) -> Result<(), Refusal> {
-        self.budget.borrow(&self.connection, bytes).map(|permit| self.permit = Some(permit))
+        self.permit = Some(self.budget.borrow(&self.connection, bytes)?);
+        Ok(())
     }
 
     /// Waits until `bytes` are reserved for the request body, while the client's data sits unread in the stream's
@@ -60,11 +61,14 @@ impl Upload {
         async move {
             let window = connection.stream_window().unwrap_or(STREAM_WINDOW_BYTES) as usize;
             let (unread, _parked) = connection.park(bytes.min(window));
-            let _window = match connection.stream_window() {
-                _ if unread <= UNREAD_STREAMS_MAX * window => None,
-                Some(_) => Some(budget.borrow(&connection, bytes.min(window))?),
+            let can_grow = connection.stream_window().is_some();
+            let _window_permit = if unread <= UNREAD_STREAMS_MAX * window {
+                None
+            } else if can_grow {
+                Some(budget.borrow(&connection, bytes.min(window))?)
+            } else {
                 // The window of this connection can't grow, so the stream must be read.
-                None => return budget.borrow(&connection, bytes),
+                return budget.borrow(&connection, bytes);
             };
             Ok(budget.uploads.acquire("", &connection, bytes).await)
         }
@@ -84,17 +88,15 @@ impl Upload {
     /// stall detection.
     pub fn expect_more(&mut self) {
         if self.pace.is_none() && self.permit.as_ref().is_some_and(Permit::is_pooled) {
-            watch_for_stall(
-                &self.budget,
-                self.pace.insert(Pace::new(&self.connection)),
-                &self.budget.uploads,
-                0,
-            );
+            let pace = self.pace.insert(Pace::new(&self.connection));
+            watch_for_stall(&self.budget, pace, &self.budget.uploads, 0);
         }
     }
 
     pub fn advance(&self, bytes: usize) {
-        self.pace.iter().for_each(|pace| pace.advance(bytes));
+        if let Some(pace) = &self.pace {
+            pace.advance(bytes);
+        }
     }
 
     /// Ends stall detection because the client has sent the whole message, and returns the permit for its memory, if

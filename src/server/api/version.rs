@@ -17,13 +17,15 @@ impl Version {
     /// after `-` or `+`.
     pub(crate) fn of_target(text: &str) -> Option<Self> {
         let numbers = text.split(['-', '+']).next()?;
-        let mut parts = numbers.split('.').map(number);
-        let major = parts.next()??;
-        let minor = parts.next()??;
-        match (parts.next(), parts.next()) {
-            (None | Some(Some(_)), None) => Some(Self { major, minor }),
-            (None | Some(_), _) => None,
+        let mut parts = numbers.split('.');
+        let major = number(parts.next()?)?;
+        let minor = number(parts.next()?)?;
+
+        let has_valid_patch = parts.next().is_none_or(|patch| number(patch).is_some());
+        if !has_valid_patch || parts.next().is_some() {
+            return None;
         }
+        Some(Self { major, minor })
     }
 
     /// Formats the version as `X.Y`, as a `Downgrade` response reports it.

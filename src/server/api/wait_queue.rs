@@ -40,16 +40,22 @@ use bytes::Bytes;
 use tokio::sync::{oneshot, watch};
 use tonic::Status;
 
-use super::{Header, LocalMember, WatchStream, client::Client, error::without_code, quota};
+use super::{
+    Header, LocalMember,
+    client::Client,
+    error::without_code,
+    queue_keys::{
+        Position, any_event, deletion, end_of_queue, first_kv, guarded, if_unchanged, key_of, oldest,
+        open_watch, propose_txn, propose_txn_as, queue_range, read_one, unchanged,
+    },
+    quota,
+};
 use crate::{
     auth::{Need, Who},
     error::Refusal,
-    mvcc::{
-        Compare, CompareResult, CompareTarget, DeleteRequest, Op, OpResponse, PutRequest, RangeRequest,
-        SortOrder, SortTarget, TxnRequest, TxnResponse,
-    },
+    mvcc::{DeleteRequest, Op, PutRequest, RangeRequest, SortOrder, TxnRequest, TxnResponse},
     state::{Command, Reply},
-    types::{KeyRange, KeyValue, LeaseId, RangeEnd, Revision},
+    types::{KeyRange, KeyValue, LeaseId, Revision},
     watch::{Create, WatchRequest},
 };
 
@@ -67,72 +73,14 @@ const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The delay before an abandoned lock or election call retries the deletion of its key after a transient error.
 const GIVE_UP_AGAIN_AFTER: Duration = Duration::from_secs(1);
 
-/// A position in the queue for a lock or an election, represented by a key under that name.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Position {
-    pub key: Bytes,
-    /// The create revision of the queue key. The key with the lowest one is first in the queue.
-    pub created: Revision,
-    /// The lease that the queue key is attached to. The position is lost when it expires or is revoked.
-    pub lease: LeaseId,
-}
-
 /// The result of a successful wait for a lock or an election: the caller's queue position, which is now first.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Acquired {
     pub position: Position,
     /// The response header of the transaction that put the caller's key into the queue, or found it there.
-    pub taken: Header,
+    pub joined: Header,
     /// The response header of the request that found the caller's key to be first in the queue.
     pub found_first: Header,
-}
-
-/// Returns the key range of the queue for the lock or election `name`: all keys that start with `name/`.
-pub(super) fn queue_range(name: &[u8]) -> KeyRange {
-    // '0' is the character after '/'.
-    let with = |last: u8| [name, &[last]].concat().into();
-    KeyRange { start: with(b'/'), end: RangeEnd::Before(with(b'0')) }
-}
-
-/// Returns the queue key for `lease` under the lock or election `name`. It is `name/` followed by the lease id in hex,
-/// as Go formats it.
-pub(crate) fn key_of(name: &[u8], lease: LeaseId) -> Bytes {
-    let sign = if lease.0 < 0 { "-" } else { "" };
-    [name, format!("/{sign}{:x}", lease.0.unsigned_abs()).as_bytes()].concat().into()
-}
-
-/// Builds a range request for the oldest key in a queue, or the newest if `order` is descending. Unless `made_max` is
-/// 0, keys created after that revision are ignored.
-fn end_of_queue(queue_range: KeyRange, order: SortOrder, made_max: Revision) -> RangeRequest {
-    RangeRequest {
-        limit: 1,
-        sort_order: order,
-        sort_target: SortTarget::Create,
-        max_create_revision: made_max,
-        ..RangeRequest::of(queue_range)
-    }
-}
-
-/// Builds a range request for the oldest key in the queue of the lock or election `name`.
-fn oldest(name: &[u8]) -> RangeRequest {
-    end_of_queue(queue_range(name), SortOrder::Ascend, Revision(0))
-}
-
-/// Runs a linearizable read. Returns the first key-value found, and a header with the revision of the read.
-async fn read_one(client: &Client, request: &RangeRequest) -> Result<(Option<KeyValue>, Header), Refusal> {
-    client.read_barrier().await?;
-    let mut reservation = client.unmetered_reservation();
-    let found = client
-        .read(|| Need::of_range(request), |user| client.member().range(request, user, &mut reservation))
-        .await?;
-    let header = Header { revision: found.revision, ..client.header() };
-    Ok((found.kvs.first().map(|kv| kv.decode()).transpose().map_err(|_| Refusal::Corrupt)?, header))
-}
-
-/// Reads the oldest key in the queue of the lock or election `name`, which is its current owner. Also returns the
-/// header of that linearizable read.
-pub(super) async fn first_of(client: &Client, name: &[u8]) -> Result<(Option<KeyValue>, Header), Refusal> {
-    read_one(client, &oldest(name)).await
 }
 
 /// Grants a lease for a lock or election call whose client did not supply one.
@@ -157,77 +105,6 @@ async fn keep_session(member: &dyn LocalMember, lease: LeaseId) -> Infallible {
     }
 }
 
-/// Builds a transaction that is conditional on `key` having the create revision `created`. A revision of 0 requires
-/// that the key does not exist.
-fn guarded(key: &Bytes, created: Revision, success: Vec<Op>, failure: Vec<Op>) -> TxnRequest {
-    let made = Compare {
-        range: KeyRange::single(key.clone()),
-        target: CompareTarget::Create(created),
-        result: CompareResult::Equal,
-    };
-    TxnRequest { compare: vec![made], success, failure }
-}
-
-/// Builds a transaction that runs `success` only if `key` still has the mod revision `modified`.
-fn if_unchanged(key: &Bytes, modified: Revision, success: Vec<Op>) -> TxnRequest {
-    let unchanged = Compare {
-        range: KeyRange::single(key.clone()),
-        target: CompareTarget::Mod(modified),
-        result: CompareResult::Equal,
-    };
-    TxnRequest { compare: vec![unchanged], success, failure: Vec::new() }
-}
-
-/// Proposes a transaction as the client's user, and waits for the result. The returned header has the transaction's
-/// revision.
-async fn propose_txn(client: &Client, txn: TxnRequest) -> Result<(TxnResponse, Header), Refusal> {
-    propose_txn_as(client, client.who().await?, txn).await
-}
-
-async fn propose_txn_as(
-    client: &Client,
-    who: Who,
-    txn: TxnRequest,
-) -> Result<(TxnResponse, Header), Refusal> {
-    match client.propose_as(who, Command::Txn(txn)).await? {
-        (Reply::Txn(done), header) => {
-            let header = Header { revision: done.revision, ..header };
-            Ok((done, header))
-        }
-        _ => Err(Refusal::Stopped),
-    }
-}
-
-/// Sets the value of the key at a queue position. The returned flag is `false` if that key has been deleted or
-/// recreated since.
-pub(super) async fn put_at(
-    client: &Client,
-    position: &Position,
-    value: Bytes,
-) -> Result<(bool, Header), Refusal> {
-    if position.key.is_empty() {
-        return Err(Refusal::EmptyKey);
-    }
-    let put = PutRequest { key: position.key.clone(), value, lease: position.lease, ..PutRequest::default() };
-    quota::check(client.member(), quota::put(&put.key, &put.value)).await?;
-    let txn = guarded(&position.key, position.created, vec![Op::Put(put)], Vec::new());
-    let (done, header) = propose_txn(client, txn).await?;
-    Ok((done.succeeded, header))
-}
-
-/// Leaves the queue of a lock or an election by deleting the position's key, if it still exists.
-pub(super) async fn leave(client: &Client, position: &Position) -> Result<Header, Refusal> {
-    if position.key.is_empty() {
-        return Err(Refusal::EmptyKey);
-    }
-    Ok(propose_txn(client, deletion(position)).await?.1)
-}
-
-fn deletion(position: &Position) -> TxnRequest {
-    let delete = DeleteRequest { range: KeyRange::single(position.key.clone()), prev_kv: false };
-    guarded(&position.key, position.created, vec![Op::Delete(delete)], Vec::new())
-}
-
 /// A client's request to join the queue for a lock or an election.
 #[derive(Clone, Debug)]
 pub(super) struct Claim {
@@ -248,11 +125,13 @@ pub(super) struct Claim {
 /// Joins the queue for a lock or an election, and waits until the caller is first. Dropping the future gives up the
 /// queue position.
 pub(super) async fn acquire(client: &Client, claim: Claim) -> Result<Acquired, Status> {
-    let (answer, acquired) = oneshot::channel();
-    let waiting = Arc::new(());
-    client.context().work_for(Some(Arc::downgrade(&waiting)));
+    let (result_sender, acquired) = oneshot::channel();
+    // This guard must live as long as the wait: the call's writes are proposed only while it exists.
+    let caller_waits = Arc::new(());
+    client.context().work_for(Some(Arc::downgrade(&caller_waits)));
+
     // A separate task does the work, so that it can clean up whenever the client cancels.
-    client.member().spawn(Box::pin(run_call(client.clone(), claim, answer)));
+    client.member().spawn(Box::pin(run_call(client.clone(), claim, result_sender)));
     acquired.await.map_err(|_| without_code(Refusal::Stopped))?
 }
 
@@ -260,45 +139,56 @@ pub(super) async fn acquire(client: &Client, claim: Claim) -> Result<Acquired, S
 /// cancelled the call.
 type ResultSender = oneshot::Sender<Result<Acquired, Status>>;
 
-async fn run_call(client: Client, claim: Claim, mut answer: ResultSender) {
+async fn run_call(client: Client, claim: Claim, mut result_sender: ResultSender) {
     let client = &client;
-    let mut waiter = match join(client, &claim, &answer).await {
+    let mut waiter = match join(client, &claim, &result_sender).await {
         Ok(waiter) => waiter,
-        Err(refusal) => return drop(answer.send(Err(client.explain(without_code(refusal))))),
+        Err(refusal) => {
+            let _ = result_sender.send(Err(client.explain(without_code(refusal))));
+            return;
+        }
     };
-    let own_lease = claim.lease == LeaseId(0);
+
+    let server_granted_lease = claim.lease == LeaseId(0);
     let lease = waiter.position.lease;
-    if !own_lease {
+    if !server_granted_lease {
         client.context().note_queued(waiter.position.created);
     }
-    let kept = async {
-        if own_lease { keep_session(client.member(), lease).await } else { std::future::pending().await }
+    let renewals = async {
+        if server_granted_lease {
+            keep_session(client.member(), lease).await
+        } else {
+            std::future::pending().await
+        }
     };
     let outcome = tokio::select! {
         biased;
-        never = kept => match never {},
-        outcome = waiter.wait(&mut answer) => outcome,
+        never = renewals => match never {},
+        outcome = waiter.wait(&mut result_sender) => outcome,
     };
-    let mut left = match outcome {
+
+    let mut cleanup = match outcome {
         Ok(found_first) => {
-            let acquired = Acquired { position: waiter.position.clone(), taken: waiter.taken, found_first };
-            if answer.send(Ok(acquired)).is_ok() {
+            let acquired = Acquired { position: waiter.position.clone(), joined: waiter.joined, found_first };
+            if result_sender.send(Ok(acquired)).is_ok() {
                 return;
             }
+            // The client has cancelled the call in the meantime.
             waiter.give_up().await
         }
         // Leave the queue before responding, as in etcd.
         Err(refusal) => {
-            let left = waiter.give_up().await;
-            let _ = answer.send(Err(client.explain(without_code(refusal))));
-            left
+            let cleanup = waiter.give_up().await;
+            let _ = result_sender.send(Err(client.explain(without_code(refusal))));
+            cleanup
         }
     };
+
     // The outage that fails a call often fails its deletion too. Retry, or the key blocks the queue until its lease
     // expires.
-    while left.is_err_and(is_transient) {
+    while cleanup.is_err_and(is_transient) {
         client.member().sleep(GIVE_UP_AGAIN_AFTER).await;
-        left = waiter.give_up().await;
+        cleanup = waiter.give_up().await;
     }
 }
 
@@ -349,13 +239,14 @@ enum Step {
 }
 
 /// Decides a waiting call's next action, or returns `None` to keep waiting. `own` is the call's latest put of its queue
-/// key, `last` is the key's latest put (`None` if deleted), and `first` is whether no older key remains.
-fn step(own: Write, last: Option<Write>, first: bool) -> Option<Step> {
+/// key, `last` is the key's latest put (`None` if deleted), and `is_first` is whether no older key remains.
+fn step(own: Write, last: Option<Write>, is_first: bool) -> Option<Step> {
     match last {
-        Some(last) if first && last == own => Some(Step::Acquire),
-        Some(last) => (first || last.is_release()).then_some(Step::Claim(last)),
+        Some(last) if is_first && last == own => Some(Step::Acquire),
+        Some(last) if is_first || last.is_release() => Some(Step::Claim(last)),
         // As in etcd, the call fails only when its turn would have come.
-        None => first.then_some(Step::Fail),
+        None if is_first => Some(Step::Fail),
+        Some(_) | None => None,
     }
 }
 
@@ -365,7 +256,7 @@ struct Waiter<'a> {
     claim: &'a Claim,
     position: Position,
     /// The response header of the transaction that put this call's key into the queue, or found it there.
-    taken: Header,
+    joined: Header,
     /// This call's latest put of the queue key, or the key's creation if the call did not have to claim the key.
     own: Write,
     /// Set if the key was first in the queue at this call's latest put. It is the header of the transaction that showed
@@ -377,70 +268,82 @@ struct Waiter<'a> {
 async fn join<'a>(
     client: &'a Client,
     claim: &'a Claim,
-    answer: &ResultSender,
+    result_sender: &ResultSender,
 ) -> Result<Waiter<'a>, Refusal> {
     client.outlive_token().await?;
     let lease = if claim.lease == LeaseId(0) { new_session(client).await? } else { claim.lease };
     let key = key_of(&claim.name, lease);
     let put = PutRequest { key: key.clone(), value: claim.value.clone(), lease, ..PutRequest::default() };
     quota::check(client.member(), quota::put(&put.key, &put.value)).await?;
+
     let get = Op::Range(RangeRequest::of(KeyRange::single(key.clone())));
     let head = Op::Range(oldest(&claim.name));
     let txn = match client.context().relayed.as_ref().and_then(|relayed| relayed.queued_at) {
+        // The call is already queued at the relaying member, so it must not create another key.
         Some(created) => guarded(&key, created, vec![get, head], Vec::new()),
         None => guarded(&key, Revision(0), vec![Op::Put(put.clone()), head.clone()], vec![get, head]),
     };
+
     // The loop repeats only if the key changed between the transaction and the claim.
-    while !answer.is_closed() {
-        let (done, taken) = propose_txn(client, txn.clone()).await?;
-        let [mine, head] = &done.responses[..] else { return Err(claim.lost) };
-        let existing = found(mine)?;
-        let created = existing.as_ref().map_or(done.revision, |kv| kv.created);
-        let first = found(head)?.is_some_and(|kv| kv.created == created).then_some(taken);
+    while !result_sender.is_closed() {
+        let (response, joined) = propose_txn(client, txn.clone()).await?;
+        // Only a relayed call's transaction has an empty branch, which it takes if the key is gone.
+        let [own_key, head] = &response.responses[..] else { return Err(claim.lost) };
+        let existing = first_kv(own_key)?;
+        let created = match &existing {
+            Some(kv) => kv.created,
+            None => response.revision,
+        };
+        let is_first = first_kv(head)?.is_some_and(|kv| kv.created == created);
+
+        let first = if is_first { Some(joined) } else { None };
         let position = Position { key: key.clone(), created, lease };
         let own = Write { revision: created, version: 1 };
-        let mut waiter = Waiter { client, claim, position, taken, own, first };
+        let mut waiter = Waiter { client, claim, position, joined, own, first };
         let Some(existing) = existing else { return Ok(waiter) };
+
+        // A key that was first in the queue when it was created needs no claim.
         let overwrite = claim.overwrite && existing.value != claim.value;
-        if first.is_some() && !overwrite && waiter.was_created_first().await {
+        if is_first && !overwrite && waiter.was_created_first().await {
             return Ok(waiter);
         }
         let put = if overwrite { put.clone() } else { unchanged(&key) };
-        if !answer.is_closed() && waiter.put(put, Write::of(&existing)).await? {
+        if !result_sender.is_closed() && waiter.put(put, Write::of(&existing)).await? {
             return Ok(waiter);
         }
     }
     Err(Refusal::WatchCanceled)
 }
 
-/// Builds a put that keeps the value and lease of `key`, and changes only its mod revision and version.
-fn unchanged(key: &Bytes) -> PutRequest {
-    PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..PutRequest::default() }
-}
-
 impl Waiter<'_> {
     /// Returns whether this call's key was first in the queue when it was created. Returns `false` if that can't be
     /// determined, such as after a compaction.
     async fn was_created_first(&self) -> bool {
-        let then = RangeRequest { revision: self.position.created, ..oldest(&self.claim.name) };
-        matches!(read_one(self.client, &then).await, Ok((Some(kv), _)) if kv.created == self.position.created)
+        let oldest_at_creation = RangeRequest { revision: self.position.created, ..oldest(&self.claim.name) };
+        match read_one(self.client, &oldest_at_creation).await {
+            Ok((Some(kv), _)) => kv.created == self.position.created,
+            Ok((None, _)) | Err(_) => false,
+        }
     }
 
     /// Applies `put` to the queue key, provided that `last` is still the key's latest put. Returns `false` if it is
     /// not.
     async fn put(&mut self, put: PutRequest, last: Write) -> Result<bool, Refusal> {
         let ops = vec![Op::Put(put), Op::Range(oldest(&self.claim.name))];
-        let (done, header) =
-            propose_txn(self.client, if_unchanged(&self.position.key, last.revision, ops)).await?;
-        let [_, head] = &done.responses[..] else { return Ok(false) };
-        self.first = found(head)?.is_some_and(|kv| kv.created == self.position.created).then_some(header);
-        self.own = Write { revision: done.revision, version: last.version + 1 };
+        let txn = if_unchanged(&self.position.key, last.revision, ops);
+        let (response, header) = propose_txn(self.client, txn).await?;
+        // The failure branch has no operations.
+        let [_, head] = &response.responses[..] else { return Ok(false) };
+
+        let is_first = first_kv(head)?.is_some_and(|kv| kv.created == self.position.created);
+        self.first = if is_first { Some(header) } else { None };
+        self.own = Write { revision: response.revision, version: last.version + 1 };
         Ok(true)
     }
 
     /// Waits until no older key remains in the queue. Returns the header of the request that found this call's key to
     /// be first.
-    async fn wait(&mut self, answer: &mut ResultSender) -> Result<Header, Refusal> {
+    async fn wait(&mut self, result_sender: &mut ResultSender) -> Result<Header, Refusal> {
         // Claiming an already claimed key takes two puts, since only an even version is a claim.
         if self.first.is_none() && self.own.is_release() {
             self.put(unchanged(&self.position.key), self.own).await?;
@@ -452,7 +355,7 @@ impl Waiter<'_> {
             // A put is never cancelled: the call must know its latest put in order to leave the queue.
             let (step, header) = tokio::select! {
                 biased;
-                () = answer.closed() => return Err(Refusal::WatchCanceled),
+                () = result_sender.closed() => return Err(Refusal::WatchCanceled),
                 next = self.next_step() => next?,
             };
             match step {
@@ -467,23 +370,32 @@ impl Waiter<'_> {
     /// the header of the read that determined it.
     async fn next_step(&self) -> Result<(Step, Header), Refusal> {
         let Self { client, claim, position, .. } = self;
-        let before =
+        let newest_ahead =
             end_of_queue(queue_range(&claim.name), SortOrder::Descend, Revision(position.created.0 - 1));
         let key = KeyRange::single(position.key.clone());
         loop {
-            let (ahead, seen) = read_one(client, &RangeRequest { keys_only: true, ..before.clone() }).await?;
+            let (ahead, ahead_header) =
+                read_one(client, &RangeRequest { keys_only: true, ..newest_ahead.clone() }).await?;
             // The lease may have expired in the meantime, which deletes the key.
-            let (mine, header) =
+            let (own_key, header) =
                 read_one(client, &RangeRequest { keys_only: true, ..RangeRequest::of(key.clone()) }).await?;
-            let last = mine.filter(|kv| kv.created == position.created).as_ref().map(Write::of);
+            let last = match own_key {
+                Some(kv) if kv.created == position.created => Some(Write::of(&kv)),
+                // A key with another create revision is a new position in the queue.
+                Some(_) | None => None,
+            };
             if let Some(step) = step(self.own, last, ahead.is_none()) {
                 return Ok((step, header));
             }
+
+            // Read again once the key ahead is deleted, or another call puts this call's key.
             let Some(ahead) = ahead else { continue };
-            let deleted =
-                Create { no_put: true, ..Create::of(KeyRange::single(ahead.key), seen.revision.next()) };
+            let deleted = Create {
+                no_put: true,
+                ..Create::of(KeyRange::single(ahead.key), ahead_header.revision.next())
+            };
             let written = Create { no_delete: true, ..Create::of(key.clone(), header.revision.next()) };
-            let watch = open(client, deleted).await?;
+            let watch = open_watch(client, deleted).await?;
             watch.submit(WatchRequest::Create(written)).await;
             any_event(watch).await?;
         }
@@ -495,92 +407,44 @@ impl Waiter<'_> {
         self.client.context().work_for(None);
         // A lease that the server granted for this call is shared with no other call.
         if self.claim.lease == LeaseId(0) {
-            return self.clean_up(deletion(&self.position)).await.map(drop);
+            self.clean_up(deletion(&self.position)).await?;
+            return Ok(());
         }
+        // No older key was ahead at this call's latest put, so another call with this lease may hold the name.
         if self.first.is_some() {
             return Ok(());
         }
+
         let key = self.position.key.clone();
         if self.own.is_claim() {
             let release = vec![Op::Put(unchanged(&key)), Op::Range(oldest(&self.claim.name))];
-            let done = self.clean_up(if_unchanged(&key, self.own.revision, release)).await?;
-            if !done.succeeded {
+            let response = self.clean_up(if_unchanged(&key, self.own.revision, release)).await?;
+            if !response.succeeded {
                 return Ok(());
             }
-            self.own = Write { revision: done.revision, version: self.own.version + 1 };
+            self.own = Write { revision: response.revision, version: self.own.version + 1 };
         }
         if self.own.is_release() {
             self.client.member().sleep(RELEASE_TIMEOUT).await;
         }
+
         let delete = Op::Delete(DeleteRequest { range: KeyRange::single(key.clone()), prev_kv: false });
-        self.clean_up(if_unchanged(&key, self.own.revision, vec![delete])).await.map(drop)
+        self.clean_up(if_unchanged(&key, self.own.revision, vec![delete])).await?;
+        Ok(())
     }
 
     /// Proposes a transaction that releases or deletes the call's queue key. If the client is no longer authorized to
     /// write that key, proposes it as the member itself.
     async fn clean_up(&self, txn: TxnRequest) -> Result<TxnResponse, Refusal> {
-        let done = match propose_txn(self.client, txn.clone()).await {
+        let (response, _) = match propose_txn(self.client, txn.clone()).await {
             Err(
                 Refusal::InvalidAuthToken
                 | Refusal::UserEmpty
                 | Refusal::PermissionDenied
                 | Refusal::AuthOldRevision,
-            ) => propose_txn_as(self.client, Who::member(), txn).await,
-            done => done,
+            ) => propose_txn_as(self.client, Who::member(), txn).await?,
+            result => result?,
         };
-        Ok(done?.0)
-    }
-}
-
-/// Returns the first key-value in the response to a range operation, or `None` if it has none or is not a range
-/// response.
-fn found(response: &OpResponse) -> Result<Option<KeyValue>, Refusal> {
-    match response {
-        OpResponse::Range(found) => {
-            found.kvs.first().map(|kv| kv.decode()).transpose().map_err(|_| Refusal::Corrupt)
-        }
-        OpResponse::Put(_) | OpResponse::Delete(_) | OpResponse::Txn(_) => Ok(None),
-    }
-}
-
-/// Waits until any watch on the stream delivers an event or is cancelled, in which case it may have missed one.
-async fn any_event(mut watch: WatchStream) -> Result<(), Refusal> {
-    loop {
-        match watch.frame().await {
-            None => return Err(Refusal::Stopped),
-            // Also return if the watch was canceled because its start was compacted: the caller reads again.
-            Some(frame) if frame.canceled || !frame.events.is_empty() => return Ok(()),
-            Some(_) => {}
-        }
-    }
-}
-
-/// Opens an internal watch stream with the single watch `create`, after checking that the client may read its range.
-pub(super) async fn open(client: &Client, create: Create) -> Result<WatchStream, Refusal> {
-    let watch = client.member().open_watch(Default::default()).await?;
-    client.authorize_watch(&watch.client, &create.range).await?;
-    watch.submit(WatchRequest::Create(create)).await;
-    Ok(watch)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn queue_key_has_the_lease_id_in_gos_hex_format() {
-        assert_eq!(key_of(b"lock", LeaseId(100)), "lock/64");
-        assert_eq!(key_of(b"", LeaseId(-7)), "/-7");
-        assert_eq!(key_of(b"m", LeaseId(i64::MIN)), "m/-8000000000000000");
-    }
-
-    #[test]
-    fn queue_range_contains_only_keys_under_its_name() {
-        let queue_range = queue_range(b"a");
-        let held: Vec<&str> = ["a", "a.", "a/", "a/1", "a/zz/1", "a0", "ab/1"]
-            .into_iter()
-            .filter(|k| queue_range.contains(k.as_bytes()))
-            .collect();
-        assert_eq!(held, ["a/", "a/1", "a/zz/1"]);
+        Ok(response)
     }
 }

@@ -63,6 +63,7 @@ pub(super) fn checked_requests(
             let mut relayed_revision = 0;
             let mut is_anonymous = false;
             if let WatchRequest::Create(create) = &for_hub {
+                // `AdmitWatch` is not `Sync`, so no reference to it may live across the await.
                 let admitted = admit.as_ref().map(|admit| admit(create.start));
                 if let Some(admitted) = admitted {
                     relayed_revision = admitted.await?.0;

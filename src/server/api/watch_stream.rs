@@ -75,7 +75,11 @@ pub(crate) struct PasswordDigest(pub u64);
 
 impl PasswordDigest {
     pub fn of(users: &AuthStore, name: &str) -> Self {
-        let digest = Sha256::digest(users.user(name).map_or(&[][..], |user| &user.password));
+        let password_hash: &[u8] = match users.user(name) {
+            Some(user) => &user.password,
+            None => &[],
+        };
+        let digest = Sha256::digest(password_hash);
         Self(digest.as_slice().get_u64())
     }
 }

@@ -55,7 +55,7 @@ pub(crate) struct WatchTable {
     newest_revision: i64,
     awaits_progress: bool,
     is_in_fragments: bool,
-    has_answered_a_create: bool,
+    has_responded_to_create: bool,
     is_half_closed: bool,
 }
 
@@ -106,7 +106,7 @@ impl WatchTable {
 
     fn record_created(&mut self, response: &mut pb::WatchResponse) {
         let Some(creating) = self.creating.pop_front() else { return };
-        self.has_answered_a_create = true;
+        self.has_responded_to_create = true;
         if response.canceled {
             return;
         }
@@ -189,7 +189,7 @@ impl WatchTable {
     /// out of streams on its connection.
     pub fn is_finished(&self) -> bool {
         let expects_responses = !self.watches.is_empty() || !self.creating.is_empty() || self.awaits_progress;
-        self.is_half_closed && self.has_answered_a_create && !expects_responses
+        self.is_half_closed && self.has_responded_to_create && !expects_responses
     }
 }
 

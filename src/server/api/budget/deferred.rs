@@ -14,11 +14,11 @@ use crate::{
 /// A consistent view of the backend, from which a response's deferred values are read. Unlike pinning a revision,
 /// holding one does not delay compaction.
 pub(crate) trait Source: Send + Sync {
-    /// Runs [`RowLocators::read`] on a reader thread. Returns the row locators that remain unread, and the encoded bytes
-    /// that were read.
+    /// Runs [`RowLocators::read`] on a reader thread. Returns the row locators that remain unread, and the encoded
+    /// bytes that were read.
     fn read(
         &self,
-        places: RowLocators,
+        locators: RowLocators,
         number: u8,
         bytes_max: usize,
     ) -> BoxFuture<'_, Result<(RowLocators, Bytes), Refusal>>;
@@ -42,14 +42,15 @@ impl DeferredValues {
 
     /// Reads all remaining key-values of the next chunk from the backend, and removes that chunk.
     pub async fn read_chunk(&mut self) -> Result<Vec<KvBytes>, Refusal> {
-        Ok(RowLocators::key_values(&self.read(1, usize::MAX).await?).collect())
+        let fields = self.read(1, usize::MAX).await?;
+        Ok(RowLocators::key_values(&fields).collect())
     }
 
     /// Reads up to `bytes_max` more bytes from the next chunk, encoded as the repeated protobuf field `number`. See
     /// [`RowLocators::read`].
     pub async fn read(&mut self, number: u8, bytes_max: usize) -> Result<Bytes, Refusal> {
-        let (rest, bytes) =
-            self.source.read(self.chunks.pop_front().unwrap_or_default(), number, bytes_max).await?;
+        let locators = self.chunks.pop_front().unwrap_or_default();
+        let (rest, bytes) = self.source.read(locators, number, bytes_max).await?;
         if rest.unread() > 0 {
             self.chunks.push_front(rest);
         }

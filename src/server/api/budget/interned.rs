@@ -17,7 +17,14 @@ const SMALL_BYTES: usize = 32 << 10;
 /// The large response buffers that clients are still reading, keyed by the hash of their contents, so that identical
 /// responses can share one.
 #[derive(Debug, Default)]
-pub(crate) struct Interned(Mutex<BTreeMap<u64, Weak<(Bytes, Permit)>>>);
+pub(crate) struct Interned(Mutex<BTreeMap<u64, Weak<SharedBuffer>>>);
+
+/// A response buffer, and the permit for its memory.
+#[derive(Debug)]
+struct SharedBuffer {
+    bytes: Bytes,
+    _permit: Permit,
+}
 
 impl Interned {
     /// Returns a buffer equal to `bytes` that keeps its memory reserved until it is dropped. An identical live buffer
@@ -26,15 +33,19 @@ impl Interned {
         if bytes.len() <= SMALL_BYTES {
             return Ok(bytes);
         }
+
         let hash = xxhash_rust::xxh3::xxh3_64(&bytes);
         let known = lock(&self.0).get(&hash).and_then(Weak::upgrade);
-        if let Some(known) = known.filter(|known| known.0 == bytes) {
-            return Ok(Permit::tie(known.clone(), known.0.clone()));
+        // Different contents can have the same hash.
+        if let Some(known) = known.filter(|known| known.bytes == bytes) {
+            return Ok(Permit::tie(known.clone(), known.bytes.clone()));
         }
-        let held = Arc::new((bytes.clone(), permit(bytes.len())?.shared()));
-        let mut all = lock(&self.0);
-        all.retain(|_, held| held.strong_count() > 0);
-        all.insert(hash, Arc::downgrade(&held));
-        Ok(Permit::tie(held, bytes))
+
+        let permit = permit(bytes.len())?.shared();
+        let buffer = Arc::new(SharedBuffer { bytes: bytes.clone(), _permit: permit });
+        let mut by_hash = lock(&self.0);
+        by_hash.retain(|_, buffer| buffer.strong_count() > 0);
+        by_hash.insert(hash, Arc::downgrade(&buffer));
+        Ok(Permit::tie(buffer, bytes))
     }
 }

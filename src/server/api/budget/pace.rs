@@ -70,11 +70,11 @@ impl Idle {
     /// progress, which resets the idle time.
     fn tick(&mut self, bytes: u64, millis: u64) -> bool {
         let has_advanced = bytes >= self.bytes + PROGRESS_BYTES_MIN;
-        *self = if has_advanced {
-            Self { bytes, millis: 0 }
+        if has_advanced {
+            *self = Self { bytes, millis: 0 };
         } else {
-            Self { millis: self.millis + millis, ..*self }
-        };
+            self.millis += millis;
+        }
         has_advanced
     }
 }
@@ -99,8 +99,10 @@ impl StallTimer {
         let transferred = bytes.max(pace.connection.transferred().load(Relaxed));
         self.connection.tick(transferred, millis);
         self.frozen.tick(transferred, millis);
+        let stream_has_advanced = self.stream.tick(bytes, millis);
+
         let is_quick = transferred - self.slow.bytes >= self.slow.millis * QUICK_BYTES_PER_MS;
-        if self.stream.tick(bytes, millis) && is_quick || self.slow.millis == 0 {
+        if (stream_has_advanced && is_quick) || self.slow.millis == 0 {
             self.slow = Idle { bytes: transferred, millis: 0 };
         }
         self.slow.millis += millis;
@@ -127,9 +129,10 @@ impl StallTimer {
     /// Returns whether a client that holds `held` bytes of a pool's `capacity` has blocked other clients for too long.
     /// Clients that hold more time out sooner, since evicting them may spare the rest.
     pub fn has_timed_out(&self, held: usize, capacity: usize) -> bool {
-        self.slow.millis >= SLOW_MS
-            || self.connection.millis
-                >= STALL_MS + STALL_STEP_MS * u64::from((capacity / held.max(1)).max(1).ilog2())
+        // How often the capacity must be halved to reach what the client holds.
+        let halvings = (capacity / held.max(1)).max(1).ilog2();
+        let stall_timeout_ms = STALL_MS + STALL_STEP_MS * u64::from(halvings);
+        self.slow.millis >= SLOW_MS || self.connection.millis >= stall_timeout_ms
     }
 }
 

@@ -93,33 +93,38 @@ impl Pool {
     }
 
     /// Acquires `bytes` without waiting: from the connection's private allowance if possible, otherwise from the pool,
-    /// provided that no request is queued and `fine(used, capacity)` returns `true`.
+    /// provided that no request is queued and `admits(used, capacity)` returns `true`.
     pub fn acquire_if(
         self: &Arc<Self>,
         connection: &Connection,
         bytes: usize,
-        fine: impl FnOnce(usize, usize) -> bool,
+        admits: impl FnOnce(usize, usize) -> bool,
     ) -> Option<Permit> {
-        self.take_allowance(connection, bytes).or_else(|| {
-            let cap = self
-                .cap(connection, bytes)
-                .map(|(cap, part)| cap.try_acquire_many_owned(part))
-                .transpose()
-                .ok()?;
-            let mut state = lock(&self.state);
-            (state.waiting.is_empty() && fine(state.used, self.capacity)).then(|| {
-                state.used += bytes;
-                self.pooled(connection, bytes, cap)
-            })
-        })
+        if let Some(permit) = self.take_allowance(connection, bytes) {
+            return Some(permit);
+        }
+
+        let cap = match self.cap(connection, bytes) {
+            Some((cap, permits)) => Some(cap.try_acquire_many_owned(permits).ok()?),
+            None => None,
+        };
+        let mut state = lock(&self.state);
+        if !state.waiting.is_empty() || !admits(state.used, self.capacity) {
+            drop(cap);
+            return None;
+        }
+        state.used += bytes;
+        Some(self.pooled(connection, bytes, cap))
     }
 
     /// Acquires `bytes` from the connection's private allowance only. Returns `None` if the allowance can't cover them.
     pub fn take_allowance(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
+        if bytes > self.resource.request_allowance() {
+            return None;
+        }
         let allowance = &connection.holding(self.resource).allowance;
-        let taken =
-            (bytes <= self.resource.request_allowance()).then(|| allowance.try_acquire_many(bytes as u32));
-        Some(self.allowed(connection, taken?.ok()?))
+        let taken = allowance.try_acquire_many(bytes as u32).ok()?;
+        Some(self.allowed(connection, taken))
     }
 
     /// Returns the semaphore that enforces the per-connection cap, and the number of its permits that a request for
@@ -132,10 +137,11 @@ impl Pool {
 
     /// Acquires `bytes` even if that exceeds the pool's capacity, to account for memory that is already allocated.
     pub fn force(self: &Arc<Self>, connection: &Connection, bytes: usize) -> Permit {
-        self.try_acquire(connection, bytes).unwrap_or_else(|| {
-            lock(&self.state).used += bytes;
-            self.pooled(connection, bytes, None)
-        })
+        if let Some(permit) = self.try_acquire(connection, bytes) {
+            return permit;
+        }
+        lock(&self.state).used += bytes;
+        self.pooled(connection, bytes, None)
     }
 
     /// Waits until `bytes` are available from the pool or from the connection's private allowance, and acquires them.
@@ -159,9 +165,10 @@ impl Pool {
     /// permits to be released, so that it delays no other connection.
     async fn wait_in_turn(self: &Arc<Self>, user: &str, connection: &Connection, bytes: usize) -> Permit {
         let cap = match self.cap(connection, bytes) {
-            Some((cap, part)) => cap.acquire_many_owned(part).await.ok(),
+            Some((cap, permits)) => cap.acquire_many_owned(permits).await.ok(),
             None => None,
         };
+
         let (grant, granted) = oneshot::channel();
         let queued = {
             let mut state = lock(&self.state);
@@ -171,6 +178,8 @@ impl Pool {
             Queued { pool: self, user, ticket, bytes }
         };
         let _ = granted.await;
+
+        // The permit now owns the granted bytes, so the guard must not release them.
         std::mem::forget(queued);
         self.pooled(connection, bytes, cap)
     }
@@ -257,10 +266,15 @@ impl Permit {
         let freed = self.bytes.saturating_sub(bytes);
         let holding = self.connection.holding(self.resource);
         self.bytes -= freed;
-        let Some(pool) = &self.pool else { return holding.allowance.add_permits(freed) };
+        let Some(pool) = &self.pool else {
+            holding.allowance.add_permits(freed);
+            return;
+        };
+
         holding.pooled.fetch_sub(freed, Relaxed);
         if let Some(cap) = &mut self.cap {
-            drop(cap.split(cap.num_permits().saturating_sub(bytes)));
+            let excess = cap.num_permits().saturating_sub(bytes);
+            drop(cap.split(excess));
         }
         let mut state = lock(&pool.state);
         state.used -= freed;
@@ -270,13 +284,18 @@ impl Permit {
     /// Wraps `bytes` in a buffer that owns `permits`, so that the permits are released only when the last slice of the
     /// buffer is dropped.
     pub fn tie(permits: impl Send + 'static, bytes: impl AsRef<[u8]> + Send + 'static) -> Bytes {
-        struct Tied<B, P>(B, P);
+        struct Tied<B, P> {
+            bytes: B,
+            _permits: P,
+        }
+
         impl<B: AsRef<[u8]>, P> AsRef<[u8]> for Tied<B, P> {
             fn as_ref(&self) -> &[u8] {
-                self.0.as_ref()
+                self.bytes.as_ref()
             }
         }
-        Bytes::from_owner(Tied(bytes, permits))
+
+        Bytes::from_owner(Tied { bytes, _permits: permits })
     }
 }
 

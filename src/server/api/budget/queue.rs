@@ -7,9 +7,22 @@
 
 use std::collections::BTreeMap;
 
-/// Identifies and orders an entry in one user's queue: the entry's virtual finish time, and a serial number that breaks
-/// ties.
-pub(super) type Ticket = (u64, u64);
+/// Identifies and orders an entry in one user's queue.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Ticket {
+    /// The entry's virtual finish time.
+    tag: u64,
+    /// Breaks ties in order of arrival.
+    serial: u64,
+}
+
+/// One flow of a user that has entries in the queue.
+struct Flow {
+    /// The virtual finish time of the flow's last entry.
+    last_tag: u64,
+    /// The number of the flow's waiting entries.
+    waiting: usize,
+}
 
 struct Entry<F, T> {
     flow: F,
@@ -26,8 +39,7 @@ struct User<F, T> {
     flows_max: usize,
     /// This user's waiting entries, in serving order. Never empty: a user without entries is removed.
     entries: BTreeMap<Ticket, Entry<F, T>>,
-    /// For each of this user's flows: the virtual finish time of its last entry, and its number of waiting entries.
-    flows: BTreeMap<F, (u64, usize)>,
+    flows: BTreeMap<F, Flow>,
 }
 
 pub(super) struct FairQueue<F, T> {
@@ -50,14 +62,16 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     }
 
     pub fn push(&mut self, user: &str, flow: F, cost: usize, item: T) -> Ticket {
-        let new =
+        let new_user =
             User { start: self.now, now: 0, flows_max: 1, entries: BTreeMap::new(), flows: BTreeMap::new() };
-        let user = self.users.entry(user.to_owned()).or_insert(new);
-        let (tag, count) = user.flows.entry(flow).or_insert((user.now, 0));
-        *tag += cost as u64;
-        *count += 1;
+        let user = self.users.entry(user.to_owned()).or_insert(new_user);
+
+        let state = user.flows.entry(flow).or_insert(Flow { last_tag: user.now, waiting: 0 });
+        state.last_tag += cost as u64;
+        state.waiting += 1;
+
         self.serial += 1;
-        let ticket = (*tag, self.serial);
+        let ticket = Ticket { tag: state.last_tag, serial: self.serial };
         user.entries.insert(ticket, Entry { flow, cost, item });
         user.flows_max = user.flows_max.max(user.flows.len());
         ticket
@@ -70,13 +84,23 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
             let (&ticket, &Entry { cost, .. }) = user.entries.first_key_value()?;
             Some((name, user, ticket, cost))
         });
-        let next = fronts.min_by_key(|(_, user, ticket, cost)| (user.start + *cost as u64, ticket.1));
-        let (name, user, ticket, cost) = next.filter(|(.., cost)| fits(*cost))?;
+        let (name, user, ticket, cost) =
+            fronts.min_by_key(|(_, user, ticket, cost)| (user.start + *cost as u64, ticket.serial))?;
+        if !fits(cost) {
+            return None;
+        }
+
         self.now = self.now.max(user.start + cost as u64);
         user.start = self.now;
-        user.now = (user.now + cost.div_ceil(user.flows_max) as u64).clamp(ticket.0 - cost as u64, ticket.0);
+
+        // The user's clock advances by one flow's share of the cost, but stays between the entry's start and finish.
+        let share = cost.div_ceil(user.flows_max) as u64;
+        let entry_start = ticket.tag - cost as u64;
+        user.now = (user.now + share).clamp(entry_start, ticket.tag);
+
         let name = name.clone();
-        Some((cost, self.remove(&name, ticket)?))
+        let item = self.remove(&name, ticket)?;
+        Some((cost, item))
     }
 
     /// Removes the entry with `ticket` from the queue of the user `name`. Returns `None` if the entry has already been
@@ -84,9 +108,12 @@ impl<F: Copy + Ord, T> FairQueue<F, T> {
     pub fn remove(&mut self, name: &str, ticket: Ticket) -> Option<T> {
         let user = self.users.get_mut(name)?;
         let Entry { flow, item, .. } = user.entries.remove(&ticket)?;
-        match user.flows.get_mut(&flow) {
-            Some((_, count @ 2..)) => *count -= 1,
-            _ => drop(user.flows.remove(&flow)),
+        if let Some(state) = user.flows.get_mut(&flow)
+            && state.waiting > 1
+        {
+            state.waiting -= 1;
+        } else {
+            user.flows.remove(&flow);
         }
         if user.entries.is_empty() {
             self.users.remove(name);

@@ -14,14 +14,21 @@ use crate::{
     sync::{Mutex, lock},
 };
 
+/// The memory of the key-values that are already in a response.
+#[derive(Default)]
+struct ValueMemory {
+    bytes: usize,
+    /// The permits that cover `bytes`, except for the first few, which are not counted against the budget.
+    permits: Vec<Permit>,
+}
+
 /// The memory that one response has reserved from the memory budget. Dropping it releases the memory.
 pub struct Reservation {
     /// The budget to reserve from. `None` means that the response is unmetered, and all its key-values are read at
     /// once.
     pub(crate) budget: Option<Arc<Budget>>,
     connection: Connection,
-    /// The total size in bytes of the key-values already in the response, and the permits that cover them.
-    kept: Mutex<(usize, Vec<Permit>)>,
+    values: Mutex<ValueMemory>,
     /// The permit for memory that the response holds until it is fully sent, such as the cursor state of a range.
     pub(crate) plan: Option<Permit>,
     /// Bytes of the `plans` pool that stay reserved until this message is sent, but whose permit is owned elsewhere,
@@ -54,11 +61,10 @@ impl Reservation {
         Self {
             budget,
             connection,
-            kept: Mutex::default(),
+            values: Mutex::default(),
             plan: None,
             held_elsewhere: 0,
             deferred: Vec::new(),
-
             placeholders: None,
         }
     }
@@ -76,7 +82,7 @@ impl Reservation {
 
     /// Returns the total size, in bytes, of the key-values that this reservation covers.
     pub fn bytes(&self) -> usize {
-        lock(&self.kept).0
+        lock(&self.values).bytes
     }
 
     /// Returns an empty reservation with the same budget and connection, for another message to the same client.
@@ -90,24 +96,29 @@ impl Reservation {
         std::mem::replace(self, self.sibling())
     }
 
+    /// Adds `bytes` of key-values. If they count against the budget, calls `acquire` with the bytes covered so far, and
+    /// returns `false` if it grants no permit.
     fn add(&self, bytes: usize, acquire: impl FnOnce(&Budget, usize) -> Option<Permit>) -> bool {
-        let (total, permits) = &mut *lock(&self.kept);
+        let mut values = lock(&self.values);
         if let Some(budget) = self.budget.as_ref()
             && bytes > 0
-            && *total + bytes > UNCOUNTED_BYTES_MAX.get()
+            && values.bytes + bytes > UNCOUNTED_BYTES_MAX.get()
         {
-            let Some(permit) = acquire(budget, *total) else { return false };
-            permits.push(permit);
+            let Some(permit) = acquire(budget, values.bytes) else { return false };
+            values.permits.push(permit);
         }
-        *total += bytes;
+        values.bytes += bytes;
         true
     }
 
     /// Tries to reserve `bytes` more for key-values, without waiting. Returns `false` if the budget has no spare
     /// memory, or if the response would exceed `bytes_max`.
     pub(crate) fn keep(&self, bytes: usize, bytes_max: usize) -> bool {
-        let fits = |total| self.budget.is_none() || bytes == 0 || total + bytes <= bytes_max;
-        fits(self.bytes()) && self.add(bytes, |budget, _| budget.spare(&self.connection, bytes))
+        let covered_bytes = self.bytes();
+        if self.budget.is_some() && bytes > 0 && covered_bytes + bytes > bytes_max {
+            return false;
+        }
+        self.add(bytes, |budget, _| budget.spare(&self.connection, bytes))
     }
 
     /// Reserves `bytes` more for the response, without waiting.
@@ -115,12 +126,14 @@ impl Reservation {
     /// # Errors
     /// [`Refusal::TooManyRequests`] if other responses leave too little of the memory budget.
     pub fn grow(&self, bytes: usize) -> Result<(), Refusal> {
-        let acquire = |budget: &Budget, own| {
+        let is_added = self.add(bytes, |budget, own_bytes| {
             budget.buffers.acquire_if(&self.connection, bytes, |used, _| {
-                used.saturating_sub(own) <= budget.bytes_max / 64 || used + bytes <= budget.bytes_max
+                // A response may exceed the whole budget while the others hold almost nothing.
+                let is_almost_alone = used.saturating_sub(own_bytes) <= budget.bytes_max / 64;
+                is_almost_alone || used + bytes <= budget.bytes_max
             })
-        };
-        self.add(bytes, acquire).then_some(()).ok_or_else(|| Limit::Memory.refuse())
+        });
+        if is_added { Ok(()) } else { Err(Limit::Memory.refuse()) }
     }
 
     /// Releases the memory reserved for key-values, and reserves `bytes` instead.
@@ -128,20 +141,21 @@ impl Reservation {
     /// # Errors
     /// Fails like [`Reservation::grow`] if the memory budget is exhausted.
     pub fn set(&self, bytes: usize) -> Result<(), Refusal> {
-        drop(self.take_kept());
+        drop(self.take_value_permits());
         self.grow(bytes)
     }
 
     /// Removes and returns the permits that cover the key-values already in the response.
-    pub(crate) fn take_kept(&self) -> Vec<Permit> {
-        std::mem::take(&mut *lock(&self.kept)).1
+    pub(crate) fn take_value_permits(&self) -> Vec<Permit> {
+        std::mem::take(&mut *lock(&self.values)).permits
     }
 
     /// Tries to reserve `bytes` until the response is fully sent. Returns `false` if that would require waiting.
     pub(crate) fn try_reserve(&mut self, bytes: usize) -> bool {
-        let Some(budget) = self.budget.as_ref().filter(|_| bytes > UNCOUNTED_BYTES_MAX.get()) else {
+        let Some(budget) = &self.budget else { return true };
+        if bytes <= UNCOUNTED_BYTES_MAX.get() {
             return true;
-        };
+        }
         self.plan = budget.plans.try_acquire(&self.connection, bytes);
         self.plan.is_some()
     }
@@ -163,9 +177,10 @@ impl Reservation {
     /// Pairs `message` with this reservation. A reservation that holds nothing of the budget is dropped, and becomes
     /// `None`.
     pub(in crate::server::api) fn attach<T>(self, message: T) -> Reserved<T> {
-        let holds =
+        let holds_memory =
             self.bytes() > UNCOUNTED_BYTES_MAX.get() || self.plan.is_some() || !self.deferred.is_empty();
-        (message, holds.then(|| Box::new(self)))
+        let reservation = if holds_memory { Some(Box::new(self)) } else { None };
+        (message, reservation)
     }
 }
 

@@ -96,10 +96,13 @@ impl Budget {
 
     /// Reserves `bytes` for the body of a request. Returns `None` if that would require waiting.
     pub fn try_upload(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
-        let fits = |used, capacity| self.uploads.held_by(connection) == 0 && used + bytes <= capacity;
-        self.uploads
-            .try_acquire(connection, bytes)
-            .or_else(|| self.newcomers.acquire_if(connection, bytes, fits))
+        if let Some(permit) = self.uploads.try_acquire(connection, bytes) {
+            return Some(permit);
+        }
+        self.newcomers.acquire_if(connection, bytes, |used, capacity| {
+            let is_newcomer = self.uploads.held_by(connection) == 0;
+            is_newcomer && used + bytes <= capacity
+        })
     }
 
     /// Reserves memory for up to `count` lease renewals, and returns the number covered and the permit. If memory is
@@ -110,7 +113,8 @@ impl Budget {
             return (count, permit);
         }
         let count = count.min(ALLOWANCE_BYTES / RENEWAL_BYTES);
-        (count, Box::pin(self.renewals.acquire("", connection, count * RENEWAL_BYTES)).await)
+        let permit = Box::pin(self.renewals.acquire("", connection, count * RENEWAL_BYTES)).await;
+        (count, permit)
     }
 
     /// Reserves an optional response buffer, without waiting. Returns `None` rather than use the last quarter of the
@@ -122,6 +126,7 @@ impl Budget {
     /// Reserves an optional response buffer like [`Self::spare`], but only from the shared pool. The connection's
     /// private allowance stays free for the chunks that the response has yet to read.
     pub fn spare_of_pool(&self, connection: &Connection, bytes: usize) -> Option<Permit> {
+        // A request for more than the allowance can only be granted from the pool.
         let mut permit = self.spare(connection, bytes.max(ALLOWANCE_BYTES + 1))?;
         permit.shrink_to(bytes);
         Some(permit)

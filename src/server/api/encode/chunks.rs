@@ -45,9 +45,12 @@ pub(super) type Chunks = BoxStream<'static, Result<Bytes, Status>>;
 
 /// Returns the five-byte gRPC prefix for a message of length `bytes`. Fails if the length does not fit in 32 bits.
 fn prefix(is_compressed: bool, bytes: usize) -> Result<[u8; 5], Status> {
-    let too_large = |_| Status::resource_exhausted(format!("grpc: message too large ({bytes} bytes)"));
-    let [a, b, c, d] = u32::try_from(bytes).map_err(too_large)?.to_be_bytes();
-    Ok([is_compressed.into(), a, b, c, d])
+    let Ok(length) = u32::try_from(bytes) else {
+        return Err(Status::resource_exhausted(format!("grpc: message too large ({bytes} bytes)")));
+    };
+    let mut prefix = [is_compressed.into(), 0, 0, 0, 0];
+    prefix[1..].copy_from_slice(&length.to_be_bytes());
+    Ok(prefix)
 }
 
 /// Returns the stream of chunks for one message, starting with its gRPC prefix. Compression needs the whole message in
@@ -61,20 +64,20 @@ pub(super) fn framed(
     // Request more than the connection's allowance, which must stay free for the message's own chunks.
     let bytes =
         if parts.bytes > CHUNK_BYTES / 2 { parts.bytes.max(ALLOWANCE_BYTES + 1) } else { parts.bytes };
-    let Some(mut permit) = compresses.then(|| budget.spare(reservation.connection(), bytes)).flatten() else {
+    let compression_permit = if compresses { budget.spare(reservation.connection(), bytes) } else { None };
+    let Some(mut permit) = compression_permit else {
         parts.prepend(Bytes::copy_from_slice(&prefix(false, parts.bytes)?));
-        return Ok(pieces(parts, budget.clone(), reservation));
+        return Ok(chunk_stream(parts, budget.clone(), reservation));
     };
-    let mut pieces = pieces(parts, budget.clone(), reservation);
+
+    let mut chunks = chunk_stream(parts, budget.clone(), reservation);
     Ok(Box::pin(try_stream! {
         let mut plain = Vec::with_capacity(bytes);
-        while let Some(chunk) = pieces.next().await {
+        while let Some(chunk) = chunks.next().await {
             plain.extend_from_slice(&chunk?);
         }
-        let mut zipped = match plain.len() > CHUNK_BYTES {
-            true => compress_apart(plain).await?,
-            false => compress(plain)?,
-        };
+
+        let mut zipped = if plain.len() > CHUNK_BYTES { compress_apart(plain).await? } else { compress(plain)? };
         permit.shrink_to(zipped.len());
         zipped = Permit::tie(permit, zipped);
         while !zipped.is_empty() {
@@ -83,25 +86,33 @@ pub(super) fn framed(
     }))
 }
 
+/// Runs [`compress`] on a blocking thread.
 #[allow(deprecated, reason = "madsim warns of blocking tasks, and runs them like any other")]
 async fn compress_apart(plain: Vec<u8>) -> Result<Bytes, Status> {
     /// Limits concurrent compressions, since each needs a thread and about a third of a megabyte.
     static THREADS: Semaphore = Semaphore::const_new(2);
-    let thread = THREADS.acquire().await;
-    let zipped = tokio::task::spawn_blocking(move || (compress(plain), thread).0).await;
-    zipped.map_err(|error| Status::from_error(error.into()))?
+    let thread_permit = THREADS.acquire().await;
+    let task = tokio::task::spawn_blocking(move || {
+        let zipped = compress(plain);
+        // The task owns the permit, because it keeps running if this future is dropped.
+        drop(thread_permit);
+        zipped
+    });
+    task.await.map_err(|error| Status::from_error(error.into()))?
 }
 
 fn compress(plain: Vec<u8>) -> Result<Bytes, Status> {
     let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
-    let zipped = encoder.write_all(&plain).and_then(|()| encoder.finish())?;
+    encoder.write_all(&plain)?;
+    let zipped = encoder.finish()?;
     drop(plain);
     Ok([&prefix(true, zipped.len())?, &zipped[..]].concat().into())
 }
 
-fn pieces(mut parts: Parts, budget: Arc<Budget>, reservation: Reservation) -> Chunks {
+/// Returns the chunks of `parts`, uncompressed. Starts stall detection if the message pins memory or backend rows.
+fn chunk_stream(mut parts: Parts, budget: Arc<Budget>, reservation: Reservation) -> Chunks {
     let pace = Pace::new(reservation.connection());
-    let mut left = parts.bytes;
+    let mut unsent_bytes = parts.bytes;
     if reservation.plan.is_some()
         || reservation.holds_more()
         || parts.has_unread()
@@ -109,6 +120,7 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, reservation: Reservation) -> Ch
     {
         watch_for_stall(&budget, &pace, &budget.plans, reservation.held_elsewhere);
     }
+
     let mut buffers = Buffers {
         budget,
         connection: pace.connection.clone(),
@@ -118,30 +130,34 @@ fn pieces(mut parts: Parts, budget: Arc<Budget>, reservation: Reservation) -> Ch
     };
     Box::pin(try_stream! {
         // The key-values that are in memory precede all deferred values.
-        let mut kept = Some(Arc::new(reservation.take_kept())).filter(|permits| !permits.is_empty());
+        let permits = reservation.take_value_permits();
+        let mut value_permits = if permits.is_empty() { None } else { Some(Arc::new(permits)) };
+
         while !parts.is_empty() {
             if let Some(source) = &reservation.placeholders {
                 pace.server_work(parts.replace_placeholders(&**source)).await?;
             }
-            let Some((number, mut remainder)) = parts.take_unread() else {
-                let bytes = left.min(CHUNK_BYTES);
-                let chunk = match &kept {
-                    Some(kept) => Permit::tie(kept.clone(), parts.encode(bytes)),
+            let Some((number, mut deferred)) = parts.take_unread() else {
+                let bytes = unsent_bytes.min(CHUNK_BYTES);
+                let chunk = match &value_permits {
+                    Some(value_permits) => Permit::tie(value_permits.clone(), parts.encode(bytes)),
                     None => {
                         let (bytes, buffer) = buffers.chunk(bytes).await;
                         Permit::tie(buffer, parts.encode(bytes))
                     }
                 };
-                left -= chunk.len();
+                unsent_bytes -= chunk.len();
                 pace.advance(chunk.len());
                 yield chunk;
                 continue;
             };
-            kept = None;
-            left -= remainder.unread();
-            while let Some(places) = remainder.chunks.front() {
-                let (bytes, permit) = buffers.batch(places).await;
-                let mut batch = Permit::tie(permit, pace.server_work(remainder.read(number, bytes)).await?);
+
+            value_permits = None;
+            unsent_bytes -= deferred.unread();
+            while let Some(locators) = deferred.chunks.front() {
+                let (bytes, permit) = buffers.batch(locators).await;
+                let values = pace.server_work(deferred.read(number, bytes)).await?;
+                let mut batch = Permit::tie(permit, values);
                 while !batch.is_empty() {
                     let chunk = batch.split_to(batch.len().min(2 * CHUNK_BYTES));
                     pace.advance(chunk.len());
@@ -177,33 +193,35 @@ impl Buffers {
         let connection = &self.connection;
         let is_heavy = pool.held_by(connection) >= OVERDRAFT_BYTES_MAX;
         let overdraft = async {
-            let only = self.overdraft.clone().acquire_owned().await.ok();
+            let token = self.overdraft.clone().acquire_owned().await.ok();
             if is_heavy && !self.is_starved {
                 self.budget.scheduler.sleep(STARVED_AFTER).await;
             }
-            only
+            token
         };
-        let only = tokio::select! {
+        let token = tokio::select! {
             biased;
             permit = pool.acquire("", connection, bytes) => return (bytes, (permit, None)),
-            only = overdraft => only,
+            token = overdraft => token,
         };
+
         self.is_starved = is_heavy;
         let bytes = if is_heavy { bytes.min(STARVED_CHUNK_BYTES) } else { bytes };
-        (bytes, (pool.force(connection, bytes), only))
+        (bytes, (pool.force(connection, bytes), token))
     }
 
-    /// Reserves memory for the next backend read of the deferred values at `places`. Returns how many bytes to read,
+    /// Reserves memory for the next backend read of the deferred values at `locators`. Returns how many bytes to read,
     /// and the permits.
-    async fn batch(&mut self, places: &RowLocators) -> (usize, Buffer) {
+    async fn batch(&mut self, locators: &RowLocators) -> (usize, Buffer) {
         let pool = &self.budget.buffers;
         let connection = &self.connection;
-        let field = places.next_field();
-        let batch = places.unread().min(BATCH_BYTES).max(field);
+        let field = locators.next_field();
+        let batch = locators.unread().min(BATCH_BYTES).max(field);
         if let Some(permit) = self.budget.spare(connection, batch) {
             self.waits |= permit.is_pooled();
             return (batch, (permit, None));
         }
+
         if field > LARGE_VALUE_BYTES && self.waits {
             let timeout = async {
                 // A client that is busy with its earlier responses may pause for a moment.

@@ -51,9 +51,10 @@ impl Encoder {
         if bytes > SMALL_BYTES || self.compresses || reservation.is_some() {
             return self.stream(stream::iter([Ok((message, reservation))]), None);
         }
+
         let mut out = Vec::with_capacity(PREFIX_BYTES + bytes);
         append(&message, bytes, &mut out);
-        grpc_response(Body::new(Small(Some(out.into()))))
+        grpc_response(Body::new(Small::Message(out.into())))
     }
 
     /// Builds an HTTP response that streams `messages`. If `pace` is given, it is advanced by the bytes that are handed
@@ -87,9 +88,12 @@ fn append(message: &impl Split, bytes: usize, out: &mut Vec<u8>) {
     message.encode_raw(out);
 }
 
-/// A response body of one pre-encoded message, followed by the status OK. The field is empty once the message has been
-/// sent, and `None` once the status has.
-struct Small(Option<Bytes>);
+/// A response body of one pre-encoded message, followed by the status OK. The variant is what to send next.
+enum Small {
+    Message(Bytes),
+    Trailers,
+    Ended,
+}
 
 impl hyper::body::Body for Small {
     type Data = Bytes;
@@ -99,14 +103,19 @@ impl hyper::body::Body for Small {
         mut self: Pin<&mut Self>,
         _: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
-        Poll::Ready(match self.0.take_if(|data| data.is_empty()) {
-            Some(_) => Some(trailers(Ok(()))),
-            None => self.0.as_mut().map(|data| Ok(Frame::data(std::mem::take(data)))),
-        })
+        let frame = match std::mem::replace(&mut *self, Self::Ended) {
+            Self::Message(data) => {
+                *self = Self::Trailers;
+                Some(Ok(Frame::data(data)))
+            }
+            Self::Trailers => Some(trailers(Ok(()))),
+            Self::Ended => None,
+        };
+        Poll::Ready(frame)
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_none()
+        matches!(self, Self::Ended)
     }
 }
 
@@ -134,16 +143,17 @@ impl<A: Split, S: Stream<Item = Result<Reserved<A>, Status>> + Unpin> Encoding<S
     fn gather(&mut self, context: &mut Context<'_>) -> Bytes {
         let mut out = Vec::new();
         let mut permits = Vec::new();
-        while let Some(messages) =
-            self.messages.as_mut().filter(|_| out.len() < SMALL_BYTES && self.large.is_none())
+        while out.len() < SMALL_BYTES
+            && self.large.is_none()
+            && let Some(messages) = &mut self.messages
             && let Poll::Ready(next) = messages.poll_next_unpin(context)
         {
-            match next
-                .map(|next| next.and_then(|(message, reservation)| self.add(message, reservation, &mut out)))
-            {
-                Some(Ok(reservation)) => {
-                    permits.extend(reservation.iter().flat_map(|reservation| reservation.take_kept()))
-                }
+            match next {
+                Some(Ok((message, reservation))) => match self.add(message, reservation, &mut out) {
+                    Ok(Some(reservation)) => permits.extend(reservation.take_value_permits()),
+                    Ok(None) => {}
+                    Err(status) => self.fail(status),
+                },
                 Some(Err(status)) => self.fail(status),
                 None => self.messages = None,
             }
@@ -169,7 +179,11 @@ impl<A: Split, S: Stream<Item = Result<Reserved<A>, Status>> + Unpin> Encoding<S
             append(&message, bytes, out);
             return Ok(reservation);
         }
-        let mut reservation = reservation.map_or_else(|| client.reservation(), |reservation| *reservation);
+
+        let mut reservation = match reservation {
+            Some(reservation) => *reservation,
+            None => client.reservation(),
+        };
         let parts = Parts::of(message, std::mem::take(&mut reservation.deferred));
         self.large = Some(chunks::framed(parts, &client.services().budget, reservation, *compresses)?);
         Ok(None)
@@ -178,12 +192,16 @@ impl<A: Split, S: Stream<Item = Result<Reserved<A>, Status>> + Unpin> Encoding<S
     fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         loop {
             let small = self.gather(context);
+            // The gathered messages precede the large one that `gather` may have begun.
+            if !small.is_empty() {
+                return Poll::Ready(Some(small));
+            }
+
             match &mut self.large {
-                _ if !small.is_empty() => return Poll::Ready(Some(small)),
                 None if self.messages.is_some() => return Poll::Pending,
                 None => return Poll::Ready(None),
                 Some(large) => match ready!(large.poll_next_unpin(context)) {
-                    Some(Ok(piece)) => return Poll::Ready(Some(piece)),
+                    Some(Ok(chunk)) => return Poll::Ready(Some(chunk)),
                     Some(Err(status)) => self.fail(status),
                     None => self.large = None,
                 },
@@ -203,7 +221,9 @@ impl<A: Split, S: Stream<Item = Result<Reserved<A>, Status>> + Unpin> hyper::bod
         let Some(data) = ready!(self.poll_data(context)) else {
             return Poll::Ready(self.status.take().map(trailers));
         };
-        self.pace.iter().for_each(|pace| pace.advance(data.len()));
+        if let Some(pace) = &self.pace {
+            pace.advance(data.len());
+        }
         Poll::Ready(Some(Ok(Frame::data(data))))
     }
 
@@ -214,6 +234,8 @@ impl<A: Split, S: Stream<Item = Result<Reserved<A>, Status>> + Unpin> hyper::bod
 
 fn trailers(status: Result<(), Status>) -> Result<Frame<Bytes>, Status> {
     let mut trailers = HeaderMap::from_iter([(Status::GRPC_STATUS, HeaderValue::from_static("0"))]);
-    status.or_else(|status| status.add_header(&mut trailers))?;
+    if let Err(status) = status {
+        status.add_header(&mut trailers)?;
+    }
     Ok(Frame::trailers(trailers))
 }

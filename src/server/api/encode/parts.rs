@@ -72,12 +72,9 @@ impl Parts {
     /// If the next part consists of deferred values, removes it and returns its protobuf field number and the values to
     /// read.
     pub(super) fn take_unread(&mut self) -> Option<(u8, DeferredValues)> {
-        let Part::Unread(number, remainder) =
-            self.parts.pop_front_if(|part| matches!(part, Part::Unread(..)))?
-        else {
-            return None;
-        };
-        Some((number, remainder))
+        let part = self.parts.pop_front_if(|part| matches!(part, Part::Unread(..)))?;
+        let Part::Unread(number, deferred) = part else { return None };
+        Some((number, deferred))
     }
 
     /// If the next part has watch events with placeholders, reads the real key-values for a first batch of those events
@@ -95,15 +92,14 @@ impl Parts {
         if rest.len() == 0 {
             self.parts.pop_front();
         }
-        let places = RowLocators::of_placeholders(
+
+        let locators = RowLocators::of_placeholders(
             events.iter().filter_map(|event| Some(&event.prev_kv.as_ref()?.0[..])),
         );
-        let (_, fields) = source.read(places, 1, usize::MAX).await?;
-        for (event, kv) in events
-            .iter_mut()
-            .filter(|event| unread_bytes(event).is_some())
-            .zip(RowLocators::key_values(&fields))
-        {
+        let (_, fields) = source.read(locators, 1, usize::MAX).await?;
+
+        let incomplete_events = events.iter_mut().filter(|event| unread_bytes(event).is_some());
+        for (event, kv) in incomplete_events.zip(RowLocators::key_values(&fields)) {
             event.prev_kv = Some(RawKeyValue(kv.0));
         }
         self.parts.push_front(Part::Events(events.into_iter()));
@@ -115,19 +111,32 @@ impl Parts {
     pub(super) fn encode(&mut self, bytes_max: usize) -> Vec<u8> {
         let mut out = Vec::with_capacity(bytes_max);
         while out.len() < bytes_max {
-            let (rest, is_done) = match self.parts.front_mut() {
+            let (overflow, is_done) = match self.parts.front_mut() {
                 None | Some(Part::Unread(..) | Part::Placeholders(_)) => break,
                 Some(Part::Encoded(bytes)) => {
-                    out.extend_from_slice(&bytes.split_to(bytes.len().min(bytes_max - out.len())));
+                    let length = bytes.len().min(bytes_max - out.len());
+                    out.extend_from_slice(&bytes.split_to(length));
                     (None, bytes.is_empty())
                 }
                 Some(Part::KeyValues(number, kvs)) => {
-                    (fill(&mut out, bytes_max, *number, kvs), kvs.len() == 0)
+                    let overflow = fill(&mut out, bytes_max, *number, kvs);
+                    (overflow, kvs.len() == 0)
                 }
-                Some(Part::Events(events)) => (fill(&mut out, bytes_max, EVENTS, events), events.len() == 0),
+                Some(Part::Events(events)) => {
+                    let overflow = fill(&mut out, bytes_max, EVENTS, events);
+                    (overflow, events.len() == 0)
+                }
             };
-            self.parts.pop_front_if(|_| is_done);
-            rest.into_iter().flat_map(|rest| rest.parts).rev().for_each(|part| self.parts.push_front(part));
+            if is_done {
+                self.parts.pop_front();
+            }
+
+            // The key-value or event that did not fit is encoded next, in parts.
+            if let Some(overflow) = overflow {
+                for part in overflow.parts.into_iter().rev() {
+                    self.parts.push_front(part);
+                }
+            }
         }
         out.shrink_to_fit();
         out
@@ -135,7 +144,9 @@ impl Parts {
 
     fn push(&mut self, bytes: usize, part: Part) {
         self.bytes += bytes;
-        self.parts.extend((bytes > 0).then_some(part));
+        if bytes > 0 {
+            self.parts.push_back(part);
+        }
     }
 
     fn fields(&mut self, message: &impl Message) {
@@ -145,14 +156,16 @@ impl Parts {
 
     fn nested(&mut self, number: u8, messages: impl IntoIterator<Item: Split>) {
         for message in messages {
-            let at = self.parts.len();
-            let before = self.bytes;
-            let mut head = Vec::new();
+            let position = self.parts.len();
+            let bytes_before = self.bytes;
             message.split(self);
+
+            // The field's key and length precede the message, but the length is known only now.
+            let mut head = Vec::new();
             encode_key(number.into(), WireType::LengthDelimited, &mut head);
-            encode_varint((self.bytes - before) as u64, &mut head);
+            encode_varint((self.bytes - bytes_before) as u64, &mut head);
             self.bytes += head.len();
-            self.parts.insert(at, Part::Encoded(head.into()));
+            self.parts.insert(position, Part::Encoded(head.into()));
         }
     }
 
@@ -163,8 +176,8 @@ impl Parts {
             message::encoded_len_repeated(number.into(), &kvs),
             Part::KeyValues(number, kvs.into_iter()),
         );
-        if let Some(remainder) = self.deferred.pop_front_if(|next| next.slot == self.operations) {
-            self.push(remainder.unread(), Part::Unread(number, remainder));
+        if let Some(deferred) = self.deferred.pop_front_if(|next| next.slot == self.operations) {
+            self.push(deferred.unread(), Part::Unread(number, deferred));
         }
         self.operations += 1;
     }
@@ -269,20 +282,30 @@ impl Split for pb::ResponseOp {
 impl Split for pb::WatchResponse {
     fn split(self, parts: &mut Parts) {
         parts.fields(&Self { events: Vec::new(), ..self });
-        let field = |bytes: usize| 1 + encoded_len_varint(bytes as u64) + bytes;
-        let sent = |event: &Event| match (&event.prev_kv, unread_bytes(event)) {
-            (Some(placeholder), Some(bytes)) => {
-                field(event.encoded_len() - field(placeholder.0.len()) + field(bytes))
-            }
-            _ => field(event.encoded_len()),
-        };
-        let part = if self.events.iter().any(|event| unread_bytes(event).is_some()) {
-            Part::Placeholders
-        } else {
-            Part::Events
-        };
-        parts.push(self.events.iter().map(sent).sum(), part(self.events.into_iter()));
+
+        let bytes = self.events.iter().map(sent_bytes).sum();
+        let has_placeholders = self.events.iter().any(|event| unread_bytes(event).is_some());
+        let events = self.events.into_iter();
+        let part = if has_placeholders { Part::Placeholders(events) } else { Part::Events(events) };
+        parts.push(bytes, part);
     }
+}
+
+/// Returns the length of a watch event as a field of its response, once any placeholder in it has been replaced.
+fn sent_bytes(event: &Event) -> usize {
+    let mut event_bytes = event.encoded_len();
+    if let Some(placeholder) = &event.prev_kv
+        && let Some(prev_kv_bytes) = unread_bytes(event)
+    {
+        event_bytes -= field_bytes(placeholder.0.len());
+        event_bytes += field_bytes(prev_kv_bytes);
+    }
+    field_bytes(event_bytes)
+}
+
+/// Returns the encoded length of a protobuf field with a one-byte key and `content_bytes` of content.
+fn field_bytes(content_bytes: usize) -> usize {
+    1 + encoded_len_varint(content_bytes as u64) + content_bytes
 }
 
 /// Returns the encoded length of a watch event's previous key-value, if the event holds only a placeholder for it.

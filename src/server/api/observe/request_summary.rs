@@ -27,6 +27,7 @@ pub(in crate::server::api) fn content(service: &str, method: &str, body: &[u8]) 
     let message = body.get(PREFIX_BYTES..)?;
     let service = DESCRIPTORS.get_service_by_name(service).filter(|service| service.name() == "KV")?;
     let method = service.methods().find(|known| known.name() == method)?;
+
     let mut request = DynamicMessage::new(method.input());
     // Decoding fails if the message continues in later frames, but keeps the fields read so far.
     let _ = request.merge(message);
@@ -38,7 +39,11 @@ pub(in crate::server::api) fn content(service: &str, method: &str, body: &[u8]) 
 fn write_fields(message: &DynamicMessage, out: &mut String) {
     for (field, value) in message.fields() {
         match value {
-            Value::List(values) => values.iter().for_each(|value| write_field(&field, value, out)),
+            Value::List(values) => {
+                for value in values {
+                    write_field(&field, value, out);
+                }
+            }
             value => write_field(&field, value, out),
         }
     }

@@ -58,10 +58,13 @@ impl Spans {
             .timeout(OTEL_EXPORTER_OTLP_TIMEOUT_DEFAULT)
             .connect_with_connector_lazy(tower::service_fn(dial));
         let exporter = SpanExporter::builder().with_tonic().with_channel(channel).build()?;
-        let instance = Some(settings.instance.clone()).filter(|instance| !instance.is_empty());
-        let resource = Resource::builder_empty()
-            .with_service_name(settings.service.clone())
-            .with_attributes(instance.map(|instance| KeyValue::new("service.instance.id", instance)));
+
+        let mut resource = Resource::builder_empty().with_service_name(settings.service.clone());
+        if !settings.instance.is_empty() {
+            resource =
+                resource.with_attributes([KeyValue::new("service.instance.id", settings.instance.clone())]);
+        }
+
         let provider = SdkTracerProvider::builder()
             .with_batch_exporter(Collector { exporter, lost: AtomicBool::new(false) })
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(settings.ratio()))))
@@ -94,8 +97,11 @@ impl Spans {
                 KeyValue::new("rpc.method", method.to_owned()),
             ])
             .start_with_context(&self.tracer, &parent);
-        let sampled = span.span_context().is_sampled();
-        let request = || Request {
+        if !span.span_context().is_sampled() {
+            return None;
+        }
+
+        Some(Request {
             spans: Arc::clone(self),
             span: Parent::new().with_span(span),
             stages: Arc::default(),
@@ -103,8 +109,7 @@ impl Spans {
             since,
             // A request that ends before it has a response was cancelled by the client.
             code: Code::Cancelled,
-        };
-        sampled.then(request)
+        })
     }
 }
 
@@ -163,6 +168,7 @@ impl Drop for Request {
             span.start_with_context(&self.spans.tracer, &self.span).end_with_timestamp(ended);
             begun = ended;
         }
+
         let span = self.span.span();
         span.set_attribute(KeyValue::new("rpc.grpc.status_code", i64::from(i32::from(self.code))));
         if self.code != Code::Ok {
@@ -194,7 +200,8 @@ struct Collector {
 impl opentelemetry_sdk::trace::SpanExporter for Collector {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let result = self.exporter.export(batch).await;
-        match (&result, self.lost.swap(result.is_err(), Relaxed)) {
+        let was_lost = self.lost.swap(result.is_err(), Relaxed);
+        match (&result, was_lost) {
             (Err(error), false) => {
                 tracing::warn!(%error, "failed to export traces to --distributed-tracing-address; they are dropped");
             }

@@ -42,9 +42,9 @@ impl Logged {
     /// Records the start and end time, in microseconds, of applying a batch of entries. Only slow batches are kept.
     pub(crate) fn ran(&self, micros: Range<u64>) {
         if micros.end >= micros.start + SLOW_BATCH_MICROS {
-            let mut runs = lock(&self.slow_batches);
-            runs.truncate(SLOW_BATCHES_MAX - 1);
-            runs.push_front(micros);
+            let mut batches = lock(&self.slow_batches);
+            batches.truncate(SLOW_BATCHES_MAX - 1);
+            batches.push_front(micros);
         }
     }
 
@@ -54,8 +54,14 @@ impl Logged {
         if wait.end < wait.start + SLOW_BATCH_MICROS {
             return Duration::ZERO;
         }
-        let overlap = |run: &Range<u64>| run.end.min(wait.end).saturating_sub(run.start.max(wait.start));
-        Duration::from_micros(lock(&self.slow_batches).iter().map(overlap).sum())
+
+        let mut overlap_micros = 0;
+        for batch in lock(&self.slow_batches).iter() {
+            let start = batch.start.max(wait.start);
+            let end = batch.end.min(wait.end);
+            overlap_micros += end.saturating_sub(start);
+        }
+        Duration::from_micros(overlap_micros)
     }
 
     /// Registers `trace` to receive the commit and apply times of the request `id`, until the returned guard is
@@ -69,7 +75,7 @@ impl Logged {
     /// Returns the current time if a traced request is waiting to be applied, and otherwise `None`, without reading the
     /// clock.
     pub fn now(&self) -> Option<Instant> {
-        (self.count.load(Relaxed) > 0).then(Instant::now)
+        if self.count.load(Relaxed) > 0 { Some(Instant::now()) } else { None }
     }
 
     /// Records in the traces of the requests `ids` that their commit stage ended at `begun`, and that their apply stage

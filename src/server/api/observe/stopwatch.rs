@@ -38,8 +38,8 @@ impl Stopwatch {
     /// instead, so that timing stops once the body has been sent.
     pub fn responded(&self, recorder: &UsageRecorder, now: Instant, code: Code, response: Option<&mut Body>) {
         let context = recorder.client.context();
-        match response.filter(|_| code == Code::Ok && self.has_long_response(recorder)) {
-            Some(body) => {
+        match response {
+            Some(body) if code == Code::Ok && self.has_long_response(recorder) => {
                 recorder.client.usage().awaits(Stage::Answer);
                 // A copy, so that the request's buffer is freed.
                 let first_bytes = Bytes::copy_from_slice(&context.first_bytes());
@@ -51,18 +51,22 @@ impl Stopwatch {
                 };
                 *body = long.wrap(std::mem::take(body));
             }
-            None => self.stop(recorder, now, code, || context.first_bytes()),
+            Some(_) | None => self.stop(recorder, now, code, || context.first_bytes()),
         }
     }
 
     /// Returns whether timing should include sending the response, because the response is large or streamed, and its
     /// key-values may be read only as it is sent.
     fn has_long_response(&self, recorder: &UsageRecorder) -> bool {
-        let is_stream = || Method::find(self.uri.path()).is_some_and(|method| method.streaming != "unary");
         let usage = recorder.client.usage();
-        self.expected != Duration::MAX
-            && usage.subject.is_some()
-            && (usage.sent > LONG_RESPONSE_BYTES || usage.sent == 0 && is_stream())
+        if self.expected == Duration::MAX || usage.subject.is_none() {
+            return false;
+        }
+        // Only a unary response records its size before it is sent.
+        if usage.sent > 0 {
+            return usage.sent > LONG_RESPONSE_BYTES;
+        }
+        Method::find(self.uri.path()).is_some_and(|method| method.streaming != "unary")
     }
 
     fn stop(&self, recorder: &UsageRecorder, now: Instant, code: Code, first_bytes: impl FnOnce() -> Bytes) {
@@ -70,6 +74,7 @@ impl Stopwatch {
         if took <= self.expected && !tracing::enabled!(Level::DEBUG) {
             return;
         }
+
         let path = self.uri.path();
         let first_bytes = first_bytes();
         log_stats(path, recorder.client.context(), &first_bytes, took, self.expected, code);
@@ -97,13 +102,17 @@ impl Tap for LongResponse {
         client.usage().begin(Stage::Read, client.member().micros());
         let frame = ready!(poll());
         client.usage().begin(Stage::Answer, client.member().micros());
-        self.code = self.code.or(match &frame {
+
+        let final_code = match &frame {
             Some(Ok(frame)) => {
                 frame.trailers_ref().and_then(Status::from_header_map).map(|status| status.code())
             }
             Some(Err(status)) => Some(status.code()),
             None => Some(Code::Ok),
-        });
+        };
+        if self.code.is_none() {
+            self.code = final_code;
+        }
         Poll::Ready(frame)
     }
 }

@@ -16,37 +16,59 @@ pub(crate) struct Tally {
 
 /// A `KV` response for which etcd's request log reports a request count and a response count.
 pub(crate) trait Counted: prost::Message {
-    /// Returns the pair of [`Tally::request_count`] and [`Tally::response_count`] for this response.
-    fn counts(&self) -> (i64, i64);
+    /// Returns [`Tally::request_count`] for this response.
+    fn request_count(&self) -> i64;
+
+    /// Returns [`Tally::response_count`] for this response.
+    fn response_count(&self) -> i64;
 }
 
 impl Counted for pb::RangeResponse {
-    fn counts(&self) -> (i64, i64) {
-        (0, self.count)
+    fn request_count(&self) -> i64 {
+        0
+    }
+
+    fn response_count(&self) -> i64 {
+        self.count
     }
 }
 
 impl Counted for pb::PutResponse {
-    fn counts(&self) -> (i64, i64) {
-        (1, 0)
+    fn request_count(&self) -> i64 {
+        1
+    }
+
+    fn response_count(&self) -> i64 {
+        0
     }
 }
 
 impl Counted for pb::DeleteRangeResponse {
-    fn counts(&self) -> (i64, i64) {
-        (0, self.deleted)
+    fn request_count(&self) -> i64 {
+        0
+    }
+
+    fn response_count(&self) -> i64 {
+        self.deleted
     }
 }
 
 impl Counted for pb::TxnResponse {
-    fn counts(&self) -> (i64, i64) {
-        (self.responses.len() as i64, 0)
+    fn request_count(&self) -> i64 {
+        self.responses.len() as i64
+    }
+
+    fn response_count(&self) -> i64 {
+        0
     }
 }
 
 impl Tally {
     pub fn of(response: &impl Counted) -> Self {
-        let (request_count, response_count) = response.counts();
-        Self { request_count, response_count, response_bytes: response.encoded_len() as i64 }
+        Self {
+            request_count: response.request_count(),
+            response_count: response.response_count(),
+            response_bytes: response.encoded_len() as i64,
+        }
     }
 }

@@ -77,15 +77,22 @@ impl RequestUsage {
     /// through.
     pub fn stages(&mut self, micros: u64) -> Vec<(Stage, Duration)> {
         self.end_stage(self.current_or(Stage::Answer), micros);
-        let stages = STAGES.map(|stage| (stage, Duration::from_micros(self.spent[stage as usize].into())));
-        stages.into_iter().filter(|(_, took)| !took.is_zero()).collect()
+        STAGES
+            .into_iter()
+            .map(|stage| (stage, Duration::from_micros(self.spent[stage as usize].into())))
+            .filter(|(_, took)| !took.is_zero())
+            .collect()
     }
 
     /// Returns the stage that the request is in: the awaited one if any, `Receive` if the request is still being
     /// received, and otherwise `default`.
     fn current_or(&self, default: Stage) -> Stage {
         let is_received = self.spent[Stage::Receive as usize] > 0;
-        self.awaited.unwrap_or(if is_received { default } else { Stage::Receive })
+        match self.awaited {
+            Some(awaited) => awaited,
+            None if is_received => default,
+            None => Stage::Receive,
+        }
     }
 
     /// Ends the request's current stage at the time `micros`, and begins `stage`.
@@ -94,9 +101,12 @@ impl RequestUsage {
     }
 
     fn end_stage(&mut self, stage: Stage, micros: u64) {
-        let took = micros.saturating_sub(std::mem::replace(&mut self.passed_micros, micros));
+        let took = u32::try_from(micros.saturating_sub(self.passed_micros)).unwrap_or(u32::MAX);
+        self.passed_micros = micros;
+
+        // At least 1, because 0 means that the request never passed the stage.
         let spent = &mut self.spent[stage as usize];
-        *spent = spent.saturating_add(took.try_into().unwrap_or(u32::MAX)).max(1);
+        *spent = spent.saturating_add(took).max(1);
         self.awaited = None;
     }
 
@@ -104,7 +114,9 @@ impl RequestUsage {
     /// the remaining time if the request ends early.
     pub fn passed(&mut self, stage: Stage, micros: u64, next: Option<Stage>) {
         self.end_stage(stage, micros);
-        self.trace.iter().for_each(|trace| trace.passed(stage, Instant::now()));
+        if let Some(trace) = &self.trace {
+            trace.passed(stage, Instant::now());
+        }
         self.awaited = next;
     }
 
@@ -116,10 +128,8 @@ impl RequestUsage {
     /// Records that the request's write finished applying at `micros`. Of the time since the proposal, `applying` is
     /// attributed to the apply stage, and the rest to the commit stage.
     pub fn applied(&mut self, micros: u64, applying: Duration) {
-        self.end_stage(
-            Stage::Commit,
-            micros.saturating_sub(applying.as_micros() as u64).max(self.passed_micros),
-        );
+        let committed_micros = micros.saturating_sub(applying.as_micros() as u64).max(self.passed_micros);
+        self.end_stage(Stage::Commit, committed_micros);
         self.end_stage(Stage::Apply, micros);
     }
 
@@ -131,15 +141,18 @@ impl RequestUsage {
     /// Attributes the request to the common prefix of `range` in the usage statistics. Does nothing if the request
     /// already has keys recorded.
     pub fn keys(&mut self, range: &KeyRange, writes: bool) {
-        self.subject.get_or_insert_with(|| {
-            let start = &range.start;
-            let shared = match &range.end {
-                RangeEnd::Single => start.len(),
-                RangeEnd::Unbounded => 0,
-                RangeEnd::Before(end) => shared_by_range(start, end),
-            };
-            Subject { start: start.slice(..shared), is_key: range.end == RangeEnd::Single, writes }
-        });
+        if self.subject.is_some() {
+            return;
+        }
+
+        let start = &range.start;
+        let shared = match &range.end {
+            RangeEnd::Single => start.len(),
+            RangeEnd::Unbounded => 0,
+            RangeEnd::Before(end) => shared_by_range(start, end),
+        };
+        self.subject =
+            Some(Subject { start: start.slice(..shared), is_key: range.end == RangeEnd::Single, writes });
     }
 
     /// Records a watch response that is being sent on `stream`. Responses that are sent together are attributed to the
@@ -149,7 +162,8 @@ impl RequestUsage {
             self.requests += 1;
             self.watches = Some(stream);
         }
-        if let Some(first) = frame.events.first().filter(|_| self.subject.is_none())
+        if self.subject.is_none()
+            && let Some(first) = frame.events.first()
             && let Ok(kv) = KvRef::decode(&first.kv.0)
         {
             self.subject = Some(Subject { start: first.kv.0.slice_ref(kv.key), is_key: true, writes: false });
@@ -164,16 +178,20 @@ impl RequestUsage {
     /// Counts one renewal on a keep-alive stream and, if the lease `exists`, records this client as its holder.
     pub fn renewed(&mut self, lease: LeaseId, exists: bool) {
         self.requests += 1;
-        self.leases.extend(exists.then_some(lease));
+        if exists {
+            self.leases.push(lease);
+        }
     }
 }
 
 /// Returns the length of the prefix that all keys in the range `[start, end)` share.
 fn shared_by_range(start: &[u8], end: &[u8]) -> usize {
     let same = common_prefix_len(start, end);
+    // A prefix range such as `["/a/", "/a0")` ends with the successor of the prefix's last byte, so its keys share that
+    // byte too.
     let ends_prefix =
         end.len() == same + 1 && start.get(same).is_some_and(|byte| byte.checked_add(1) == Some(end[same]));
-    same + usize::from(ends_prefix)
+    if ends_prefix { same + 1 } else { same }
 }
 
 #[cfg(test)]

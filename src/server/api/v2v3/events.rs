@@ -3,7 +3,7 @@
 
 use super::layout::{self, Layout};
 use crate::{
-    types::KeyValue,
+    types::{KeyValue, Revision},
     v2::{Action, Event, Request},
     watch::{Frame, WatchEvent},
 };
@@ -13,29 +13,51 @@ pub(super) fn of_frame(layout: &Layout, frame: &Frame) -> Vec<Event> {
     let changes: Vec<(KeyValue, &WatchEvent)> =
         frame.events.iter().filter_map(|event| Some((event.kv.decode().ok()?, event))).collect();
     let action_key = layout.action();
-    let event = |changes: &[(KeyValue, &WatchEvent)]| {
-        let (action, _) = changes.iter().find(|(kv, _)| kv.key == action_key)?;
-        let action: Action = serde_json::from_value(str::from_utf8(&action.value).ok()?.into()).ok()?;
-        // A put may create the directories above its node, and a delete removes the nodes below it.
-        let nodes = changes.iter().filter_map(|(kv, change)| Some((layout.node(kv)?, *change)));
-        let (node, change) = match action {
-            Action::Delete => nodes.min_by_key(|(node, _)| node.key.len()),
-            _ => nodes.max_by_key(|(node, _)| node.key.len()),
-        }?;
-        let mut event = Event::new(action, node, layout::index(frame.revision));
-        event.prev_node = layout.nodes(&change.prev_kv).ok()?.pop();
-        Some(event)
+    changes
+        .chunk_by(|(a, _), (b, _)| a.modified == b.modified)
+        .filter_map(|changes| of_revision(layout, &action_key, changes, frame.revision))
+        .collect()
+}
+
+/// Converts the `changes` of one revision into a v2 event. Returns `None` unless an emulated v2 write made them, which
+/// also puts `action_key`.
+fn of_revision(
+    layout: &Layout,
+    action_key: &[u8],
+    changes: &[(KeyValue, &WatchEvent)],
+    frame_revision: Revision,
+) -> Option<Event> {
+    let (action_kv, _) = changes.iter().find(|(kv, _)| kv.key == action_key)?;
+    let action_name = str::from_utf8(&action_kv.value).ok()?;
+    let action: Action = serde_json::from_value(action_name.into()).ok()?;
+
+    // A put may create the directories above its node, and a delete removes the nodes below it.
+    let nodes = changes.iter().filter_map(|(kv, change)| Some((layout.node(kv)?, *change)));
+    let (node, change) = match action {
+        Action::Delete => nodes.min_by_key(|(node, _)| node.key.len())?,
+        _ => nodes.max_by_key(|(node, _)| node.key.len())?,
     };
-    changes.chunk_by(|(a, _), (b, _)| a.modified == b.modified).filter_map(event).collect()
+
+    let mut event = Event::new(action, node, layout::index(frame_revision));
+    event.prev_node = layout.nodes(&change.prev_kv).ok()?.pop();
+    Some(event)
 }
 
 /// Returns whether the v2 `watch` should receive `event`. That is the case for the watched node, for a non-hidden
 /// descendant if the watch is recursive, and for the deletion of an ancestor directory.
 pub(super) fn concerns(watch: &Request, event: &Event) -> bool {
     let Some(node) = &event.node else { return false };
-    node.key == watch.path
-        || watch.recursive && below(&watch.path, &node.key).is_some_and(|rest| !rest.contains("/_"))
-        || event.action == Action::Delete && node.dir && below(&node.key, &watch.path).is_some()
+    if node.key == watch.path {
+        return true;
+    }
+
+    let is_visible_descendant = below(&watch.path, &node.key).is_some_and(|rest| !rest.contains("/_"));
+    if watch.recursive && is_visible_descendant {
+        return true;
+    }
+
+    let is_ancestor = node.dir && below(&node.key, &watch.path).is_some();
+    event.action == Action::Delete && is_ancestor
 }
 
 /// If `path` is inside `directory`, returns the rest of the path, starting with its slash.

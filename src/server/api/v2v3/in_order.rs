@@ -25,7 +25,9 @@ impl InOrder {
     /// sorts after names that etcd generated earlier.
     pub fn name(&self, now: Timestamp) -> String {
         self.last.fetch_max(now.0, Relaxed);
-        let time = OffsetDateTime::UNIX_EPOCH + Duration::nanoseconds(self.last.fetch_add(1, Relaxed));
+        let nanos = self.last.fetch_add(1, Relaxed);
+
+        let time = OffsetDateTime::UNIX_EPOCH + Duration::nanoseconds(nanos);
         let format =
             format_description!("[year]-[month]-[day] [hour]:[minute]:[second].[subsecond digits:9]");
         let time = time.format(format).expect("a date and time has all parts of the format");

@@ -56,15 +56,20 @@ impl Layout {
         let path = key.get("/000".len()..)?.strip_prefix("/k/")?;
         let mut node = Node::new(v2::clean(path), index(kv.created), index(kv.modified));
         node.dir = path.ends_with('/');
-        node.value = (!node.dir).then(|| String::from_utf8_lossy(&kv.value).into_owned());
+        node.value = if node.dir { None } else { Some(String::from_utf8_lossy(&kv.value).into_owned()) };
         Some(node)
     }
 
     /// Decodes stored v3 key-values into v2 nodes, skipping keys that do not represent a node.
     pub fn nodes<'k>(&self, kvs: impl IntoIterator<Item = &'k KvBytes>) -> Result<Vec<Node>, Refusal> {
-        let node =
-            |kv: &KvBytes| kv.decode().map(|kv| self.node(&kv)).map_err(|_| Refusal::Corrupt).transpose();
-        kvs.into_iter().filter_map(node).collect()
+        let mut nodes = Vec::new();
+        for encoded in kvs {
+            let kv = encoded.decode().map_err(|_| Refusal::Corrupt)?;
+            if let Some(node) = self.node(&kv) {
+                nodes.push(node);
+            }
+        }
+        Ok(nodes)
     }
 
     fn key(&self, depth: usize, path: &str) -> String {

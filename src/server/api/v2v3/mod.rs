@@ -21,9 +21,8 @@ use write::Write;
 use super::{
     Connection, LocalMember, RequestContext, Services, WriteError,
     client::Client,
-    quota,
+    queue_keys, quota,
     v2::{V2Api, V2Error, V2Header, V2Watch},
-    wait_queue,
 };
 use crate::{
     auth::Need,
@@ -68,9 +67,14 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
         let found = client
             .read(|| Need::of_range(&request), |user| self.member.range(&request, user, &mut reservation))
             .await?;
+
         let mut nodes = self.layout.nodes(&found.kvs)?;
-        while let Some(remainder) = reservation.deferred.first_mut().filter(|rest| !rest.chunks.is_empty()) {
-            nodes.extend(self.layout.nodes(&remainder.read_chunk().await?)?);
+        // A range is a single operation, so all its deferred values are in the first element.
+        if let Some(deferred) = reservation.deferred.first_mut() {
+            while !deferred.chunks.is_empty() {
+                let kvs = deferred.read_chunk().await?;
+                nodes.extend(self.layout.nodes(&kvs)?);
+            }
         }
         Ok((nodes, found.revision))
     }
@@ -82,20 +86,24 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
         if found.is_empty() {
             (found, _) = self.nodes(KeyRange::single(self.layout.directory(path)), revision).await?;
         }
+
         let index = layout::index(revision);
-        let root = layout::is_root(path).then(|| directory(Node::new(path, 0, 0)));
-        let mut node =
-            root.or(found.pop()).ok_or_else(|| v2::Error::new(ErrorCode::KEY_NOT_FOUND, path, index))?;
+        let mut node = if layout::is_root(path) {
+            directory(Node::new(path, 0, 0))
+        } else {
+            found.pop().ok_or_else(|| v2::Error::new(ErrorCode::KEY_NOT_FOUND, path, index))?
+        };
+
         if node.dir {
             // The directory's descendants, keyed by their parents' paths.
             let mut children = BTreeMap::<String, Vec<Node>>::new();
             for levels in 1.. {
                 let (nodes, _) = self.nodes(self.layout.below(path, levels), revision).await?;
-                let goes_on = request.recursive && nodes.iter().any(|node| node.dir);
+                let descends = request.recursive && nodes.iter().any(|node| node.dir);
                 for node in nodes {
                     children.entry(layout::parent(&node.key).to_owned()).or_default().push(node);
                 }
-                if !goes_on || levels == layout::DEPTH_MAX {
+                if !descends || levels == layout::DEPTH_MAX {
                     break;
                 }
             }
@@ -115,14 +123,17 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
         let deletes =
             request.method == Method::Delete && keys.iter().any(|key| self.member.stored_bytes(key) > 0);
         let client = self.client(deletes);
-        let done = client.write(Command::Txn(write.transaction()), &mut client.unmetered_reservation()).await;
-        if let Err(WriteError::OverQuota(cause)) = &done {
-            return Err(v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0).into());
+
+        let result =
+            client.write(Command::Txn(write.transaction()), &mut client.unmetered_reservation()).await;
+        match result {
+            Ok((Reply::Txn(response), _)) => write.outcome(&response),
+            Ok(_) => Err(Refusal::Stopped.into()),
+            Err(WriteError::OverQuota(cause)) => {
+                Err(v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0).into())
+            }
+            Err(WriteError::Refused(refusal)) => Err(refusal.into()),
         }
-        let (Reply::Txn(response), _) = done.map_err(|error| error.refusal())? else {
-            return Err(Refusal::Stopped.into());
-        };
-        write.outcome(&response)
     }
 
     async fn open_watch(&self, request: Request) -> Result<V2Watch, V2Error> {
@@ -135,9 +146,11 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
                 v2::Error::new(ErrorCode::EVENT_INDEX_CLEARED, cause, self.v2_header().etcd_index).into()
             );
         }
+
         let create = Create { prev_kv: true, ..Create::of(self.layout.all(), start) };
-        let mut watch = wait_queue::open(&self.client(false), create).await?;
+        let mut watch = queue_keys::open_watch(&self.client(false), create).await?;
         let created = watch.frame().await.filter(|frame| !frame.canceled).ok_or(Refusal::WatchCanceled)?;
+
         let layout = self.layout.clone();
         let count = if request.stream { usize::MAX } else { 1 };
         let events = stream! {
@@ -193,8 +206,11 @@ impl<M: LocalMember + V2Api> V2Api for V2OverV3<M> {
     }
 
     fn result_bytes(&self, request: &Request) -> usize {
-        let stored = || self.member.stored_bytes(&self.layout.file(&v2::clean(&request.path)));
-        if request.wait { 0 } else { request.value.len() + stored() }
+        if request.wait {
+            return 0;
+        }
+        let key = self.layout.file(&v2::clean(&request.path));
+        request.value.len() + self.member.stored_bytes(&key)
     }
 
     fn v2_header(&self) -> V2Header {

@@ -62,6 +62,7 @@ impl<'a> Write<'a> {
         let read = Op::Range(RangeRequest::of(KeyRange::single(self.layout.file(&self.path))));
         let tests = compare.iter().map(|compare| only_if(compare.clone(), Vec::new()));
         let failure = iter::once(read).chain(tests).collect();
+
         let mut success = self.changes();
         success.push(put(self.layout.action(), self.action.name(), false));
         TxnRequest { compare, success, failure }
@@ -102,22 +103,20 @@ impl<'a> Write<'a> {
             Action::Delete if request.recursive => vec![(present(directory), ErrorCode::NODE_EXIST)],
             Action::Delete if request.dir => vec![(absent(layout.below(path, 1)), ErrorCode::DIR_NOT_EMPTY)],
             Action::Delete => vec![(absent(directory), ErrorCode::NOT_FILE)],
+            // Compare-and-swap and compare-and-delete.
             _ => {
-                let index = (request.prev_index != 0)
-                    .then(|| CompareTarget::Mod(layout::revision(request.prev_index)));
-                let value = (!request.prev_value.is_empty())
-                    .then(|| CompareTarget::Value(request.prev_value.clone().into()));
-                let tests = index.into_iter().chain(value).map(|target| {
-                    (
-                        Compare { range: file.clone(), target, result: CompareResult::Equal },
-                        ErrorCode::TEST_FAILED,
-                    )
-                });
-                let exists = [
-                    (absent(directory), ErrorCode::NOT_FILE),
-                    (present(file.clone()), ErrorCode::KEY_NOT_FOUND),
-                ];
-                exists.into_iter().chain(tests).collect()
+                let mut conditions = Vec::with_capacity(4);
+                conditions.push((absent(directory), ErrorCode::NOT_FILE));
+                conditions.push((present(file.clone()), ErrorCode::KEY_NOT_FOUND));
+                if request.prev_index != 0 {
+                    let target = CompareTarget::Mod(layout::revision(request.prev_index));
+                    conditions.push((equal(file.clone(), target), ErrorCode::TEST_FAILED));
+                }
+                if !request.prev_value.is_empty() {
+                    let target = CompareTarget::Value(request.prev_value.clone().into());
+                    conditions.push((equal(file, target), ErrorCode::TEST_FAILED));
+                }
+                conditions
             }
         }
     }
@@ -130,17 +129,21 @@ impl<'a> Write<'a> {
         if request.method == Method::Delete {
             let mut changes = vec![Op::Delete(DeleteRequest { range: KeyRange::single(key), prev_kv: true })];
             if self.action == Action::Delete && request.recursive {
-                let levels =
-                    (1..=DEPTH_MAX.saturating_sub(depth(path))).map(|levels| layout.below(path, levels));
-                changes.extend(levels.map(|range| Op::Delete(DeleteRequest { range, prev_kv: false })));
+                // Each level below the directory is a key range of its own.
+                let levels_max = DEPTH_MAX.saturating_sub(depth(path));
+                let ranges = (1..=levels_max).map(|levels| layout.below(path, levels));
+                changes.extend(ranges.map(|range| Op::Delete(DeleteRequest { range, prev_kv: false })));
             }
             return changes;
         }
+
         let mut changes = vec![put(key, &request.value, true)];
         if matches!(self.action, Action::Set | Action::Create) {
-            let create =
-                |key: Bytes| only_if(absent(KeyRange::single(key.clone())), vec![put(key, "", false)]);
-            changes.extend(self.ancestors().map(|path| create(layout.directory(path))));
+            for ancestor in self.ancestors() {
+                let key = layout.directory(ancestor);
+                let is_missing = absent(KeyRange::single(key.clone()));
+                changes.push(only_if(is_missing, vec![put(key, "", false)]));
+            }
         }
         changes
     }
@@ -148,40 +151,58 @@ impl<'a> Write<'a> {
     /// Converts the response to [`Write::transaction`] into the v2 event for this write, or the v2 error if it failed.
     pub fn outcome(&self, response: &TxnResponse) -> Result<Event, V2Error> {
         let index = layout::index(response.revision);
-        let before = match response.responses.first() {
+        let previous_kv = match response.responses.first() {
             Some(OpResponse::Put(done)) => done.prev_kv.as_ref(),
             Some(OpResponse::Delete(done)) => done.prev_kvs.first(),
             Some(OpResponse::Range(found)) => found.kvs.first(),
             Some(OpResponse::Txn(_)) | None => None,
         };
-        let before = self.layout.nodes(before)?.pop();
-        let error = |code| V2Error::from(v2::Error::new(code, &self.request.path, index));
+        let previous = self.layout.nodes(previous_kv)?.pop();
+
         if !response.succeeded {
-            let mut tests = self.conditions().into_iter().zip(response.responses.iter().skip(1));
-            let failed = tests.find(|(_, test)| matches!(test, OpResponse::Txn(test) if !test.succeeded));
-            return Err(match (failed.map_or(ErrorCode::RAFT_INTERNAL, |((_, code), _)| code), before) {
-                (code @ ErrorCode::TEST_FAILED, Some(node)) => {
-                    v2::Error::new(code, self.mismatch(&node), index).into()
-                }
-                (code, _) => error(code),
-            });
+            let code = self.failed_condition(response);
+            if code == ErrorCode::TEST_FAILED
+                && let Some(node) = &previous
+            {
+                return Err(v2::Error::new(code, self.mismatch(node), index).into());
+            }
+            return Err(v2::Error::new(code, &self.request.path, index).into());
         }
+
         let deletes = self.request.method == Method::Delete;
-        if deletes && before.is_none() {
-            return Err(error(if self.is_directory() {
-                ErrorCode::NODE_EXIST
-            } else {
-                ErrorCode::KEY_NOT_FOUND
-            }));
+        let is_directory = self.is_directory();
+        if deletes && previous.is_none() {
+            let code = if is_directory { ErrorCode::NODE_EXIST } else { ErrorCode::KEY_NOT_FOUND };
+            return Err(v2::Error::new(code, &self.request.path, index).into());
         }
-        let mut node = Node::new(&self.path, before.as_ref().map_or(index, |node| node.created_index), index);
-        node.dir = self.is_directory();
-        node.value = (!deletes && !node.dir).then(|| self.request.value.clone());
+
+        let created_index = previous.as_ref().map_or(index, |node| node.created_index);
+        let mut node = Node::new(&self.path, created_index, index);
+        node.dir = is_directory;
+        node.value = if deletes || is_directory { None } else { Some(self.request.value.clone()) };
+
         let mut event = Event::new(self.action, node, index);
         // As in etcd, a deleted directory appears only as the event's previous node.
-        event.node.take_if(|node| deletes && node.dir);
-        event.prev_node = before;
+        if deletes && is_directory {
+            event.node = None;
+        }
+        event.prev_node = previous;
         Ok(event)
+    }
+
+    /// Returns the error code of the first precondition that did not hold, according to the failure branch in
+    /// `response`.
+    fn failed_condition(&self, response: &TxnResponse) -> ErrorCode {
+        // The branch reads the key, and then tests each condition.
+        let tests = response.responses.iter().skip(1);
+        for ((_, code), test) in self.conditions().into_iter().zip(tests) {
+            if let OpResponse::Txn(test) = test
+                && !test.succeeded
+            {
+                return code;
+            }
+        }
+        ErrorCode::RAFT_INTERNAL
     }
 
     /// Formats the `cause` text for a failed compare-and-swap or compare-and-delete. As in etcd, it shows the key's v3
@@ -190,9 +211,12 @@ impl<'a> Write<'a> {
         let Request { prev_value, prev_index, .. } = self.request;
         let value = node.value.as_deref().unwrap_or_default();
         let revision = node.modified_index + 1;
+        let value_matches = prev_value.is_empty() || prev_value == value;
+        let index_matches = *prev_index == 0 || *prev_index == revision;
+
         let values = format!("[{prev_value} != {value}]");
         let indexes = format!("[{prev_index} != {revision}]");
-        match (prev_value.is_empty() || prev_value == value, [0, revision].contains(prev_index)) {
+        match (value_matches, index_matches) {
             (false, true) => values,
             (true, false) => indexes,
             _ => format!("{values} {indexes}"),
@@ -216,8 +240,12 @@ fn action(request: &Request) -> Action {
     }
 }
 
+fn equal(range: KeyRange, target: CompareTarget) -> Compare {
+    Compare { range, target, result: CompareResult::Equal }
+}
+
 fn absent(range: KeyRange) -> Compare {
-    Compare { range, target: CompareTarget::Version(0), result: CompareResult::Equal }
+    equal(range, CompareTarget::Version(0))
 }
 
 fn present(range: KeyRange) -> Compare {

@@ -57,12 +57,18 @@ struct Windows {
 impl Windows {
     fn advance(&mut self, now: Instant) {
         let age = now.saturating_duration_since(self.since);
-        if age >= WINDOW {
-            let ended = std::mem::take(&mut self.current);
-            let (previous, since) =
-                if age < 2 * WINDOW { (ended, self.since + WINDOW) } else { (Window::default(), now) };
-            self.previous = Some(previous);
-            self.since = since;
+        if age < WINDOW {
+            return;
+        }
+
+        let ended = std::mem::take(&mut self.current);
+        if age < 2 * WINDOW {
+            self.previous = Some(ended);
+            self.since += WINDOW;
+        } else {
+            // A whole window has passed without a request.
+            self.previous = Some(Window::default());
+            self.since = now;
         }
     }
 }
@@ -109,8 +115,13 @@ impl Accounts {
     pub fn load(&self, now: Instant) -> (Vec<Load>, Duration) {
         let mut load = lock(&self.load);
         load.advance(now);
-        let period = now - load.since + load.previous.as_ref().map_or(Duration::ZERO, |_| WINDOW);
-        (load.previous.iter().chain([&load.current]).map(Window::report).collect(), period)
+
+        let mut period = now - load.since;
+        if load.previous.is_some() {
+            period += WINDOW;
+        }
+        let reports = load.previous.iter().chain([&load.current]).map(Window::report).collect();
+        (reports, period)
     }
 
     /// Returns the most recent slow requests, newest first.

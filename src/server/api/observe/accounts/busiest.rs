@@ -21,8 +21,8 @@ impl Busiest {
             return;
         }
         if self.by_id.len() == CALLERS_MAX {
-            let light = median(self.by_id.values().map(|(_, sum)| sum.weight()).collect());
-            for (_, (_, sum)) in self.by_id.extract_if(.., |_, (_, sum)| sum.weight() <= light) {
+            let median_weight = median(self.by_id.values().map(|(_, sum)| sum.weight()).collect());
+            for (_, (_, sum)) in self.by_id.extract_if(.., |_, (_, sum)| sum.weight() <= median_weight) {
                 self.rest += sum;
             }
         }
@@ -31,12 +31,14 @@ impl Busiest {
 
     pub fn report(&self) -> Vec<(Option<Arc<Caller>>, Counts)> {
         let known = self.by_id.values().map(|(caller, counts)| (Some(Arc::clone(caller)), *counts));
-        known.chain((self.rest != Counts::default()).then_some((None, self.rest))).collect()
+        let evicted = if self.rest == Counts::default() { None } else { Some((None, self.rest)) };
+        known.chain(evicted).collect()
     }
 }
 
 /// Returns the median of `values`, which must not be empty. A full statistics table evicts the entries at or below it.
 pub(super) fn median<T: Ord + Copy>(mut values: Vec<T>) -> T {
     let middle = values.len() / 2;
-    *values.select_nth_unstable(middle).1
+    let (_, median, _) = values.select_nth_unstable(middle);
+    *median
 }

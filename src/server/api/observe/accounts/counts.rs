@@ -26,10 +26,14 @@ impl Counts {
     }
 
     pub(super) fn times(self, factor: u64) -> Self {
-        let Self { reads, writes, others, errors, received, sent } = self;
-        let [reads, writes, others, errors, received, sent] =
-            [reads, writes, others, errors, received, sent].map(|count| count * factor);
-        Self { reads, writes, others, errors, received, sent }
+        Self {
+            reads: self.reads * factor,
+            writes: self.writes * factor,
+            others: self.others * factor,
+            errors: self.errors * factor,
+            received: self.received * factor,
+            sent: self.sent * factor,
+        }
     }
 }
 

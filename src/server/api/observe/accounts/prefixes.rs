@@ -34,9 +34,14 @@ impl Prefixes {
         let mut node = &mut self.root;
         let mut from = 0;
         node.counts += counts;
-        let whole = (*is_key && start.len() <= KEY_BYTES_MAX).then_some((start.len(), true));
-        for (end, is_key) in prefix_ends(start, 0).map(|end| (end, false)).chain(whole) {
-            let part = &start[std::mem::replace(&mut from, end)..end];
+
+        // The request counts for each of its prefixes, and then for its whole key.
+        let prefixes = prefix_ends(start, 0).map(|end| (end, false));
+        let whole_key =
+            if *is_key && start.len() <= KEY_BYTES_MAX { Some((start.len(), true)) } else { None };
+        for (end, is_key) in prefixes.chain(whole_key) {
+            let part = &start[from..end];
+            from = end;
             // A key that ends at a prefix boundary is counted as that prefix.
             if part.is_empty() {
                 break;
@@ -48,6 +53,7 @@ impl Prefixes {
             node = node.children.get_mut(part).expect("it was just inserted");
             node.counts += counts;
         }
+
         if self.nodes > NODES_MAX {
             let mut weights = Vec::new();
             self.root.visit(&mut Vec::new(), &mut |_, node| weights.push(node.counts.weight()));

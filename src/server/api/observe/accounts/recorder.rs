@@ -24,7 +24,7 @@ use crate::{
         client::Client,
         observe::{
             tap::{Polled, Tap},
-            usage::{RequestUsage, Subject},
+            usage::RequestUsage,
         },
     },
     sync::{Mutex, lock},
@@ -38,8 +38,14 @@ pub(in crate::server::api) struct Account {
     remote: Option<SocketAddr>,
     /// The `User-Agent` header of the connection's first request.
     agent: OnceLock<String>,
-    /// The credentials hash and the resolved caller of the connection's previous request.
-    last: Mutex<(Option<u64>, Option<Arc<Caller>>)>,
+    last: Mutex<LastRequest>,
+}
+
+/// The credentials hash and the resolved caller of a connection's previous request.
+#[derive(Debug, Default)]
+struct LastRequest {
+    credentials: Option<u64>,
+    caller: Option<Arc<Caller>>,
 }
 
 impl Account {
@@ -53,27 +59,38 @@ impl Account {
 
     /// Starts usage accounting for a request on this connection.
     pub fn open(self: &Arc<Self>, headers: &HeaderMap, client: Client) -> UsageRecorder {
-        let agent = || headers.get(USER_AGENT).map(|agent| cut(&String::from_utf8_lossy(agent.as_bytes())));
-        self.agent.get_or_init(|| agent().unwrap_or_default());
+        self.agent.get_or_init(|| match headers.get(USER_AGENT) {
+            Some(agent) => cut(&String::from_utf8_lossy(agent.as_bytes())),
+            None => String::new(),
+        });
         UsageRecorder { account: Arc::clone(self), client }
     }
 
     /// Calls `with` on the caller that a request is attributed to. A request that fails before its user is resolved,
     /// such as on a quota or without a quorum, is attributed to the previous request's user if the credentials match.
     fn as_caller<T>(&self, usage: &RequestUsage, with: impl FnOnce(&Arc<Caller>) -> T) -> T {
-        let (credentials, last) = &mut *lock(&self.last);
+        let mut last = lock(&self.last);
         let user = usage.user.as_str();
         let user_id = xxh3_64(user.as_bytes());
-        let is_same = *credentials == usage.credentials;
-        last.take_if(|last| last.user_id != user_id && !(is_same && user.is_empty()));
-        *credentials = usage.credentials;
-        with(last.get_or_insert_with(|| {
-            let host =
-                self.remote.map_or_else(|| "unix".into(), |remote| remote.ip().to_canonical().to_string());
-            let agent = self.agent.get().cloned().unwrap_or_default();
-            let id = xxh3_64_with_seed(format!("{host} {agent}").as_bytes(), user_id);
-            Arc::new(Caller { user: cut(user), host, agent, user_id, id })
-        }))
+
+        let inherits_user = user.is_empty() && last.credentials == usage.credentials;
+        if !inherits_user {
+            last.caller.take_if(|caller| caller.user_id != user_id);
+        }
+        last.credentials = usage.credentials;
+
+        with(last.caller.get_or_insert_with(|| self.new_caller(user, user_id)))
+    }
+
+    /// Creates the identity of `user` on this connection. `user_id` is the hash of the user's name.
+    fn new_caller(&self, user: &str, user_id: u64) -> Arc<Caller> {
+        let host = match self.remote {
+            Some(remote) => remote.ip().to_canonical().to_string(),
+            None => "unix".into(),
+        };
+        let agent = self.agent.get().cloned().unwrap_or_default();
+        let id = xxh3_64_with_seed(format!("{host} {agent}").as_bytes(), user_id);
+        Arc::new(Caller { user: cut(user), host, agent, user_id, id })
     }
 }
 
@@ -91,9 +108,10 @@ impl UsageRecorder {
         let usage = &mut *self.client.usage();
         let caller = self.account.as_caller(usage, Arc::clone);
         let slow = Slow { caller, stages: usage.stages(ended), ..slow };
-        let mut last = lock(&self.account.accounts.slow);
-        last.truncate(SLOW_MAX - 1);
-        last.push_front(slow);
+
+        let mut recent = lock(&self.account.accounts.slow);
+        recent.truncate(SLOW_MAX - 1);
+        recent.push_front(slow);
     }
 
     /// Records that the request has failed with `status`.
@@ -103,10 +121,11 @@ impl UsageRecorder {
 
     /// Adds the request to the usage statistics when its handler finishes with `code`. Returns `self` if the size of
     /// the response is not known yet, and must be counted with [`UsageRecorder::count`].
-    pub fn answered(self, now: Instant, code: Code) -> Option<Self> {
+    pub fn responded(self, now: Instant, code: Code) -> Option<Self> {
         let mut usage = self.client.usage();
         // Later requests on a stream must not add stages to this request's trace.
         usage.trace = None;
+
         let mut counts = Counts { errors: (code != Code::Ok).into(), ..Counts::default() };
         match &usage.subject {
             Some(subject) if subject.writes => counts.writes = 1,
@@ -115,13 +134,18 @@ impl UsageRecorder {
         }
         let is_open = code == Code::Ok && usage.sent == 0;
         self.settle(&mut usage, now, counts);
+        if !is_open {
+            usage.subject = None;
+            return None;
+        }
+
         // Copy the key: it shares the request's buffer, which must not stay alive while a slow client reads the
         // response.
-        let subject = usage.subject.take().filter(|_| is_open);
-        usage.subject = subject
-            .map(|subject| Subject { start: bytes::Bytes::copy_from_slice(&subject.start), ..subject });
+        if let Some(subject) = &mut usage.subject {
+            subject.start = bytes::Bytes::copy_from_slice(&subject.start);
+        }
         drop(usage);
-        is_open.then_some(self)
+        Some(self)
     }
 
     /// Adds `counts` to the usage statistics, along with the bytes, stream requests and leases that `usage` has
@@ -135,7 +159,9 @@ impl UsageRecorder {
             accounts.add(now, caller, usage.subject.as_ref(), counts);
             if !usage.leases.is_empty() {
                 let mut holders = lock(&accounts.holders);
-                usage.leases.iter().for_each(|lease| holders.note(*lease, caller, usage.granted, now));
+                for lease in &usage.leases {
+                    holders.note(*lease, caller, usage.granted, now);
+                }
             }
         });
         usage.leases.clear();
@@ -164,14 +190,16 @@ impl Tap for Accounted {
     fn poll_frame(&mut self, poll: impl FnOnce() -> Polled) -> Polled {
         let Self { recorder, has_subject, opened, stream } = self;
         let frame = ready!(poll());
-        let data = frame.as_ref().and_then(|frame| frame.as_ref().ok()?.data_ref());
-        if let Some(data) = data {
+        if let Some(Ok(frame)) = &frame
+            && let Some(data) = frame.data_ref()
+        {
             let now = recorder.client.services().now();
             let usage = &mut *recorder.client.usage();
             usage.sent += data.len() as u64;
             if let Some(id) = usage.watches.take() {
                 let caller = recorder.account.as_caller(usage, Arc::clone);
-                lock(&recorder.account.accounts.streams).insert(*stream.insert(id), (caller, *opened));
+                *stream = Some(id);
+                lock(&recorder.account.accounts.streams).insert(id, (caller, *opened));
             }
             recorder.settle(usage, now, Counts::default());
             if !*has_subject {
