@@ -33,7 +33,7 @@ pub(super) struct Condition {
 impl Condition {
     /// Returns the relay target, but only if this member's health check is delayed by at least `delay`.
     pub fn target_from(&self, delay: Delay) -> Option<Arc<Target>> {
-        self.target.clone().filter(|_| self.delay >= delay)
+        if self.delay >= delay { self.target.clone() } else { None }
     }
 }
 
@@ -41,5 +41,6 @@ pub(super) type Conditions = watch::Receiver<Condition>;
 
 /// Waits until this member has a relay target, and returns it. Returns `None` if the relay has shut down.
 pub(super) async fn await_target(conditions: &mut Conditions) -> Option<Arc<Target>> {
-    conditions.wait_for(|condition| condition.target.is_some()).await.ok()?.target.clone()
+    let condition = conditions.wait_for(|condition| condition.target.is_some()).await.ok()?;
+    condition.target.clone()
 }

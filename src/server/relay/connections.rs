@@ -74,13 +74,13 @@ pub(crate) fn admit<B>(
     is_call: bool,
     request: &mut Request<B>,
 ) -> Result<(), http::StatusCode> {
-    match request.headers().get(RELAY_KEY).map(is_valid) {
-        Some(true) => headers::receive(request),
-        Some(false) if is_call => return Err(http::StatusCode::FORBIDDEN),
-        // A request for a Raft stream carries the sender's own key, so a mismatch is no error.
-        Some(false) | None => {}
+    let Some(key) = request.headers().get(RELAY_KEY) else { return Ok(()) };
+    if is_valid(key) {
+        headers::receive(request);
+        return Ok(());
     }
-    Ok(())
+    // A request for a Raft stream carries the sender's own key, so a mismatch is no error.
+    if is_call { Err(http::StatusCode::FORBIDDEN) } else { Ok(()) }
 }
 
 impl<R: Runtime> Relay<R> {
@@ -117,6 +117,7 @@ impl RelayLinks for HttpLinks {
     fn to(&self, peer: NodeId) -> Option<Arc<dyn RelayLink>> {
         let (url, key) = self.peers.relay_address(peer)?;
         let url = Url::parse(&url).ok()?;
+
         let mut links = lock(&self.links);
         links.retain(|_, link| link.strong_count() > 0);
         let known =
@@ -141,13 +142,21 @@ struct HttpLink {
     options: Options,
     probes: Connection,
     urgent: Connection,
-    /// The connections for clients' calls, each with the id of the client connection that it was last assigned to.
-    clients: Mutex<Vec<(usize, Connection)>>,
+    clients: Mutex<Vec<ClientLane>>,
+}
+
+/// A connection for clients' calls.
+#[derive(Default)]
+struct ClientLane {
+    /// The id of the client connection that the lane was last assigned to.
+    owner: usize,
+    connection: Connection,
 }
 
 impl HttpLink {
     fn new(url: Url, key: HeaderValue, options: Options) -> Self {
-        let clients = Mutex::new(std::iter::repeat_with(Default::default).take(options.lanes_max).collect());
+        let clients =
+            Mutex::new(std::iter::repeat_with(ClientLane::default).take(options.lanes_max).collect());
         Self { url, key, options, probes: Connection::default(), urgent: Connection::default(), clients }
     }
 
@@ -155,20 +164,20 @@ impl HttpLink {
         match lane {
             Lane::Probes => self.probes.clone(),
             Lane::Urgent => self.urgent.clone(),
-            Lane::Client(number) => lock(&self.clients)[number].1.clone(),
+            Lane::Client(number) => lock(&self.clients)[number].connection.clone(),
         }
     }
 
     async fn open(&self, connection: &Connection) -> io::Result<Client> {
-        let mut kept = connection.lock().await;
-        if let Some(client) = kept.clone()
+        let mut current = connection.lock().await;
+        if let Some(client) = current.clone()
             && client.is_open().await
         {
             return Ok(client);
         }
         let Options { tls, election_timeout, window_bytes, .. } = &self.options;
         let opened = Client::open(tls, &self.url, *window_bytes, PING_TIMEOUTS * *election_timeout).await?;
-        Ok(kept.insert(opened).clone())
+        Ok(current.insert(opened).clone())
     }
 }
 
@@ -188,16 +197,21 @@ impl RelayLink for HttpLink {
             *request.uri_mut() =
                 format!("{scheme}://{host}{}", request.uri().path()).parse().map_err(io::Error::other)?;
             request.headers_mut().insert(RELAY_KEY, self.key.clone());
+
+            // `NotConnected` tells the caller that nothing was sent.
             let opened = async { timeout(2 * self.options.election_timeout, self.open(&connection)).await? };
             let client = opened.await.map_err(|error| io::Error::new(io::ErrorKind::NotConnected, error))?;
             let response = client.send(request).await.map_err(io::Error::other)?;
+
+            // The response body owns the connection and the link, so that both count as in use until it is dropped.
             let in_flight = (connection, self);
-            let hold = move |frame| {
+            let hold_connection = move |frame| {
                 let _in_flight = &in_flight;
                 frame
             };
-            Ok(response.map(|frames| {
-                frames.map_or_else(Body::empty, |frames| Body::new(StreamBody::new(frames.map_ok(hold))))
+            Ok(response.map(|frames| match frames {
+                Some(frames) => Body::new(StreamBody::new(frames.map_ok(hold_connection))),
+                None => Body::empty(),
             }))
         })
     }
@@ -206,11 +220,12 @@ impl RelayLink for HttpLink {
     /// with the fewest calls in flight.
     fn lane(&self, client: usize) -> Lane {
         let mut clients = lock(&self.clients);
-        let lanes = clients.iter_mut().enumerate();
-        let best =
-            lanes.min_by_key(|(_, (owner, connection))| (*owner != client, Arc::strong_count(connection)));
-        let (number, (owner, _)) = best.expect("there is a lane");
-        *owner = client;
+        let (number, lane) = clients
+            .iter_mut()
+            .enumerate()
+            .min_by_key(|(_, lane)| (lane.owner != client, Arc::strong_count(&lane.connection)))
+            .expect("there is a lane");
+        lane.owner = client;
         Lane::Client(number)
     }
 

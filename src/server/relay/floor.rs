@@ -75,8 +75,9 @@ impl Floor {
     pub fn follow(self: Arc<Self>, body: Body) -> Body {
         let mut headers = HeaderReader::default();
         Body::new(body.map_frame(move |frame| {
-            self.revision
-                .fetch_max(frame.data_ref().map_or(0, |data| headers.highest_revision(data)), Relaxed);
+            if let Some(data) = frame.data_ref() {
+                self.revision.fetch_max(headers.highest_revision(data), Relaxed);
+            }
             frame
         }))
     }
@@ -84,17 +85,19 @@ impl Floor {
     /// Returns the index and the revision that a relay target must have applied before it serves a call. They cover
     /// everything that this member has relayed or served itself.
     pub fn for_target(&self) -> (Index, Revision) {
-        (
-            self.member.newest_index().max(Index(self.relayed.load(Relaxed))),
-            Revision(self.revision.load(Relaxed)),
-        )
+        let served_index = self.member.newest_index();
+        let relayed_index = Index(self.relayed.load(Relaxed));
+        let revision = Revision(self.revision.load(Relaxed));
+        (served_index.max(relayed_index), revision)
     }
 
     pub fn is_reached(&self) -> bool {
-        if let revision @ 1.. = self.revision.load(Relaxed) {
+        let revision = self.revision.load(Relaxed);
+        if revision > 0 {
             if self.member.header().revision.0 < revision {
                 return false;
             }
+            // If a stream has raised the revision in the meantime, the new one must stay.
             let _ = self.revision.compare_exchange(revision, 0, Relaxed, Relaxed);
         }
         self.member.applied_index().0 >= self.relayed.load(Relaxed)
@@ -134,15 +137,15 @@ impl HeaderReader {
     /// or 0 if there are none.
     fn highest_revision(&mut self, chunk: &[u8]) -> i64 {
         let mut highest = 0;
-        self.framing.visit(chunk, |piece, is_last| {
-            self.start.extend(piece.iter().take(HEADER_BYTES_MAX - self.start.len()));
+        self.framing.visit(chunk, |part, is_last| {
+            self.start.extend(part.iter().take(HEADER_BYTES_MAX - self.start.len()));
             if is_last {
                 // The header is field 1.
-                let header = self
-                    .start
-                    .strip_prefix(b"\x0a")
-                    .and_then(|field| ResponseHeader::decode_length_delimited(field).ok());
-                highest = highest.max(header.map_or(0, |header| header.revision));
+                if let Some(field) = self.start.strip_prefix(b"\x0a")
+                    && let Ok(header) = ResponseHeader::decode_length_delimited(field)
+                {
+                    highest = highest.max(header.revision);
+                }
                 self.start.clear();
             }
         });

@@ -85,7 +85,11 @@ fn decode<T: FromStr>(headers: &HeaderMap, name: HeaderName) -> Option<T> {
 }
 
 fn of_user(user: Option<Who>) -> HeaderMap {
-    user.into_iter().map(|who| (TOKEN_USER, encode(&format!("{} {}", who.revision, who.user)))).collect()
+    let mut headers = HeaderMap::new();
+    if let Some(who) = user {
+        headers.insert(TOKEN_USER, encode(&format!("{} {}", who.revision, who.user)));
+    }
+    headers
 }
 
 fn user(headers: &HeaderMap) -> Option<TokenUser> {
@@ -103,19 +107,28 @@ pub(super) fn of_call(
     (floor, revision): (Index, Revision),
 ) -> HeaderMap {
     let mut headers = of_user(user);
-    headers.extend(
-        [(MEMBER, own.member.0), (TERM, own.term.0), (INDEX, floor.0)]
-            .map(|(name, number)| (name, number.into())),
-    );
+    headers.insert(MEMBER, own.member.0.into());
+    headers.insert(TERM, own.term.0.into());
+    headers.insert(INDEX, floor.0.into());
     headers.insert(REVISION, revision.0.into());
+
     let passed = call.headers.iter().filter(|(name, _)| PASSED.contains(&name.as_str()));
     headers.extend(passed.map(|(name, value)| (name.clone(), value.clone())));
     headers.insert(header::CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
-    headers.extend(call.extensions.get().map(|CommonName(name)| (CLIENT_NAME, encode(name))));
+
+    if let Some(CommonName(name)) = call.extensions.get() {
+        headers.insert(CLIENT_NAME, encode(name));
+    }
     let RelayFields { password, proposal, queued_at } = call.extensions.get().copied().unwrap_or_default();
-    headers.extend(password.map(|PasswordDigest(digest)| (PASSWORD_DIGEST, digest.into())));
-    headers.extend(proposal.map(|id| (PROPOSAL, id.into())));
-    headers.extend(queued_at.map(|created| (QUEUED_AT, created.0.into())));
+    if let Some(PasswordDigest(digest)) = password {
+        headers.insert(PASSWORD_DIGEST, digest.into());
+    }
+    if let Some(id) = proposal {
+        headers.insert(PROPOSAL, id.into());
+    }
+    if let Some(created) = queued_at {
+        headers.insert(QUEUED_AT, created.0.into());
+    }
     headers
 }
 
@@ -125,13 +138,16 @@ pub(crate) fn receive<B>(call: &mut Request<B>) {
     if let Some(name) = decode::<String>(call.headers(), CLIENT_NAME) {
         call.extensions_mut().insert(CommonName(name.into()));
     }
+
     let headers = call.headers();
+    let member = decode(headers, MEMBER).map(NodeId);
+    let term = decode(headers, TERM).map(Term);
     let relayed = Relayed {
         token_user: user(headers),
         password: decode(headers, PASSWORD_DIGEST).map(PasswordDigest),
         proposal: decode(headers, PROPOSAL),
         queued_at: decode(headers, QUEUED_AT).map(Revision),
-        endpoint: decode(headers, MEMBER).map(NodeId).zip(decode(headers, TERM).map(Term)),
+        endpoint: member.zip(term),
         floor: Index(decode(headers, INDEX).unwrap_or(0)),
         floor_revision: Revision(decode(headers, REVISION).unwrap_or(0)),
     };
@@ -142,16 +158,19 @@ pub(crate) fn receive<B>(call: &mut Request<B>) {
 /// reflect.
 pub(super) fn put_floor(response: &mut HeaderMap, index: Index, auth_revision: Option<u64>) {
     response.insert(INDEX, index.0.into());
-    response.extend(auth_revision.map(|revision| (AUTH_REVISION, revision.into())));
+    if let Some(auth_revision) = auth_revision {
+        response.insert(AUTH_REVISION, auth_revision.into());
+    }
 }
 
 /// Removes and returns the index and auth revision that [`put_floor`] added to a response. Returns `None` if the relay
 /// target runs release 0.4, which does not send them.
 pub(super) fn take_floor(response: &mut HeaderMap) -> Option<(Index, Option<u64>)> {
-    let floor = (Index(decode(response, INDEX)?), decode(response, AUTH_REVISION));
+    let index = Index(decode(response, INDEX)?);
+    let auth_revision = decode(response, AUTH_REVISION);
     response.remove(INDEX);
     response.remove(AUTH_REVISION);
-    Some(floor)
+    Some((index, auth_revision))
 }
 
 /// Builds the headers of the response to a health probe: this member's revision, its auth revision, and the user of the
@@ -163,7 +182,9 @@ pub(super) fn of_probe_response(
 ) -> HeaderMap {
     let mut headers = of_user(user);
     headers.insert(REVISION, revision.0.into());
-    headers.extend(auth_revision.map(|revision| (AUTH_REVISION, revision.into())));
+    if let Some(auth_revision) = auth_revision {
+        headers.insert(AUTH_REVISION, auth_revision.into());
+    }
     headers
 }
 

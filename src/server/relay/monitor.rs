@@ -75,8 +75,15 @@ impl<R: Runtime> Relay<R> {
     /// running.
     pub fn new(member: Handle<R>, links: Box<dyn RelayLinks>, protects_passwords: bool) -> Arc<Self> {
         let floor = Floor::new(Arc::new(member.clone()));
-        let (condition, order, is_steady) = Default::default();
-        Arc::new(Self { member, links, protects_passwords, condition, floor, order, is_steady })
+        Arc::new(Self {
+            member,
+            links,
+            protects_passwords,
+            condition: watch::Sender::default(),
+            floor,
+            order: WriteOrder::default(),
+            is_steady: AtomicBool::new(false),
+        })
     }
 
     pub(super) fn election_timeout(&self) -> Duration {
@@ -96,19 +103,23 @@ impl<R: Runtime> Relay<R> {
     }
 
     pub async fn monitor_until(self: Arc<Self>, stop: impl Future<Output = ()>) {
-        tokio::select! { biased; () = stop => {}, never = self.monitor() => match never {} }
+        tokio::select! {
+            biased;
+            () = stop => {}
+            never = self.monitor() => match never {},
+        }
         self.is_steady.store(false, Relaxed);
     }
 
     async fn monitor(&self) -> Infallible {
-        let mut quick = QUICK_CHECKS;
+        let mut quick_checks = QUICK_CHECKS;
         let mut has_passed = self.check().await;
         loop {
-            quick = if has_passed { quick.saturating_add(1) } else { 0 };
+            quick_checks = if has_passed { quick_checks.saturating_add(1) } else { 0 };
             self.set_delay(Delay::Tolerable);
             self.order.relayed.expire(self.now());
 
-            let is_healthy = quick >= QUICK_CHECKS;
+            let is_healthy = quick_checks >= QUICK_CHECKS;
             if is_healthy {
                 self.is_steady.store(true, Relaxed);
                 self.relay_to(None);
@@ -154,15 +165,22 @@ impl<R: Runtime> Relay<R> {
         if self.candidates().is_empty() {
             return true;
         }
+
         let began = self.now();
         let mut barrier = pin!(async {
+            // The barrier settles only the proposals that were in doubt before it began.
             let earlier = lock(&self.order.proposed).mark();
             while self.member.catch_up().await.is_err() {
                 self.wait(1).await;
             }
             lock(&self.order.proposed).settle(earlier);
         });
-        tokio::select! { biased; () = &mut barrier => return true, () = self.wait(OVERDUE) => {} }
+        tokio::select! {
+            biased;
+            () = &mut barrier => return true,
+            () = self.wait(OVERDUE) => {}
+        }
+
         self.is_steady.store(false, Relaxed);
         tokio::select! {
             biased;
@@ -187,17 +205,31 @@ impl<R: Runtime> Relay<R> {
     /// Responds to a health probe from a peer that is looking for a relay target. Succeeds only if this member is
     /// healthy now, and also was while that peer found itself slow.
     pub async fn answer_probe(&self, probe: &Parts) -> Result<HeaderMap, StatusCode> {
-        probe.extensions.get::<Relayed>().ok_or(StatusCode::FORBIDDEN)?;
-        let member = &self.member;
-        let is_fit = || self.is_steady.load(Relaxed) && !member.is_learner() && !member.has_corrupt_alarm();
-        let is_quick = async {
-            tokio::select! { biased; done = member.catch_up() => done.is_ok(), () = self.wait(OVERDUE) => false }
-        };
-        if !(is_fit() && is_quick.await && is_fit()) {
+        if probe.extensions.get::<Relayed>().is_none() {
+            return Err(StatusCode::FORBIDDEN);
+        }
+        if !self.can_be_target() {
             return Err(StatusCode::SERVICE_UNAVAILABLE);
         }
+
+        let member = &self.member;
+        let is_quick = tokio::select! {
+            biased;
+            result = member.catch_up() => result.is_ok(),
+            () = self.wait(OVERDUE) => false,
+        };
+        // This member's health may have changed during the wait.
+        if !is_quick || !self.can_be_target() {
+            return Err(StatusCode::SERVICE_UNAVAILABLE);
+        }
+
         let user = token(&probe.headers).and_then(|token| member.look_up_token(token));
         Ok(headers::of_probe_response(member.header().revision, member.auth_revision(), user))
+    }
+
+    /// Returns whether this member may serve as a relay target: it is a steady voter without a corruption alarm.
+    fn can_be_target(&self) -> bool {
+        self.is_steady.load(Relaxed) && !self.member.is_learner() && !self.member.has_corrupt_alarm()
     }
 
     /// Returns the possible relay targets: the other voters that accept relayed calls, with their links. The list is
@@ -206,8 +238,19 @@ impl<R: Runtime> Relay<R> {
     fn candidates(&self) -> Vec<(NodeId, Arc<dyn RelayLink>)> {
         let view = self.member.view();
         let is_voter = view.roster.voters().any(|voter| voter.id == self.member.id());
-        let peers = view.roster.voters().filter(|voter| voter.id != self.member.id() && is_voter);
-        peers.filter_map(|peer| Some((peer.id, self.links.to(peer.id)?))).collect()
+        if !is_voter {
+            return Vec::new();
+        }
+
+        let mut candidates = Vec::new();
+        for voter in view.roster.voters() {
+            if voter.id != self.member.id()
+                && let Some(link) = self.links.to(voter.id)
+            {
+                candidates.push((voter.id, link));
+            }
+        }
+        candidates
     }
 
     /// Maintains a healthy relay target while the health check that started at `begun` is overdue. It probes the
@@ -216,17 +259,27 @@ impl<R: Runtime> Relay<R> {
         let election_ms = self.election_timeout().as_millis() as u64;
         loop {
             self.order.relayed.expire(self.now());
+
             // Ignore messages that the leader may have sent before its link was cut.
-            let awaited = self.member.awaited_entries_at();
-            let is_catching_up = awaited.since(begun) > election_ms / u64::from(PERIODS)
-                && self.now().since(awaited) < election_ms;
+            let awaited_at = self.member.awaited_entries_at();
+            let has_heard_since = awaited_at.since(begun) > election_ms / u64::from(PERIODS);
+            let is_catching_up = has_heard_since && self.now().since(awaited_at) < election_ms;
+
             let current = self.condition.borrow().target.clone();
             if is_catching_up {
                 self.relay_to(None);
                 self.set_delay(Delay::Tolerable);
-            } else if !matches!(current, Some(current) if current.clone().probe(None).await.is_some()) {
-                self.relay_to(None);
-                self.relay_to(self.find_target().await);
+            } else {
+                let is_healthy = match &current {
+                    Some(target) => target.clone().probe(None).await.is_some(),
+                    None => false,
+                };
+                if !is_healthy {
+                    // New calls must not go to the failed target during the search.
+                    self.relay_to(None);
+                    let replacement = self.find_target().await;
+                    self.relay_to(replacement);
+                }
             }
             self.wait(1).await;
         }
@@ -234,16 +287,24 @@ impl<R: Runtime> Relay<R> {
 
     /// Probes all possible relay targets concurrently, and returns the first one that reports itself healthy.
     async fn find_target(&self) -> Option<Arc<Target>> {
-        let probe = async |(id, link)| {
-            let floor = self.floor.clone();
-            let member = self.member.clone();
-            let tokens = Box::new(move |token: &str| member.look_up_token(token));
-            let target = Arc::new(Target { id, link, floor, tokens, probe_timeout: self.election_timeout() });
-            target.clone().probe(None).await.map(|_| target)
-        };
-        let probes: FuturesUnordered<_> = self.candidates().into_iter().map(probe).collect();
+        let probes: FuturesUnordered<_> =
+            self.candidates().into_iter().map(|(id, link)| self.probe_candidate(id, link)).collect();
         probes.filter_map(std::future::ready).next().await
     }
+
+    /// Probes the peer `id` over `link`, and returns it as a relay target if it reports itself healthy.
+    async fn probe_candidate(&self, id: NodeId, link: Arc<dyn RelayLink>) -> Option<Arc<Target>> {
+        let floor = self.floor.clone();
+        let member = self.member.clone();
+        let tokens = Box::new(move |token: &str| member.look_up_token(token));
+        let target = Arc::new(Target { id, link, floor, tokens, probe_timeout: self.election_timeout() });
+
+        let is_healthy = target.clone().probe(None).await.is_some();
+        if is_healthy { Some(target) } else { None }
+    }
+
+    /// Raises the published [`Delay`] while a health check stays overdue, so that calls and streams that already wait
+    /// on this member move to the relay target.
 
     async fn release_waiters(&self) -> Infallible {
         // The periods since this check began, and since the member last applied a write.
@@ -264,7 +325,11 @@ impl<R: Runtime> Relay<R> {
 
     fn set_delay(&self, delay: Delay) {
         self.member.set_stalled(delay >= Delay::Blocked);
-        self.condition.send_if_modified(|condition| std::mem::replace(&mut condition.delay, delay) != delay);
+        self.condition.send_if_modified(|condition| {
+            let has_changed = condition.delay != delay;
+            condition.delay = delay;
+            has_changed
+        });
     }
 
     fn relay_to(&self, target: Option<Arc<Target>>) {
@@ -272,6 +337,7 @@ impl<R: Runtime> Relay<R> {
         if id == self.member.relay_target() {
             return;
         }
+
         self.member.set_relay_target(target.as_ref().map(|peer| (peer.id, Arc::downgrade(peer) as _)));
         self.condition.send_modify(|condition| {
             condition.relays_logins =
@@ -279,6 +345,7 @@ impl<R: Runtime> Relay<R> {
             condition.target = target;
         });
         self.links.set_active(id.is_some());
+
         match id {
             Some(id) => tracing::warn!(
                 remote_peer_id = %id,

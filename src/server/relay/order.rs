@@ -107,12 +107,18 @@ impl ProposalsInDoubt {
     /// Returns the request ids of all proposals whose outcome is still in doubt, or `None` if there were too many to
     /// keep.
     pub fn ids(&self) -> Option<Vec<u64>> {
-        (self.ids.len() as u64 == self.added - self.settled).then(|| self.ids.iter().copied().collect())
+        let unsettled = self.added - self.settled;
+        if self.ids.len() as u64 != unsettled {
+            return None;
+        }
+        Some(self.ids.iter().copied().collect())
     }
 
     pub fn settle(&mut self, Mark(added): Mark) {
         self.settled = self.settled.max(added);
-        self.ids.drain(..self.ids.len().saturating_sub((self.added - self.settled) as usize));
+        let unsettled = (self.added - self.settled) as usize;
+        let settled_ids = self.ids.len().saturating_sub(unsettled);
+        self.ids.drain(..settled_ids);
     }
 }
 

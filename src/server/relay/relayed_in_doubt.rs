@@ -26,7 +26,8 @@ pub(super) struct RelayedWrite {
 pub(super) struct RelayedInDoubt(Mutex<BTreeMap<usize, Vec<Arc<RelayedWrite>>>>);
 
 impl RelayedInDoubt {
-    /// Records `write`. It replaces an earlier write of its connection on the same lane, because one probe settles both.
+    /// Records `write`. It replaces an earlier write of its connection on the same lane, because one probe settles
+    /// both.
     pub fn add(&self, mut write: RelayedWrite) {
         let mut by_connection = lock(&self.0);
         let writes = by_connection.entry(write.connection.id()).or_default();

@@ -52,11 +52,11 @@ pub(super) fn serve(
     floor: Arc<Floor>,
 ) -> Responding {
     let renewals = Renewals { conditions, floor, path: method.path };
-    let covering = renewals.clone();
+    let for_stream_end = renewals.clone();
     let renew: Renew = Arc::new(move |client, ids| Box::pin(renewals.clone().renew(client, ids)));
-    let covered = Box::new(move || covering.has_target());
+    let is_relayed = Box::new(move || for_stream_end.has_target());
     call::streams(call, |client, requests| {
-        std::future::ready(lease::keep_alive_with(client, requests, Some(covered), renew))
+        std::future::ready(lease::keep_alive_with(client, requests, Some(is_relayed), renew))
     })
 }
 
@@ -64,7 +64,7 @@ impl Renewals {
     /// Renews the leases `ids` through both the relay target, if there is one, and this member, and returns whichever
     /// result arrives first.
     async fn renew(self, client: &Client, ids: &[LeaseId]) -> Renewed {
-        let here = async {
+        let local = async {
             if self.has_target() {
                 client.member().sleep(HEAD_START).await;
             }
@@ -74,7 +74,11 @@ impl Renewals {
             }
             lease::renew(client, ids).await
         };
-        tokio::select! { biased; renewed = here => renewed, Some(renewed) = self.at_any_target(client, ids) => renewed }
+        tokio::select! {
+            biased;
+            renewed = local => renewed,
+            Some(renewed) = self.at_any_target(client, ids) => renewed,
+        }
     }
 
     fn has_target(&self) -> bool {
@@ -107,16 +111,17 @@ impl Renewals {
         let request = client.context().request(self.path, Body::new(Full::new(body)));
         let response = target.forward(Lane::Urgent, request).await;
         let renewed: Renewed = response_messages(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
+
         let is_final = match renewed.last()? {
             Ok(_) => renewed.len() == ids.len(),
             Err(status) => {
-                self.conditions.borrow().relays_logins
-                    && matches!(
-                        status.code(),
-                        Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument
-                    )
+                let rejects_credentials = matches!(
+                    status.code(),
+                    Code::Unauthenticated | Code::PermissionDenied | Code::InvalidArgument
+                );
+                self.conditions.borrow().relays_logins && rejects_credentials
             }
         };
-        is_final.then_some(renewed)
+        if is_final { Some(renewed) } else { None }
     }
 }

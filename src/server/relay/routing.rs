@@ -54,7 +54,19 @@ impl<R: Runtime> Interceptor for Relay<R> {
 /// Returns the relay target for calls of `method`, if this member's health check is delayed by at least `delay`.
 /// Returns `None` for a call that may contain a password if passwords can't be relayed.
 fn target_for(method: &Method, condition: &Condition, delay: Delay) -> Option<Arc<Target>> {
-    condition.target_from(delay).filter(|_| condition.relays_logins || !method.may_have_password())
+    let target = condition.target_from(delay)?;
+    if !condition.relays_logins && method.may_have_password() {
+        return None;
+    }
+    Some(target)
+}
+
+/// Where a new call is served.
+struct Destination {
+    /// The relay target, or `None` to serve the call locally.
+    target: Option<Arc<Target>>,
+    /// The route permit, if the call needs one.
+    permit: Option<RoutePermit>,
 }
 
 /// A call that a healthy member may serve at once.
@@ -102,35 +114,42 @@ impl<R: Runtime> Relay<R> {
         let context = client.context();
         // The relay target's stages are not visible here, so the whole wait counts as one stage.
         let stage = if method.relaying.is_ordered() { Stage::Commit } else { Stage::Confirm };
-        let choose_target = || client.unless_cut_off(self.choose_target(method, context));
         if !method.relaying.is_ordered() {
-            let (target, _) = client.during(stage, choose_target()).await?;
+            let choice = client.unless_cut_off(self.choose_target(method, context));
+            let Destination { target, .. } = client.during(stage, choice).await?;
             let Some(target) = target else {
                 return Ok(self.serve_here(method, client, call, None).await);
             };
             client.usage().awaits(if method.may_have_password() { Stage::Authorize } else { stage });
             return Ok(self.forward(method, &target, target.lane(context), call.into_request()).await);
         }
+
         // Read the message first, so that a slow client can't delay a route change.
         while let Some(request) = call.copy_request().await? {
-            let (target, permit) = client.during(stage, self.with_timeout(choose_target())).await??;
-            let (target, permit) = match (target, permit) {
-                (Some(target), Some(permit)) => (target, permit),
-                (_, permit) => return Ok(self.serve_here(method, client, call, permit).await),
+            let choice = client.unless_cut_off(self.choose_target(method, context));
+            let (target, permit) = match client.during(stage, self.with_timeout(choice)).await?? {
+                Destination { target: Some(target), permit: Some(permit) } => (target, permit),
+                Destination { permit, .. } => return Ok(self.serve_here(method, client, call, permit).await),
             };
+
             client.usage().awaits(stage);
             let sent_at = self.now();
             match self.forward_write(&target, context, request, permit).await {
-                Ok(response)
-                    if method.relaying == Relaying::Write
-                        && self.has_outwaited_window(&response, sent_at) => {}
+                Ok(response) => {
+                    let is_sent_again =
+                        method.relaying == Relaying::Write && self.has_outwaited_window(&response, sent_at);
+                    if !is_sent_again {
+                        return Ok(response);
+                    }
+                }
                 // Nothing was sent, so the write can take the next route.
                 Err(error) if error.kind() == io::ErrorKind::NotConnected => {
                     self.with_timeout(self.target_lost(target)).await?
                 }
-                response => return Ok(response.unwrap_or_else(|_| timeout_response())),
+                Err(_) => return Ok(timeout_response()),
             }
         }
+
         // The message is too large, so the local handler rejects it.
         Ok((method.serve)(call).await)
     }
@@ -139,15 +158,23 @@ impl<R: Runtime> Relay<R> {
     /// earlier writes that block it to time out first.
     pub(super) async fn with_timeout<T>(&self, wait: impl Future<Output = T>) -> Result<T, Refusal> {
         let deadline = self.deadline().after(self.election_timeout().as_millis() as u64);
-        tokio::select! { biased; done = wait => Ok(done), () = self.sleep_until(deadline) => Err(Refusal::Timeout) }
+        tokio::select! {
+            biased;
+            result = wait => Ok(result),
+            () = self.sleep_until(deadline) => Err(Refusal::Timeout),
+        }
     }
 
     /// Returns a future that completes once `target` is no longer this member's relay target.
     fn target_lost(&self, target: Arc<Target>) -> impl Future<Output = ()> + Send + use<R> {
         let mut conditions = self.conditions();
-        let is_other =
-            move |now: &Condition| !now.target.as_ref().is_some_and(|now| Arc::ptr_eq(now, &target));
-        async move { drop(conditions.wait_for(is_other).await) }
+        async move {
+            let lost = conditions.wait_for(move |condition| match &condition.target {
+                Some(current) => !Arc::ptr_eq(current, &target),
+                None => true,
+            });
+            drop(lost.await);
+        }
     }
 
     async fn serve_here(
@@ -181,25 +208,23 @@ impl<R: Runtime> Relay<R> {
     async fn serve_relayed(&self, method: &'static Method, call: Call, relayed: &Relayed) -> Response<Body> {
         let client = call.client.clone();
         self.await_election(client.context(), false).await;
-        if (self.member.applied() < relayed.floor || self.member.header().revision < relayed.floor_revision)
-            && let Err(refusal) = client.during(Stage::Confirm, self.member.catch_up()).await
-        {
+
+        let is_behind =
+            self.member.applied() < relayed.floor || self.member.header().revision < relayed.floor_revision;
+        if is_behind && let Err(refusal) = client.during(Stage::Confirm, self.member.catch_up()).await {
             return Status::from(refusal).into_http();
         }
+
         let mut response = (method.serve)(call).await;
         headers::put_floor(response.headers_mut(), self.member.newest_index(), self.member.auth_revision());
         response
     }
 
     /// Chooses where a new call is served, waiting until it can neither overtake an earlier write nor see older state
-    /// than earlier responses did. Returns the relay target, or `None` to serve locally, and a route permit if the call
-    /// needs one.
-    async fn choose_target(
-        &self,
-        method: &Method,
-        context: &RequestContext,
-    ) -> Result<(Option<Arc<Target>>, Option<RoutePermit>), Refusal> {
+    /// than earlier responses did.
+    async fn choose_target(&self, method: &Method, context: &RequestContext) -> Result<Destination, Refusal> {
         let mut conditions = self.condition.subscribe();
+        // Created outside the loop, so that a change of the condition does not restart the wait.
         let mut floor = pin!(maybe_done(async {
             // Propose a lock's put only if this member is healthy enough to learn its result.
             if method.relaying == Relaying::Queue {
@@ -208,13 +233,18 @@ impl<R: Runtime> Relay<R> {
                 self.floor.reach().await
             }
         }));
+
         loop {
             let condition = conditions.borrow_and_update().clone();
-            let target = target_for(method, &condition, Delay::Tolerable)
-                .filter(|_| self.is_forwarded(method, context));
+            let target = match target_for(method, &condition, Delay::Tolerable) {
+                Some(target) if self.is_forwarded(method, context) => Some(target),
+                Some(_) | None => None,
+            };
             // An auth change that can't be relayed must not switch the route away from all other writes.
-            let needs_permit = method.relaying.is_ordered()
-                && !(method.may_have_password() && condition.target.is_some() && target.is_none());
+            let password_stays_local =
+                method.may_have_password() && condition.target.is_some() && target.is_none();
+            let needs_permit = method.relaying.is_ordered() && !password_stays_local;
+
             let is_ready = async {
                 if target.is_none() && method.relaying.needs_floor() {
                     self.await_election(context, false).await;
@@ -222,11 +252,17 @@ impl<R: Runtime> Relay<R> {
                         return Err(Refusal::NoLeader);
                     }
                     floor.as_mut().await;
-                    floor.as_mut().output_mut().map_or(Ok(()), |reached| *reached)?;
+                    if let Some(Err(refusal)) = floor.as_mut().output_mut() {
+                        return Err(*refusal);
+                    }
                 }
                 Ok(if needs_permit { Some(self.enter(target.as_ref(), context).await) } else { None })
             };
-            tokio::select! { biased; _ = conditions.changed() => {}, permit = is_ready => return Ok((target, permit?)) }
+            tokio::select! {
+                biased;
+                _ = conditions.changed() => {}
+                permit = is_ready => return Ok(Destination { target, permit: permit? }),
+            }
         }
     }
 
@@ -251,21 +287,27 @@ impl<R: Runtime> Relay<R> {
     /// Returns whether a new call should be forwarded while this member has a relay target. Streams stay local where
     /// possible, because a relayed stream is closed when this member recovers.
     fn is_forwarded(&self, method: &Method, context: &RequestContext) -> bool {
-        let is_stalled = || self.member.known_leader().is_none() || !self.member.is_serving();
         match method.relaying {
             // This member can't check the caller's permissions, and its relay target describes the same cluster.
             Relaying::Local(Needs::Users) if method.is_own() => !self.floor.are_users_current(),
             Relaying::Local(_) | Relaying::KeepAlive | Relaying::Queue => false,
             // Other watch streams are served locally and mirrored: they need neither a leader nor the current users.
             Relaying::Watch => {
-                is_stalled()
-                    && (context.wants_leader
-                        || context.token.is_some()
-                        || context.name.is_some() && self.member.auth_revision().is_some())
+                if !self.is_leaderless_or_stalled() {
+                    return false;
+                }
+                if context.wants_leader || context.token.is_some() {
+                    return true;
+                }
+                context.name.is_some() && self.member.auth_revision().is_some()
             }
-            Relaying::Observe => is_stalled() || !self.floor.is_reached(),
+            Relaying::Observe => self.is_leaderless_or_stalled() || !self.floor.is_reached(),
             Relaying::Unordered | Relaying::Write | Relaying::Change => true,
         }
+    }
+
+    fn is_leaderless_or_stalled(&self) -> bool {
+        self.member.known_leader().is_none() || !self.member.is_serving()
     }
 
     /// Returns whether a call can proceed without waiting for an election: it requires no leader, this member knows
@@ -283,6 +325,7 @@ impl<R: Runtime> Relay<R> {
         if self.has_leader_for(context, is_covered) {
             return;
         }
+
         let member = &self.member;
         let waited = Duration::from_millis(self.now().since(member.had_leader_at()));
         let mut leader = member.leader().clone();
@@ -300,11 +343,13 @@ impl<R: Runtime> Relay<R> {
     /// Waits until this member's users and roles are recent enough to check the client's permissions. If the call
     /// `needs` only a token, it is enough that the relay target recognizes the token.
     async fn await_users(&self, needs: Needs, context: &RequestContext) -> Result<(), Refusal> {
-        let target = self.condition.borrow().target.clone().filter(|_| needs == Needs::Token);
+        let target = if needs == Needs::Token { self.condition.borrow().target.clone() } else { None };
         match (target, context.token.as_deref()) {
             (Some(_), None) if context.name.is_some() => return Ok(()),
             (Some(target), Some(token)) => {
-                if let Some(TokenUser(who)) = target.probe(Some(token)).await.and_then(|probed| probed.user) {
+                let probed = target.probe(Some(token)).await;
+                if let Some(TokenUser(who)) = probed.and_then(|probed| probed.user) {
+                    // `TokenUser::at` accepts the user only at this member's own auth revision.
                     let revision = self.member.auth_revision().unwrap_or(0);
                     context.token_user.get_or_init(|| TokenUser(Who { revision, ..who }));
                     return Ok(());
@@ -334,16 +379,23 @@ impl<R: Runtime> Relay<R> {
                 self.doubt_proposal(context);
             }
         });
-        let stuck = async {
-            let is_stuck = |condition: &Condition| target_for(method, condition, Delay::Blocked).is_some();
-            drop(self.condition.subscribe().wait_for(is_stuck).await);
+
+        let blocked = async {
+            let mut conditions = self.condition.subscribe();
+            drop(
+                conditions
+                    .wait_for(|condition| target_for(method, condition, Delay::Blocked).is_some())
+                    .await,
+            );
         };
         let response = tokio::select! {
             biased;
             response = &mut local => response,
-            () = stuck => Box::pin(self.repeat(method, context, local, &mut permit)).await,
+            () = blocked => Box::pin(self.repeat(method, context, local, &mut permit)).await,
         };
+
         if method.relaying.is_ordered() && !has_failed(&response) {
+            // Defuse the guard: the write has its result, so it is not in doubt.
             drop(ScopeGuard::into_inner(permit));
         }
         response
@@ -358,14 +410,18 @@ impl<R: Runtime> Relay<R> {
     ) -> Response<Body> {
         loop {
             let target = target_for(method, &self.condition.borrow(), Delay::Blocked);
-            let retry_request = |message: &[u8]| retry_request(context, method.path, message, None);
+
             match (target, method.relaying, context.progress()) {
                 // The write may still be in transit, so wait for its receipt from the relay target, or for its own
                 // timeout.
                 (_, Relaying::Write, Progress { proposal: Some((id, entry)), .. }) => {
                     let receipt = self.receipt(method, context, id, &entry);
                     let local = self.holding_route_briefly(context, local, permit);
-                    return tokio::select! { biased; response = local => response, response = receipt => response };
+                    return tokio::select! {
+                        biased;
+                        response = local => response,
+                        response = receipt => response,
+                    };
                 }
                 (_, Relaying::Change, Progress { proposal: Some(_), .. }) => {
                     return self.holding_route_briefly(context, local, permit).await;
@@ -377,28 +433,38 @@ impl<R: Runtime> Relay<R> {
                     Relaying::Queue,
                     Progress { message: Some(message), queued_at: Some(_), .. },
                 ) => {
-                    let repeated = target.forward(target.lane(context), retry_request(&message));
-                    if let Some(response) = wait_at_both(&mut local, repeated, self.target_lost(target)).await
-                    {
+                    let lane = target.lane(context);
+                    let repeated = target.forward(lane, retry_request(context, method.path, &message, None));
+                    let target_lost = self.target_lost(target);
+                    if let Some(response) = wait_at_both(&mut local, repeated, target_lost).await {
                         return response;
                     }
                 }
+                // Nothing was proposed. Cancel the local call, then release its permit, which blocks a route change.
                 (Some(target), Relaying::Write, Progress { message: Some(message), .. }) => {
-                    drop((local, permit.take()));
-                    return self.move_write(&target, context, || retry_request(&message)).await;
+                    drop(local);
+                    *permit = None;
+                    return self
+                        .move_write(&target, context, || retry_request(context, method.path, &message, None))
+                        .await;
                 }
                 // A second login does no harm, but a second compaction would fail.
                 (Some(target), Relaying::Unordered, Progress { message: Some(message), proposal, .. })
                     if proposal.is_none() || method.may_have_password() =>
                 {
                     drop(local);
-                    return self
-                        .forward(method, &target, target.lane(context), retry_request(&message))
-                        .await;
+                    let lane = target.lane(context);
+                    let request = retry_request(context, method.path, &message, None);
+                    return self.forward(method, &target, lane, request).await;
                 }
                 _ => {}
             }
-            tokio::select! { biased; response = &mut local => return response, () = self.wait(1) => {} }
+
+            tokio::select! {
+                biased;
+                response = &mut local => return response,
+                () = self.wait(1) => {}
+            }
         }
     }
 }
@@ -413,13 +479,20 @@ async fn wait_at_both(
     mut repeated: Responding,
     target_lost: impl Future<Output = ()>,
 ) -> Option<Response<Body>> {
-    let granted = |response| Some(response).filter(|response| !has_failed(response));
-    let own =
-        tokio::select! { biased; own = local => own, response = &mut repeated => return granted(response) };
-    if !has_failed(&own) || has_stopped(&own) {
-        return Some(own);
+    let local_response = tokio::select! {
+        biased;
+        response = local => response,
+        response = &mut repeated => return if has_failed(&response) { None } else { Some(response) },
+    };
+    if !has_failed(&local_response) || has_stopped(&local_response) {
+        return Some(local_response);
     }
-    tokio::select! { biased; response = repeated => granted(response).or(Some(own)), () = target_lost => Some(own) }
+
+    tokio::select! {
+        biased;
+        response = repeated => Some(if has_failed(&response) { local_response } else { response }),
+        () = target_lost => Some(local_response),
+    }
 }
 
 #[cfg(test)]

@@ -49,9 +49,8 @@ impl Target {
     /// Forwards a call to the relay target, along with its client's identity. If the link breaks, the client gets a
     /// timeout error.
     pub fn forward(&self, lane: Lane, request: Request<Body>) -> Responding {
-        Box::pin(
-            self.try_forward(lane, request).map(|response| response.unwrap_or_else(|_| timeout_response())),
-        )
+        let forwarding = self.try_forward(lane, request);
+        Box::pin(forwarding.map(|response| response.unwrap_or_else(|_| timeout_response())))
     }
 
     /// Forwards a call like [`Self::forward`], but returns an I/O error if the link breaks before the response begins.
@@ -66,6 +65,7 @@ impl Target {
         head.headers = headers::of_call(&head, user, floor.member.header(), floor.for_target());
         head.method = Method::POST;
         head.extensions = Default::default();
+
         let id = self.id;
         let sent = self.link.clone().send(lane, Request::from_parts(head, body));
         Box::pin(async move {
@@ -90,7 +90,10 @@ impl Target {
     pub async fn probe_on(&self, lane: Lane, token: Option<HeaderValue>) -> Option<Probed> {
         let mut request = Request::new(Body::empty());
         *request.uri_mut() = http::Uri::from_static(PROBE_PATH);
-        request.headers_mut().extend(token.map(|token| (AUTHORIZATION, token)));
+        if let Some(token) = token {
+            request.headers_mut().insert(AUTHORIZATION, token);
+        }
+
         tokio::select! {
             biased;
             response = self.link.clone().send(lane, request) => headers::probed(response.ok()?.headers()),
@@ -130,14 +133,21 @@ pub(super) fn ending_with_status(body: Body, cut: impl Future<Output = ()> + Sen
         let mut body = body;
         let mut cut = pin!(cut);
         loop {
-            match tokio::select! { biased; () = &mut cut => break, frame = body.frame() => frame } {
+            let next = tokio::select! {
+                biased;
+                () = &mut cut => break,
+                frame = body.frame() => frame,
+            };
+            match next {
                 Some(Ok(frame)) => yield frame,
                 Some(Err(_)) => break,
                 None => return,
             }
         }
         drop(body);
-        yield Frame::trailers(timeout_response().into_parts().0.headers);
+
+        let (timeout, _) = timeout_response().into_parts();
+        yield Frame::trailers(timeout.headers);
     };
     Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>)))
 }

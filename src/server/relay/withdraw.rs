@@ -43,9 +43,9 @@ impl<R: Runtime> Relay<R> {
             let listed = ids.iter().map(u64::to_string).collect::<Vec<_>>().join(",");
             let mut request = Request::new(Body::empty());
             *request.uri_mut() = Uri::from_static(WITHDRAW_PATH);
-            request
-                .headers_mut()
-                .extend([(IDS, listed.parse().expect("it is printable")), (HOPS, hops.into())]);
+            request.headers_mut().insert(IDS, listed.parse().expect("it is printable"));
+            request.headers_mut().insert(HOPS, hops.into());
+
             let response = tokio::select! {
                 biased;
                 response = link.clone().send(Lane::Probes, request) => response.ok(),
@@ -61,14 +61,16 @@ impl<R: Runtime> Relay<R> {
     /// Handles another member's request to drop its proposals, sent by [`Self::withdraw`]. The leader drops them
     /// itself; a follower forwards the request to the leader.
     pub async fn answer_withdrawal(&self, request: &Parts) -> Result<HeaderMap, StatusCode> {
-        request.extensions.get::<Relayed>().ok_or(StatusCode::FORBIDDEN)?;
-        let text = |name| request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default();
-        let ids: Vec<u64> = text(IDS)
+        if request.extensions.get::<Relayed>().is_none() {
+            return Err(StatusCode::FORBIDDEN);
+        }
+        let ids: Vec<u64> = header_text(request, IDS)
             .split(',')
             .map(str::parse)
             .collect::<Result<_, _>>()
             .or(Err(StatusCode::BAD_REQUEST))?;
-        let is_first_hop = text(HOPS) == "1";
+        let is_first_hop = header_text(request, HOPS) == "1";
+
         // After a read barrier, this member knows the leader to which the proposals were sent, or a later one.
         if is_first_hop {
             self.member.catch_up().await.or(Err(StatusCode::SERVICE_UNAVAILABLE))?;
@@ -80,6 +82,11 @@ impl<R: Runtime> Relay<R> {
             }
             _ => false,
         };
-        is_done.then(HeaderMap::new).ok_or(StatusCode::SERVICE_UNAVAILABLE)
+        if is_done { Ok(HeaderMap::new()) } else { Err(StatusCode::SERVICE_UNAVAILABLE) }
     }
+}
+
+/// Returns the value of the header `name`, or an empty string if it is missing or is not text.
+fn header_text(request: &Parts, name: HeaderName) -> &str {
+    request.headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
 }

@@ -61,7 +61,8 @@ impl<R: Runtime> Relay<R> {
             if let Some(ids) = ids
                 && self.withdraw(&target.link, &ids, 1).await
             {
-                return lock(&self.order.proposed).settle(mark);
+                lock(&self.order.proposed).settle(mark);
+                return;
             }
             self.wait(1).await;
         }
@@ -77,7 +78,11 @@ impl<R: Runtime> Relay<R> {
                     self.wait(1).await;
                 }
             };
-            tokio::select! { biased; () = self.sleep_until(write.deadline) => {}, () = proof => {} }
+            tokio::select! {
+                biased;
+                () = self.sleep_until(write.deadline) => {}
+                () = proof => {}
+            }
             self.order.relayed.remove(&write);
         }
     }
@@ -102,6 +107,7 @@ impl<R: Runtime> Relay<R> {
         // Unless a response arrives, record the write as in doubt before its permit is released.
         let in_flight = guard(permit, |_permit| self.order.relayed.add(write));
         let response = target.try_forward(lane, request).await;
+
         let may_be_in_transit = match &response {
             Ok(response) => has_stopped(response),
             Err(error) => error.kind() != io::ErrorKind::NotConnected,
@@ -110,8 +116,10 @@ impl<R: Runtime> Relay<R> {
             drop(in_flight);
             self.settle_relayed(connection).await;
         } else {
+            // Defuse the guard: this releases the permit without recording the write.
             drop(ScopeGuard::into_inner(in_flight));
         }
+
         // The client contacted this member, which has not stopped, so report a timeout instead.
         response.map(|response| if has_stopped(&response) { timeout_response() } else { response })
     }
@@ -141,7 +149,8 @@ impl<R: Runtime> Relay<R> {
                 return timeout_response();
             };
             // A former target must not be given the route again.
-            let is_current = self.condition.borrow().target.as_ref().is_some_and(|now| now.id == target.id);
+            let is_current =
+                self.condition.borrow().target.as_ref().is_some_and(|current| current.id == target.id);
             if !is_current || !self.has_outwaited_window(&response, sent_at) {
                 return response;
             }

@@ -166,8 +166,11 @@ impl Merge {
             return Ok(self.local_bookmark(table, response));
         }
 
+        if self.revoked.contains(&id) {
+            return Ok(None);
+        }
         let may_repeat = self.relayed_revision > 0;
-        if self.revoked.contains(&id) || may_repeat && !keep_unsent(table, &mut response) {
+        if may_repeat && !keep_unsent(table, &mut response) {
             return Ok(None);
         }
         table.record_response(&mut response);
@@ -181,8 +184,9 @@ impl Merge {
     ) -> Result<Option<pb::WatchResponse>, Refusal> {
         let id = response.watch_id;
         let is_requested = response.cancel_reason.is_empty() && response.compact_revision == 0;
+        let was_revoked = self.revoked.remove(&id);
         // The client knows already that a revoked watch has ended, but still expects a response to its own request.
-        if self.revoked.remove(&id) && !is_requested {
+        if was_revoked && !is_requested {
             return Ok(None);
         }
 
