@@ -49,9 +49,10 @@ impl Parent {
     /// Reads the branch point from `PARENT_FILE` in a member's data directory. Returns `None` if the member was not
     /// restored from an archive, or the file is unreadable.
     pub(crate) fn read(disk: &impl Disk, paths: &Paths) -> Option<Self> {
-        let bytes = read_all(&disk.open(&paths.member.join(PARENT_FILE), OpenMode::Read).ok()?).ok()?;
-        let fact = Fact::parse(str::from_utf8(&bytes).ok()?.strip_suffix('\n')?)?;
-        if let Fact::Parent(parent) = fact { Some(parent) } else { None }
+        let file = disk.open(&paths.member.join(PARENT_FILE), OpenMode::Read).ok()?;
+        let bytes = read_all(&file).ok()?;
+        let line = str::from_utf8(&bytes).ok()?.strip_suffix('\n')?;
+        if let Fact::Parent(parent) = Fact::parse(line)? { Some(parent) } else { None }
     }
 }
 
@@ -83,26 +84,27 @@ impl Fact {
         let (timeline, file) = name.split_once("/about/")?;
         let timeline = timeline.parse().ok()?;
         let fact = Self::parse(file)?;
-        (fact.name_in(timeline) == name).then_some((timeline, fact))
+        // Parsing accepts other spellings too, such as a number with leading zeros.
+        if fact.name_in(timeline) != name {
+            return None;
+        }
+        Some((timeline, fact))
     }
 
     /// Parses the file name of an object in `TIMELINE/about/`, as produced by `Display`.
     pub fn parse(file: &str) -> Option<Self> {
-        let point = |index: &str, revision: &str, time: &str| {
-            let revision = Revision(revision.strip_prefix('r')?.parse().ok()?);
-            Some(Point { index: Index(number(index)?), revision, time: UnixMillis::from_compact(time)? })
-        };
-        Some(match file.split('_').collect::<Vec<_>>()[..] {
+        let parts: Vec<&str> = file.split('_').collect();
+        let fact = match parts[..] {
             ["claim", entry] => Self::Claim(link(entry)?),
             ["history", id] => Self::History(HistoryId::parse(id)?),
             ["parent", timeline, history, index, revision, time, bump, since] => Self::Parent(Parent {
                 timeline: timeline.parse().ok()?,
                 history: HistoryId::parse(history),
-                at: point(index, revision, time)?,
+                at: parse_point(index, revision, time)?,
                 bump: bump.parse().ok()?,
                 since: UnixMillis::from_compact(since)?,
             }),
-            ["heartbeat", index, revision, time] => Self::Heartbeat(point(index, revision, time)?),
+            ["heartbeat", index, revision, time] => Self::Heartbeat(parse_point(index, revision, time)?),
             ["clock-step", member, after, nth, time, millis] => Self::Step(ClockStep {
                 member: member.parse().ok()?,
                 after: Index(number(after)?),
@@ -117,21 +119,34 @@ impl Fact {
             }),
             ["v2-keys"] => Self::V2Keys,
             _ => return None,
-        })
+        };
+        Some(fact)
     }
+}
+
+/// Parses the three parts of a file name that [`format_point`] has written.
+fn parse_point(index: &str, revision: &str, time: &str) -> Option<Point> {
+    let index = Index(number(index)?);
+    let revision = Revision(revision.strip_prefix('r')?.parse().ok()?);
+    let time = UnixMillis::from_compact(time)?;
+    Some(Point { index, revision, time })
+}
+
+/// Formats a point as it appears in the file name of a fact.
+fn format_point(point: Point) -> String {
+    format!("{}_r{}_{}", point.index, point.revision, point.time.compact())
 }
 
 impl fmt::Display for Fact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let point = |at: Point| format!("{}_r{}_{}", at.index, at.revision, at.time.compact());
         match *self {
             Self::Claim(link) => write!(f, "claim_{}-{:016x}", link.index, link.digest),
             Self::History(id) => write!(f, "history_{id}"),
             Self::Parent(Parent { timeline, at, bump, since, history }) => {
                 let history = history.map_or("unknown".into(), |id| id.to_string());
-                write!(f, "parent_{timeline}_{history}_{}_{bump}_{}", point(at), since.compact())
+                write!(f, "parent_{timeline}_{history}_{}_{bump}_{}", format_point(at), since.compact())
             }
-            Self::Heartbeat(at) => write!(f, "heartbeat_{}", point(at)),
+            Self::Heartbeat(at) => write!(f, "heartbeat_{}", format_point(at)),
             Self::Step(ClockStep { member, after, number, time, millis }) => {
                 write!(f, "clock-step_{member}_{after}_{number}_{}_{millis}", time.compact())
             }
@@ -159,7 +174,11 @@ impl About {
     /// Collects the metadata from a listing of one timeline's objects. Objects outside `about/` are ignored.
     pub fn of(listing: &[Listed]) -> Self {
         let mut about = Self::default();
-        listing.iter().filter_map(|listed| Fact::of_name(&listed.name)).for_each(|(_, fact)| about.add(fact));
+        for listed in listing {
+            if let Some((_, fact)) = Fact::of_name(&listed.name) {
+                about.add(fact);
+            }
+        }
         about
     }
 
@@ -167,13 +186,19 @@ impl About {
         match fact {
             Fact::Claim(link) => self.claims.push(link),
             Fact::History(id) => {
-                self.history = self.history.filter(|known| known.forks > id.forks).or(Some(id))
+                if self.history.is_none_or(|known| known.forks <= id.forks) {
+                    self.history = Some(id);
+                }
             }
             // Each member is restored at a different time, and by mistake perhaps to a different point. Keep the
             // earliest.
             Fact::Parent(parent) => {
-                self.parent =
-                    self.parent.into_iter().chain([parent]).min_by_key(|one| (one.at.index, one.since))
+                let is_earliest = self
+                    .parent
+                    .is_none_or(|known| (parent.at.index, parent.since) < (known.at.index, known.since));
+                if is_earliest {
+                    self.parent = Some(parent);
+                }
             }
             Fact::Heartbeat(at) => {
                 self.heartbeats.push(at);

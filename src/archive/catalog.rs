@@ -77,9 +77,9 @@ impl Catalog {
         loop {
             let after = all.last().map_or("", |last| &last.name);
             let page = store.list("", after, PAGE_MAX).await.map_err(|e| Fault::io("list the archive", e))?;
-            let more = page.len() >= PAGE_MAX;
+            let is_last_page = page.len() < PAGE_MAX;
             all.extend(page);
-            if !more {
+            if is_last_page {
                 return Ok(Self::of(&all));
             }
         }
@@ -89,26 +89,26 @@ impl Catalog {
     pub fn of(listing: &[Listed]) -> Self {
         let mut timelines = BTreeMap::new();
         let mut unknown = 0;
-        let new = |id: &TimelineId| Timeline::new(*id);
         for listed in listing {
             match Object::parse(&listed.name, listed.bytes) {
-                Some(Object::Delta(name)) => {
-                    timelines.entry(name.timeline).or_insert_with_key(new).deltas.push(name)
-                }
+                Some(Object::Delta(name)) => get_or_create(&mut timelines, name.timeline).deltas.push(name),
                 Some(Object::Snapshot(name)) => {
-                    timelines.entry(name.timeline).or_insert_with_key(new).snapshots.push(name);
+                    get_or_create(&mut timelines, name.timeline).snapshots.push(name)
                 }
-                Some(Object::Timeline(id)) => _ = timelines.entry(id).or_insert_with_key(new),
+                Some(Object::Timeline(id)) => {
+                    get_or_create(&mut timelines, id);
+                }
                 Some(Object::Verified(name)) => {
-                    timelines.entry(name.timeline).or_insert_with_key(new).verified.push(name)
+                    get_or_create(&mut timelines, name.timeline).verified.push(name)
                 }
                 None => match Fact::of_name(&listed.name) {
-                    Some((id, fact)) => timelines.entry(id).or_insert_with_key(new).about.add(fact),
+                    Some((id, fact)) => get_or_create(&mut timelines, id).about.add(fact),
                     None if KeySwitch::of_name(&listed.name).is_some() => {}
                     None => unknown += 1,
                 },
             }
         }
+
         // Like a heartbeat, a branch point proves that the parent timeline reached that entry.
         let branches: Vec<_> =
             timelines.values().filter_map(|child| Some((child.id, child.parent()?))).collect();
@@ -120,10 +120,12 @@ impl Catalog {
                 parent.about.add(Fact::Heartbeat(branch.at));
             }
         }
+
         for timeline in timelines.values_mut() {
             timeline.snapshots.sort_by_key(|name| (name.at.index, name.at.time));
             timeline.deltas.sort_by_key(|name| (name.end.index, name.number));
         }
+
         let (timelines, mut empty): (_, Vec<_>) =
             timelines.into_values().partition(|timeline| timeline.links().next().is_some());
         // A timeline with nothing but claims remains when two clusters both claimed it and both backed off.
@@ -155,6 +157,11 @@ impl Catalog {
     }
 }
 
+/// Returns the timeline `id` of `timelines`, after adding an empty one if it is missing.
+fn get_or_create(timelines: &mut BTreeMap<TimelineId, Timeline>, id: TimelineId) -> &mut Timeline {
+    timelines.entry(id).or_insert_with(|| Timeline::new(id))
+}
+
 impl Timeline {
     pub(crate) fn new(id: TimelineId) -> Self {
         Self { id, snapshots: Vec::new(), deltas: Vec::new(), about: About::default(), verified: Vec::new() }
@@ -179,24 +186,28 @@ impl Timeline {
     /// Returns the last known point of the timeline's cluster, whether or not it can be restored. While the cluster is
     /// idle, heartbeats advance the time of that point.
     pub fn end(&self) -> Point {
-        let beginning = |Parent { at, bump, since, .. }| Point {
-            index: Index(0),
-            revision: Revision(at.revision.0.saturating_add_unsigned(bump)),
-            time: since,
+        let Some(last) = self.points().max_by_key(|point| (point.index, point.time)) else {
+            return self.beginning();
         };
-        let last = self.points().max_by_key(|point| (point.index, point.time));
-        let last = last.or(self.parent().map(beginning)).unwrap_or_default();
-        self.about
-            .heartbeats
-            .last()
-            .copied()
-            .filter(|heartbeat| heartbeat.index == last.index)
-            .unwrap_or(last)
+        match self.about.heartbeats.last() {
+            Some(heartbeat) if heartbeat.index == last.index => *heartbeat,
+            Some(_) | None => last,
+        }
+    }
+
+    /// Returns the revision and time with which the timeline began according to its branch point, or zeros if it has no
+    /// parent.
+    fn beginning(&self) -> Point {
+        let Some(Parent { at, bump, since, .. }) = self.parent() else { return Point::default() };
+        let revision = Revision(at.revision.0.saturating_add_unsigned(bump));
+        Point { index: Index(0), revision, time: since }
     }
 
     pub(super) fn points(&self) -> impl Iterator<Item = Point> {
         let snapshots = self.snapshots.iter().map(|name| name.at);
-        snapshots.chain(self.deltas.iter().map(|name| name.end)).chain(self.about.heartbeats.iter().copied())
+        let deltas = self.deltas.iter().map(|name| name.end);
+        let heartbeats = self.about.heartbeats.iter().copied();
+        snapshots.chain(deltas).chain(heartbeats)
     }
 
     /// Returns the links (entry index and digest) that appear in the names of the timeline's deltas and snapshots.
@@ -209,17 +220,23 @@ impl Timeline {
     /// two clusters have written to this timeline.
     pub(crate) fn conflict(&self) -> Option<Index> {
         let mut digests = BTreeMap::new();
-        let differs = |link: &Link| *digests.entry(link.index).or_insert(link.digest) != link.digest;
-        self.links().find(differs).map(|link| link.index)
+        for link in self.links() {
+            let first_digest = *digests.entry(link.index).or_insert(link.digest);
+            if first_digest != link.digest {
+                return Some(link.index);
+            }
+        }
+        None
     }
 
     /// Returns the ranges of the timeline that can be restored, the oldest first.
     pub fn chains(&self) -> Vec<Chain> {
-        let chain = |(snapshot, path): (SnapshotName, Vec<DeltaName>)| {
+        let mut chains = Vec::new();
+        for (snapshot, path) in self.paths() {
             let to = path.last().map_or(snapshot.at, |last| last.end);
-            Chain { from: snapshot.at, to, gap: self.gap_after(to.index) }
-        };
-        self.paths().into_iter().map(chain).collect()
+            chains.push(Chain { from: snapshot.at, to, gap: self.gap_after(to.index) });
+        }
+        chains
     }
 
     /// Returns, for each restorable range (chain) of the timeline, its oldest snapshot and the deltas that follow that
@@ -228,11 +245,14 @@ impl Timeline {
         let mut paths = Vec::new();
         let mut reached = None;
         for snapshot in &self.snapshots {
-            if reached < Some(snapshot.at.index) {
-                let path = self.path(snapshot.link());
-                reached = Some(path.last().map_or(snapshot.at, |last| last.end).index);
-                paths.push((*snapshot, path));
+            let is_within_previous_chain = reached.is_some_and(|index| snapshot.at.index <= index);
+            if is_within_previous_chain {
+                continue;
             }
+            let path = self.path(snapshot.link());
+            let end = path.last().map_or(snapshot.at, |last| last.end);
+            reached = Some(end.index);
+            paths.push((*snapshot, path));
         }
         paths
     }
@@ -241,6 +261,7 @@ impl Timeline {
     pub fn without<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> Self {
         let mut rest = self.clone();
         for name in names {
+            // An object's name does not contain its size, so the sizes are left out of the comparison.
             match Object::parse(name, 0) {
                 Some(Object::Delta(gone)) => {
                     rest.deltas.retain(|name| DeltaName { bytes: 0, ..*name } != gone)
@@ -273,32 +294,41 @@ impl Timeline {
     /// Returns the snapshots that are missing from the beginning of the timeline, although their `.verified` markers
     /// and their deltas remain. Retention never causes this, because it removes a snapshot's marker first.
     pub(crate) fn lost_snapshots(&self) -> impl Iterator<Item = &SnapshotName> {
-        let firsts = self.deltas.first().zip(self.snapshots.first());
-        self.verified.iter().filter(move |name| {
-            firsts.is_some_and(|(delta, snapshot)| {
-                (delta.end.index..snapshot.at.index).contains(&name.at.index)
-            })
+        self.verified.iter().filter(|name| {
+            let Some(first_delta) = self.deltas.first() else { return false };
+            let Some(first_snapshot) = self.snapshots.first() else { return false };
+            (first_delta.end.index..first_snapshot.at.index).contains(&name.at.index)
         })
     }
 
     /// Returns the total size of the timeline's snapshots and deltas, in bytes.
     pub fn bytes(&self) -> u64 {
-        self.snapshots.iter().map(|name| name.bytes).chain(self.deltas.iter().map(|name| name.bytes)).sum()
+        let snapshot_bytes: u64 = self.snapshots.iter().map(|name| name.bytes).sum();
+        let delta_bytes: u64 = self.deltas.iter().map(|name| name.bytes).sum();
+        snapshot_bytes + delta_bytes
     }
 
     /// Returns the sequence of deltas that reaches furthest from the entry `from`. The first delta may begin before
     /// `from`; each later one begins exactly where its predecessor ends, so two histories are never spliced.
     pub(crate) fn path(&self, from: Link) -> Vec<DeltaName> {
-        let later = &self.deltas[self.deltas.partition_point(|name| name.end.index <= from.index)..];
+        let first_later = self.deltas.partition_point(|name| name.end.index <= from.index);
+
+        // For each entry that can be reached from `from`, the first delta that ends there.
         let mut reached: BTreeMap<Link, DeltaName> = BTreeMap::new();
-        for name in later {
-            if name.after == from || name.after.index < from.index || reached.contains_key(&name.after) {
+        for name in &self.deltas[first_later..] {
+            let can_be_first = name.after == from || name.after.index < from.index;
+            if can_be_first || reached.contains_key(&name.after) {
                 reached.entry(name.link()).or_insert(*name);
             }
         }
-        let last = reached.values().next_back();
-        let mut path: Vec<DeltaName> =
-            std::iter::successors(last, |name| reached.get(&name.after)).copied().collect();
+
+        // Walk back from the furthest entry.
+        let mut path = Vec::new();
+        let mut next = reached.values().next_back();
+        while let Some(name) = next {
+            path.push(*name);
+            next = reached.get(&name.after);
+        }
         path.reverse();
         path
     }

@@ -35,22 +35,23 @@ pub(crate) struct Ownership {
 impl Catalog {
     /// Returns the timelines that `target` may refer to. Unless there is exactly one, the operator has to choose.
     pub fn candidates(&self, target: Target) -> Vec<&Timeline> {
-        let had_begun = |timeline: &&Timeline| match (self.parent_of(timeline), target) {
-            (Some((_, parent)), Target::Revision(revision)) => {
-                revision.0 >= parent.at.revision.0.saturating_add_unsigned(parent.bump.max(1))
-            }
-            (Some((_, parent)), Target::Time(time)) => timeline.may_exist(time, parent),
-            (None, _) | (_, Target::End | Target::Index(_)) => true,
-        };
-        let may_reach = |timeline: &&Timeline| match target {
+        let begun = self.all().filter(|timeline| self.had_begun(timeline, target));
+        let within_reach: Vec<_> = begun.clone().filter(|timeline| timeline.may_reach(target)).collect();
+        if within_reach.is_empty() { begun.collect() } else { within_reach }
+    }
+
+    /// Returns whether `timeline` may have branched from its parent by `target`. True if the archive has no such
+    /// parent.
+    fn had_begun(&self, timeline: &Timeline, target: Target) -> bool {
+        let Some((_, branch)) = self.parent_of(timeline) else { return true };
+        match target {
             Target::Revision(revision) => {
-                revision.0.saturating_sub(timeline.end().revision.0) < REVISIONS_UNSEEN_MAX
+                let first_own_revision = branch.at.revision.0.saturating_add_unsigned(branch.bump.max(1));
+                revision.0 >= first_own_revision
             }
-            Target::End | Target::Time(_) | Target::Index(_) => true,
-        };
-        let begun = self.all().filter(had_begun);
-        let near: Vec<_> = begun.clone().filter(may_reach).collect();
-        if near.is_empty() { begun.collect() } else { near }
+            Target::Time(time) => timeline.may_exist(time, branch),
+            Target::End | Target::Index(_) => true,
+        }
     }
 
     /// Returns the timeline to restore `target` from, and the target to use there. That is `timeline` itself, or one of
@@ -75,12 +76,16 @@ impl Catalog {
     /// unless `target` is the revision of the branch point, which both timelines contain.
     pub fn fallback(&self, timeline: &Timeline, target: Target) -> Option<(&Timeline, Target)> {
         let (ancestor, Parent { at, .. }) = self.parent_of(timeline)?;
-        (target == Target::Revision(at.revision)).then_some((ancestor, Target::Index(at.index)))
+        if target != Target::Revision(at.revision) {
+            return None;
+        }
+        Some((ancestor, Target::Index(at.index)))
     }
 
     fn parent_of(&self, child: &Timeline) -> Option<(&Timeline, Parent)> {
         let branch = child.parent()?;
-        Some((self.timelines.iter().find(|one| one.is_parent(child.id, branch))?, branch))
+        let parent = self.timelines.iter().find(|timeline| timeline.is_parent(child.id, branch))?;
+        Some((parent, branch))
     }
 
     /// Returns the timeline that the running cluster `owner` writes, if this archive has it. The entry link or the
@@ -90,7 +95,7 @@ impl Catalog {
         let is_older_copy = owner.history.is_some()
             && timeline.about.history == owner.history
             && timeline.end().index < owner.link.index;
-        (is_older_copy || timeline.links().any(|link| link == owner.link)).then_some(timeline)
+        if is_older_copy || timeline.links().any(|link| link == owner.link) { Some(timeline) } else { None }
     }
 
     /// Returns the highest revision that any timeline in the archive has reached.
@@ -114,6 +119,17 @@ impl Timeline {
         Parent { timeline: self.id, at, bump, since, history: self.about.history }
     }
 
+    /// Returns whether the timeline's cluster may have reached `target`, possibly after the archived end of the
+    /// timeline.
+    fn may_reach(&self, target: Target) -> bool {
+        match target {
+            Target::Revision(revision) => {
+                revision.0.saturating_sub(self.end().revision.0) < REVISIONS_UNSEEN_MAX
+            }
+            Target::End | Target::Time(_) | Target::Index(_) => true,
+        }
+    }
+
     /// Returns whether the timeline's first snapshot is certainly at or before `target`.
     fn begins_by(&self, target: Target) -> bool {
         match target {
@@ -127,12 +143,12 @@ impl Timeline {
     /// Returns whether `time` lies before `point` in this timeline. The order of the log must agree with the
     /// timestamps, because the time of `point` may come from a wrong clock.
     fn has_before(&self, time: UnixMillis, point: Point) -> bool {
-        let placed = Dates::of(self).place(time);
-        time < point.time
-            && placed.before.is_none_or(|before| before.index < point.index)
-            && placed
-                .unread
-                .is_none_or(|delta| delta.end.index <= point.index || delta.end.time >= point.time)
+        let placement = Dates::of(self).place(time);
+        let log_agrees = placement.before.is_none_or(|before| before.index < point.index);
+        let unread_delta_agrees = placement
+            .unread
+            .is_none_or(|delta| delta.end.index <= point.index || delta.end.time >= point.time);
+        time < point.time && log_agrees && unread_delta_agrees
     }
 
     /// Returns the branch point if this timeline has the same history id as its parent, which means that a copy of the
@@ -144,8 +160,14 @@ impl Timeline {
     /// Returns whether the timeline's cluster may have existed at `time`. If the cluster's clock is unreliable, only
     /// the time of the branch point bounds when it began.
     fn may_exist(&self, time: UnixMillis, branch: Parent) -> bool {
-        let first = self.points().map(|point| point.time).fold(branch.since, UnixMillis::min);
+        let first_seen = self.points().map(|point| point.time).fold(branch.since, UnixMillis::min);
+        if time >= first_seen {
+            return true;
+        }
+        if time < branch.at.time {
+            return false;
+        }
         let is_in_future = self.about.clocks.listed_at.is_some_and(|now| self.end().time.0 > now.0 + SKEW_MS);
-        time >= first || time >= branch.at.time && (is_in_future || Dates::of(self).may_begin_earlier())
+        is_in_future || Dates::of(self).may_begin_earlier()
     }
 }

@@ -53,19 +53,26 @@ pub(crate) struct Clocks {
     pub(super) listed_at: Option<UnixMillis>,
 }
 
+/// The least and the most milliseconds that may have to be added to a timestamp. The default is that of an exact one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct ErrorBounds {
+    pub least: i64,
+    pub most: i64,
+}
+
 /// Returns the cumulative offsets of a clock after each of `steps`, in milliseconds and starting with 0. If the clock
 /// returns to an earlier offset, the offsets in between are dropped.
-fn settings(steps: impl Iterator<Item = i64>) -> Vec<i64> {
-    let mut settings = vec![0_i64];
+fn cumulative_offsets(steps: impl Iterator<Item = i64>) -> Vec<i64> {
+    let mut offsets = vec![0_i64];
     let mut sum = 0_i64;
     for step in steps {
         sum = sum.saturating_add(step);
-        match settings.iter().position(|earlier| earlier.abs_diff(sum) <= RETURN_MS) {
-            Some(earlier) => settings.truncate(earlier + 1),
-            None => settings.push(sum),
+        match offsets.iter().position(|earlier| earlier.abs_diff(sum) <= RETURN_MS) {
+            Some(earlier) => offsets.truncate(earlier + 1),
+            None => offsets.push(sum),
         }
     }
-    settings
+    offsets
 }
 
 impl Clocks {
@@ -93,46 +100,68 @@ impl Clocks {
         members.filter_map(move |skews| skews.iter().rfind(|skew| skew.from <= index).copied())
     }
 
-    /// Returns the clock steps of `member`, and how many of them happened before it applied the entry `index`.
-    fn steps_of(&self, member: NodeId, index: Index) -> (&[ClockStep], usize) {
-        let rest = &self.steps[self.steps.partition_point(|step| step.member < member)..];
-        let own = &rest[..rest.partition_point(|step| step.member == member)];
-        (own, own.partition_point(|step| step.after < index))
+    /// Returns the clock steps of `member`, in order.
+    fn steps_of(&self, member: NodeId) -> &[ClockStep] {
+        let start = self.steps.partition_point(|step| step.member < member);
+        let end = self.steps.partition_point(|step| step.member <= member);
+        &self.steps[start..end]
     }
 
     /// Returns the error bounds of the timestamp that the member `writer` gave to the entry `at`: the least and the
     /// most milliseconds that may have to be added to it.
-    pub(super) fn errors(&self, writer: NodeId, at: Point) -> (i64, i64) {
-        let (steps, passed) = self.steps_of(writer, at.index);
-        bounds(self.readings(writer, at, steps.split_at(passed)))
+    pub(super) fn errors(&self, writer: NodeId, at: Point) -> ErrorBounds {
+        let steps = self.steps_of(writer);
+        let (before, after) = steps.split_at(count_before(steps, at.index));
+        bounds(self.readings(writer, at, before, after))
     }
 
     /// Returns the least and the most milliseconds that may have to be added to the timestamp of a snapshot. Unlike an
     /// entry, a snapshot may have been timestamped at any time until the next entry was applied.
-    pub(super) fn errors_of_snapshot(&self, writer: NodeId, at: Point) -> (i64, i64) {
-        let (steps, least) = self.steps_of(writer, at.index);
-        let (_, most) = self.steps_of(writer, at.index.next());
-        bounds((least..=most).flat_map(|passed| self.readings(writer, at, steps.split_at(passed))))
+    pub(super) fn errors_of_snapshot(&self, writer: NodeId, at: Point) -> ErrorBounds {
+        let steps = self.steps_of(writer);
+        let fewest = count_before(steps, at.index);
+        let most = count_before(steps, at.index.next());
+        let readings = (fewest..=most).flat_map(|count| {
+            let (before, after) = steps.split_at(count);
+            self.readings(writer, at, before, after)
+        });
+        bounds(readings)
     }
 
     /// Returns the offsets, in milliseconds, of other plausible clock readings from the timestamp that `writer` gave to
     /// `at`. `before` and `after` are the steps of the writer's clock before and after that timestamp.
-    fn readings(&self, writer: NodeId, at: Point, (before, after): (&[ClockStep], &[ClockStep])) -> Vec<i64> {
-        let mut time = at.time.0;
-        let recent = before.iter().rev().take_while(|step| {
-            let next = std::mem::replace(&mut time, step.time.0.saturating_sub_signed(step.millis));
-            next <= step.time.0 + STEP_DOUBTED_MS
-        });
-        let earlier = settings(recent.map(|step| step.millis.saturating_neg()));
-        let later = settings(after.iter().map(|step| step.millis));
-        // A member that has since set its clock to match the archive's timestamps does not contradict them.
-        let is_upheld = |skew: &ClockSkew| {
-            let (steps, passed) = self.steps_of(skew.member, at.index);
-            let steps = steps[passed..].iter().map(|step| step.millis);
-            skew.member != writer && steps.fold(skew.millis, i64::saturating_add).unsigned_abs() > SKEW_MS
-        };
-        let others = self.skews_at(at.index).filter(is_upheld).map(|skew| skew.millis);
-        others.chain(earlier).chain(later).collect()
+    fn readings(&self, writer: NodeId, at: Point, before: &[ClockStep], after: &[ClockStep]) -> Vec<i64> {
+        let mut readings = Vec::new();
+        for skew in self.skews_at(at.index) {
+            if skew.member != writer && !self.is_corrected(skew, at.index) {
+                readings.push(skew.millis);
+            }
+        }
+
+        // Go back through the steps, until the clock has run for longer than `STEP_DOUBTED_MS` after one of them.
+        let mut ran_until = at.time.0;
+        let mut undone_steps = Vec::new();
+        for step in before.iter().rev() {
+            if ran_until > step.time.0 + STEP_DOUBTED_MS {
+                break;
+            }
+            undone_steps.push(step.millis.saturating_neg());
+            ran_until = step.time.0.saturating_sub_signed(step.millis);
+        }
+        readings.extend(cumulative_offsets(undone_steps.into_iter()));
+        readings.extend(cumulative_offsets(after.iter().map(|step| step.millis)));
+        readings
+    }
+
+    /// Returns whether the member of `skew` has set its clock to match the archive's timestamps since it applied the
+    /// entry `index`. It then no longer contradicts them.
+    fn is_corrected(&self, skew: ClockSkew, index: Index) -> bool {
+        let steps = self.steps_of(skew.member);
+        let mut remaining_millis = skew.millis;
+        for step in &steps[count_before(steps, index)..] {
+            remaining_millis = remaining_millis.saturating_add(step.millis);
+        }
+        remaining_millis.unsigned_abs() <= SKEW_MS
     }
 
     /// Returns the clock records from before the entry `oldest`, in an order in which they can be removed. Returns none
@@ -142,15 +171,32 @@ impl Clocks {
             return Default::default();
         }
         let lasting: Vec<_> = self.skews_at(oldest).filter(|skew| skew.millis != 0).collect();
-        let ended = self.skews.iter().filter(|skew| skew.from <= oldest && !lasting.contains(skew));
-        (self.steps.iter().filter(|step| step.after < oldest).copied().collect(), ended.copied().collect())
+        let steps = self.steps.iter().filter(|step| step.after < oldest).copied().collect();
+        let skews = self
+            .skews
+            .iter()
+            .filter(|skew| skew.from <= oldest && !lasting.contains(skew))
+            .copied()
+            .collect();
+        (steps, skews)
     }
 }
 
+/// Returns how many of one member's `steps` happened before it applied the entry `index`.
+fn count_before(steps: &[ClockStep], index: Index) -> usize {
+    steps.partition_point(|step| step.after < index)
+}
+
 /// Returns the minimum and the maximum of 0 and those clock `errors` whose magnitude exceeds `SKEW_MS`.
-fn bounds(errors: impl IntoIterator<Item = i64>) -> (i64, i64) {
-    let errors = errors.into_iter().filter(|error| error.unsigned_abs() > SKEW_MS);
-    errors.fold((0, 0), |(least, most), error| (least.min(error), most.max(error)))
+fn bounds(errors: impl IntoIterator<Item = i64>) -> ErrorBounds {
+    let mut bounds = ErrorBounds::default();
+    for error in errors {
+        if error.unsigned_abs() > SKEW_MS {
+            bounds.least = bounds.least.min(error);
+            bounds.most = bounds.most.max(error);
+        }
+    }
+    bounds
 }
 
 #[cfg(test)]
@@ -182,8 +228,8 @@ mod tests {
     fn clock_step_makes_earlier_and_nearby_later_times_uncertain() {
         let clocks = stepped(&[(50, -HOUR)]);
         let errors = [at(1, 0), at(51, -HOUR), at(61, -HOUR)].map(|at| clocks.errors(NodeId(1), at));
-        assert_eq!(errors, [(-HOUR, 0), (0, HOUR), (0, 0)]);
-        assert_eq!(clocks.errors(NodeId(2), at(1, 0)), (0, 0));
+        assert_eq!(errors.map(|bounds| (bounds.least, bounds.most)), [(-HOUR, 0), (0, HOUR), (0, 0)]);
+        assert_eq!(clocks.errors(NodeId(2), at(1, 0)), ErrorBounds::default());
     }
 
     #[test]
@@ -192,7 +238,7 @@ mod tests {
         let errors = [at(1, 0), at(3, HOUR), at(5, 0), at(7, HOUR), at(9, 0)];
         assert_eq!(
             errors.map(|at| clocks.errors(NodeId(1), at)),
-            [0, -HOUR, 0, -HOUR, 0].map(|least| (least, 0))
+            [0, -HOUR, 0, -HOUR, 0].map(|least| ErrorBounds { least, most: 0 })
         );
     }
 
@@ -202,7 +248,7 @@ mod tests {
             for (from, millis) in [(6, 0), (3, HOUR)] {
                 clocks.add_skew(ClockSkew { member: NodeId(1), from: Index(from), millis });
             }
-            assert_eq!([2, 3, 6].map(|index| clocks.errors(NodeId(2), at(index, 0)).1), [0, most, 0]);
+            assert_eq!([2, 3, 6].map(|index| clocks.errors(NodeId(2), at(index, 0)).most), [0, most, 0]);
         }
     }
 

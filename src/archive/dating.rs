@@ -7,7 +7,7 @@
 
 use super::{
     catalog::Timeline,
-    clocks::{Clocks, SKEW_MS, STEP_DOUBTED_MS},
+    clocks::{Clocks, ErrorBounds, SKEW_MS, STEP_DOUBTED_MS},
     delta::Delta,
     names::{DeltaName, SnapshotName},
     point::{Point, UnixMillis},
@@ -18,8 +18,28 @@ use crate::types::NodeId;
 /// between are taken to be the wrong ones.
 const LEAP_FACTOR: u64 = 10;
 
-/// A time interval: its earliest and its latest time, in milliseconds since 1970.
-type Interval = (u64, u64);
+/// A time interval, in milliseconds since 1970.
+#[derive(Clone, Copy, Debug)]
+struct Interval {
+    earliest: u64,
+    latest: u64,
+}
+
+impl Interval {
+    /// Extends the interval so that it includes `time`.
+    fn widen(&mut self, time: u64) {
+        self.earliest = self.earliest.min(time);
+        self.latest = self.latest.max(time);
+    }
+}
+
+/// The commit-time intervals of a timeline's runs, widened wherever the timestamps contradict the order of the log.
+struct Widened {
+    /// One interval for each run.
+    intervals: Vec<Interval>,
+    /// The positions of the runs after which a clock was set back without a record.
+    set_back: Vec<usize>,
+}
 
 /// Consecutive log entries that share one commit-time interval: those after the previous run, up to `end`. A snapshot
 /// also counts as a run.
@@ -37,8 +57,11 @@ struct Run {
 }
 
 impl Run {
-    fn new((least, most): (i64, i64), writer: NodeId, earliest: UnixMillis, end: Point) -> Self {
-        let interval = (earliest.0.saturating_add_signed(least), end.time.0.saturating_add_signed(most));
+    fn new(errors: ErrorBounds, writer: NodeId, earliest: UnixMillis, end: Point) -> Self {
+        let interval = Interval {
+            earliest: earliest.0.saturating_add_signed(errors.least),
+            latest: end.time.0.saturating_add_signed(errors.most),
+        };
         Self { end, writer, interval, changes: true, ends_chain: false, unread: None }
     }
 }
@@ -50,9 +73,8 @@ pub(super) struct Placement {
     pub before: Option<Point>,
     /// Whether `before` is the last point of a restorable range (chain).
     pub ends_chain: bool,
-    /// Set if changes after `before` may also have been committed by the requested time: the last such change, and the
-    /// length in milliseconds of the longest commit-time interval among them.
-    pub doubt: Option<(Point, u64)>,
+    /// Set if changes after `before` may also have been committed by the requested time.
+    pub doubt: Option<Doubt>,
     /// The point that the requested time maps to if the archive's timestamps are taken at face value.
     pub dated: Option<Point>,
     /// The points before and after the last position where the timestamps jump back and stay back, although no member
@@ -60,6 +82,15 @@ pub(super) struct Placement {
     pub set_back: Option<(Point, Point)>,
     /// A delta that must be read, and passed to `Dates::refine`, before this placement can be relied on.
     pub unread: Option<DeltaName>,
+}
+
+/// The changes that may or may not have been committed by a requested time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Doubt {
+    /// The last of these changes.
+    pub until: Point,
+    /// The length of the longest commit-time interval among them, in milliseconds.
+    pub longest_ms: u64,
 }
 
 /// The commit-time intervals of a timeline's entries, in log order. It maps a wall-clock time to a log position.
@@ -72,14 +103,16 @@ impl<'a> Dates<'a> {
     pub fn of(timeline: &'a Timeline) -> Self {
         let mut runs = Vec::new();
         let clocks = &timeline.about.clocks;
-        let unread = |name @ DeltaName { writer, end, .. }| Run {
-            unread: Some(name),
-            ..Run::new(clocks.errors(writer, end), writer, end.time, end)
-        };
         for (SnapshotName { writer, at, .. }, path) in timeline.paths() {
             runs.push(Run::new(clocks.errors_of_snapshot(writer, at), writer, at.time, at));
-            runs.extend(path.into_iter().map(unread));
-            runs.last_mut().into_iter().for_each(|last| last.ends_chain = true);
+            for name in path {
+                let errors = clocks.errors(name.writer, name.end);
+                let run = Run::new(errors, name.writer, name.end.time, name.end);
+                runs.push(Run { unread: Some(name), ..run });
+            }
+            if let Some(last) = runs.last_mut() {
+                last.ends_chain = true;
+            }
         }
         Self { runs, clocks }
     }
@@ -88,6 +121,7 @@ impl<'a> Dates<'a> {
     /// `delta`.
     pub fn refine(&mut self, name: DeltaName, delta: &Delta) {
         let Some(at) = self.runs.iter().position(|run| run.unread == Some(name)) else { return };
+        // Every chain begins with a snapshot, so a delta is never the first run.
         let after = self.runs[at - 1].end.index;
         let ends_chain = self.runs[at].ends_chain;
         let runs = delta.runs_after(after).map(|(end, run)| Run {
@@ -101,26 +135,46 @@ impl<'a> Dates<'a> {
     /// Returns whether the timeline may have begun before its first timestamps, because the clock that timestamped the
     /// first snapshot or the first delta may have been ahead.
     pub fn may_begin_earlier(&self) -> bool {
-        let (intervals, set_back) = self.intervals(None);
-        let mut first = self.runs.iter().zip(intervals).take(2);
-        !set_back.is_empty() || first.any(|(run, (earliest, _))| earliest + SKEW_MS < run.end.time.0)
+        let Widened { intervals, set_back } = self.intervals(None);
+        if !set_back.is_empty() {
+            return true;
+        }
+        self.runs
+            .iter()
+            .zip(intervals)
+            .take(2)
+            .any(|(run, interval)| interval.earliest + SKEW_MS < run.end.time.0)
     }
 
+    /// Returns the position of `time` among the timeline's entries.
     pub fn place(&self, time: UnixMillis) -> Placement {
         // A time in the reader's future can only refer to the archive's clock, so the reader's clock is no bound then.
-        let (intervals, set_back) = self.intervals(self.clocks.listed_at.filter(|now| time <= *now));
+        let now = self.clocks.listed_at.filter(|now| time <= *now);
+        let Widened { intervals, set_back } = self.intervals(now);
         let runs = &self.runs;
-        let later = intervals.iter().position(|(earliest, _)| *earliest > time.0).unwrap_or(runs.len());
-        let before = intervals[..later].iter().rposition(|(_, latest)| *latest <= time.0);
+
+        // The run `before` was certainly committed by `time`, and the run `later` certainly was not. That leaves the
+        // runs `next..later` uncertain.
+        let later = intervals.iter().position(|interval| interval.earliest > time.0).unwrap_or(runs.len());
+        let before = intervals[..later].iter().rposition(|interval| interval.latest <= time.0);
         let next = before.map_or(0, |at| at + 1);
         let dated_later = (next..later).find(|at| runs[*at].end.time > time).unwrap_or(later);
-        let mut unsure = (next..later).filter(|at| runs[*at].changes);
-        let longest = unsure.clone().map(|at| intervals[at].1 - intervals[at].0).max();
+
+        let mut doubt = None;
+        let mut longest_ms = 0;
+        for (run, interval) in runs[next..later].iter().zip(&intervals[next..later]) {
+            if run.changes {
+                longest_ms = longest_ms.max(interval.latest - interval.earliest);
+                doubt = Some(Doubt { until: run.end, longest_ms });
+            }
+        }
+
+        // The placement rests on these runs, so the names of their deltas are not enough.
         let mut needed = [later, next, dated_later].into_iter().chain(before).chain(set_back.iter().copied());
         Placement {
             before: before.map(|at| runs[at].end),
             ends_chain: before.is_some_and(|at| runs[at].ends_chain),
-            doubt: unsure.next_back().map(|at| runs[at].end).zip(longest),
+            doubt,
             dated: runs[..dated_later].last().map(|run| run.end),
             set_back: set_back.iter().rev().find_map(|at| Some((runs[*at].end, runs.get(at + 1)?.end))),
             unread: needed.find_map(|at| runs.get(at)?.unread),
@@ -129,13 +183,23 @@ impl<'a> Dates<'a> {
 
     /// Returns the interval in which each run of entries was committed, given that all were committed by `now`. Also
     /// returns the positions of the runs after which a clock was set back without a record.
-    fn intervals(&self, now: Option<UnixMillis>) -> (Vec<Interval>, Vec<usize>) {
-        let now = now.map(|now| now.0 + SKEW_MS);
-        let known: Vec<_> = self.runs.iter().map(|run| run.interval).chain(now.zip(now)).collect();
-        let times: Vec<u64> = self.runs.iter().map(|run| run.end.time.0).chain(now).collect();
+    fn intervals(&self, now: Option<UnixMillis>) -> Widened {
+        let mut known: Vec<Interval> = self.runs.iter().map(|run| run.interval).collect();
+        let mut times: Vec<u64> = self.runs.iter().map(|run| run.end.time.0).collect();
+        if let Some(now) = now {
+            // The reader's clock counts as one more run, so that timestamps in its future contradict the log's order.
+            let time = now.0 + SKEW_MS;
+            known.push(Interval { earliest: time, latest: time });
+            times.push(time);
+        }
+
         let mut intervals = known.clone();
         let mut set_back = Vec::new();
-        for at in (1..known.len()).filter(|at| known[at - 1].0 > known[*at].1) {
+        for at in 1..known.len() {
+            if known[at - 1].earliest <= known[at].latest {
+                continue;
+            }
+
             // Either the runs `first..at` are dated too late, or the runs `at..end` too early.
             let high = times[at - 1];
             let low = times[at];
@@ -143,29 +207,27 @@ impl<'a> Dates<'a> {
             let end = at + times[at..].iter().take_while(|time| **time < high).count();
             let floor = first.checked_sub(1).map_or(0, |sound| times[sound]);
             let ceiling = times.get(end).copied().unwrap_or(u64::MAX);
-            let step = known[at - 1].0 - known[at].1;
-            let is_leap = |lasted: u64| lasted.saturating_mul(LEAP_FACTOR) < step;
+            let step = known[at - 1].earliest - known[at].latest;
+            let leapt_forward = first > 0 && is_leap(step, low - floor + high.abs_diff(times[first]));
+            let leapt_back = is_leap(step, (ceiling - high).saturating_add(low.abs_diff(times[end - 1])));
+
             if step <= SKEW_MS {
-                let floor = floor.max(low.saturating_sub(step));
-                let ceiling = ceiling.min(high + step);
-                intervals[first..at].iter_mut().for_each(|interval| widen(interval, floor));
-                intervals[at..end].iter_mut().for_each(|interval| widen(interval, ceiling));
-            } else if self.is_late_snapshot(at - 1)
-                || first > 0 && is_leap(low - floor + high.abs_diff(times[first]))
-            {
-                intervals[first..at].iter_mut().for_each(|interval| widen(interval, floor));
-            } else if is_leap((ceiling - high).saturating_add(low.abs_diff(times[end - 1]))) {
-                intervals[at..end].iter_mut().for_each(|interval| widen(interval, ceiling));
+                widen_all(&mut intervals[first..at], floor.max(low.saturating_sub(step)));
+                widen_all(&mut intervals[at..end], ceiling.min(high + step));
+            } else if self.is_late_snapshot(at - 1) || leapt_forward {
+                widen_all(&mut intervals[first..at], floor);
+            } else if leapt_back {
+                widen_all(&mut intervals[at..end], ceiling);
             } else {
                 // A clock may have been off by more than the step shows, since time has passed between the two runs.
-                intervals[first..at].iter_mut().for_each(|interval| widen(interval, floor));
-                intervals[at..end].iter_mut().for_each(|interval| widen(interval, ceiling));
+                widen_all(&mut intervals[first..at], floor);
+                widen_all(&mut intervals[at..end], ceiling);
                 self.doubt_around(at, step, &mut intervals);
                 set_back.push(at - 1);
             }
         }
         intervals.truncate(self.runs.len());
-        (intervals, set_back)
+        Widened { intervals, set_back }
     }
 
     /// Returns whether the run at position `at` may be a snapshot that a lagging member timestamped late: it begins a
@@ -182,16 +244,24 @@ impl<'a> Dates<'a> {
         let Run { writer, unread: None, .. } = self.runs[at - 1] else { return };
         for (nth, (run, interval)) in self.runs.iter().zip(intervals).enumerate() {
             if nth < at && run.writer == writer {
-                widen(interval, run.end.time.0.saturating_sub(step));
+                interval.widen(run.end.time.0.saturating_sub(step));
             } else if nth >= at && run.end.time.0 <= self.runs[at].end.time.0 + STEP_DOUBTED_MS {
-                widen(interval, run.end.time.0 + step);
+                interval.widen(run.end.time.0 + step);
             }
         }
     }
 }
 
-fn widen(interval: &mut Interval, time: u64) {
-    *interval = (interval.0.min(time), interval.1.max(time));
+/// Returns whether a clock's jump of `step_ms`, which lasted for `lasted_ms`, is large enough by `LEAP_FACTOR` to blame
+/// the timestamps of that period.
+fn is_leap(step_ms: u64, lasted_ms: u64) -> bool {
+    lasted_ms.saturating_mul(LEAP_FACTOR) < step_ms
+}
+
+fn widen_all(intervals: &mut [Interval], time: u64) {
+    for interval in intervals {
+        interval.widen(time);
+    }
 }
 
 #[cfg(test)]
@@ -206,11 +276,11 @@ mod tests {
         clocks.listed_at = Some(UnixMillis(9_100_000));
         let run = |(n, time): (u64, &u64)| {
             let end = Point { index: Index(n), revision: Revision(n as i64), time: UnixMillis(time * 1000) };
-            Run::new((0, 0), NodeId(1), end.time, end)
+            Run::new(ErrorBounds::default(), NodeId(1), end.time, end)
         };
         let placed = Dates { runs: (1..).zip(times).map(run).collect(), clocks: &clocks }
             .place(UnixMillis(time * 1000));
-        let doubt = placed.doubt.map_or(String::new(), |(until, _)| format!("..{}", until.revision));
+        let doubt = placed.doubt.map_or(String::new(), |doubt| format!("..{}", doubt.until.revision));
         format!("{}{doubt}", placed.before.unwrap_or_default().revision)
     }
 

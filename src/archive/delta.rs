@@ -82,9 +82,10 @@ fn id_if_unneeded(bytes: &Bytes) -> Option<u64> {
         | Command::SetDowngrade { .. }
         | Command::Nothing => false,
     };
-    (!changes).then_some(request.id)
+    if changes { None } else { Some(request.id) }
 }
 
+/// Returns the request that takes the place of an unneeded one: an empty lease checkpoint with the same `id`.
 fn placeholder(id: u64) -> Bytes {
     let command = Command::LeaseCheckpoint(Vec::new());
     command::encode(&Request { id, user: String::new(), auth_revision: 0, command })
@@ -96,24 +97,30 @@ fn file_name(name: &DeltaName) -> String {
 
 /// Encodes `runs` as the contents of the delta `name`. Panics unless they hold exactly the entries that `name` covers.
 pub(crate) fn encode(name: &DeltaName, runs: &[Run<'_>]) -> Bytes {
-    let entries = || runs.iter().flat_map(|run| run.entries);
+    let entries = runs.iter().flat_map(|run| run.entries);
     assert!(
-        entries().map(|entry| entry.index.0).eq(name.after.index.0 + 1..=name.end.index.0),
+        entries.clone().map(|entry| entry.index.0).eq(name.after.index.0 + 1..=name.end.index.0),
         "entries of {name} are not those of its name"
     );
+
     let (magic, mut checksum) = framed::start(MAGIC);
-    let mut out = BytesMut::with_capacity(entries().map(Entry::size).sum::<usize>() + 256);
+    let entry_bytes: usize = entries.map(Entry::size).sum();
+    let mut out = BytesMut::with_capacity(entry_bytes + 256);
     out.put_slice(&magic);
-    out.put_slice(&framed::frame(&mut checksum, |out| out.put_slice(file_name(name).as_bytes())));
+    let name_frame = framed::frame(&mut checksum, |out| out.put_slice(file_name(name).as_bytes()));
+    out.put_slice(&name_frame);
+
     let mut runs = runs.iter().peekable();
     while runs.peek().is_some() {
-        out.put_slice(&framed::frame(&mut checksum, |out| {
+        let frame = framed::frame(&mut checksum, |out| {
             while out.len() < FRAME_BYTES
                 && let Some(run) = runs.next()
             {
-                put_run(run, runs.peek().is_none(), out);
+                let is_last = runs.peek().is_none();
+                put_run(run, is_last, out);
             }
-        }));
+        });
+        out.put_slice(&frame);
     }
     out.put_slice(&framed::end(checksum));
     out.freeze()
@@ -123,15 +130,20 @@ fn put_run(run: &Run<'_>, is_last: bool, out: &mut BytesMut) {
     encode_varint(run.time.min(UnixMillis::MAX).0, out);
     encode_varint(run.revision.0 as u64, out);
     encode_varint(run.entries.len() as u64, out);
-    let mut earliest =
-        (is_last || run.earliest < run.time).then(|| [&EARLIEST[..], &run.earliest.0.to_le_bytes()].concat());
+
+    // The last run always has the field, which distinguishes the delta from one of release 0.3.
+    let mut earliest_field = Vec::new();
+    if is_last || run.earliest < run.time {
+        earliest_field = [&EARLIEST[..], &run.earliest.0.to_le_bytes()].concat();
+    }
     for entry in run.entries {
         encode_varint(entry.term.0, out);
         let Payload::Command(request) = &entry.payload else {
             encode_varint(0, out);
             continue;
         };
-        let field = earliest.take().unwrap_or_default();
+        // Only the run's first request carries the field.
+        let field = std::mem::take(&mut earliest_field);
         let placeholder = id_if_unneeded(request).map(placeholder);
         let request = placeholder.as_ref().unwrap_or(request);
         encode_varint((field.len() + request.len()) as u64, out);
@@ -175,25 +187,41 @@ impl Delta {
             }
         }
         frames.finish()?;
-        let complete = delta.marks.last().map_or(name.entries() == 0, |last| *last == name.end);
-        if complete { Ok(delta) } else { Err(Broken("it does not end where its name says")) }
+
+        let is_complete = match delta.marks.last() {
+            Some(last) => *last == name.end,
+            None => name.entries() == 0,
+        };
+        if !is_complete {
+            return Err(Broken("it does not end where its name says"));
+        }
+        Ok(delta)
     }
 
+    /// Decodes the next run of `frame`, and appends it to the delta. Returns `None` if the run is invalid.
     fn take_run(&mut self, name: &DeltaName, frame: &mut Bytes) -> Option<()> {
         let time = UnixMillis(decode_varint(frame).ok()?).min(UnixMillis::MAX);
         let revision = Revision(i64::try_from(decode_varint(frame).ok()?).ok()?);
-        let count = decode_varint(frame).ok().filter(|count| *count > 0)?;
+        let count = decode_varint(frame).ok()?;
+        if count == 0 {
+            return None;
+        }
+
         let mut index = self.entries.last().map_or(name.after.index, |last| last.index);
         let mut earliest = None;
         for _ in 0..count {
             let term = Term(decode_varint(frame).ok()?);
             let length = usize::try_from(decode_varint(frame).ok()?).ok()?;
-            let mut request = (length <= frame.len()).then(|| frame.split_to(length))?;
+            if length > frame.len() {
+                return None;
+            }
+            let mut request = frame.split_to(length);
             if request.starts_with(&EARLIEST) {
                 self.has_all_links = true;
                 request.advance(EARLIEST.len());
                 earliest = Some(UnixMillis(request.try_get_u64_le().ok()?).min(time));
             }
+
             index = index.next();
             let mut entry = Entry { term, index, payload: Payload::Empty };
             if !request.is_empty() {
@@ -212,8 +240,9 @@ impl Delta {
 
     /// Returns the delta's entries with an index above `after`, up to and including `until`.
     pub(super) fn between(&self, after: Index, until: Index) -> &[Entry] {
-        let offset = |index| self.entries.partition_point(|entry| entry.index <= index);
-        &self.entries[offset(after)..offset(until)]
+        let start = self.entries.partition_point(|entry| entry.index <= after);
+        let end = self.entries.partition_point(|entry| entry.index <= until);
+        &self.entries[start..end]
     }
 
     /// Returns the delta's runs of entries, each with its end point, leaving out the entries up to and including
@@ -221,7 +250,8 @@ impl Delta {
     pub(super) fn runs_after(&self, mut index: Index) -> impl Iterator<Item = (Point, Run<'_>)> {
         let passed = self.marks.partition_point(|mark| mark.index <= index);
         self.marks.iter().zip(&self.earliest).skip(passed).map(move |(&end, &earliest)| {
-            let entries = self.between(std::mem::replace(&mut index, end.index), end.index);
+            let entries = self.between(index, end.index);
+            index = end.index;
             (end, Run { entries, revision: end.revision, earliest, time: end.time })
         })
     }
@@ -229,9 +259,16 @@ impl Delta {
     /// Returns whether the delta has a different entry at the index of `link`, and so belongs to another cluster
     /// history.
     pub(crate) fn contradicts(&self, link: Link) -> bool {
-        let entry = self.entries.binary_search_by_key(&link.index, |entry| entry.index).ok();
-        let emptied = self.emptied.binary_search_by_key(&link.index, |own| own.index).ok();
-        let own = entry.and_then(|at| Link::of(&self.entries[at])).or(emptied.map(|at| self.emptied[at]));
-        own.map_or(entry.is_some() && self.has_all_links, |own| own != link)
+        let Ok(position) = self.entries.binary_search_by_key(&link.index, |entry| entry.index) else {
+            return false;
+        };
+        if let Some(own) = Link::of(&self.entries[position]) {
+            return own != link;
+        }
+        if let Ok(position) = self.emptied.binary_search_by_key(&link.index, |own| own.index) {
+            return self.emptied[position] != link;
+        }
+        // A link names a request, and this entry has none, unless release 0.3 has dropped it without a trace.
+        self.has_all_links
     }
 }

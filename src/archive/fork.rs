@@ -26,13 +26,16 @@ impl Overlap {
     pub fn among(deltas: &[DeltaName], known: Option<Link>) -> Vec<Self> {
         let all: BTreeSet<Link> =
             deltas.iter().flat_map(|name| [name.after, name.link()]).chain(known).collect();
-        let after = |index: Index| Link { index: index.next(), digest: 0 };
-        let of = |&delta: &DeltaName| {
-            let within = all.range(after(delta.after.index)..after(delta.end.index));
-            let links: Vec<_> = within.copied().filter(|link| *link != delta.link()).collect();
-            (!links.is_empty()).then_some(Self { delta, links })
-        };
-        let mut overlaps: Vec<_> = deltas.iter().filter_map(of).collect();
+        let mut overlaps = Vec::new();
+        for &delta in deltas {
+            // Links sort by index first, so the digest 0 gives the lowest link at an index.
+            let start = Link { index: delta.after.index.next(), digest: 0 };
+            let end = Link { index: delta.end.index.next(), digest: 0 };
+            let links: Vec<_> = all.range(start..end).copied().filter(|link| *link != delta.link()).collect();
+            if !links.is_empty() {
+                overlaps.push(Self { delta, links });
+            }
+        }
         overlaps.sort_by_key(|overlap| overlap.delta.after);
         overlaps
     }
@@ -40,7 +43,8 @@ impl Overlap {
     /// Returns the index of the delta's first entry if its decoded `contents` contradict one of the known links. Two
     /// cluster histories may then differ from that entry on.
     pub fn fork(&self, contents: &Delta) -> Option<Index> {
-        self.links.iter().any(|link| contents.contradicts(*link)).then(|| self.delta.after.index.next())
+        let is_contradicted = self.links.iter().any(|link| contents.contradicts(*link));
+        if is_contradicted { Some(self.delta.after.index.next()) } else { None }
     }
 }
 

@@ -32,10 +32,14 @@ impl ArchiveStore for MemStore {
     fn list<'a>(&'a self, dir: &'a str, after: &'a str, limit: usize) -> Call<'a, Vec<Listed>> {
         let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
         let objects = self.objects();
-        let rest = objects.range::<str, _>((Bound::Excluded(after.max(&prefix)), Bound::Unbounded));
-        let below = rest.take_while(|(name, _)| name.starts_with(&prefix)).take(limit);
-        let listed = below.map(|(name, bytes)| Listed { name: name.clone(), bytes: bytes.len() as u64 });
-        Box::pin(ready(Ok(listed.collect())))
+        let start = Bound::Excluded(after.max(&prefix));
+        let listed = objects
+            .range::<str, _>((start, Bound::Unbounded))
+            .take_while(|(name, _)| name.starts_with(&prefix))
+            .take(limit)
+            .map(|(name, bytes)| Listed { name: name.clone(), bytes: bytes.len() as u64 })
+            .collect();
+        Box::pin(ready(Ok(listed)))
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Call<'a, Bytes> {
@@ -43,11 +47,13 @@ impl ArchiveStore for MemStore {
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Call<'a, Bytes> {
-        let part = |bytes: Bytes| {
-            let within = |offset: u64| offset.min(bytes.len() as u64) as usize;
-            bytes.slice(within(range.start)..within(range.end))
-        };
-        Box::pin(ready(self.find(name).map(part)))
+        let part = self.find(name).map(|bytes| {
+            let length = bytes.len() as u64;
+            let start = range.start.min(length) as usize;
+            let end = range.end.min(length) as usize;
+            bytes.slice(start..end)
+        });
+        Box::pin(ready(part))
     }
 
     fn put_new<'a>(&'a self, name: &'a str, bytes: Bytes) -> Call<'a, ()> {
@@ -77,8 +83,8 @@ struct MemUpload {
 }
 
 impl Upload for MemUpload {
-    fn write(&mut self, piece: Bytes) -> Call<'_, ()> {
-        self.bytes.extend_from_slice(&piece);
+    fn write(&mut self, chunk: Bytes) -> Call<'_, ()> {
+        self.bytes.extend_from_slice(&chunk);
         Box::pin(ready(Ok(())))
     }
 

@@ -53,12 +53,13 @@ impl FromStr for TimelineId {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parse = || {
-            let (number, cluster) = text.split_once('-')?;
-            Some(Self { number: number.parse().ok()?, cluster: cluster.parse().ok()? })
-        };
-        parse()
-            .ok_or_else(|| format!("{text:?} is not the name of a timeline, such as 0001-cdf818194e3a8c32"))
+        if let Some((number, cluster)) = text.split_once('-')
+            && let Ok(number) = number.parse()
+            && let Ok(cluster) = cluster.parse()
+        {
+            return Ok(Self { number, cluster });
+        }
+        Err(format!("{text:?} is not the name of a timeline, such as 0001-cdf818194e3a8c32"))
     }
 }
 
@@ -158,9 +159,12 @@ fn write_extension(f: &mut fmt::Formatter<'_>, kind: &str, key: Option<KeyId>) -
 
 /// Reverses [`write_extension`]: returns the rest of the name `file`, and its key.
 fn strip_extension<'f>(file: &'f str, kind: &str) -> Option<(&'f str, Option<KeyId>)> {
-    let strip_kind = |file: &'f str| file.strip_suffix(kind)?.strip_suffix('.');
-    let Some(file) = file.strip_suffix(ENCRYPTED) else { return Some((strip_kind(file)?, None)) };
-    let (stem, key) = strip_kind(file)?.rsplit_once('.')?;
+    let encrypted = file.strip_suffix(ENCRYPTED);
+    let stem = encrypted.unwrap_or(file).strip_suffix(kind)?.strip_suffix('.')?;
+    if encrypted.is_none() {
+        return Some((stem, None));
+    }
+    let (stem, key) = stem.rsplit_once('.')?;
     Some((stem, Some(KeyId::of(key)?)))
 }
 
@@ -200,16 +204,18 @@ impl Object {
     /// Parses the full `name` of an object of size `bytes`. Returns `None` unless it is exactly the name that a member
     /// would write for a delta, a snapshot or a marker.
     pub fn parse(name: &str, bytes: u64) -> Option<Self> {
-        let object = match name.split('/').collect::<Vec<_>>()[..] {
+        let parts: Vec<&str> = name.split('/').collect();
+        let object = match parts[..] {
             [TIMELINES, timeline] => Self::Timeline(timeline.parse().ok()?),
-            [timeline, "deltas", _, file] => Self::Delta(delta(timeline.parse().ok()?, file, bytes)?),
+            [timeline, "deltas", _, file] => Self::Delta(parse_delta(timeline.parse().ok()?, file, bytes)?),
             [timeline, "snapshots", file] => match file.strip_suffix(".verified") {
-                Some(file) => Self::Verified(snapshot(timeline.parse().ok()?, file, 0)?),
-                None => Self::Snapshot(snapshot(timeline.parse().ok()?, file, bytes)?),
+                Some(file) => Self::Verified(parse_snapshot(timeline.parse().ok()?, file, 0)?),
+                None => Self::Snapshot(parse_snapshot(timeline.parse().ok()?, file, bytes)?),
             },
             _ => return None,
         };
-        (object.name() == name).then_some(object)
+        // Parsing skips a delta's group directory, and accepts other spellings of a number.
+        if object.name() == name { Some(object) } else { None }
     }
 
     fn name(&self) -> String {
@@ -231,34 +237,38 @@ pub(super) fn link(text: &str) -> Option<Link> {
     Some(Link { index: Index(number(index)?), digest: u64::from_str_radix(digest, 16).ok()? })
 }
 
-fn end(parts: &[&str]) -> Option<(Point, u64, NodeId)> {
+/// The last fields in the name of a delta or a snapshot: where the object ends, and who wrote it.
+struct NameEnd {
+    point: Point,
+    digest: u64,
+    writer: NodeId,
+}
+
+/// Reverses [`write_end`].
+fn parse_end(parts: &[&str]) -> Option<NameEnd> {
     let [last, revision, time, writer] = parts else { return None };
     let Link { index, digest } = link(last)?;
     let revision = Revision(revision.strip_prefix('r')?.parse().ok()?);
-    Some((Point { index, revision, time: UnixMillis::from_compact(time)? }, digest, writer.parse().ok()?))
+    let time = UnixMillis::from_compact(time)?;
+    let writer = writer.parse().ok()?;
+    Some(NameEnd { point: Point { index, revision, time }, digest, writer })
 }
 
-fn delta(timeline: TimelineId, file: &str, bytes: u64) -> Option<DeltaName> {
+fn parse_delta(timeline: TimelineId, file: &str, bytes: u64) -> Option<DeltaName> {
     let (stem, key) = strip_extension(file, "delta")?;
     let parts: Vec<&str> = stem.split('_').collect();
-    let (end, digest, writer) = end(parts.get(2..)?)?;
+    let NameEnd { point: end, digest, writer } = parse_end(parts.get(2..)?)?;
     let number = number(parts[0])?;
     let after = link(parts[1])?;
-    (after.index <= end.index).then_some(DeltaName {
-        timeline,
-        number,
-        after,
-        end,
-        digest,
-        writer,
-        key,
-        bytes,
-    })
+    if after.index > end.index {
+        return None;
+    }
+    Some(DeltaName { timeline, number, after, end, digest, writer, key, bytes })
 }
 
-fn snapshot(timeline: TimelineId, file: &str, bytes: u64) -> Option<SnapshotName> {
+fn parse_snapshot(timeline: TimelineId, file: &str, bytes: u64) -> Option<SnapshotName> {
     let (stem, key) = strip_extension(file, "db")?;
     let parts: Vec<&str> = stem.split('_').collect();
-    let (at, digest, writer) = end(parts.get(1..)?)?;
+    let NameEnd { point: at, digest, writer } = parse_end(parts.get(1..)?)?;
     Some(SnapshotName { timeline, number: number(parts[0])?, at, digest, writer, key, bytes })
 }

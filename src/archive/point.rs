@@ -28,8 +28,9 @@ impl UnixMillis {
     pub(super) const MAX: Self = Self(253_402_300_799_999);
 
     fn format(self, format: &[BorrowedFormatItem<'_>]) -> String {
-        let time = OffsetDateTime::from_unix_timestamp_nanos(i128::from(self.min(Self::MAX).0) * 1_000_000);
-        time.ok()
+        let nanos = i128::from(self.min(Self::MAX).0) * 1_000_000;
+        OffsetDateTime::from_unix_timestamp_nanos(nanos)
+            .ok()
             .and_then(|time| time.format(format).ok())
             .expect("failed to format a time before the year 10000")
     }
@@ -134,6 +135,7 @@ impl Link {
     }
 
     pub(super) fn new(index: Index, term: Term, request_id: u64) -> Self {
-        Self { index, digest: xxh3_64([index.0, term.0, request_id].map(u64::to_le_bytes).as_flattened()) }
+        let fields = [index.0, term.0, request_id].map(u64::to_le_bytes);
+        Self { index, digest: xxh3_64(fields.as_flattened()) }
     }
 }

@@ -58,15 +58,19 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
         let machine = Machine::open(tables, MachineOptions::default())?;
         let replay = Self { machine, write, at: snapshot.at, target, observer };
         replay.check(snapshot.at, snapshot)?;
-        replay.compact().map(|()| replay)
+        replay.compact()?;
+        Ok(replay)
     }
 
     /// Applies the entries of `delta` up to the replay's target. Returns `true` if it applied them all, and `false` if
     /// it stopped at the target.
     pub fn apply(&mut self, name: &DeltaName, delta: &Delta) -> Result<bool, Fault> {
         let target = self.target;
-        let whole = delta.runs_after(self.at.index).take_while(|(end, _)| target.includes(*end)).last();
-        if let Some((end, run)) = whole
+
+        // The runs that end within the target are applied in batches, unless an observer has to see each entry.
+        let last_included =
+            delta.runs_after(self.at.index).take_while(|(end, _)| target.includes(*end)).last();
+        if let Some((end, run)) = last_included
             && self.observer.is_none()
         {
             for entries in delta.between(self.at.index, end.index).chunks(BATCH_ENTRIES) {
@@ -74,12 +78,15 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
             }
             self.check(end, name)?;
         }
+
+        // The other entries are applied one at a time, because the target may lie within a run.
         for (end, run) in delta.runs_after(self.at.index) {
             for entries in run.entries.chunks(1) {
                 if !self.step(Run { entries, ..run }, target)? {
                     let revision =
                         if let Target::Revision(wanted) = target { wanted } else { self.at.revision };
-                    return self.check(Point { revision, ..self.at }, name).map(|()| false);
+                    self.check(Point { revision, ..self.at }, name)?;
+                    return Ok(false);
                 }
             }
             self.check(end, name)?;
@@ -96,6 +103,7 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
         if !target.includes(at) {
             return Ok(false);
         }
+
         // Like a snapshot file, the restored backend has none of Kontiki's own metadata rows.
         batch.writes.retain(
             |write| !matches!(write, Write::Put(Table::Meta, key, _) if key.starts_with(OWN_META_PREFIX)),
@@ -106,7 +114,8 @@ impl<'a, T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>> Replay<'a, T, W> {
         (self.write)(self.machine.tables(), batch)?;
         self.machine.publish();
         self.at = at;
-        self.compact().map(|()| true)
+        self.compact()?;
+        Ok(true)
     }
 
     /// Deletes the revisions that have been compacted, so that the restored backend grows no larger than the cluster's

@@ -7,7 +7,7 @@ use std::{fmt, path::Path};
 use super::{
     catalog::Timeline,
     clocks::SKEW_MS,
-    dating::{Dates, Placement},
+    dating::{Dates, Doubt, Placement},
     fork::find_fork,
     keys::BackupKeys,
     names::{DeltaName, Object, SnapshotName},
@@ -130,16 +130,21 @@ impl<'a> Restore<'a> {
     ) -> Result<Self, Fault> {
         let planned = match target {
             Target::Time(time) => {
-                let mut placed = Dates::of(timeline).place(time);
+                let mut placement = Dates::of(timeline).place(time);
                 // Only reading the deltas shows whether the time stays uncertain, and between which revisions.
-                placed.before =
-                    placed.before.or(placed.doubt.and(timeline.snapshots.first()).map(|first| first.at));
-                Target::Index(last_before(timeline, time, placed, &[])?.index)
+                if placement.before.is_none() && placement.doubt.is_some() {
+                    placement.before = timeline.snapshots.first().map(|first| first.at);
+                }
+                let before = last_before(timeline, time, placement, &[])?;
+                Target::Index(before.index)
             }
             Target::End | Target::Revision(_) | Target::Index(_) => target,
         };
         let (snapshot, progress) = plan(timeline, planned, &[])?;
-        let v2_keys = timeline.about.has_v2_keys.then_some(Caveat::V2Keys);
+        let mut caveats = Vec::new();
+        if timeline.about.has_v2_keys {
+            caveats.push(Caveat::V2Keys);
+        }
         Ok(Self {
             store,
             keys: BackupKeys::default(),
@@ -149,7 +154,7 @@ impl<'a> Restore<'a> {
             damaged: Vec::new(),
             report,
             progress,
-            caveats: v2_keys.into_iter().collect(),
+            caveats,
             observer: None,
         })
     }
@@ -172,44 +177,50 @@ impl<'a> Restore<'a> {
     /// Resolves `time` to a point in the timeline by reading the deltas around it, and makes that point the target of
     /// the restore. Fails if the timestamps are too uncertain.
     pub(crate) async fn locate(&mut self, time: UnixMillis) -> Result<Point, Fault> {
-        let placed = self.place_among_sound(time).await?;
-        let before = last_before(&self.timeline, time, placed, &self.damaged)?;
+        let placement = self.place_among_sound(time).await?;
+        let before = last_before(&self.timeline, time, placement, &self.damaged)?;
         if self.timeline.about.clocks.is_full() {
             let text = format!(
                 "its clocks were set or have differed more often than it can record. If its times are right, that is \
                  revision {}. {CHOOSE_A_REVISION}",
-                placed.dated.unwrap_or(before).revision
+                placement.dated.unwrap_or(before).revision
             );
             return Err(refusal(&self.timeline, self.target, &[], &text));
         }
-        match placed.doubt {
-            Some((until, ..=SKEW_MS)) => self.caveats.push(Caveat::Between(before, until)),
-            Some((until, _)) => return Err(uncertain(&self.timeline, time, (before, until), placed.dated)),
-            None if placed.ends_chain && before.time < time => {
-                self.caveats.push(Caveat::AfterEnd(before, self.timeline.end().time));
+
+        if let Some(Doubt { until, longest_ms }) = placement.doubt {
+            if longest_ms > SKEW_MS {
+                return Err(uncertain(&self.timeline, time, before, until, placement.dated));
             }
-            None => {}
+            self.caveats.push(Caveat::Between(before, until));
+        } else if placement.ends_chain && before.time < time {
+            self.caveats.push(Caveat::AfterEnd(before, self.timeline.end().time));
         }
-        self.caveats.extend(placed.set_back.map(|(before, after)| Caveat::SetBack(before, after)));
+        if let Some((before_jump, after_jump)) = placement.set_back {
+            self.caveats.push(Caveat::SetBack(before_jump, after_jump));
+        }
+
         self.target = Target::Index(before.index);
         (self.snapshot, self.progress) = plan(&self.timeline, self.target, &self.damaged)?;
         Ok(before)
     }
 
+    /// Places `time` in the timeline, and starts over without any delta that turns out to be damaged.
     async fn place_among_sound(&mut self, time: UnixMillis) -> Result<Placement, Fault> {
         loop {
             match self.place(time).await? {
-                Ok(placed) => return Ok(placed),
+                Ok(placement) => return Ok(placement),
                 Err(damage) => self.exclude(damage),
             }
         }
     }
 
+    /// Places `time` in the timeline, reading the deltas on which the placement depends.
     async fn place(&self, time: UnixMillis) -> Checked<Placement> {
         let mut dates = Dates::of(&self.timeline);
         loop {
-            let placed = dates.place(time);
-            let Some(name) = placed.unread else { return Ok(Ok(placed)) };
+            let placement = dates.place(time);
+            let Some(name) = placement.unread else { return Ok(Ok(placement)) };
             match read_delta(self.store, &self.keys, name).await? {
                 Ok(delta) => dates.refine(name, &delta),
                 Err(damage) => return Ok(Err(damage)),
@@ -239,6 +250,8 @@ impl<'a> Restore<'a> {
                 Ok(database) => return Ok(database),
                 Err(damage) => self.exclude(damage),
             }
+
+            // If no snapshot is left and the store has denied a read, the store's error is the one to report.
             let planned = plan(&self.timeline, self.target, &self.damaged);
             (self.snapshot, self.progress) =
                 planned.map_err(|fault| reader.denied.take().unwrap_or(fault))?;
@@ -274,11 +287,9 @@ impl<'a> Restore<'a> {
         while let Err(damage) = self.follow(&mut from, &mut replay).await? {
             self.exclude(damage);
         }
-        self.caveats.extend(
-            find_fork(self.store, &self.keys, &self.timeline, replay.at.index)
-                .await
-                .map(Caveat::TwoHistories),
-        );
+        if let Some(fork) = find_fork(self.store, &self.keys, &self.timeline, replay.at.index).await {
+            self.caveats.push(Caveat::TwoHistories(fork));
+        }
         (self.report)(Progress { done: self.progress.total, ..self.progress });
         Ok(Restored { at: replay.at, snapshot: self.snapshot, damaged: self.damaged, caveats: self.caveats })
     }
@@ -291,10 +302,11 @@ impl<'a> Restore<'a> {
         path: &Path,
         backend: &B,
     ) -> Result<Restored, Fault> {
-        let copy = |database: Database<D::File>| {
-            Rows::new(&database, BATCH_BYTES).try_for_each(|batch| backend.write(batch?))
+        let copied = match self.fetch(disk, path).await {
+            Ok(database) => Rows::new(&database, BATCH_BYTES).try_for_each(|batch| backend.write(batch?)),
+            Err(fault) => Err(fault),
         };
-        let copied = self.fetch(disk, path).await.and_then(copy);
+        // The file is removed after a failure too, and that failure is reported first.
         let removed = disk.remove_file(path);
         copied?;
         removed.map_err(|error| Fault::io(format!("remove {}", path.display()), error))?;
@@ -322,7 +334,8 @@ impl<'a> Restore<'a> {
             *from = name.link();
             self.advance(name.bytes);
         }
-        check_end(&self.timeline, self.target, replay.at, &self.damaged).map(Ok)
+        check_end(&self.timeline, self.target, replay.at, &self.damaged)?;
+        Ok(Ok(()))
     }
 
     fn exclude(&mut self, damage: Damage) {
@@ -341,8 +354,9 @@ impl<'a> Restore<'a> {
 fn needed(timeline: &Timeline, from: Link, target: Target) -> Vec<DeltaName> {
     let mut path = timeline.path(from);
     if let Some(last) = path.iter().position(|name| !target.includes(name.end)) {
-        let is_needless = target == Target::Index(path[last].after.index);
-        path.truncate(last + usize::from(!is_needless));
+        let begins_after_target = target == Target::Index(path[last].after.index);
+        let count = if begins_after_target { last } else { last + 1 };
+        path.truncate(count);
     }
     path
 }
@@ -350,40 +364,52 @@ fn needed(timeline: &Timeline, from: Link, target: Target) -> Vec<DeltaName> {
 /// Chooses the newest snapshot from which the deltas lead to `target`. Returns it with the initial progress, which has
 /// the total bytes to read.
 fn plan(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Result<(SnapshotName, Progress), Fault> {
-    let mut plans =
-        timeline.snapshots.iter().rev().filter(|snapshot| target.includes(snapshot.at)).map(|snapshot| {
-            let path = needed(timeline, snapshot.link(), target);
-            check_end(timeline, target, path.last().map_or(snapshot.at, |last| last.end), damaged)?;
-            let total = snapshot.bytes + path.iter().map(|name| name.bytes).sum::<u64>();
-            Ok((*snapshot, Progress { done: 0, total }))
-        });
-    let newest = plans.next().ok_or_else(|| too_early(timeline, target, damaged))?;
-    newest.or_else(|fault| plans.find_map(Result::ok).ok_or(fault))
+    // If no snapshot leads to the target, the error is that of the newest.
+    let mut first_fault = None;
+    for snapshot in timeline.snapshots.iter().rev() {
+        if !target.includes(snapshot.at) {
+            continue;
+        }
+        let path = needed(timeline, snapshot.link(), target);
+        let end = path.last().map_or(snapshot.at, |last| last.end);
+        if let Err(fault) = check_end(timeline, target, end, damaged) {
+            first_fault.get_or_insert(fault);
+            continue;
+        }
+        let delta_bytes: u64 = path.iter().map(|name| name.bytes).sum();
+        return Ok((*snapshot, Progress { done: 0, total: snapshot.bytes + delta_bytes }));
+    }
+    Err(first_fault.unwrap_or_else(|| too_early(timeline, target, damaged)))
 }
 
-/// Returns the last point that is certainly not after `time`, according to `placed`. Fails if there is no such point,
-/// or if entries are missing right after it.
+/// Returns the last point that is certainly not after `time`, according to `placement`. Fails if there is no such
+/// point, or if entries are missing right after it.
 fn last_before(
     timeline: &Timeline,
     time: UnixMillis,
-    placed: Placement,
+    placement: Placement,
     damaged: &[Damage],
 ) -> Result<Point, Fault> {
     let target = Target::Time(time);
-    match (placed.before, placed.doubt.zip(timeline.snapshots.first())) {
-        (Some(before), _) if placed.ends_chain => {
-            check_end(timeline, target, before, damaged).map(|()| before)
+    if let Some(before) = placement.before {
+        if placement.ends_chain {
+            check_end(timeline, target, before, damaged)?;
         }
-        (Some(before), _) => Ok(before),
-        (None, Some(((until, _), first))) => Err(uncertain(timeline, time, (first.at, until), placed.dated)),
-        (None, None) => Err(too_early(timeline, target, damaged)),
+        return Ok(before);
     }
+    if let Some(doubt) = placement.doubt
+        && let Some(first) = timeline.snapshots.first()
+    {
+        return Err(uncertain(timeline, time, first.at, doubt.until, placement.dated));
+    }
+    Err(too_early(timeline, target, damaged))
 }
 
 fn uncertain(
     timeline: &Timeline,
     time: UnixMillis,
-    (before, until): (Point, Point),
+    before: Point,
+    until: Point,
     dated: Option<Point>,
 ) -> Fault {
     let dated = dated.map(|at| format!("; the last one that is dated by then has revision {}", at.revision));
@@ -414,15 +440,15 @@ fn too_early(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Fault {
 /// points can be restored.
 fn check_end(timeline: &Timeline, target: Target, end: Point, damaged: &[Damage]) -> Result<(), Fault> {
     let gap = timeline.gap_after(end.index);
-    let lost = |damage: &Damage| ends_after(damage, end);
+    let has_later_damage = damaged.iter().any(|damage| ends_after(damage, end));
     // A cluster writes nothing while it is idle, so the end of the timeline holds for any later time.
-    let complete =
-        gap.is_none() && !damaged.iter().any(lost) && matches!(target, Target::End | Target::Time(_));
-    if complete || target.is_met_at(end) {
+    let is_complete = gap.is_none() && !has_later_damage && matches!(target, Target::End | Target::Time(_));
+    if is_complete || target.is_met_at(end) {
         return Ok(());
     }
+
     let mut text = match gap {
-        Some(gap) if !damaged.iter().any(lost) => {
+        Some(gap) if !has_later_damage => {
             format!("the delta with the entries {} to {} is missing; ", gap.first, gap.last)
         }
         Some(_) | None => String::new(),

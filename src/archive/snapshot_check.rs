@@ -34,11 +34,11 @@ impl TrailingHash {
     pub fn push(&mut self, chunk: &[u8]) {
         self.length += chunk.len() as u64;
         let body_bytes = (self.tail.len() + chunk.len()).saturating_sub(HASH_BYTES);
-        let of_tail = body_bytes.min(self.tail.len());
-        let (body, rest) = chunk.split_at(body_bytes - of_tail);
-        self.hash.update(&self.tail[..of_tail]);
+        let body_bytes_in_tail = body_bytes.min(self.tail.len());
+        let (body, rest) = chunk.split_at(body_bytes - body_bytes_in_tail);
+        self.hash.update(&self.tail[..body_bytes_in_tail]);
         self.hash.update(body);
-        self.tail.drain(..of_tail);
+        self.tail.drain(..body_bytes_in_tail);
         self.tail.extend_from_slice(rest);
     }
 

@@ -53,7 +53,7 @@ pub trait ArchiveStore: Send + Sync + 'static {
 /// A streaming upload of a large object to an archive store. The object becomes visible only with `finish`.
 pub trait Upload: Send {
     /// Appends a chunk of any size to the object. Waits while too much data is in flight.
-    fn write(&mut self, piece: Bytes) -> Call<'_, ()>;
+    fn write(&mut self, chunk: Bytes) -> Call<'_, ()>;
 
     /// Completes the upload, and makes the object visible in the store.
     fn finish(self: Box<Self>) -> Call<'static, ()>;

@@ -74,7 +74,17 @@ impl<'a> ReadAhead<'a> {
 
     pub fn deltas(store: &'a dyn ArchiveStore, names: &'a [DeltaName]) -> Self {
         Self::new(names.iter().map(move |name| {
-            (name.bytes, Box::pin(async move { store.get(&name.to_string()).await }) as Call<'a, Bytes>)
+            let read: Call<'a, Bytes> = Box::pin(async move { store.get(&name.to_string()).await });
+            (name.bytes, read)
+        }))
+    }
+
+    /// Reads the object `name`, which has `bytes` bytes, in chunks of `CHUNK_BYTES`.
+    fn chunks(store: &'a dyn ArchiveStore, name: &'a str, bytes: u64) -> Self {
+        Self::new((0..bytes.div_ceil(CHUNK_BYTES)).map(move |chunk| {
+            let start = chunk * CHUNK_BYTES;
+            let end = bytes.min(start + CHUNK_BYTES);
+            (CHUNK_BYTES, store.get_range(name, start..end))
         }))
     }
 
@@ -136,8 +146,10 @@ impl<'a> SnapshotReader<'a> {
     /// before the snapshot, their names can't show this, so the delta is read.
     pub async fn check_history(&self, timeline: &Timeline, snapshot: &SnapshotName) -> Checked<()> {
         let link = snapshot.link();
-        if let Some(next) = timeline.path(link).first().filter(|next| next.after != link)
-            && read_delta(self.store, &self.keys, *next).await?.is_ok_and(|delta| delta.contradicts(link))
+        if let Some(&next) = timeline.path(link).first()
+            && next.after != link
+            && let Ok(delta) = read_delta(self.store, &self.keys, next).await?
+            && delta.contradicts(link)
         {
             return Ok(Err(Damage::foreign(snapshot)));
         }
@@ -179,16 +191,10 @@ impl<'a> SnapshotReader<'a> {
     ) -> Checked<()> {
         let mut check = SnapshotCheck::new(self.keys.decryptor(snapshot, snapshot.key)?);
         let store = self.store;
-        let text = snapshot.to_string();
-        let bytes = snapshot.bytes;
-        let name = text.as_str();
-        let read = move |chunk: u64| {
-            let start = chunk * CHUNK_BYTES;
-            (CHUNK_BYTES, store.get_range(name, start..bytes.min(start + CHUNK_BYTES)))
-        };
-        let mut chunks = ReadAhead::new((0..bytes.div_ceil(CHUNK_BYTES)).map(read));
+        let name = snapshot.to_string();
+        let mut chunks = ReadAhead::chunks(store, &name, snapshot.bytes);
         let fault = loop {
-            match chunks.next(text.clone()).await {
+            match chunks.next(name.clone()).await {
                 Ok(Ok(Some(chunk))) => {
                     count(chunk.len() as u64);
                     check.push(chunk, take)?;
@@ -199,14 +205,15 @@ impl<'a> SnapshotReader<'a> {
             }
         };
         drop(chunks);
-        match (&fault, store.list(&snapshot.timeline.snapshots_dir(), "", 1).await) {
-            (Fault::Io { source, .. }, Ok(_)) => {
-                let damage = Damage::new(snapshot, format!("it can't be read: {source}"));
-                self.denied.get_or_insert(fault);
-                Ok(Err(damage))
-            }
-            _ => Err(fault),
+
+        // If the store still lists objects, the failure concerns only this snapshot, and another one may be readable.
+        let store_works = store.list(&snapshot.timeline.snapshots_dir(), "", 1).await.is_ok();
+        if store_works && let Fault::Io { source, .. } = &fault {
+            let damage = Damage::new(snapshot, format!("it can't be read: {source}"));
+            self.denied.get_or_insert(fault);
+            return Ok(Err(damage));
         }
+        Err(fault)
     }
 }
 
@@ -215,9 +222,10 @@ impl<'a> SnapshotReader<'a> {
 fn open<F: DiskFile>(file: F, name: &SnapshotName) -> Result<Database<F>, Fault> {
     let database = Database::open(file, "the snapshot")?;
     interchange::check_version(&database, "the snapshot")?;
-    let compacted = |key| mvcc::compaction_revision(&database, key);
     let newest = interchange::summarize(&database)?.revision.max(Revision(1));
-    let revision = newest.max(compacted(SCHEDULED)?).max(compacted(FINISHED)?);
+    let scheduled_compaction = mvcc::compaction_revision(&database, SCHEDULED)?;
+    let finished_compaction = mvcc::compaction_revision(&database, FINISHED)?;
+    let revision = newest.max(scheduled_compaction).max(finished_compaction);
     let index = snapshot_body::applied_index(&database)?;
     if revision != name.at.revision || index < name.at.index {
         return Err(Fault::corrupt(format!(
@@ -275,16 +283,23 @@ pub(crate) async fn verify_with(
             Some((disk, path)) => reader.fetch(name, disk, path, &mut count).await?.map(drop),
             None => reader.read(name, &mut |_| Ok(()), &mut count).await?,
         };
-        damaged.extend(read.and(reader.check_history(timeline, name).await?).err());
+        let history = reader.check_history(timeline, name).await?;
+        if let Err(damage) = read.and(history) {
+            damaged.push(damage);
+        }
     }
+    // If no snapshot is usable and the store has denied a read, the store's error is the one to report.
     if let Some(fault) = reader.denied
         && damaged.len() == timeline.snapshots.len()
     {
         return Err(fault);
     }
+
     let mut deltas = ReadAhead::deltas(store, &timeline.deltas);
     for name in &timeline.deltas {
-        damaged.extend(deltas.delta(name, keys).await?.err());
+        if let Err(damage) = deltas.delta(name, keys).await? {
+            damaged.push(damage);
+        }
         count(name.bytes);
     }
     Ok(damaged)
