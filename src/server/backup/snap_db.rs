@@ -92,10 +92,12 @@ type Sleep<'a> = &'a mut dyn FnMut(Duration) -> bool;
 impl<R: Runtime> Refresher<R> {
     /// Creates the refresher of a member's `member/snap/db`, and writes a placeholder there if the file is missing.
     pub fn new(handle: &Handle<R>, extensions: &Extensions, metrics: &Metrics) -> Arc<Self> {
-        let mode = match extensions.snap_db_interval {
-            _ if extensions.disable_snap_db || extensions.on_trial => Mode::PlaceholderOnly,
-            Duration::ZERO => Mode::Paced,
-            interval => Mode::Every(interval),
+        let mode = if extensions.disable_snap_db || extensions.on_trial {
+            Mode::PlaceholderOnly
+        } else if extensions.snap_db_interval.is_zero() {
+            Mode::Paced
+        } else {
+            Mode::Every(extensions.snap_db_interval)
         };
         let paths = handle.paths().clone();
         let clock = handle.runtime().clock();
@@ -123,10 +125,13 @@ impl<R: Runtime> Refresher<R> {
 
     /// Refreshes `member/snap/db` repeatedly until the member stops. Blocks the calling thread.
     pub fn run(&self, sleep: Sleep) {
-        let mut sleep = |pause| sleep(pause) && !self.is_stopping.load(Relaxed);
-        let mut pause = Some(POLL);
-        while pause.is_some_and(&mut sleep) {
-            pause = self.file.blocking_lock().attempt(&mut sleep);
+        let mut sleep_unless_stopping = |pause| sleep(pause) && !self.is_stopping.load(Relaxed);
+        let mut pause = POLL;
+        while sleep_unless_stopping(pause) {
+            let Some(next_pause) = self.file.blocking_lock().attempt(&mut sleep_unless_stopping) else {
+                return;
+            };
+            pause = next_pause;
         }
     }
 
@@ -135,9 +140,8 @@ impl<R: Runtime> Refresher<R> {
     pub async fn close(&self) {
         self.is_stopping.store(true, Relaxed);
         let Ok(mut file) = tokio::time::timeout(CANCEL_MAX, self.file.clone().lock_owned()).await else {
-            return tracing::warn!(
-                "member/snap/db may be out of date: its refresh did not end before the stop"
-            );
+            tracing::warn!("member/snap/db may be out of date: its refresh did not end before the stop");
+            return;
         };
         if file.mode == Mode::Paced
             && let Ok(Err(error)) = tokio::task::spawn_blocking(move || file.refresh_at_stop()).await
@@ -203,7 +207,10 @@ impl<R: Runtime> DbFile<R> {
             Ok(Refresh::NotReady) => return Some(POLL),
             Ok(Refresh::Skipped) => {}
             Ok(Refresh::Current) => self.metrics.last_success.set(unix_seconds as i64),
-            Ok(Refresh::NoSpace) => _ = self.count_failure(),
+            Ok(Refresh::NoSpace) => {
+                // `give_up_space` has logged the shortage.
+                self.count_failure();
+            }
             Err(error) => {
                 if self.count_failure() {
                     tracing::warn!(path = %self.path.display(), %error, "failed to refresh the backup; will retry");
@@ -212,7 +219,7 @@ impl<R: Runtime> DbFile<R> {
         }
         match self.due_at.saturating_sub(self.clock.micros()) {
             0 => Some(TICK),
-            left_micros => Some(Duration::from_micros(left_micros).min(TICK)),
+            remaining_micros => Some(Duration::from_micros(remaining_micros).min(TICK)),
         }
     }
 
@@ -246,7 +253,7 @@ impl<R: Runtime> DbFile<R> {
     fn refresh(&mut self, is_last: bool, sleep: Sleep) -> Result<Refresh, Fault> {
         let Some(handle) = self.member.upgrade() else { return Ok(Refresh::Stopped) };
         let found = self.create_if_missing().map_err(|error| self.fault(error))?;
-        if (self.mode, found) == (Mode::PlaceholderOnly, SnapDb::Placeholder) {
+        if self.mode == Mode::PlaceholderOnly && found == SnapDb::Placeholder {
             return Ok(Refresh::Skipped);
         }
         // The commit index is 0 until the node has run.
@@ -262,8 +269,10 @@ impl<R: Runtime> DbFile<R> {
         if !is_fixed && handle.condition() != Condition::Sound {
             return Err(Fault::Refused("the member has found damage in its files".into()));
         }
-        self.has_warned_of_v2 =
-            self.has_warned_of_v2 || (is_fixed && handle.warn_of_v2_keys("member/snap/db"));
+        if is_fixed && !self.has_warned_of_v2 {
+            self.has_warned_of_v2 = handle.warn_of_v2_keys("member/snap/db");
+        }
+
         let state = handle.state();
         let me = handle.id();
         let last_index = handle.last_index();
@@ -319,6 +328,7 @@ impl<R: Runtime> DbFile<R> {
         if began < self.due_at {
             return Ok(if backup == Backup::Current { Refresh::Current } else { Refresh::Skipped });
         }
+
         let refreshed = if backup == Backup::Current { Ok(Refresh::Current) } else { write(self) };
         let period = if refreshed.is_ok() { interval } else { interval.min(RETRY_MAX) };
         // At most half of the time goes into backups.
@@ -335,6 +345,7 @@ impl<R: Runtime> DbFile<R> {
         view: impl OneMoment,
         sleep: Sleep,
     ) -> Result<Refresh, Fault> {
+        // The pace is polled in any case, because it keeps account of the writes.
         let is_due = self.pace.poll(poll) || is_last;
         match poll.backup {
             Backup::Current => return Ok(Refresh::Current),
@@ -349,6 +360,7 @@ impl<R: Runtime> DbFile<R> {
         if self.free_bytes()? < needed.to_write {
             return self.give_up_space(needed);
         }
+
         // `Plan::of_store` is faster, but takes memory for each revision.
         let written = Plan::new(view).and_then(|plan| self.write(plan, needed.to_keep, sleep));
         self.pace.note_rewrite(poll.data_bytes, written.is_err());
@@ -362,7 +374,8 @@ impl<R: Runtime> DbFile<R> {
     /// Opens the backup in `member/snap/db`. Returns `None` if there is none, or if it is damaged and claims to have
     /// all entries up to `applied`.
     fn open_saved(&mut self, applied: Index) -> Option<Saved<<R::Disk as Disk>::File>> {
-        let saved = Saved::open(self.disk.open(&self.path, OpenMode::Read).ok()?)?;
+        let file = self.disk.open(&self.path, OpenMode::Read).ok()?;
+        let saved = Saved::open(file)?;
         if saved.index >= applied && !self.is_intact() { None } else { Some(saved) }
     }
 
@@ -414,7 +427,8 @@ impl<R: Runtime> DbFile<R> {
         if free_bytes >= needed.to_write {
             return Ok(());
         }
-        let [free, needed] = [free_bytes, needed.to_write].map(go::human_size);
+        let free = go::human_size(free_bytes);
+        let needed = go::human_size(needed.to_write);
         Err(Fault::Refused(format!(
             "not enough disk space: {free} are free, and a new backup needs {needed}"
         )))
@@ -445,23 +459,24 @@ impl<R: Runtime> DbFile<R> {
         let writer = rand::random::<u32>().into();
         let mut file = StagedFile::create(self.disk.clone(), dir, SnapDb::NAME, writer).map_err(fault)?;
         let mut hash = Sha256::new();
+
         let mut opening = Vec::from(stream.next_piece(CHUNK_BYTES)?.unwrap_or_default());
         SnapDb::mark(&mut opening, self.clock.unix_millis() / 1000);
         let mut next = Some(Bytes::from(opening));
-        let mut left = bytes;
+        let mut remaining_bytes = bytes;
         while let Some(chunk) = next {
             if !sleep(Duration::ZERO) || self.member.upgrade().is_none() {
                 return Ok(Refresh::Stopped);
             }
-            let mut room = self.free_bytes()?;
-            if room < left + reserve {
+            let mut free_bytes = self.free_bytes()?;
+            if free_bytes < remaining_bytes + reserve {
                 file.trim().map_err(fault)?;
-                room = self.free_bytes()?;
+                free_bytes = self.free_bytes()?;
             }
-            if room < left + reserve {
-                let [room, left, reserve] = [room, left, reserve].map(go::human_size);
+            if free_bytes < remaining_bytes + reserve {
+                let [free, remaining, reserve] = [free_bytes, remaining_bytes, reserve].map(go::human_size);
                 return Err(Fault::Refused(format!(
-                    "not enough disk space: {room} are free, the backup takes {left} more, and {reserve} are kept for the member"
+                    "not enough disk space: {free} are free, the backup takes {remaining} more, and {reserve} are kept for the member"
                 )));
             }
             hash.update(&chunk);
@@ -469,11 +484,14 @@ impl<R: Runtime> DbFile<R> {
             if chunk.len() >= CHUNK_BYTES {
                 file.sync().map_err(fault)?;
             }
-            left = left.saturating_sub(chunk.len() as u64);
+            remaining_bytes = remaining_bytes.saturating_sub(chunk.len() as u64);
             next = stream.next_piece(CHUNK_BYTES)?;
         }
-        file.write(&hash.finalize()).and_then(|()| file.sync()).map_err(fault)?;
-        self.move_etcds_aside().and_then(|()| file.keep()).map_err(fault)?;
+
+        file.write(&hash.finalize()).map_err(fault)?;
+        file.sync().map_err(fault)?;
+        self.move_etcds_aside().map_err(fault)?;
+        file.keep().map_err(fault)?;
         self.is_checked = true;
         self.is_short_of_space = false;
         self.metrics.placeholder.set(0);
@@ -502,23 +520,27 @@ impl<R: Runtime> DbFile<R> {
 
     /// Replaces `member/snap/db` with the placeholder. Returns `false` if the file already is the placeholder.
     fn replace_with_placeholder(&self) -> Result<bool, Fault> {
-        let fault = |error| self.fault(error);
-        if SnapDb::of(&self.disk, &self.paths).map_err(fault)? == SnapDb::Placeholder {
+        let found = SnapDb::of(&self.disk, &self.paths).map_err(|error| self.fault(error))?;
+        if found == SnapDb::Placeholder {
             return Ok(false);
         }
-        self.move_etcds_aside().map_err(fault)?;
-        let write = || SnapDb::write_placeholder(&self.disk, &self.paths);
-        match write() {
+        self.write_placeholder().map_err(|error| self.fault(error))?;
+        self.metrics.placeholder.set(1);
+        Ok(true)
+    }
+
+    /// Writes the placeholder over `member/snap/db`. If the disk is too full even for that, removes the old file first.
+    fn write_placeholder(&self) -> io::Result<()> {
+        self.move_etcds_aside()?;
+        match SnapDb::write_placeholder(&self.disk, &self.paths) {
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
             {
-                self.disk.remove_file(&self.path).and_then(|()| write())
+                self.disk.remove_file(&self.path)?;
+                SnapDb::write_placeholder(&self.disk, &self.paths)
             }
             written => written,
         }
-        .map_err(fault)?;
-        self.metrics.placeholder.set(1);
-        Ok(true)
     }
 
     fn since(&self, moment: u64) -> Duration {

@@ -43,12 +43,20 @@ impl Stamp {
     /// same entries, or 0 if the clocks agree. Returns `None` if the stamp is too imprecise, or the difference is so
     /// near `SKEW_MS` that the result would flap.
     pub fn ahead_of(self, other: UnixMillis) -> Option<i64> {
-        let distance = self.earliest.0.saturating_sub(other.0).max(other.0.saturating_sub(self.time.0));
-        match distance {
-            // The mark of an installed snapshot has no time.
-            _ if self.time.0 == 0 || self.time.0 > self.earliest.0 + SKEW_MS => None,
-            ..=SKEW_MS => (distance <= SKEW_MS / 2).then_some(0),
-            _ => Some(self.time.0 as i64 - other.0 as i64),
+        // The mark of an installed snapshot has no time.
+        if self.time.0 == 0 || self.time.0 > self.earliest.0 + SKEW_MS {
+            return None;
+        }
+
+        let before_earliest = self.earliest.0.saturating_sub(other.0);
+        let after_latest = other.0.saturating_sub(self.time.0);
+        let distance = before_earliest.max(after_latest);
+        if distance <= SKEW_MS / 2 {
+            Some(0)
+        } else if distance <= SKEW_MS {
+            None
+        } else {
+            Some(self.time.0 as i64 - other.0 as i64)
         }
     }
 }
@@ -184,38 +192,48 @@ impl Backlog {
     /// Appends the next applied entries, with their revision and times in `stamp`. Evicts the oldest entries from the
     /// cache if it is over its limit.
     pub fn push(&mut self, entries: &[Entry], stamp: Stamp) {
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        let Some(first) = entries.first() else { return };
+        let last = &entries[entries.len() - 1];
         assert!(first.index == self.applied.next(), "backlog expected entry {}", self.applied.next());
         self.applied = last.index;
+
+        // Entries that are applied again after a restart get the marks that were saved for them.
         let mut unmarked = entries;
         while let Some(saved) = self.ahead.pop_front_if(|mark| mark.last.index <= last.index) {
-            let (run, rest) =
-                unmarked.split_at(unmarked.partition_point(|entry| entry.index <= saved.last.index));
-            if saved.link.is_some() && run.last().and_then(Link::of) != saved.link {
+            let count = unmarked.partition_point(|entry| entry.index <= saved.last.index);
+            let (run, rest) = unmarked.split_at(count);
+            let is_of_other_entries = saved.link.is_some() && run.last().and_then(Link::of) != saved.link;
+            if is_of_other_entries {
                 self.ahead.clear();
                 break;
             }
             self.marks.push_back(saved);
             unmarked = rest;
         }
-        if let Some((request, link)) = unmarked.iter().rev().find_map(|entry| Some((entry, Link::of(entry)?)))
-        {
-            let last = LogId { term: request.term, index: request.index };
-            self.add(Mark { last, link: Some(link), stamp, bytes: bytes_of(unmarked) });
+
+        // The new mark ends at the last request, because only a request has a link.
+        for entry in unmarked.iter().rev() {
+            if let Some(link) = Link::of(entry) {
+                let last = LogId { term: entry.term, index: entry.index };
+                self.add(Mark { last, link: Some(link), stamp, bytes: bytes_of(unmarked) });
+                break;
+            }
         }
+
         let bytes = bytes_of(entries);
         self.pending_bytes += bytes;
         self.unsaved_bytes += bytes;
+        let has_request = self.head().is_some_and(|head| head.index >= first.index);
         // Entries without an effect are uploaded, too, before they pile up.
-        if stamp.changed && self.head().is_some_and(|(link, _)| link.index >= first.index)
-            || self.is_large(self.pending_bytes)
-        {
+        if (stamp.changed && has_request) || self.is_large(self.pending_bytes) {
             self.pending_since.get_or_insert(stamp.since);
         }
+
         self.cached_bytes += bytes;
         self.cache.extend(entries.iter().cloned());
         while self.cached_bytes > self.bytes_max {
-            self.cached_bytes -= bytes_of(&self.cache.pop_front());
+            let evicted = self.cache.pop_front();
+            self.cached_bytes -= bytes_of(&evicted);
         }
     }
 
@@ -229,33 +247,46 @@ impl Backlog {
             mark.stamp.time = saved.stamp.time;
         }
         self.append(mark, 0);
-        let mut grain = 1;
         if self.marks.len() > MARKS_MAX {
-            while self.marks.len() > MARKS_MAX / 2 && grain < u64::from(u32::MAX) {
-                std::mem::take(&mut self.marks).into_iter().for_each(|mark| self.append(mark, grain));
-                grain *= 2;
-            }
-            self.forget_marks(self.marks.len().saturating_sub(MARKS_MAX / 2));
+            self.thin_out_marks();
         }
+    }
+
+    /// Reduces the marks to half of `MARKS_MAX`. It merges neighbours whose times are ever further apart, and forgets
+    /// the oldest marks if that is not enough.
+    fn thin_out_marks(&mut self) {
+        let mut grain = 1;
+        while self.marks.len() > MARKS_MAX / 2 && grain < u64::from(u32::MAX) {
+            for mark in std::mem::take(&mut self.marks) {
+                self.append(mark, grain);
+            }
+            grain *= 2;
+        }
+        self.forget_marks(self.marks.len().saturating_sub(MARKS_MAX / 2));
     }
 
     /// Appends `mark`, or merges it into the last mark if their times differ by at most `grain` milliseconds.
     fn append(&mut self, mark: Mark, grain: u64) {
-        let merged = self.marks.back().filter(|before| {
-            let one = before.stamp;
-            let other = mark.stamp;
-            let blur = one.time.0.abs_diff(other.time.0).max(one.earliest.0.abs_diff(other.earliest.0));
-            blur <= grain
-                && before.last.index != self.pinned
-                && mark.link.is_some()
-                && !self.is_large(before.bytes)
-        });
-        match (merged.map(|before| before.join(mark)), self.marks.len()) {
-            (Some(merged), count @ 2..) => self.marks[count - 1] = merged,
-            _ => self.marks.push_back(mark),
+        // Nothing is merged into the first mark, which covers all entries up to it.
+        let count = self.marks.len();
+        if count >= 2 && self.can_merge(self.marks[count - 1], mark, grain) {
+            self.marks[count - 1] = self.marks[count - 1].join(mark);
+        } else {
+            self.marks.push_back(mark);
         }
     }
 
+    /// Returns whether `next` may be merged into `previous`, if times may differ by `grain` milliseconds.
+    fn can_merge(&self, previous: Mark, next: Mark, grain: u64) -> bool {
+        let are_close = previous.stamp.time.0.abs_diff(next.stamp.time.0) <= grain
+            && previous.stamp.earliest.0.abs_diff(next.stamp.earliest.0) <= grain;
+        are_close
+            && previous.last.index != self.pinned
+            && next.link.is_some()
+            && !self.is_large(previous.bytes)
+    }
+
+    /// Removes the oldest `count` marks. The next one then covers their entries too, so its earliest time is unknown.
     fn forget_marks(&mut self, count: usize) {
         self.marks.drain(..count);
         let first = &mut self.marks[0].stamp;
@@ -263,17 +294,19 @@ impl Backlog {
         first.changed = true;
     }
 
-    /// Returns the link (index and digest) of the last applied request, and the revision after it. Returns `None` if no
-    /// request was applied since the member started or installed a snapshot.
-    pub fn head(&self) -> Option<(Link, Revision)> {
-        let mark = self.marks.back()?;
-        Some((mark.link?, mark.stamp.revision))
+    /// Returns the link (index and digest) of the last applied request. Returns `None` if no request was applied since
+    /// the member started or installed a snapshot.
+    pub fn head(&self) -> Option<Link> {
+        self.marks.back()?.link
     }
 
-    /// Returns the last applied request and its revision, like [`Self::head`], and keeps its mark from being merged. A
-    /// delta can therefore end at that entry until the next call.
+    /// Returns the last applied request, like [`Self::head`], and the revision after it. Keeps its mark from being
+    /// merged, so that a delta can end at that entry until the next call.
     pub fn pin_head(&mut self) -> Option<(Link, Revision)> {
-        self.head().inspect(|(link, _)| self.pinned = link.index)
+        let mark = self.marks.back()?;
+        let link = mark.link?;
+        self.pinned = link.index;
+        Some((link, mark.stamp.revision))
     }
 
     /// Returns the position in `marks` of the first mark whose last entry is after `index`.
@@ -290,13 +323,26 @@ impl Backlog {
             return Ok(Provenance::Ahead);
         }
         let Some(run) = self.run_of(link.index) else { return Ok(Provenance::Foreign) };
-        let known = run.link.into_iter().chain(self.looked_up).find(|own| own.index == link.index).map(Some);
-        match known.or_else(|| self.cached(link.index, link.index).map(|entries| Link::of(&entries[0]))) {
-            Some(own) if own != Some(link) => Ok(Provenance::Foreign),
+        match self.has_entry(link, run) {
+            Some(false) => Ok(Provenance::Foreign),
             _ if link.index < self.lost => Ok(Provenance::Unknown),
-            Some(_) => Ok(Provenance::Own),
+            Some(true) => Ok(Provenance::Own),
             None => Err(run),
         }
+    }
+
+    /// Returns whether this member's log has the entry `link`, or `None` if only the WAL can tell. `run` is the mark of
+    /// the batch at that index.
+    fn has_entry(&self, link: Link, run: Mark) -> Option<bool> {
+        for known in [run.link, self.looked_up] {
+            if let Some(own) = known
+                && own.index == link.index
+            {
+                return Some(own == link);
+            }
+        }
+        let entries = self.cached(link.index, link.index)?;
+        Some(Link::of(&entries[0]) == Some(link))
     }
 
     /// Returns the mark of the batch that contains the entry `index`, or `None` if the entry is after the last mark.
@@ -307,11 +353,13 @@ impl Backlog {
     /// Returns whether the backlog's marks prove that this member's revision at `point.index` differed from
     /// `point.revision`.
     pub fn contradicts(&self, point: Point) -> bool {
-        let before = self.marks.range(..self.first_after(point.index)).next_back().copied();
-        let revision =
-            |mark: Option<Mark>| mark.filter(|mark| mark.link.is_some()).map(|mark| mark.stamp.revision);
-        revision(before).is_some_and(|least| point.revision < least)
-            || revision(self.run_of(point.index)).is_some_and(|most| point.revision > most)
+        let before = self.marks.range(..self.first_after(point.index)).next_back();
+        let after = self.run_of(point.index);
+        let is_too_low =
+            before.is_some_and(|mark| mark.link.is_some() && point.revision < mark.stamp.revision);
+        let is_too_high =
+            after.is_some_and(|mark| mark.link.is_some() && point.revision > mark.stamp.revision);
+        is_too_low || is_too_high
     }
 
     /// Records that the archived entry `link` was found in the WAL, so that it need not be read again.
@@ -326,33 +374,45 @@ impl Backlog {
 
     /// Returns the entries `first..=last`, or `None` if `first` is no longer in the cache.
     pub fn cached(&self, first: Index, last: Index) -> Option<Vec<Entry>> {
-        let offset = |index: Index| Some(index.0.checked_sub(self.cache.front()?.index.0)? as usize);
-        Some(self.cache.range(offset(first)?..=offset(last)?).cloned().collect())
+        let oldest = self.cache.front()?.index;
+        let start = first.0.checked_sub(oldest.0)? as usize;
+        let end = last.0.checked_sub(oldest.0)? as usize;
+        Some(self.cache.range(start..=end).cloned().collect())
     }
 
     /// Returns the marks of the entry batches for the next delta, which begins after `index` and ends at `until` at the
     /// latest. Returns `None` if those entries are gone from the WAL.
     pub fn delta(&self, index: Index, until: Index) -> Option<Vec<Mark>> {
+        if index < self.lost {
+            return None;
+        }
+        let mut runs = Vec::new();
         let mut bytes = 0;
-        let runs = self.marks.range(self.first_after(index)..).take_while(|mark| {
-            let fits = (bytes == 0 || !self.is_large(bytes)) && mark.last.index <= until;
+        for mark in self.marks.range(self.first_after(index)..) {
+            let is_full = bytes > 0 && self.is_large(bytes);
+            if is_full || mark.last.index > until {
+                break;
+            }
+            runs.push(*mark);
             bytes += mark.bytes;
-            fits
-        });
-        (index >= self.lost).then(|| runs.copied().collect())
+        }
+        Some(runs)
     }
 
     /// Records that the entries after `index`, up to the mark at `until`, contain no requests and so need no upload.
     pub fn skip_upload(&mut self, index: Index, until: Index) {
         let idle = self.first_after(index)..self.first_after(until);
-        self.marks.range_mut(idle).for_each(|mark| (mark.stamp.changed, mark.bytes) = (false, 0));
+        for mark in self.marks.range_mut(idle) {
+            mark.stamp.changed = false;
+            mark.bytes = 0;
+        }
     }
 
     /// Records that the archive has the entries up to `index` and no later ones, and recomputes what awaits its upload.
     pub fn archived(&mut self, index: Index) {
-        let missing = || self.marks.range(self.first_after(index)..);
-        let bytes = missing().map(|mark| mark.bytes).sum();
-        let oldest = missing().find(|mark| mark.stamp.changed || self.is_large(bytes));
+        let mut missing = self.marks.range(self.first_after(index)..);
+        let bytes = missing.clone().map(|mark| mark.bytes).sum();
+        let oldest = missing.find(|mark| mark.stamp.changed || self.is_large(bytes));
         self.pending_since = oldest.map(|mark| mark.stamp.since);
         self.pending_bytes = bytes;
     }
@@ -362,13 +422,16 @@ impl Backlog {
     #[must_use]
     pub fn release(&mut self, index: Index) -> Vec<Entry> {
         self.released = index;
-        if let count @ 2.. = self.first_after(index) {
-            self.forget_marks(count - 1);
+        // The last of the archived marks stays, as the first mark.
+        let archived_marks = self.first_after(index);
+        if archived_marks >= 2 {
+            self.forget_marks(archived_marks - 1);
         }
-        let gone: Vec<_> =
-            self.cache.drain(..self.cache.partition_point(|entry| entry.index < index)).collect();
-        self.cached_bytes -= bytes_of(&gone);
-        gone
+
+        let archived_entries = self.cache.partition_point(|entry| entry.index < index);
+        let evicted: Vec<_> = self.cache.drain(..archived_entries).collect();
+        self.cached_bytes -= bytes_of(&evicted);
+        evicted
     }
 
     /// Returns the size, in bytes, of the entries that await their upload and whose marks (revisions and times) a crash
@@ -442,7 +505,7 @@ mod tests {
         backlog.mark_lost(Index(3));
         assert_eq!((backlog.provenance(link(3)), delta(&backlog, 3)), (Ok(Provenance::Unknown), None));
         drop(backlog.release(Index(6)));
-        assert_eq!((backlog.head(), delta(&backlog, 6)), (Some((link(6), Revision(6))), Some(vec![])));
+        assert_eq!((backlog.pin_head(), delta(&backlog, 6)), (Some((link(6), Revision(6))), Some(vec![])));
     }
 
     #[test]

@@ -38,13 +38,30 @@ pub(super) enum Reason {
     NewKey,
 }
 
+/// A snapshot that a listing has returned.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ListedSnapshot {
+    pub name: SnapshotName,
+    /// Whether a member has verified the snapshot by reading it back.
+    pub is_verified: bool,
+}
+
+/// The size of a timeline's newest chain, which is the newest verified snapshot and the deltas after it.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct ChainSize {
+    /// The approximate number of deltas.
+    pub deltas: u64,
+    /// The total size of the snapshot and the deltas.
+    pub bytes: u64,
+}
+
 /// A member's view of one timeline in the archive, built from listings and its own uploads: the snapshots, the metadata
 /// and the newest deltas.
 #[derive(Clone, Debug)]
 pub(super) struct Cursor {
     pub id: TimelineId,
-    /// The timeline's snapshots sorted by index, each with whether it was verified by reading it back.
-    pub snapshots: Vec<(SnapshotName, bool)>,
+    /// The timeline's snapshots sorted by index.
+    pub snapshots: Vec<ListedSnapshot>,
     pub about: About,
     /// The snapshot whose chain (the snapshot and the deltas after it) was found to be damaged, if any.
     pub damaged: Option<SnapshotName>,
@@ -83,47 +100,44 @@ impl Cursor {
 
     /// Returns the base snapshot: the newest one that was verified by reading it back.
     pub fn base(&self) -> Option<SnapshotName> {
-        self.snapshots.iter().rfind(|(_, verified)| *verified).map(|(name, _)| *name)
+        self.snapshots.iter().rfind(|snapshot| snapshot.is_verified).map(|snapshot| snapshot.name)
     }
 
     pub fn is_empty(&self) -> bool {
         self.snapshots.is_empty() && self.tail.is_none()
     }
 
-    /// Returns the approximate number of deltas after the newest verified snapshot, and the total bytes of that
-    /// snapshot and those deltas.
-    pub fn chain_size(&self) -> (u64, u64) {
-        self.base()
-            .map_or((0, 0), |base| (self.next_number() - base.number, base.bytes + self.bytes_since_base))
+    /// Returns the size of the newest chain, or zeros if no snapshot is verified.
+    pub fn chain_size(&self) -> ChainSize {
+        let Some(base) = self.base() else { return ChainSize::default() };
+        ChainSize { deltas: self.next_number() - base.number, bytes: base.bytes + self.bytes_since_base }
     }
 
     /// Returns the approximate number of deltas in the timeline.
     pub fn deltas(&self) -> u64 {
-        self.next_number() - self.snapshots.first().map_or(0, |(oldest, _)| oldest.number)
+        self.next_number() - self.snapshots.first().map_or(0, |oldest| oldest.name.number)
     }
 
     /// Returns the index up to which the archived deltas can be relied on. The newest delta counts only once it has
     /// been read back, because it may be damaged.
     pub fn settled(&self) -> Index {
-        self.tail.map_or(
-            Index(0),
-            |tail| if self.checked == self.tail { tail.end.index } else { tail.after.index },
-        )
+        let Some(tail) = self.tail else { return Index(0) };
+        if self.checked == Some(tail) { tail.end.index } else { tail.after.index }
     }
 
     /// Replaces the known snapshots with those in `listing`, a complete listing of the timeline's snapshot directory.
     pub fn set_snapshots(&mut self, listing: &[Listed]) {
-        let objects = || listing.iter().filter_map(|listed| Object::parse(&listed.name, listed.bytes));
-        let before = self.base();
+        let previous_base = self.base();
         self.snapshots.clear();
-        for object in objects() {
-            if let Object::Snapshot(name) = object {
+        for listed in listing {
+            if let Some(Object::Snapshot(name)) = Object::parse(&listed.name, listed.bytes) {
                 let marker = name.verified_marker();
-                self.snapshots.push((name, listing.iter().any(|listed| listed.name == marker)));
+                let is_verified = listing.iter().any(|other| other.name == marker);
+                self.snapshots.push(ListedSnapshot { name, is_verified });
             }
         }
-        self.snapshots.sort_by_key(|(name, _)| (name.at.index, name.at.time));
-        if self.base() != before {
+        self.snapshots.sort_by_key(|snapshot| (snapshot.name.at.index, snapshot.name.at.time));
+        if self.base() != previous_base {
             self.forget_deltas();
         }
     }
@@ -141,8 +155,10 @@ impl Cursor {
     /// this member's uploads.
     pub fn begin_listing(&mut self) -> String {
         self.recent.clear();
-        let base = self.base().map_or(0, |base| base.number);
-        let first = self.tail.map_or(base, |tail| tail.number.min(self.listed));
+        let first = match self.tail {
+            Some(tail) => tail.number.min(self.listed),
+            None => self.base().map_or(0, |base| base.number),
+        };
         self.id.deltas_from(first.saturating_sub(NUMBER_SLACK))
     }
 
@@ -156,12 +172,18 @@ impl Cursor {
     pub fn add_delta(&mut self, name: DeltaName) {
         self.recent.drain(..self.recent.len().saturating_sub(RECENT_MAX - 1));
         self.recent.push(name);
-        if Some(name.number) > self.number {
+
+        // Listings overlap, so a delta's bytes are counted only if its number is new.
+        if self.number.is_none_or(|highest| name.number > highest) {
             self.number = Some(name.number);
-            self.bytes_since_base += if self.reach < Some(name.end.index) { name.bytes } else { 0 };
+            if self.reach.is_none_or(|reach| reach < name.end.index) {
+                self.bytes_since_base += name.bytes;
+            }
         }
-        if self.reach >= Some(name.after.index) {
-            self.reach = self.reach.max(Some(name.end.index));
+        if let Some(reach) = self.reach
+            && reach >= name.after.index
+        {
+            self.reach = Some(reach.max(name.end.index));
         }
         if self.tail.is_none_or(|tail| (tail.end.index, tail.number) < (name.end.index, name.number)) {
             self.tail = Some(name);
@@ -169,36 +191,44 @@ impl Cursor {
     }
 
     pub fn next_number(&self) -> u64 {
-        let snapshots = self.snapshots.iter().map(|(name, _)| name.number);
+        let snapshots = self.snapshots.iter().map(|snapshot| snapshot.name.number);
         snapshots.chain(self.number).max().map_or(0, |number| number + 1)
     }
 
     /// Returns whether a verified snapshot and an unbroken, undamaged chain of deltas lead to the timeline's newest
     /// delta.
     pub fn is_restorable(&self) -> bool {
-        self.reach.is_some()
-            && self.damaged != self.base()
-            && self.reach >= self.tail.map(|tail| tail.end.index)
+        let Some(reach) = self.reach else { return false };
+        self.damaged != self.base() && self.tail.is_none_or(|tail| reach >= tail.end.index)
     }
 
     /// Returns the newest snapshot if its writer has not verified it by reading it back. Once verified, it would become
     /// the base snapshot.
     pub fn unverified(&self) -> Option<SnapshotName> {
-        self.snapshots.last().filter(|(_, verified)| !verified).map(|(name, _)| *name)
+        let newest = self.snapshots.last()?;
+        if newest.is_verified { None } else { Some(newest.name) }
     }
 
     /// Returns why a full snapshot is due, or `None` if none is. Deltas that total at most `bytes_min` never count as
     /// having outgrown the last snapshot, however small that snapshot is.
     pub fn snapshot_due(&self, now: UnixMillis, interval: Duration, bytes_min: u64) -> Option<Reason> {
-        if self.damaged.is_some() && self.damaged == self.base() {
+        let Some(base) = self.base() else { return Some(Reason::Missing) };
+        if self.damaged == Some(base) {
             return Some(Reason::Damaged);
         }
-        let Some(base) = self.base().filter(|_| self.is_restorable()) else { return Some(Reason::Missing) };
-        let changed = self.tail.is_some_and(|tail| tail.end.index > base.at.index);
-        if changed && u128::from(now.0.abs_diff(base.at.time.0)) >= interval.as_millis() {
+        if !self.is_restorable() {
+            return Some(Reason::Missing);
+        }
+
+        let has_changed = self.tail.is_some_and(|tail| tail.end.index > base.at.index);
+        let age_ms = now.0.abs_diff(base.at.time.0);
+        if has_changed && u128::from(age_ms) >= interval.as_millis() {
             return Some(Reason::Old);
         }
-        (self.bytes_since_base > base.bytes.max(bytes_min)).then_some(Reason::Outgrown)
+        if self.bytes_since_base > base.bytes.max(bytes_min) {
+            return Some(Reason::Outgrown);
+        }
+        None
     }
 }
 

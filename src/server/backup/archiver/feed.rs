@@ -99,9 +99,13 @@ impl<C: Clock> BackupHooks<C> for Feed {
             || applied.members_changed
             || applied.alarms_changed
             || applied.auth_changed;
-        let after = |index: Index| entries.partition_point(|entry| entry.index <= index);
-        let entries = &entries[after(self.backlog().applied())..after(applied.index)];
-        let (Some(first), Some(last)) = (entries.first(), entries.last()) else { return };
+        let previously_applied = self.backlog().applied();
+        let start = entries.partition_point(|entry| entry.index <= previously_applied);
+        let end = entries.partition_point(|entry| entry.index <= applied.index);
+        let entries = &entries[start..end];
+        let Some(first) = entries.first() else { return };
+        let last = &entries[entries.len() - 1];
+
         let mut timing = self.timing();
         let reading = self.observe(&mut timing, clock);
         let earliest = timing.earliest(reading, [first.term, last.term]);
@@ -109,19 +113,19 @@ impl<C: Clock> BackupHooks<C> for Feed {
         let since = reading.now;
         timing.applied = last.index;
         drop(timing);
+
         // This increases the backup's age but makes no upload due sooner, because the leader has better times for these
         // entries.
         if let Some(cut_off) = cut_off {
             let oldest = self.pending_since().map_or(cut_off, |pending| pending.min(cut_off));
             self.summary().late = (oldest, since);
         }
+
+        let stamp = Stamp { revision: applied.revision, earliest, time: reading.time, since, changed };
         let mut backlog = self.backlog();
-        let before = backlog.pending();
-        backlog.push(
-            entries,
-            Stamp { revision: applied.revision, earliest, time: reading.time, since, changed },
-        );
-        if backlog.pending() != before {
+        let pending_before = backlog.pending();
+        backlog.push(entries, stamp);
+        if backlog.pending() != pending_before {
             self.wake.notify_one();
         }
         if backlog.unsaved_bytes() >= UNSAVED_BYTES_MAX {
@@ -157,6 +161,8 @@ impl Feed {
         let start @ Reading { now, time } = read_clocks(&runtime.clock());
         let saved = marks_file::read(&runtime.disk(), paths, now).unwrap_or_default();
         let steps = steps_file::read(&runtime.disk(), paths);
+
+        // The first mark is skipped, because it only stands for whatever came before the others.
         let oldest = saved.iter().skip(1).find(|mark| mark.stamp.changed);
         let age_at_start = oldest.map_or(0, |mark| time.0.saturating_sub(mark.stamp.time.0));
         let stamp = Stamp {
@@ -219,7 +225,7 @@ impl Feed {
     /// Asks the archiver for a full snapshot that includes all requests applied so far. Returns the index of the last
     /// such request.
     pub fn request_snapshot(&self) -> Index {
-        let index = self.backlog().head().unwrap_or_default().0.index;
+        let index = self.backlog().head().unwrap_or_default().index;
         self.summary().wanted = index;
         self.wake.notify_one();
         index

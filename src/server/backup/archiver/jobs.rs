@@ -1,7 +1,7 @@
 //! The archiver's long-running jobs: uploading full snapshots, enforcing the retention, and rechecking archived
 //! objects. They run one at a time, while the archiver continues to upload deltas.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use futures_util::future::try_join_all;
@@ -67,6 +67,34 @@ pub(super) enum Histories {
     Two,
 }
 
+/// Produces the object of a full snapshot, chunk by chunk: the backup and its SHA-256, passed through the encryptor.
+struct SnapshotEncoder<V> {
+    stream: BackupStream<V>,
+    hash: Sha256,
+    encryptor: Box<dyn Filter>,
+}
+
+impl<V: OneMoment> SnapshotEncoder<V> {
+    /// Reads up to `bytes_max` of the backup. Returns the next chunk of the object, and the encoder unless that chunk
+    /// is the last. The encoder is passed by value, because each step runs on the worker thread.
+    fn next_chunk(mut self, bytes_max: usize) -> Result<(Bytes, Option<Self>), Fault> {
+        let Some(plain) = self.stream.next_piece(bytes_max)? else {
+            self.encryptor.push(Bytes::from(self.hash.finalize()));
+            self.encryptor.end();
+            let chunk = self.encryptor.pull_all().map_err(cannot_encrypt)?;
+            return Ok((chunk, None));
+        };
+        self.hash.update(&plain);
+        self.encryptor.push(plain);
+        let chunk = self.encryptor.pull_all().map_err(cannot_encrypt)?;
+        Ok((chunk, Some(self)))
+    }
+}
+
+fn cannot_encrypt(error: io::Error) -> Fault {
+    Fault::io("encrypt a snapshot", error)
+}
+
 /// Runs the archiver's long jobs: full snapshots, retention and rechecks.
 pub(super) struct Jobs<R: Runtime> {
     pub member: CheckedMember<R>,
@@ -97,29 +125,36 @@ impl<R: Runtime> Jobs<R> {
         let mut chain = Timeline::new(base.timeline);
         chain.deltas = self.remote.list_deltas(base.timeline, first).await?;
         if reads || searches_all {
-            let compare = move || (chain.conflict(), Overlap::among(&chain.deltas, None), chain);
-            let (conflict, overlaps);
-            (conflict, overlaps, chain) = self.remote.blocking(compare).await?;
+            // The timeline moves to the worker thread, and comes back with the results.
+            let (conflict, overlaps, returned) = self
+                .remote
+                .blocking(move || (chain.conflict(), Overlap::among(&chain.deltas, None), chain))
+                .await?;
+            chain = returned;
             if conflict.is_some() || self.remote.find_fork(overlaps, &mut Vec::new()).await.is_some() {
                 return Ok(Histories::Two);
             }
         }
-        if reads && self.remote.keys().can_read(base.key) {
-            self.read_again_if_damaged(base)
-                .await?
-                .map_err(|why| Fault::corrupt(format!("{base} is damaged ({why})")))?;
+
+        if reads
+            && self.remote.keys().can_read(base.key)
+            && let Err(why) = self.read_again_if_damaged(base).await?
+        {
+            return Err(Fault::corrupt(format!("{base} is damaged ({why})")));
         }
+
         chain.deltas.retain(|name| name.end.index <= until);
         let mut reached = base.link();
         let mut path = chain.path(base.link()).into_iter();
         while let Some(name) = path.next() {
             let is_trusted = !reads || !self.remote.keys().can_read(name.key);
-            if is_trusted
-                || self.remote.read_delta(name).await?.is_ok_and(|delta| !delta.contradicts(reached))
-            {
+            let is_sound = is_trusted
+                || self.remote.read_delta(name).await?.is_ok_and(|delta| !delta.contradicts(reached));
+            if is_sound {
                 reached = name.link();
             } else {
                 tracing::warn!(delta = %name, "an object of the backup is damaged");
+                // Another member's deltas may cover the same entries.
                 chain.deltas.retain(|other| *other != name);
                 path = chain.path(reached).into_iter();
             }
@@ -156,7 +191,10 @@ impl<R: Runtime> Jobs<R> {
         let name = name.to_string();
         let mut upload = remote.call("write", &name, 0, remote.store().upload(&name)).await?;
         match self.stream(&name, view, encryptor, &mut *upload).await {
-            Ok(bytes) => remote.call("write", &name, IN_FLIGHT_BYTES, upload.finish()).await.map(|()| bytes),
+            Ok(bytes) => {
+                remote.call("write", &name, IN_FLIGHT_BYTES, upload.finish()).await?;
+                Ok(bytes)
+            }
             Err(fault) => {
                 // An error is ignored, because the remains of an unfinished upload are not visible.
                 let _ = remote.call("abort", &name, 0, upload.abort()).await;
@@ -175,26 +213,18 @@ impl<R: Runtime> Jobs<R> {
         let remote = &self.remote;
         let bytes_max = self.chunk_bytes_max;
         let plan = remote.blocking(move || Plan::new(view)).await??;
-        let mut reading = Some((BackupStream::new(Arc::new(plan)), Sha256::new(), encryptor));
+        let mut next = Some(SnapshotEncoder {
+            stream: BackupStream::new(Arc::new(plan)),
+            hash: Sha256::new(),
+            encryptor,
+        });
         let mut bytes = 0;
-        while let Some((mut stream, mut hash, mut encryptor)) = reading {
-            let step = move || {
-                let cannot_encrypt = |error| Fault::io("encrypt a snapshot", error);
-                let Some(chunk) = stream.next_piece(bytes_max)? else {
-                    encryptor.push(Bytes::from(hash.finalize()));
-                    encryptor.end();
-                    return Ok((None, encryptor.pull_all().map_err(cannot_encrypt)?));
-                };
-                hash.update(&chunk);
-                encryptor.push(chunk);
-                let chunk = encryptor.pull_all().map_err(cannot_encrypt)?;
-                Ok::<_, Fault>((Some((stream, hash, encryptor)), chunk))
-            };
-            let (rest, chunk) = remote.blocking(step).await??;
+        while let Some(encoder) = next {
+            let (chunk, rest) = remote.blocking(move || encoder.next_chunk(bytes_max)).await??;
             let length = chunk.len() as u64;
             remote.call("write", name, IN_FLIGHT_BYTES, upload.write(chunk)).await?;
             remote.feed.uploaded_bytes.add(length);
-            reading = rest;
+            next = rest;
             bytes += length;
         }
         Ok(bytes)
@@ -224,61 +254,49 @@ impl<R: Runtime> Jobs<R> {
         let remote = &self.remote;
         let name = snapshot.to_string();
         // Use the size that the store reports, which may differ from the size that was written.
-        let listed = remote.list_all(&snapshot.timeline.snapshots_dir()).await?;
-        let bytes = listed.iter().find(|listed| listed.name == name).map(|listed| listed.bytes);
-        let bytes = bytes.ok_or_else(|| Fault::corrupt(format!("{name} is missing from the store")))?;
+        let listing = remote.list_all(&snapshot.timeline.snapshots_dir()).await?;
+        let Some(listed) = listing.iter().find(|listed| listed.name == name) else {
+            return Err(Fault::corrupt(format!("{name} is missing from the store")));
+        };
+        let bytes = listed.bytes;
+
         let mut check = SnapshotCheck::new(remote.keys().decryptor(&snapshot, snapshot.key)?);
         for start in (0..bytes).step_by(CHUNK_BYTES as usize) {
             let range = start..bytes.min(start + CHUNK_BYTES);
             let chunk =
                 remote.call("read", &name, CHUNK_BYTES, remote.store().get_range(&name, range)).await?;
-            let step = move || check.push(chunk, &mut |_| Ok(())).map(|()| check);
-            check = remote.blocking(step).await??;
+            check = remote.blocking(move || check.push(chunk, &mut |_| Ok(())).map(|()| check)).await??;
         }
         check.finish(&mut |_| Ok(()))
     }
 
     async fn remove(&self, name: SnapshotName) -> Result<(), Fault> {
+        // The marker goes first, because a marker without its snapshot counts as a lost snapshot.
         self.remote.delete(name.verified_marker()).await?;
         self.remote.delete(name.to_string()).await
     }
 
-    /// Removes the expired snapshots, and then the deltas and clock records before the snapshot `kept`. In this order,
-    /// every remaining snapshot still has its deltas if the job is interrupted.
-    async fn expire(&self, Expiry { kept, older }: Expiry) -> Result<(), Fault> {
+    /// Removes the expired snapshots, and then the deltas and clock records before the snapshot `retained`. In this
+    /// order, every remaining snapshot still has its deltas if the job is interrupted.
+    async fn expire(&self, Expiry { retained, older }: Expiry) -> Result<(), Fault> {
         // Without its key, the marker of its writer has to vouch for the snapshot.
-        if !older.is_empty() && self.remote.keys().can_read(kept.key) {
-            self.check(kept).await?;
+        if !older.is_empty() && self.remote.keys().can_read(retained.key) {
+            self.check(retained).await?;
         }
         for name in &older {
             self.remove(*name).await?;
         }
-        let dir = kept.timeline.deltas_dir();
-        let mut after = String::new();
-        let mut deltas = 0;
-        loop {
-            let mut expired = Vec::new();
-            let take = |listed: Listed| {
-                let Some(Object::Delta(name)) = Object::parse(&listed.name, 0) else { return true };
-                expired.extend((name.end.index < kept.at.index).then_some(listed.name));
-                name.number <= kept.number && expired.len() < PAGE_MAX
-            };
-            self.remote.list(&dir, after, take).await?;
-            for names in expired.chunks(DELETES_MAX) {
-                let deletes: Vec<_> = names.iter().map(|name| self.remote.delete(name.clone())).collect();
-                try_join_all(deletes).await?;
-            }
-            deltas += expired.len();
-            let Some(last) = expired.pop() else { break };
-            after = last;
-        }
-        let (steps, skews) = self.remote.about(kept.timeline).await?.clocks.expired(kept.at.index);
+        let deltas = self.remove_deltas_before(retained).await?;
+
+        let about = self.remote.about(retained.timeline).await?;
+        let (steps, skews) = about.clocks.expired(retained.at.index);
         for fact in skews.into_iter().map(Fact::Skew).chain(steps.into_iter().map(Fact::Step)) {
-            self.remote.delete(fact.name_in(kept.timeline)).await?;
+            self.remote.delete(fact.name_in(retained.timeline)).await?;
         }
+
         if deltas + older.len() > 0 {
             let snapshots = older.len();
-            let restorable_from = kept.at.to_string();
+            let restorable_from = retained.at.to_string();
             tracing::info!(
                 snapshots,
                 deltas,
@@ -287,5 +305,31 @@ impl<R: Runtime> Jobs<R> {
             );
         }
         Ok(())
+    }
+
+    /// Removes the deltas that end before `snapshot`, a page at a time. Returns their number.
+    async fn remove_deltas_before(&self, snapshot: SnapshotName) -> Result<usize, Fault> {
+        let dir = snapshot.timeline.deltas_dir();
+        let mut after = String::new();
+        let mut removed = 0;
+        loop {
+            let mut expired = Vec::new();
+            let collect_expired = |listed: Listed| {
+                let Some(Object::Delta(name)) = Object::parse(&listed.name, 0) else { return true };
+                if name.end.index < snapshot.at.index {
+                    expired.push(listed.name);
+                }
+                name.number <= snapshot.number && expired.len() < PAGE_MAX
+            };
+            self.remote.list(&dir, after, collect_expired).await?;
+
+            for names in expired.chunks(DELETES_MAX) {
+                let deletes: Vec<_> = names.iter().map(|name| self.remote.delete(name.clone())).collect();
+                try_join_all(deletes).await?;
+            }
+            removed += expired.len();
+            let Some(last) = expired.pop() else { return Ok(removed) };
+            after = last;
+        }
     }
 }

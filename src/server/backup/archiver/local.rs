@@ -31,7 +31,7 @@ pub(super) async fn confirm<R: Runtime>(handle: &Handle<R>, feed: &Feed) {
             let began = read_clocks(&clock);
             let term = handle.term();
             if handle.catch_up().await.is_ok() {
-                let led = (handle.leads() && handle.term() == term).then_some(term);
+                let led = if handle.leads() && handle.term() == term { Some(term) } else { None };
                 feed.timing().confirm(began, led);
             }
         }
@@ -56,6 +56,7 @@ pub(super) async fn watch_clock(feed: &Feed, clock: &impl Clock) {
 pub(super) async fn persist_marks<R: Runtime>(handle: &Handle<R>, remote: &Remote<R::Clock>) {
     let feed = &remote.feed;
     let lag = remote.schedule.lag();
+    // A file may be left from before the restart.
     let mut has_file = true;
     let mut saved_steps = feed.timing().steps.clone();
     loop {
@@ -64,13 +65,15 @@ pub(super) async fn persist_marks<R: Runtime>(handle: &Handle<R>, remote: &Remot
             () = feed.save.notified() => {}
             () = remote.clock.sleep(Duration::from_millis(lag)) => {}
         }
-        let unsaved = feed.backlog().unsaved_bytes();
+
+        let unsaved_bytes = feed.backlog().unsaved_bytes();
         let pending = feed.backlog().pending();
         let is_late =
             pending.is_some_and(|pending| remote.clock.now().since(pending.since) >= SAVE_AFTER_LAGS * lag);
         let steps = feed.timing().steps.clone();
-        let is_due = unsaved >= UNSAVED_BYTES_MAX || unsaved > 0 && is_late || has_file && pending.is_none();
-        if is_due || steps != saved_steps {
+        let needs_saving = unsaved_bytes >= UNSAVED_BYTES_MAX || (unsaved_bytes > 0 && is_late);
+        let is_file_obsolete = has_file && pending.is_none();
+        if needs_saving || is_file_obsolete || steps != saved_steps {
             saved_steps = steps;
             has_file = save_marks(handle, remote).await;
         }
@@ -86,13 +89,14 @@ pub(super) async fn save_marks<R: Runtime>(handle: &Handle<R>, remote: &Remote<R
     };
     let disk = handle.runtime().disk();
     let paths = handle.paths().clone();
-    let any = !marks.is_empty();
+    let has_marks = !marks.is_empty();
     let steps = remote.feed.timing().steps.clone();
     let write = move || {
-        steps_file::write(&disk, &paths, &steps).and_then(|()| marks_file::write(&disk, &paths, &marks))
+        steps_file::write(&disk, &paths, &steps)?;
+        marks_file::write(&disk, &paths, &marks)
     };
     if let Ok(Err(error)) = remote.blocking(write).await {
         tracing::warn!(%error, "failed to save the times of the changes that the backup lacks; a restart would lose them");
     }
-    any
+    has_marks
 }

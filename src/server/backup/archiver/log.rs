@@ -46,20 +46,22 @@ impl<R: Runtime> Log<R> {
         if let Some(entries) = self.remote.feed.backlog().cached(first, last.index) {
             return Ok(entries);
         }
+
         let bytes_max = UNMARKED_BYTES_MAX + runs.iter().map(|run| run.bytes).sum::<usize>();
         let mut lookup = std::mem::take(&mut self.lookup).then(Wanted { first, last, bytes_max });
         let entries = loop {
-            let chunk = self.handle.read_log(first, lookup.next, CHUNK_BYTES).await;
-            let chunk = chunk.ok_or_else(|| Fault::Refused(Refusal::Stopped.to_string()))??;
-            match self.remote.blocking(move || (lookup.take(&chunk), lookup)).await? {
-                (Ok(None), rest) => lookup = rest,
-                (Ok(Some(entries)), rest) => {
-                    self.lookup = rest;
-                    break entries;
-                }
-                (Err(fault), _) => return Err(fault),
+            let Some(read) = self.handle.read_log(first, lookup.next, CHUNK_BYTES).await else {
+                return Err(Fault::Refused(Refusal::Stopped.to_string()));
+            };
+            let chunk = read?;
+            let (found, returned) = self.remote.blocking(move || (lookup.take(&chunk), lookup)).await?;
+            lookup = returned;
+            if let Some(entries) = found? {
+                break entries;
             }
         };
+        self.lookup = lookup;
+
         if link.is_some() && entries.last().and_then(Link::of) != link {
             return Err(Fault::corrupt(format!("entry {} is not the one that was applied", last.index)));
         }
@@ -79,6 +81,7 @@ impl<R: Runtime> Log<R> {
         if is_ahead && !has_all && self.handle.catch_up().await.is_err() {
             return Ok(Provenance::Ahead);
         }
+
         let run = match feed.backlog().provenance(link) {
             Ok(Provenance::Ahead) => return Ok(Provenance::Foreign),
             Ok(provenance) => return Ok(provenance),

@@ -26,28 +26,26 @@ const FIELDS: usize = 8;
 /// Reads the backlog marks that were saved before a restart, and treats them as awaiting their upload from the instant
 /// `since`. Returns `None` if the file is missing or damaged.
 pub(super) fn read(disk: &impl Disk, paths: &Paths, since: Instant) -> Option<Vec<Mark>> {
+    let file = disk.open(&paths.member.join(NAME), OpenMode::Read).ok()?;
     let mut frames = Frames::new(MAGIC);
-    frames.push(&read_all(&disk.open(&paths.member.join(NAME), OpenMode::Read).ok()?).ok()?);
-    let decode = |mut fields: &[u8]| {
-        let [index, term, digest, revision, earliest, time, bytes, changed] =
-            [(); FIELDS].map(|()| fields.get_u64_le());
-        let index = Index(index);
-        let earliest = UnixMillis(earliest);
-        let time = UnixMillis(time);
-        Mark {
-            last: LogId { term: Term(term), index },
-            link: (digest != 0).then_some(Link { index, digest }),
-            stamp: Stamp {
-                revision: Revision(revision as i64),
-                earliest,
-                time,
-                since,
-                changed: changed != 0,
-            },
-            bytes: bytes as usize,
-        }
-    };
-    Some(frames.next_frame().ok()??.chunks_exact(8 * FIELDS).map(decode).collect())
+    frames.push(&read_all(&file).ok()?);
+    let frame = frames.next_frame().ok()??;
+    Some(frame.chunks_exact(8 * FIELDS).map(|fields| decode_mark(fields, since)).collect())
+}
+
+/// Decodes one mark of the file. Its entries count as awaiting their upload from the instant `since`.
+fn decode_mark(mut fields: &[u8], since: Instant) -> Mark {
+    let [index, term, digest, revision, earliest, time, bytes, changed] =
+        [(); FIELDS].map(|()| fields.get_u64_le());
+    let index = Index(index);
+    let earliest = UnixMillis(earliest);
+    let time = UnixMillis(time);
+    Mark {
+        last: LogId { term: Term(term), index },
+        link: if digest == 0 { None } else { Some(Link { index, digest }) },
+        stamp: Stamp { revision: Revision(revision as i64), earliest, time, since, changed: changed != 0 },
+        bytes: bytes as usize,
+    }
 }
 
 /// Atomically replaces the file of saved backlog marks with `marks`. Removes the file if `marks` is empty.
@@ -71,7 +69,9 @@ pub(super) fn write(disk: &impl Disk, paths: &Paths, marks: &[Mark]) -> io::Resu
                 *bytes as u64,
                 stamp.changed.into(),
             ];
-            fields.into_iter().for_each(|field| out.put_u64_le(field));
+            for field in fields {
+                out.put_u64_le(field);
+            }
         }
     });
     StagedFile::replace(disk, &paths.member, NAME, &[magic, frame, framed::end(checksum)].concat())

@@ -14,7 +14,9 @@ const NAME: &str = "kontiki-timeline";
 /// has left it incomplete.
 pub(super) fn read(disk: &impl Disk, paths: &Paths) -> Option<TimelineId> {
     let file = disk.open(&paths.member.join(NAME), OpenMode::Read).ok()?;
-    String::from_utf8(read_all(&file).ok()?).ok()?.strip_suffix('\n')?.parse().ok()
+    let bytes = read_all(&file).ok()?;
+    let line = str::from_utf8(&bytes).ok()?.strip_suffix('\n')?;
+    line.parse().ok()
 }
 
 pub(super) fn write(disk: &impl Disk, paths: &Paths, id: TimelineId) -> io::Result<()> {

@@ -91,7 +91,7 @@ async fn run<R: Runtime>(
     let (finish, finishing) = oneshot::channel();
     let mut is_orderly = false;
     let overdue = async {
-        let beside = join3(
+        let local_loops = join3(
             local::confirm(&handle, feed),
             local::watch_clock(feed, &remote.clock),
             local::persist_marks(&handle, &remote),
@@ -101,14 +101,17 @@ async fn run<R: Runtime>(
         is_orderly = tokio::select! {
             biased;
             stop = stopped => stop.is_ok(),
-            _ = beside => false,
+            _ = local_loops => false,
         };
         if is_orderly {
             feed.observe(&mut feed.timing(), &remote.clock);
             local::save_marks(&handle, &remote).await;
         }
         let _ = finish.send(());
-        for _ in 0..if is_orderly { LAST_CALLS } else { 1 } {
+
+        // The final uploads get more time as long as store operations keep succeeding.
+        let periods = if is_orderly { LAST_CALLS } else { 1 };
+        for _ in 0..periods {
             let calls = feed.calls.get();
             remote.clock.sleep(LAST_CALL_MAX).await;
             if feed.calls.get() == calls {
@@ -121,6 +124,7 @@ async fn run<R: Runtime>(
         () = task::run(handle.clone(), remote.clone(), finishing) => {}
         () = overdue => tracing::warn!("stopping without waiting longer for the backup's store or snapshot"),
     }
+
     let is_pending = feed.backlog().pending().is_some();
     if is_orderly {
         local::save_marks(&handle, &remote).await;

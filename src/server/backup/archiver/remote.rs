@@ -50,15 +50,15 @@ impl<C: Clock> Remote<C> {
     /// operation in the error.
     pub async fn call<T>(&self, verb: &str, name: &str, bytes: u64, call: Call<'_, T>) -> Result<T, Fault> {
         let timeout = self.schedule.timeout(bytes);
-        let done = tokio::select! {
-            biased;
-            done = call => done,
-            () = self.clock.sleep(timeout) => {
-                Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {timeout:?}")))
-            }
-        };
-        self.feed.calls.add(done.is_ok().into());
-        done.map_err(|error| Fault::io(format!("{verb} {name}"), error))
+        let result = tokio::select! {
+        biased;
+        result = call => result,
+                    () = self.clock.sleep(timeout) => {
+                        Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {timeout:?}")))
+                    }
+                };
+        self.feed.calls.add(result.is_ok().into());
+        result.map_err(|error| Fault::io(format!("{verb} {name}"), error))
     }
 
     /// Lists the objects below `dir` whose names sort after `after`, page by page, and passes each to `take` until it
@@ -73,8 +73,13 @@ impl<C: Clock> Remote<C> {
             let page = self.call("list", dir, 0, self.store().list(dir, &after, PAGE_MAX)).await?;
             let Some(last) = page.last() else { return Ok(()) };
             after.clone_from(&last.name);
-            let more = page.len() >= PAGE_MAX;
-            if !page.into_iter().all(&mut take) || !more {
+            let is_last_page = page.len() < PAGE_MAX;
+            for listed in page {
+                if !take(listed) {
+                    return Ok(());
+                }
+            }
+            if is_last_page {
                 return Ok(());
             }
         }
@@ -82,11 +87,11 @@ impl<C: Clock> Remote<C> {
 
     pub async fn list_all(&self, dir: &str) -> Result<Vec<Listed>, Fault> {
         let mut all = Vec::new();
-        let take = |listed| {
+        let collect = |listed| {
             all.push(listed);
             true
         };
-        self.list(dir, String::new(), take).await?;
+        self.list(dir, String::new(), collect).await?;
         Ok(all)
     }
 
@@ -95,28 +100,33 @@ impl<C: Clock> Remote<C> {
     pub async fn put(&self, name: &str, bytes: Bytes) -> Result<(), Fault> {
         let length = bytes.len() as u64;
         match self.call("write", name, length, self.store().put_new(name, bytes)).await {
+            Ok(()) => {
+                self.feed.uploaded_bytes.add(length);
+                Ok(())
+            }
             Err(Fault::Io { source, .. }) if source.kind() == io::ErrorKind::AlreadyExists => Ok(()),
-            done => done.map(|()| self.feed.uploaded_bytes.add(length)),
+            Err(fault) => Err(fault),
         }
     }
 
     /// Reads and decodes a delta; the inner error means that it is damaged. After a decoding error it reads again, to
     /// distinguish damage in the store from damage in transit. A missing key is an outer error.
     pub async fn read_delta(&self, delta: DeltaName) -> Result<Result<Delta, Broken>, Fault> {
-        let read = || async move {
-            let decryptor = self.keys().decryptor(&delta, delta.key)?;
-            let name = delta.to_string();
-            let bytes = self.call("read", &name, delta.bytes, self.store().get(&name)).await?;
-            let decode = move || {
-                let plain = filter_whole(decryptor, bytes).map_err(|_| Broken(UNDECRYPTABLE))?;
-                Delta::decode(&delta, &plain)
-            };
-            self.blocking(decode).await
-        };
-        match read().await? {
-            Ok(delta) => Ok(Ok(delta)),
-            Err(_) => read().await,
+        match self.read_delta_once(delta).await? {
+            Ok(contents) => Ok(Ok(contents)),
+            Err(_) => self.read_delta_once(delta).await,
         }
+    }
+
+    async fn read_delta_once(&self, delta: DeltaName) -> Result<Result<Delta, Broken>, Fault> {
+        let decryptor = self.keys().decryptor(&delta, delta.key)?;
+        let name = delta.to_string();
+        let bytes = self.call("read", &name, delta.bytes, self.store().get(&name)).await?;
+        self.blocking(move || {
+            let plain = filter_whole(decryptor, bytes).map_err(|_| Broken(UNDECRYPTABLE))?;
+            Delta::decode(&delta, &plain)
+        })
+        .await
     }
 
     /// Reads the deltas of `overlaps`, and returns the first index from which two clusters may have written the
@@ -125,14 +135,14 @@ impl<C: Clock> Remote<C> {
     pub async fn find_fork(&self, overlaps: Vec<Overlap>, cleared: &mut Vec<Overlap>) -> Option<Index> {
         cleared.retain(|overlap| overlaps.contains(overlap));
         for overlap in overlaps {
-            if !cleared.contains(&overlap)
-                && let Ok(Ok(contents)) = self.read_delta(overlap.delta).await
-            {
-                match overlap.fork(&contents) {
-                    None => cleared.push(overlap),
-                    fork => return fork,
-                }
+            if cleared.contains(&overlap) {
+                continue;
             }
+            let Ok(Ok(contents)) = self.read_delta(overlap.delta).await else { continue };
+            if let Some(fork) = overlap.fork(&contents) {
+                return Some(fork);
+            }
+            cleared.push(overlap);
         }
         None
     }
@@ -140,19 +150,20 @@ impl<C: Clock> Remote<C> {
     /// Lists the deltas of `timeline` from the sequence number `first` on, sorted by their last index.
     pub async fn list_deltas(&self, timeline: TimelineId, first: u64) -> Result<Vec<DeltaName>, Fault> {
         let mut deltas = Vec::new();
-        let take = |listed: Listed| {
+        let collect_delta = |listed: Listed| {
             if let Some(Object::Delta(name)) = Object::parse(&listed.name, listed.bytes) {
                 deltas.push(name);
             }
             true
         };
-        self.list(&timeline.deltas_dir(), timeline.deltas_from(first), take).await?;
+        self.list(&timeline.deltas_dir(), timeline.deltas_from(first), collect_delta).await?;
         deltas.sort_by_key(|name| (name.end.index, name.number));
         Ok(deltas)
     }
 
     pub async fn about(&self, timeline: TimelineId) -> Result<About, Fault> {
-        Ok(About::of(&self.list_all(&timeline.about_dir()).await?))
+        let listing = self.list_all(&timeline.about_dir()).await?;
+        Ok(About::of(&listing))
     }
 
     pub async fn delete(&self, name: String) -> Result<(), Fault> {
@@ -165,8 +176,9 @@ impl<C: Clock> Remote<C> {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Fault> {
+        // The pool takes a function that it may call repeatedly, until it returns `Some`.
         let mut work = Some(work);
-        let done = self.worker.run(Asker::default(), move || work.take().map(|work| work())).await;
-        done.map_err(|refusal| Fault::Refused(refusal.to_string()))
+        let result = self.worker.run(Asker::default(), move || work.take().map(|work| work())).await;
+        result.map_err(|refusal| Fault::Refused(refusal.to_string()))
     }
 }

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use super::timing::Reading;
+use super::{cursor::ListedSnapshot, timing::Reading};
 use crate::{
     archive::{ArchiveOptions, SnapshotName},
     types::{Index, Instant},
@@ -27,11 +27,11 @@ const AGREEMENT_MS: u64 = 600_000;
 /// The approximate number of wall-clock readings that are kept over the period `AGREEMENT_MS`.
 const READINGS: u64 = 16;
 
-/// The objects that retention should remove: the snapshots in `older`, and then the deltas before `kept`, the oldest
-/// snapshot that stays.
+/// The objects that retention should remove: the snapshots in `older`, and then the deltas before `retained`, the
+/// oldest snapshot that stays.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Expiry {
-    pub kept: SnapshotName,
+    pub retained: SnapshotName,
     pub older: Vec<SnapshotName>,
 }
 
@@ -46,9 +46,12 @@ pub(super) struct Retention {
     known_since: BTreeMap<Index, Instant>,
 }
 
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
 impl Retention {
     pub fn new(options: ArchiveOptions) -> Self {
-        let millis = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
         let span = millis(options.retention);
         let pause_max = millis(options.snapshot_interval).saturating_mul(2).min(span / 4);
         Self { span, pause_max, readings: VecDeque::new(), known_since: BTreeMap::new() }
@@ -58,47 +61,80 @@ impl Retention {
     /// reading implies. Returns `None` until the readings span the agreement period.
     fn agreed_time(&mut self, reading: Reading) -> Option<u64> {
         let agreement = AGREEMENT_MS.min(self.span / 2);
-        let age = |old: &Reading| reading.now.since(old.now);
-        if self.readings.back().is_none_or(|last| age(last) >= agreement / READINGS) {
+        let now = reading.now;
+        if self.readings.back().is_none_or(|last| now.since(last.now) >= agreement / READINGS) {
             self.readings.push_back(reading);
         }
-        while self.readings.get(1).is_some_and(|second| age(second) >= agreement) {
+        while self.readings.get(1).is_some_and(|second| now.since(second.now) >= agreement) {
             self.readings.pop_front();
         }
-        self.readings.front().filter(|first| age(first) >= agreement)?;
-        self.readings.iter().chain([&reading]).map(|old| old.time.0 + age(old)).min()
+
+        let oldest = self.readings.front()?;
+        if now.since(oldest.now) < agreement {
+            return None;
+        }
+        self.readings.iter().chain([&reading]).map(|old| old.time.0 + now.since(old.now)).min()
     }
 
     /// Returns what retention should remove, or `None` if no snapshot has expired. The newest verified snapshot from
     /// before the retention period is kept, because the oldest point within the period is restored from it. `snapshots`
-    /// are in log order, each with whether it was verified.
-    pub fn expiry(&mut self, snapshots: &[(SnapshotName, bool)], reading: Reading) -> Option<Expiry> {
-        let time = self.agreed_time(reading);
+    /// are in log order.
+    pub fn expiry(&mut self, snapshots: &[ListedSnapshot], reading: Reading) -> Option<Expiry> {
+        let agreed_time = self.agreed_time(reading);
         // A listing that found no timeline says nothing about the known snapshots.
-        snapshots.first()?;
-        let since = |index| (index, self.known_since.get(&index).copied().unwrap_or(reading.now));
-        self.known_since = snapshots.iter().map(|(name, _)| since(name.at.index)).collect();
-        let time = time.filter(|_| self.span > 0)?;
-        let mut age = 0;
-        let mut next = time;
-        let proven = snapshots.iter().rposition(|(name, _)| {
-            age += std::mem::replace(&mut next, name.at.time.0)
-                .saturating_sub(name.at.time.0)
-                .min(self.pause_max);
-            let known_for = reading.now.since(self.known_since[&name.at.index]);
-            age = age.max(known_for);
-            known_for.max(age.saturating_sub(self.pause_max)) >= self.span
-        })?;
+        if snapshots.is_empty() {
+            return None;
+        }
+        self.note_known(snapshots, reading.now);
+        if self.span == 0 {
+            return None;
+        }
+        let time = agreed_time?;
+        let proven = self.newest_proven_old(snapshots, reading.now, time)?;
+
         // A snapshot timestamped by a clock that was behind does not expire the snapshots before it, and one
         // timestamped far in the future does not keep them forever.
-        let within = |name: &SnapshotName| name.at.time.0.abs_diff(time) < self.span;
-        let expired = snapshots[..=proven].iter().take_while(|(name, _)| !within(name)).count();
-        let kept =
-            snapshots[..expired].iter().rposition(|(name, verified)| *verified && name.at.time.0 < time)?;
-        Some(Expiry {
-            kept: snapshots[kept].0,
-            older: snapshots[..kept].iter().map(|(name, _)| *name).collect(),
-        })
+        let expired_count = snapshots[..=proven]
+            .iter()
+            .take_while(|snapshot| snapshot.name.at.time.0.abs_diff(time) >= self.span)
+            .count();
+        let position = snapshots[..expired_count]
+            .iter()
+            .rposition(|snapshot| snapshot.is_verified && snapshot.name.at.time.0 < time)?;
+        let older = snapshots[..position].iter().map(|snapshot| snapshot.name).collect();
+        Some(Expiry { retained: snapshots[position].name, older })
+    }
+
+    /// Notes that the new ones among `snapshots` are known since `now`, and forgets the snapshots that are gone.
+    fn note_known(&mut self, snapshots: &[ListedSnapshot], now: Instant) {
+        let mut known_since = BTreeMap::new();
+        for snapshot in snapshots {
+            let index = snapshot.name.at.index;
+            let since = self.known_since.get(&index).copied().unwrap_or(now);
+            known_since.insert(index, since);
+        }
+        self.known_since = known_since;
+    }
+
+    /// Returns the position of the newest snapshot that is older than the retention by other evidence than the wall
+    /// clock alone. `time` is the agreed wall-clock time at `now`.
+    fn newest_proven_old(&self, snapshots: &[ListedSnapshot], now: Instant, time: u64) -> Option<usize> {
+        let mut age = 0;
+        let mut next_time = time;
+        for (position, snapshot) in snapshots.iter().enumerate().rev() {
+            let at = snapshot.name.at;
+            age += next_time.saturating_sub(at.time.0).min(self.pause_max);
+            next_time = at.time.0;
+            let known_for = now.since(self.known_since[&at.index]);
+            age = age.max(known_for);
+
+            // One interval is not counted, because a clock step may have caused it.
+            let proven_age = known_for.max(age.saturating_sub(self.pause_max));
+            if proven_age >= self.span {
+                return Some(position);
+            }
+        }
+        None
     }
 }
 
@@ -127,10 +163,9 @@ mod tests {
         let timeline = TimelineId { number: 1, cluster: ClusterId(1) };
         let snapshot = |(number, hour): (u64, u64)| {
             let at = Point { index: Index(number), time: UnixMillis(hour * HOUR), ..Point::default() };
-            (
-                SnapshotName { timeline, number, at, digest: 0, writer: NodeId(1), key: None, bytes: 0 },
-                hour != 7,
-            )
+            let name =
+                SnapshotName { timeline, number, at, digest: 0, writer: NodeId(1), key: None, bytes: 0 };
+            ListedSnapshot { name, is_verified: hour != 7 }
         };
         let snapshots: Vec<_> = (1..).zip(hours).map(snapshot).collect();
         let mut retention = Retention::new(ArchiveOptions { retention, ..ArchiveOptions::default() });
@@ -139,7 +174,7 @@ mod tests {
             let reading = Reading { now: Instant(minute * 60_000), time: UnixMillis(hour * HOUR) };
             expiry = retention.expiry(&snapshots, reading);
         }
-        expiry.map(|expiry| expiry.kept.at.time.0 / HOUR)
+        expiry.map(|expiry| expiry.retained.at.time.0 / HOUR)
     }
 
     #[test]

@@ -86,12 +86,13 @@ impl Schedule {
     pub fn begin_at(self, role: Role, since: Instant, others: u64, resumes: bool) -> Instant {
         let round = if others == 0 { 0 } else { self.delay(Role::Standby(others)) + self.lag };
         let turns = if resumes { round } else { 3 * round };
-        since.after(turns + if role.uploads() { 0 } else { self.delay(role) })
+        let own_delay = if role.uploads() { 0 } else { self.delay(role) };
+        since.after(turns + own_delay)
     }
 
-    /// Returns when to start a full snapshot that became due at `since`. `writer_connected` means that another member wrote the
-    /// newest delta and is still connected; a standby then waits much longer, because that member may be taking the
-    /// snapshot.
+    /// Returns when to start a full snapshot that became due at `since`. `writer_connected` means that another member
+    /// wrote the newest delta and is still connected; a standby then waits much longer, because that member may be
+    /// taking the snapshot.
     pub fn job_at(self, role: Role, since: Instant, writer_connected: bool) -> Instant {
         match role {
             Role::Leader | Role::Substitute => since,
@@ -115,7 +116,8 @@ impl Schedule {
     /// Returns when a recheck that last listed `deltas` deltas at `last` should list them again. The delay grows by one
     /// survey interval for each page of the listing.
     pub fn relist_after(self, last: Instant, deltas: u64) -> Instant {
-        self.heartbeat_after(last).after(deltas / PAGE_MAX as u64 * SURVEY_LAGS * self.lag)
+        let full_pages = deltas / PAGE_MAX as u64;
+        self.heartbeat_after(last).after(full_pages * SURVEY_LAGS * self.lag)
     }
 
     /// Returns when a chain of `deltas` deltas and `bytes` bytes, last read in full at `last`, should be read and
@@ -128,13 +130,15 @@ impl Schedule {
     /// Returns when to run the archiver's next round after `failures` consecutive rounds made no progress. The backoff
     /// is exponential, up to the maximum backup lag.
     pub fn retry_after(self, now: Instant, failures: u32) -> Instant {
-        now.after(((self.lag / 10) << failures.min(4)).min(self.lag))
+        let backoff = (self.lag / 10) << failures.min(4);
+        now.after(backoff.min(self.lag))
     }
 
     /// Returns when to retry a snapshot or retention job after `failures` consecutive failures. The backoff is
     /// exponential and longer than for a round, because a job may read the whole backend.
     pub fn job_retry_after(self, now: Instant, failures: u32) -> Instant {
-        now.after(((self.lag / 4) << failures.min(10)).min(JOB_RETRY_LAGS * self.lag))
+        let backoff = (self.lag / 4) << failures.min(10);
+        now.after(backoff.min(JOB_RETRY_LAGS * self.lag))
     }
 
     /// Returns the timeout for a store operation that transfers `bytes`. An operation that runs faster than 128 KiB per

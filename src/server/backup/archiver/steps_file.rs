@@ -13,8 +13,13 @@ const NAME: &str = "kontiki-clock-steps";
 /// Reads the clock steps that were saved before a restart. Returns none if the file is missing.
 pub(super) fn read(disk: &impl Disk, paths: &Paths) -> VecDeque<ClockStep> {
     let bytes = disk.open(&paths.member.join(NAME), OpenMode::Read).and_then(|file| read_all(&file));
-    let step = |line| if let Fact::Step(step) = Fact::parse(line)? { Some(step) } else { None };
-    String::from_utf8_lossy(&bytes.unwrap_or_default()).lines().filter_map(step).collect()
+    let mut steps = VecDeque::new();
+    for line in String::from_utf8_lossy(&bytes.unwrap_or_default()).lines() {
+        if let Some(Fact::Step(step)) = Fact::parse(line) {
+            steps.push_back(step);
+        }
+    }
+    steps
 }
 
 /// Replaces the file of saved clock steps with `steps`, or removes it if there are none. The change is durable on

@@ -27,18 +27,19 @@ use crate::{
         integrity::CheckedMember,
         member::{Handle, hooks::BackendView},
     },
-    types::{Index, Instant, NodeId, Revision},
+    types::{Index, Instant, Revision},
 };
 
 /// The minimum interval, in milliseconds, between repeated warnings about a persistent backup failure or lag.
 const WARN_EVERY_MS: u64 = 60_000;
 
+/// Returns whether a warning that is next allowed at `next` may be logged `now`. If so, it postpones `next`.
 fn may_warn(next: &mut Instant, now: Instant) -> bool {
-    let may = now >= *next;
-    if may {
-        *next = now.after(WARN_EVERY_MS);
+    if now < *next {
+        return false;
     }
-    may
+    *next = now.after(WARN_EVERY_MS);
+    true
 }
 
 /// Runs the archiver's upload loop and its jobs until `finish` fires, and then uploads the remaining changes.
@@ -133,9 +134,10 @@ struct State {
     wanted: Index,
     /// The index of the last full snapshot that this member started.
     snapshot_taken: Index,
-    /// When a recheck job last listed the newest chain, and when one last read its objects. `None` before the first
-    /// recheck.
-    rechecked: Option<(Instant, Instant)>,
+    /// When a recheck job last listed the newest chain.
+    relisted: Option<Instant>,
+    /// When a recheck job last read the objects of the newest chain.
+    reread: Option<Instant>,
     /// When a recheck job last searched the whole timeline for another cluster's deltas.
     searched: Option<Instant>,
     /// The number of consecutive recheck jobs that failed because of a store error.
@@ -167,15 +169,18 @@ impl<R: Runtime> Uploader<R> {
             let has_key = !feed.summary().lacks_key;
             feed.summary().uploads = self.role().uploads() && has_key;
             let wanted = feed.summary().wanted;
-            if std::mem::replace(&mut self.state.wanted, wanted) != wanted {
+            if wanted != self.state.wanted {
+                // An operator has requested a snapshot, which should not wait for a survey or a backoff.
+                self.state.wanted = wanted;
                 self.state.survey_at = clock.now();
                 self.state.snapshots = Backoff::default();
             }
+
             let wait = Duration::from_millis(self.next_round().since(clock.now()));
             tokio::select! {
                 biased;
                 _ = &mut finish => break,
-                Some(done) = ended.recv() => self.job_ended(done),
+                Some(result) = ended.recv() => self.job_ended(result),
                 Ok(()) = leader.changed() => {
                     self.state.is_substitute = false;
                     // A new leader takes over the uploads that its predecessor left undone.
@@ -206,12 +211,16 @@ impl<R: Runtime> Uploader<R> {
     fn role(&self) -> Role {
         let handle = &self.handle;
         let leader = handle.known_leader();
-        let before = |id: &NodeId| *id < handle.id() && Some(*id) != leader;
-        match leader {
-            Some(leader) if leader == handle.id() => Role::Leader,
-            _ if self.state.is_substitute => Role::Substitute,
-            _ => Role::Standby(handle.view().roster.members().map(|m| m.id).filter(before).count() as u64),
+        if leader == Some(handle.id()) {
+            return Role::Leader;
         }
+        if self.state.is_substitute {
+            return Role::Substitute;
+        }
+        let view = handle.view();
+        let followers_ahead =
+            view.roster.members().filter(|member| member.id < handle.id() && Some(member.id) != leader);
+        Role::Standby(followers_ahead.count() as u64)
     }
 
     fn upload_at(&self) -> Option<Instant> {
@@ -224,16 +233,23 @@ impl<R: Runtime> Uploader<R> {
     }
 
     fn next_round(&self) -> Instant {
-        let step = self.feed.timing().steps.front().map(|_| self.now());
-        self.upload_at()
-            .into_iter()
-            .chain(step)
-            .fold(self.state.survey_at, Instant::min)
-            .max(self.state.not_before)
+        let mut due_at = self.state.survey_at;
+        // A clock step is recorded in the archive at once.
+        let timing = self.feed.timing();
+        if !timing.steps.is_empty() {
+            due_at = due_at.min(self.now());
+        }
+        drop(timing);
+
+        if let Some(upload_at) = self.upload_at() {
+            due_at = due_at.min(upload_at);
+        }
+        due_at.max(self.state.not_before)
     }
 
     /// Runs one round of the archiver: lists the archive, and then continues this member's timeline or prepares a new
-    /// chain. Returns `false` if the member has no timeline to continue yet or lacks the key, so that the caller backs off.
+    /// chain. Returns `false` if the member has no timeline to continue yet or lacks the key, so that the caller backs
+    /// off.
     async fn round(&mut self) -> Result<bool, Fault> {
         let began = self.now();
         let survey = self.now() >= self.state.survey_at;
@@ -244,19 +260,28 @@ impl<R: Runtime> Uploader<R> {
         if survey {
             self.state.survey_at = self.schedule.survey_after(self.now());
         }
+
         match found? {
             Found::Own(cursor) if self.lacks_key(&cursor) => {
                 self.observe_timeline(&cursor, survey);
                 Ok(false)
             }
-            Found::Own(cursor) => self.continue_timeline(cursor, survey).await.map(|()| true),
+            Found::Own(cursor) => {
+                self.continue_timeline(cursor, survey).await?;
+                Ok(true)
+            }
             Found::Undecided => {
                 self.state.survey_at = self.now();
                 Ok(false)
             }
             Found::Nothing { next, in_doubt } => {
                 let was_own = self.timelines.own() == Some(next.id);
-                self.feed.summary().owned.take_if(|_| !was_own);
+                {
+                    let mut summary = self.feed.summary();
+                    if !was_own {
+                        summary.owned = None;
+                    }
+                }
                 if was_own && next.is_empty() {
                     self.feed.summary().revision = Revision(0);
                     self.report_gap("this member's timeline is not in the store: it was removed, a mount is missing, or --backup-url has changed");
@@ -289,19 +314,27 @@ impl<R: Runtime> Uploader<R> {
             self.state.survey_at = self.now();
             return Ok(());
         }
+
         self.check_revisions(&mut cursor);
         self.update_status(&cursor);
         self.start_expiry(&cursor, survey);
+
         // If no delta has followed the tail since the last round, its writer may have crashed before reading it back.
-        let rests = std::mem::replace(&mut self.state.tail, cursor.tail) == cursor.tail;
-        self.state.is_substitute &= cursor.tail.is_some_and(|tail| tail.writer == self.handle.id());
+        let is_tail_unchanged = self.state.tail == cursor.tail;
+        self.state.tail = cursor.tail;
+        let wrote_tail = cursor.tail.is_some_and(|tail| tail.writer == self.handle.id());
+        if !wrote_tail {
+            self.state.is_substitute = false;
+        }
         // If another member is working through a burst of writes, a second uploader would not help.
-        let is_catching_up = !rests && self.feed.backlog().pending().is_some_and(|pending| pending.large);
+        let is_catching_up =
+            !is_tail_unchanged && self.feed.backlog().pending().is_some_and(|pending| pending.large);
         if self.state.failing || is_catching_up {
             self.state.recovered = self.now();
         }
-        let due = self.is_upload_due();
-        if due && !survey && !self.role().uploads() {
+
+        let is_due = self.is_upload_due();
+        if is_due && !survey && !self.role().uploads() {
             // Survey first: the other members may have moved to a newer timeline.
             self.state.survey_at = self.now();
             return Ok(());
@@ -311,13 +344,14 @@ impl<R: Runtime> Uploader<R> {
             self.upload_key(&cursor).await?;
         }
         self.record_clocks(&mut cursor).await?;
-        if rests || due || self.role().uploads() {
+        if is_tail_unchanged || is_due || self.role().uploads() {
             self.timelines.check_tail(&mut cursor).await?;
             self.update_status(&cursor);
         }
-        if due {
+        if is_due {
             self.upload_all(&mut cursor).await?;
         }
+
         self.timelines.lower_branch(&mut cursor).await?;
         self.start_job(&mut cursor, survey).await?;
         if self.role().uploads() {
@@ -350,13 +384,18 @@ impl<R: Runtime> Uploader<R> {
             if cursor.is_restorable() || !self.state.job_runs {
                 return Ok(());
             }
-            ended.recv().await.into_iter().for_each(|done| self.job_ended(done));
+            if let Some(result) = ended.recv().await {
+                self.job_ended(result);
+            }
         };
+
         self.feed.summary().unrestorable_since.get_or_insert(self.now());
         // It is too late for a snapshot. But claiming an empty timeline keeps a restore from mistaking an older one for
         // this cluster's.
-        let head = self.feed.backlog().head().filter(|_| !in_doubt && next.id.number > 1);
-        if let Some((head, _)) = head
+        let head = self.feed.backlog().head();
+        if let Some(head) = head
+            && !in_doubt
+            && next.id.number > 1
             && !self.lacks_key(&next)
             && self.timelines.claim(&mut next, head).await?
         {
@@ -373,19 +412,23 @@ impl<R: Runtime> Uploader<R> {
             self.state.not_before = self.schedule.retry_after(now, self.state.stalls);
             self.state.stalls = self.state.stalls.saturating_add(1);
         }
-        let failed = std::mem::replace(&mut self.state.failing, result.is_err());
+
+        let was_failing = self.state.failing;
+        self.state.failing = result.is_err();
         let age = Duration::from_millis(self.feed.age(now));
         match result {
             Err(error) => {
                 self.feed.failed(&error);
                 // The store failed, so no other member could have continued the timeline meanwhile. Restart the wait.
-                self.state.announced = self.state.announced.map(|_| now);
+                if self.state.announced.is_some() {
+                    self.state.announced = Some(now);
+                }
                 self.state.survey_at = now;
                 if may_warn(&mut self.state.failure_warn_at, now) {
                     tracing::warn!(%error, backup_age = ?age, "continuous backup failed; retrying");
                 }
             }
-            Ok(_) if failed => tracing::info!(backup_age = ?age, "the backup's store works again"),
+            Ok(_) if was_failing => tracing::info!(backup_age = ?age, "the backup's store works again"),
             Ok(_) => {
                 if self.role().uploads()
                     && age > 2 * self.feed.archive.options.lag_max
@@ -406,21 +449,26 @@ impl<R: Runtime> Uploader<R> {
         let now = self.now();
         let history = self.timelines.history();
         let missing_since = self.feed.pending_since().unwrap_or(now);
+
         let mut backlog = self.feed.backlog();
-        let before = backlog.pending().map_or(now, |pending| pending.since);
+        let previous_since = backlog.pending().map_or(now, |pending| pending.since);
         backlog.archived(tail.end.index);
-        let has_advanced = backlog.pending().is_none_or(|pending| pending.since > before);
+        let has_advanced = backlog.pending().is_none_or(|pending| pending.since > previous_since);
         let released = backlog.release(cursor.settled());
+        // The entries are freed outside the lock, which the apply worker needs too.
         drop(backlog);
         drop(released);
+
         let mut summary = self.feed.summary();
         if self.state.chain == Chain::Whole && summary.owned.is_none_or(|owned| owned.timeline != cursor.id) {
             self.state.chain = Chain::Unseen;
         }
         summary.snapshot = cursor.base();
         summary.owned = Some(Ownership { timeline: cursor.id, history, link: tail.link() });
+
         if !cursor.is_restorable() {
-            summary.unrestorable_since = summary.unrestorable_since.into_iter().chain([missing_since]).min();
+            let known_since = summary.unrestorable_since.unwrap_or(missing_since);
+            summary.unrestorable_since = Some(known_since.min(missing_since));
             // The damage may be old, and known to the process that ran before the restart.
             let may_be_old = summary.revision == Revision(0) || cursor.damaged == cursor.base();
             if let Some(base) = cursor.base()
@@ -435,6 +483,7 @@ impl<R: Runtime> Uploader<R> {
             }
             return;
         }
+
         summary.unrestorable_since = None;
         summary.revision = tail.end.revision;
         if has_advanced {
@@ -449,7 +498,8 @@ impl<R: Runtime> Uploader<R> {
     /// Logs a gap in the backup and counts it in the metrics. Further gaps are not reported until the archive has been
     /// restorable again.
     fn report_gap(&mut self, cause: &str) {
-        if std::mem::replace(&mut self.state.chain, Chain::Broken) != Chain::Broken {
+        if self.state.chain != Chain::Broken {
+            self.state.chain = Chain::Broken;
             self.feed.gaps.add(1);
             tracing::warn!(cause, "the backup has a gap, and goes on with a full snapshot");
         }

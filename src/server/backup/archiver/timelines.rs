@@ -103,6 +103,7 @@ impl<R: Runtime> Timelines<R> {
         if survey {
             self.list_timelines().await?;
         }
+
         let mut in_doubt = false;
         let mut resumable = None;
         for mut cursor in self.candidates.clone() {
@@ -111,9 +112,10 @@ impl<R: Runtime> Timelines<R> {
             let was_own = self.own == Some(cursor.id);
             let Some(tail) = cursor.tail else {
                 let is_newest = cursor.id.number == self.number && cursor.is_empty();
-                let is_taken = self.contested.contains(&cursor.id)
-                    || cursor.about.history.zip(self.history()).is_some_and(|(its, own)| its != own);
-                resumable = resumable.or(((was_own || is_newest) && !is_taken).then_some(cursor));
+                let is_taken = self.contested.contains(&cursor.id) || self.has_other_history(&cursor);
+                if resumable.is_none() && (was_own || is_newest) && !is_taken {
+                    resumable = Some(cursor);
+                }
                 continue;
             };
             let revision = self.handle.state().store().revision();
@@ -130,16 +132,19 @@ impl<R: Runtime> Timelines<R> {
                 }
                 Provenance::Unknown => {
                     in_doubt = true;
-                    resumable = resumable.or((was_own && tail.end.revision <= revision).then_some(cursor));
+                    if resumable.is_none() && was_own && tail.end.revision <= revision {
+                        resumable = Some(cursor);
+                    }
                 }
                 Provenance::Foreign => self.leave(cursor.id),
             }
         }
-        let id = TimelineId { number: self.number.saturating_add(1), cluster: self.handle.cluster() };
         if let Some(next) = resumable {
             return Ok(Found::Nothing { next, in_doubt });
         }
-        // A copy of an archive may lack the empty marker objects in `timelines/`.
+
+        // The next timeline may exist already: a copy of an archive may lack the empty marker objects in `timelines/`.
+        let id = TimelineId { number: self.number.saturating_add(1), cluster: self.handle.cluster() };
         let mut next = Cursor::new(id);
         self.list(&mut next, true).await?;
         if next.is_empty() && !self.contested.contains(&id) {
@@ -151,6 +156,12 @@ impl<R: Runtime> Timelines<R> {
         Ok(Found::Undecided)
     }
 
+    /// Returns whether the timeline of `cursor` and this member both have a history id, and the ids differ.
+    fn has_other_history(&self, cursor: &Cursor) -> bool {
+        let Some(own) = self.history() else { return false };
+        cursor.about.history.is_some_and(|archived| archived != own)
+    }
+
     /// Abandons this member's timeline if an older delta, before the recently listed ones, contradicts the member's
     /// last entry. Returns whether it did. This lists all deltas, so it is only used by a member that is stopping and
     /// can't catch up.
@@ -158,10 +169,12 @@ impl<R: Runtime> Timelines<R> {
         let own = self.candidates.iter().find(|cursor| Some(cursor.id) == self.own);
         let oldest = own.and_then(|own| own.recent.first().copied());
         let head = self.remote.feed.backlog().head();
-        let Some((oldest, (head, _))) = oldest.zip(head) else { return Ok(false) };
+        let Some(oldest) = oldest else { return Ok(false) };
+        let Some(head) = head else { return Ok(false) };
         if oldest.after.index < head.index {
             return Ok(false);
         }
+
         let mut deltas = self.remote.list_deltas(oldest.timeline, 0).await?;
         deltas.retain(|name| name.after.index < head.index && head.index <= name.end.index);
         let fork = self.remote.find_fork(Overlap::among(&deltas, Some(head)), &mut Vec::new()).await;
@@ -191,7 +204,9 @@ impl<R: Runtime> Timelines<R> {
 
     /// Records that the chain beginning at the snapshot `base` is damaged, which makes a new full snapshot due.
     pub fn mark_damaged(&mut self, base: SnapshotName) {
-        self.candidates.iter_mut().for_each(|cursor| cursor.damaged = Some(base));
+        for cursor in &mut self.candidates {
+            cursor.damaged = Some(base);
+        }
     }
 
     /// Writes the marker object of a timeline in `timelines/` unless it exists, so that later timelines get higher
@@ -221,9 +236,10 @@ impl<R: Runtime> Timelines<R> {
     pub async fn claim(&mut self, cursor: &mut Cursor, head: Link) -> Result<bool, Fault> {
         self.mark(cursor.id).await?;
         let was_own = self.own == Some(cursor.id);
-        if !cursor.is_empty() || was_own && cursor.about.history.is_some() {
+        if !cursor.is_empty() || (was_own && cursor.about.history.is_some()) {
             return Ok(true);
         }
+
         if cursor.about.claims.is_empty() {
             self.record(cursor, Fact::Claim(head)).await?;
             cursor.about = self.remote.about(cursor.id).await?;
@@ -238,9 +254,12 @@ impl<R: Runtime> Timelines<R> {
                 }
             }
         }
+
+        if was_own || cursor.about.parent.is_some() {
+            return Ok(true);
+        }
         let parent = match self.own {
-            _ if was_own || cursor.about.parent.is_some() => None,
-            Some(left) => self.branch_point(left).await?,
+            Some(previous) => self.branch_point(previous).await?,
             None => self.restored_from,
         };
         if let Some(parent) = parent {
@@ -252,15 +271,13 @@ impl<R: Runtime> Timelines<R> {
     /// Records the point to which this member was restored as the timeline's branch point, if it is earlier than the
     /// recorded point. Only the parent's history up to the earliest such point is common to all members.
     pub async fn lower_branch(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
-        match self.restored_from.zip(cursor.about.parent) {
-            Some((own, its))
-                if (own.timeline, own.history) == (its.timeline, its.history)
-                    && own.at.index < its.at.index =>
-            {
-                self.record(cursor, Fact::Parent(own)).await
-            }
-            Some(_) | None => Ok(()),
+        let Some(own) = self.restored_from else { return Ok(()) };
+        let Some(recorded) = cursor.about.parent else { return Ok(()) };
+        let is_same_parent = own.timeline == recorded.timeline && own.history == recorded.history;
+        if is_same_parent && own.at.index < recorded.at.index {
+            self.record(cursor, Fact::Parent(own)).await?;
         }
+        Ok(())
     }
 
     /// Finds where this cluster's history branches from `timeline`: the end of the last delta that is shared by this
@@ -272,14 +289,20 @@ impl<R: Runtime> Timelines<R> {
         deltas.retain(|name| {
             name.end.index <= self.handle.applied() && fork.is_none_or(|fork| name.end.index < fork)
         });
+
+        // A binary search, because each probe may read the WAL. A delta that is too old for the log to judge sends it
+        // to the later ones.
         let mut rest = &deltas[..];
         let mut shared = None;
         while let (before, [name, after @ ..]) = rest.split_at(rest.len() / 2) {
-            (rest, shared) = match self.log.provenance(name.link()).await? {
-                Provenance::Own => (after, Some(name.end)),
-                Provenance::Unknown => (after, shared),
-                Provenance::Foreign | Provenance::Ahead => (before, shared),
-            };
+            match self.log.provenance(name.link()).await? {
+                Provenance::Own => {
+                    shared = Some(name.end);
+                    rest = after;
+                }
+                Provenance::Unknown => rest = after,
+                Provenance::Foreign | Provenance::Ahead => rest = before,
+            }
         }
         Ok(shared.map(|at| Parent { timeline, at, bump: 0, since: at.time, history }))
     }
@@ -289,9 +312,11 @@ impl<R: Runtime> Timelines<R> {
         let id = cursor.id;
         self.remember(cursor);
         self.candidates.retain(|other| other.id >= id);
-        if self.own.replace(id) == Some(id) {
+        if self.own == Some(id) {
             return;
         }
+
+        self.own = Some(id);
         tracing::info!(timeline = %id, "backing up to timeline");
         let disk = self.handle.runtime().disk();
         let paths = self.handle.paths().clone();
@@ -321,49 +346,66 @@ impl<R: Runtime> Timelines<R> {
         Ok(())
     }
 
+    /// Lists the archive's timelines and key switches, and chooses the timelines that may belong to this cluster.
     async fn list_timelines(&mut self) -> Result<(), Fault> {
-        let marked = |listed: Listed| match Object::parse(&listed.name, 0)? {
-            Object::Timeline(id) => Some(id),
-            Object::Delta(_) | Object::Snapshot(_) | Object::Verified(_) => None,
-        };
         let listing = self.remote.list_all(TIMELINES).await?;
         self.note_key_switches(&listing);
-        self.marked = listing.into_iter().filter_map(marked).collect();
-        let ids: BTreeSet<TimelineId> =
-            self.marked.iter().copied().chain(self.own).chain(self.unlisted.clone()).collect();
+        self.marked.clear();
+        for listed in &listing {
+            if let Some(Object::Timeline(id)) = Object::parse(&listed.name, 0) {
+                self.marked.insert(id);
+            }
+        }
+
+        let mut ids = self.marked.clone();
+        ids.extend(self.own);
+        ids.extend(&self.unlisted);
         self.number = ids.last().map_or(0, |id| id.number);
-        let may_be_own = |id: &TimelineId| {
-            id.cluster == self.handle.cluster() && Some(*id) >= self.own && !self.foreign.contains(id)
-        };
-        let newest = ids.iter().rev().copied().filter(may_be_own).enumerate();
-        let wanted = newest.filter(|(rank, id)| *rank < CANDIDATES_MAX || Some(*id) == self.own);
-        let known = |id| self.candidates.iter().find(|cursor| cursor.id == id).cloned();
-        self.candidates = wanted.map(|(_, id)| known(id).unwrap_or_else(|| Cursor::new(id))).collect();
+
+        let mut candidates = Vec::new();
+        for id in ids.into_iter().rev() {
+            let is_before_own = self.own.is_some_and(|own| id < own);
+            if id.cluster != self.handle.cluster() || is_before_own || self.foreign.contains(&id) {
+                continue;
+            }
+            if candidates.len() < CANDIDATES_MAX || Some(id) == self.own {
+                let known = self.candidates.iter().find(|cursor| cursor.id == id).cloned();
+                candidates.push(known.unwrap_or_else(|| Cursor::new(id)));
+            }
+        }
+        self.candidates = candidates;
         Ok(())
     }
 
-    async fn list(&self, cursor: &mut Cursor, mut snapshots: bool) -> Result<(), Fault> {
+    /// Lists the newest deltas of a timeline into `cursor`. If `survey` is true, also lists its metadata and snapshots.
+    async fn list(&self, cursor: &mut Cursor, mut survey: bool) -> Result<(), Fault> {
         loop {
-            if snapshots {
+            if survey {
                 cursor.about = self.remote.about(cursor.id).await?;
-                cursor.set_snapshots(&self.remote.list_all(&cursor.id.snapshots_dir()).await?);
+                let snapshots = self.remote.list_all(&cursor.id.snapshots_dir()).await?;
+                cursor.set_snapshots(&snapshots);
             }
+
             let dir = cursor.id.deltas_dir();
             let after = cursor.begin_listing();
-            let mut expected = cursor.tail;
-            let take = |listed: Listed| {
+            let mut missing_tail = cursor.tail;
+            let add_delta = |listed: Listed| {
                 if let Some(Object::Delta(name)) = Object::parse(&listed.name, listed.bytes) {
-                    expected.take_if(|tail| *tail == name);
+                    if missing_tail == Some(name) {
+                        missing_tail = None;
+                    }
                     cursor.add_listed(name);
                 }
                 true
             };
-            self.remote.list(&dir, after, take).await?;
-            if expected.is_none() {
+            self.remote.list(&dir, after, add_delta).await?;
+            if missing_tail.is_none() {
                 return Ok(());
             }
+
+            // The newest known delta has been removed, so start over.
             cursor.forget_deltas();
-            snapshots = true;
+            survey = true;
         }
     }
 
@@ -372,21 +414,27 @@ impl<R: Runtime> Timelines<R> {
     /// always leaves its old timeline, because the members that it removed may continue it. A timeline that two
     /// clusters have written to belongs to neither.
     async fn classify(&mut self, cursor: &Cursor, tail: Link) -> Result<Provenance, Fault> {
-        let identities = cursor.about.history.zip(self.history());
-        if identities
-            .is_some_and(|(its, own)| its.origin == own.origin && its != own && its.forks <= own.forks)
+        let mut has_other_origin = false;
+        if let Some(own) = self.history()
+            && let Some(archived) = cursor.about.history
         {
-            return Ok(Provenance::Foreign);
+            has_other_origin = archived.origin != own.origin;
+            let was_left_by_force = !has_other_origin && archived != own && archived.forks <= own.forks;
+            if was_left_by_force {
+                return Ok(Provenance::Foreign);
+            }
         }
+
         let provenance = self.log.provenance(tail).await?;
         let is_foreign = match provenance {
             Provenance::Foreign => true,
-            Provenance::Unknown => identities.is_some_and(|(its, own)| its.origin != own.origin),
+            Provenance::Unknown => has_other_origin,
             Provenance::Own | Provenance::Ahead => {
                 // A member that can't catch up, as during its shutdown, can still compare its last entry with the
                 // deltas.
-                let head = self.remote.feed.backlog().head().map(|(link, _)| link);
-                self.remote.find_fork(Overlap::among(&cursor.recent, head), &mut self.cleared).await.is_some()
+                let head = self.remote.feed.backlog().head();
+                let overlaps = Overlap::among(&cursor.recent, head);
+                self.remote.find_fork(overlaps, &mut self.cleared).await.is_some()
             }
         };
         Ok(if is_foreign { Provenance::Foreign } else { provenance })
@@ -395,7 +443,12 @@ impl<R: Runtime> Timelines<R> {
     /// Reads back the timeline's newest delta, unless it was already checked. If the delta is damaged, removes it from
     /// the store and returns an error.
     pub async fn check_tail(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
-        let Some(tail) = cursor.tail.filter(|tail| Some(*tail) != cursor.checked) else { return Ok(()) };
+        let Some(tail) = cursor.tail else { return Ok(()) };
+        if cursor.checked == Some(tail) {
+            return Ok(());
+        }
+
+        // The count stays at 0 unless this read fails too.
         let failed_reads = std::mem::take(&mut self.failed_reads) + 1;
         match self.remote.read_delta(tail).await {
             Ok(Ok(_)) => {}

@@ -65,19 +65,26 @@ impl Timing {
     /// Returns the instant since which the cluster may have committed writes that this member does not know of. Returns
     /// `None` if a linearizable read that began within the last `SKEW_MS` has succeeded.
     pub fn cut_off_since(&self, now: Instant) -> Option<Instant> {
-        Some(self.confirmed.now).filter(|since| now.since(*since) > SKEW_MS)
+        let confirmed_at = self.confirmed.now;
+        if now.since(confirmed_at) > SKEW_MS { Some(confirmed_at) } else { None }
     }
 
     /// Records the next clock reading. Returns `true`, and queues a clock step for the archive, if the wall clock was
     /// set since the previous reading.
     pub fn observe(&mut self, reading: Reading) -> bool {
         let last = std::mem::replace(&mut self.last, reading);
-        let millis = reading.time.0 as i64 - (last.time.0 + reading.now.since(last.now)) as i64;
+        let expected_time = last.time.0 + reading.now.since(last.now);
+        let millis = reading.time.0 as i64 - expected_time as i64;
         let is_step = millis.unsigned_abs() > SKEW_MS && self.steps.len() < CLOCK_RECORDS_MAX;
         if is_step {
             self.step_number += 1;
-            let Self { member, applied: after, step_number: number, .. } = *self;
-            self.steps.push_back(ClockStep { member, after, number, time: reading.time, millis });
+            self.steps.push_back(ClockStep {
+                member: self.member,
+                after: self.applied,
+                number: self.step_number,
+                time: reading.time,
+                millis,
+            });
         }
         is_step
     }
@@ -86,12 +93,14 @@ impl Timing {
     /// `terms` are those of its first and last entry. For a current leader's own entries this is the time of `reading`,
     /// because the leader commits them itself.
     pub fn earliest(&self, reading: Reading, terms: [Term; 2]) -> UnixMillis {
-        if terms.map(Some) == [self.led; 2] && self.cut_off_since(reading.now).is_none() {
+        let are_own_entries = terms.iter().all(|term| self.led == Some(*term));
+        if are_own_entries && self.cut_off_since(reading.now).is_none() {
             return reading.time;
         }
         // The wall clock may have been set back since the read.
-        UnixMillis(reading.time.0.saturating_sub(reading.now.since(self.confirmed.now)))
-            .min(self.confirmed.time)
+        let elapsed_ms = reading.now.since(self.confirmed.now);
+        let confirmed_by_current_clock = UnixMillis(reading.time.0.saturating_sub(elapsed_ms));
+        confirmed_by_current_clock.min(self.confirmed.time)
     }
 }
 

@@ -14,7 +14,7 @@ use crate::{
     go,
 };
 
-/// The maximum size of a key file. It has room for hundreds of keys.
+/// The maximum size of a key file. It is enough for hundreds of keys.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// A public key, which is enough to encrypt a backup.
@@ -131,9 +131,10 @@ fn read_text(path: &Path) -> Result<String, Fault> {
         return Err(Fault::Refused("--backup-key-file is given, but its value is empty".into()));
     }
     let mut bytes = Vec::new();
-    let read =
-        std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
-    read.map_err(|error| refusal(path, &go::io_text(&error)))?;
+    // One byte more than the limit is read, to detect a file that exceeds it.
+    std::fs::File::open(path)
+        .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes))
+        .map_err(|error| refusal(path, &go::io_text(&error)))?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(refusal(path, "it is too large for a key file"));
     }

@@ -143,8 +143,12 @@ impl Filter for Encryptor {
         {
             writer.finish()?.finish()?;
         }
-        let output = Vec::from(std::mem::take(&mut lock(&self.output.0).bytes));
-        Ok(if output.is_empty() { None } else { Some(output.into()) })
+
+        let output = std::mem::take(&mut lock(&self.output.0).bytes);
+        if output.is_empty() {
+            return Ok(None);
+        }
+        Ok(Some(Vec::from(output).into()))
     }
 }
 
@@ -187,10 +191,12 @@ impl Filter for Decryptor {
         }
         let Some(reader) = &mut self.reader else { return Ok(None) };
         let mut chunk = Vec::new();
-        match reader.take(CHUNK_BYTES as u64).read_to_end(&mut chunk) {
-            Err(error) if error.kind() != ErrorKind::WouldBlock => Err(error),
-            _ if chunk.is_empty() => Ok(None),
-            _ => Ok(Some(chunk.into())),
+        // `WouldBlock` only means that the input so far is used up. `chunk` keeps what was read before.
+        if let Err(error) = reader.take(CHUNK_BYTES as u64).read_to_end(&mut chunk)
+            && error.kind() != ErrorKind::WouldBlock
+        {
+            return Err(error);
         }
+        if chunk.is_empty() { Ok(None) } else { Ok(Some(chunk.into())) }
     }
 }

@@ -11,9 +11,10 @@ use std::{
 };
 
 use bytes::{Bytes, BytesMut};
-use futures_util::TryStreamExt as _;
+use futures_util::{TryStreamExt as _, stream::BoxStream};
 use object_store::{
-    GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload, path::Path,
+    GetOptions, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt as _, PutMode, PutPayload,
+    path::Path,
 };
 
 use super::{
@@ -82,14 +83,9 @@ impl ArchiveStore for Bucket {
     fn upload<'a>(&'a self, name: &'a str) -> Call<'a, Box<dyn Upload>> {
         let executor = Arc::clone(&self.executor);
         self.at(name, |requests, path| async move {
-            Ok(Box::new(PartsUpload {
-                requests,
-                executor,
-                path,
-                chunks: Vec::new(),
-                bytes: 0,
-                multipart: None,
-            }) as _)
+            let upload =
+                PartsUpload { requests, executor, path, chunks: Vec::new(), bytes: 0, multipart: None };
+            Ok(Box::new(upload) as Box<dyn Upload>)
         })
     }
 
@@ -131,28 +127,43 @@ impl Requests {
         with_timeout(bytes, request).await?.map_err(|error| self.client.error(&error))
     }
 
+    /// Starts a listing of the objects below `dir` whose names sort after `after`.
+    fn start_listing(
+        &self,
+        dir: &Path,
+        after: &str,
+    ) -> io::Result<BoxStream<'static, object_store::Result<ObjectMeta>>> {
+        if after.is_empty() {
+            return Ok(self.client.store.list(Some(dir)));
+        }
+        let offset = self.path(after)?;
+        Ok(self.client.store.list_with_offset(Some(dir), &offset))
+    }
+
     async fn list(&self, dir: &Path, after: &str, limit: usize) -> io::Result<Vec<Listed>> {
-        let list_after = |name: &str| match name {
-            "" => Ok(self.client.store.list(Some(dir))),
-            name => self.path(name).map(|path| self.client.store.list_with_offset(Some(dir), &path)),
-        };
-        let mut objects = list_after(after)?;
+        let mut objects = self.start_listing(dir, after)?;
         let mut after = after.to_owned();
         let mut found = Vec::new();
         let mut foreign_in_a_row = 0;
         while found.len() < limit
             && let Some(object) = self.send(0, objects.try_next()).await?
         {
-            let name = object.location.as_ref().strip_prefix(&self.prefix);
-            let Some(name) = name.filter(|name| **name > *after) else { continue };
-            foreign_in_a_row += 1;
+            let Some(name) = object.location.as_ref().strip_prefix(&self.prefix) else { continue };
+            if name <= after.as_str() {
+                continue;
+            }
             if foreign::is_in_archive(name) {
                 found.push(Listed { name: name.to_owned(), bytes: object.size });
                 foreign_in_a_row = 0;
-            } else if foreign_in_a_row >= PAGE_MAX
+                continue;
+            }
+
+            // After a whole page of another program's objects, skip ahead instead of listing them all.
+            foreign_in_a_row += 1;
+            if foreign_in_a_row >= PAGE_MAX
                 && let Some(later) = foreign::skip_from(name)
             {
-                objects = list_after(&later)?;
+                objects = self.start_listing(dir, &later)?;
                 after = later;
                 foreign_in_a_row = 0;
             }
@@ -171,7 +182,10 @@ impl Requests {
     }
 
     fn writer(&self, with_checksum: bool) -> &Arc<dyn ObjectStore> {
-        self.client.without_checksum.as_ref().filter(|_| !with_checksum).unwrap_or(&self.client.store)
+        match &self.client.without_checksum {
+            Some(without_checksum) if !with_checksum => without_checksum,
+            Some(_) | None => &self.client.store,
+        }
     }
 
     /// Returns whether a write may have failed with `error` because it had the checksum header, or because it lacked
@@ -184,19 +198,32 @@ impl Requests {
     /// Writes an object in one request, with or without the checksum header, whichever worked last. If the server
     /// rejects the request, retries with the opposite choice.
     async fn put(&self, path: &Path, payload: &PutPayload, mode: PutMode) -> io::Result<()> {
-        let put = |with_checksum| {
-            let request = self.writer(with_checksum).put_opts(path, payload.clone(), mode.clone().into());
-            self.send(payload.content_length(), request)
-        };
         let with_checksum = self.checksum_in_puts.load(Relaxed);
-        let rejection = match put(with_checksum).await {
+        let rejection = match self.put_once(path, payload, &mode, with_checksum).await {
             Err(error) if self.may_be_checksum(&error) => error,
-            done => return done.map(drop),
+            result => return result,
         };
-        let retried = put(!with_checksum).await;
-        retried.map_err(|error| if error.kind() == ErrorKind::InvalidInput { rejection } else { error })?;
-        self.checksum_in_puts.store(!with_checksum, Relaxed);
-        self.checksum_in_parts.store(!with_checksum, Relaxed);
+
+        match self.put_once(path, payload, &mode, !with_checksum).await {
+            Ok(()) => {
+                self.checksum_in_puts.store(!with_checksum, Relaxed);
+                self.checksum_in_parts.store(!with_checksum, Relaxed);
+                Ok(())
+            }
+            Err(error) if error.kind() == ErrorKind::InvalidInput => Err(rejection),
+            Err(error) => Err(error),
+        }
+    }
+
+    async fn put_once(
+        &self,
+        path: &Path,
+        payload: &PutPayload,
+        mode: &PutMode,
+        with_checksum: bool,
+    ) -> io::Result<()> {
+        let request = self.writer(with_checksum).put_opts(path, payload.clone(), mode.clone().into());
+        self.send(payload.content_length(), request).await?;
         Ok(())
     }
 
@@ -209,7 +236,7 @@ impl Requests {
                 Err(error) if error.kind() == ErrorKind::Unsupported => {
                     self.has_conditions.store(false, Relaxed)
                 }
-                put => return put,
+                result => return result,
             }
         }
         match self.send(0, self.client.store.head(path)).await {
@@ -247,10 +274,14 @@ impl PartsUpload {
         let executor = Arc::clone(&self.executor);
         let is_multipart = multipart.is_some() || !last;
         let with_checksum = requests.checksum_in_parts.load(Relaxed);
+
         let send = async move {
             let mut multipart = match multipart {
                 Some(multipart) => multipart,
-                None if last => return requests.put_new(&path, part).await.map(|()| None),
+                None if last => {
+                    requests.put_new(&path, part).await?;
+                    return Ok(None);
+                }
                 None => {
                     let parts = requests.send(0, requests.writer(with_checksum).put_multipart(&path)).await?;
                     Multipart { parts: Some(parts), executor }
@@ -267,12 +298,17 @@ impl PartsUpload {
             }
             Ok(Some(multipart))
         };
-        self.multipart = self.executor.run(Box::pin(send)).await.inspect_err(|error| {
-            // The earlier parts are gone, so only the member's next upload can try the opposite checksum setting.
-            if is_multipart && self.requests.may_be_checksum(error) {
-                self.requests.checksum_in_parts.store(!with_checksum, Relaxed);
-            }
-        })?;
+        let result = self.executor.run(Box::pin(send)).await;
+
+        // The earlier parts are gone, so only the member's next upload can try the opposite checksum setting.
+        if let Err(error) = &result
+            && is_multipart
+            && self.requests.may_be_checksum(error)
+        {
+            self.requests.checksum_in_parts.store(!with_checksum, Relaxed);
+        }
+        self.multipart = result?;
+        // This is reset only after a success, which `check_not_failed` relies on.
         self.bytes = 0;
         Ok(())
     }
@@ -288,9 +324,9 @@ impl Upload for PartsUpload {
         Box::pin(async move {
             self.check_not_failed()?;
             while !chunk.is_empty() {
-                let taken = chunk.split_to(chunk.len().min(PART_BYTES - self.bytes));
-                self.bytes += taken.len();
-                self.chunks.push(taken);
+                let length = chunk.len().min(PART_BYTES - self.bytes);
+                self.chunks.push(chunk.split_to(length));
+                self.bytes += length;
                 if self.bytes == PART_BYTES {
                     self.send_part(false).await?;
                 }

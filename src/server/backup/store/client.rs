@@ -91,19 +91,20 @@ impl Client {
         let options = options(&variables)?;
         let note =
             credentials::unused(service, environment).map(|note| format!("; {note}")).unwrap_or_default();
-        let build = |variables: &[_]| {
+        let build_store = |variables: &[_]| {
             build(service, bucket, options.clone(), variables).map_err(|error| {
                 format!("{}; check the variables {}*{note}", redactor.describe(&error), prefix(service))
             })
         };
+
         let mut without_checksum = None;
         if service == Service::S3 && variables.iter().all(|(name, _)| name != CHECKSUM) {
-            without_checksum = Some(build(&variables)?);
+            without_checksum = Some(build_store(&variables)?);
             // Default to SHA-256, because the request's signature needs that digest anyway.
             variables.push((CHECKSUM.into(), "sha256".into()));
         }
         variables.retain(|(name, value)| name != CHECKSUM || !value.eq_ignore_ascii_case("none"));
-        Ok(Self { store: build(&variables)?, without_checksum, redactor, note })
+        Ok(Self { store: build_store(&variables)?, without_checksum, redactor, note })
     }
 
     /// Converts an error of the `object_store` crate into an `io::Error` whose message has no secrets, and so may be
@@ -124,23 +125,24 @@ impl Client {
 /// Three kinds are transient: `ResourceBusy` for throttling, `NotConnected`, and `ConnectionAborted` for a broken
 /// response or an internal server error.
 fn kind(error: &object_store::Error, text: &str) -> ErrorKind {
-    let has = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
     let status = text.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
     let mut causes = std::iter::successors(error.source(), |&cause| cause.source());
     match (error, status) {
         // A missing bucket is a 404, too, and says nothing about the object.
-        _ if has(&["NoSuchBucket", "ContainerNotFound"]) => ErrorKind::Other,
+        _ if text.contains("NoSuchBucket") || text.contains("ContainerNotFound") => ErrorKind::Other,
         (object_store::Error::NotFound { .. }, _) => ErrorKind::NotFound,
         // S3 responds with 409 to a write that collides with another one, which may still fail.
-        (object_store::Error::AlreadyExists { .. }, _) if !has(&["ConditionalRequestConflict"]) => {
+        (object_store::Error::AlreadyExists { .. }, _) if !text.contains("ConditionalRequestConflict") => {
             ErrorKind::AlreadyExists
         }
         (object_store::Error::NotImplemented { .. }, _) | (_, Some(501)) => ErrorKind::Unsupported,
         (_, Some(408 | 429 | 503)) => ErrorKind::ResourceBusy,
-        (_, Some(400)) if has(&["RequestTimeout", "Throttling"]) => ErrorKind::ResourceBusy,
+        (_, Some(400)) if text.contains("RequestTimeout") || text.contains("Throttling") => {
+            ErrorKind::ResourceBusy
+        }
         (_, Some(400)) => ErrorKind::InvalidInput,
         (_, Some(500..)) => ErrorKind::ConnectionAborted,
-        _ if has(&["invalid list response"]) => ErrorKind::ConnectionAborted,
+        _ if text.contains("invalid list response") => ErrorKind::ConnectionAborted,
         _ => match causes.find_map(|cause| cause.downcast_ref()).map(HttpError::kind) {
             Some(HttpErrorKind::Connect | HttpErrorKind::Timeout) => ErrorKind::NotConnected,
             Some(_) => ErrorKind::ConnectionAborted,
@@ -189,17 +191,21 @@ fn key<K: FromStr>(name: &str) -> Option<K> {
     name.to_ascii_lowercase().parse().ok()
 }
 
+/// Returns whether `value` is an HTTP or HTTPS URL with a host, and without a user, password, query or fragment.
+fn is_bare_url(value: &str) -> bool {
+    let is_http = value.starts_with("http://") || value.starts_with("https://");
+    if !is_http || value.contains(['?', '#']) || value.parse::<hyper::Uri>().is_err() {
+        return false;
+    }
+    let Ok(url) = Url::parse(value) else { return false };
+    url.has_host() && url.username().is_empty() && url.password().is_none()
+}
+
+/// Checks the `value` of the environment variable `name`. The error is the rule that it breaks.
 fn check(name: &str, value: &str) -> Result<(), &'static str> {
-    let is_url = || {
-        let is_bare = |url: Url| url.has_host() && url.username().is_empty() && url.password().is_none();
-        ["http://", "https://"].iter().any(|scheme| value.starts_with(scheme))
-            && !value.contains(['?', '#'])
-            && value.parse::<hyper::Uri>().is_ok()
-            && Url::parse(value).is_ok_and(is_bare)
-    };
     let is_address =
         ["_ENDPOINT", "_BASE_URL", "_AUTHORITY_HOST", "_FULL_URI"].iter().any(|word| name.contains(word));
-    if is_address && !name.contains("_USE_") && !is_url() {
+    if is_address && !name.contains("_USE_") && !is_bare_url(value) {
         Err("must be a URL such as https://HOST:PORT, without a user, password or query")
     } else if LABELS.contains(&name) && !value.chars().all(|c| c.is_ascii_alphanumeric() || "-_".contains(c))
     {
@@ -224,14 +230,20 @@ fn options(variables: &[(String, String)]) -> Result<ClientOptions, String> {
         ClientOptions::new().with_allow_http(is_plain).with_user_agent(agent).with_timeout_disabled();
     // The crate would refuse a machine without trusted CAs, even if it needs none.
     options = options.with_no_system_certificates(rustls_native_certs::load_native_certs().certs.is_empty());
+
     let Some((_, path)) = variables.iter().find(|(name, _)| name == "AWS_CA_BUNDLE") else {
         return Ok(options);
     };
-    let pem = OsDisk.open(Path::new(path), OpenMode::Read).and_then(|file| read_all(&file));
-    let pem = pem.map_err(|error| format!("AWS_CA_BUNDLE: open {path}: {}", go::io_text(&error)))?;
+    let pem = OsDisk
+        .open(Path::new(path), OpenMode::Read)
+        .and_then(|file| read_all(&file))
+        .map_err(|error| format!("AWS_CA_BUNDLE: open {path}: {}", go::io_text(&error)))?;
     match Certificate::from_pem_bundle(&pem) {
         Ok(authorities) if !authorities.is_empty() => {
-            Ok(authorities.into_iter().fold(options, ClientOptions::with_root_certificate))
+            for authority in authorities {
+                options = options.with_root_certificate(authority);
+            }
+            Ok(options)
         }
         Ok(_) | Err(_) => Err(format!("AWS_CA_BUNDLE: {path} is not a file of certificates in PEM")),
     }
@@ -247,15 +259,16 @@ fn build(
     let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, retry_timeout: RETRY_TIME_MAX };
     // The builders have the same methods, but no common trait.
     macro_rules! configured {
-        ($builder:expr) => {
-            variables.iter().fold(
-                $builder.with_client_options(options).with_retry(retry).with_http_connector(Connector),
-                |builder, (name, value)| match key(name) {
-                    Some(key) => builder.with_config(key, value),
-                    None => builder,
-                },
-            )
-        };
+        ($builder:expr) => {{
+            let mut builder =
+                $builder.with_client_options(options).with_retry(retry).with_http_connector(Connector);
+            for (name, value) in variables {
+                if let Some(key) = key(name) {
+                    builder = builder.with_config(key, value);
+                }
+            }
+            builder
+        }};
     }
     Ok(match service {
         // Objects are deleted one by one, and not all stores support bulk deletes.

@@ -97,56 +97,113 @@ const AZURE: Provider = Provider {
 /// Returns a warning that lists the credentials in `environment` that have no effect for `service`, or `None` if there
 /// are none. The message contains no secrets.
 pub(super) fn unused(service: Service, environment: &Environment) -> Option<String> {
-    let value = |name: &str| {
-        let values = environment.iter().filter(|(other, _)| is_same_setting(name, other));
-        values.map(|(_, value)| value.trim()).find(|value| !value.is_empty())
-    };
-    let is_set = |name: &&str| value(name).is_some();
+    let is_set = |name: &str| value(environment, name).is_some();
     let provider = match service {
         Service::S3 => S3,
         Service::Google => GOOGLE,
         // The operator has chosen the source.
-        Service::Azure if is_set(&"AZURE_CREDENTIAL_TYPE") => Provider { sources: &[], ..AZURE },
+        Service::Azure if is_set("AZURE_CREDENTIAL_TYPE") => Provider { sources: &[], ..AZURE },
         Service::Azure => AZURE,
     };
-    let used = provider.sources.iter().copied().find(|source| source.iter().all(is_set)).unwrap_or_default();
+    let used = provider
+        .sources
+        .iter()
+        .copied()
+        .find(|source| source.iter().all(|name| is_set(name)))
+        .unwrap_or_default();
+
     let mut unsupported: Vec<_> =
-        provider.unsupported.iter().copied().filter(is_set).map(String::from).collect();
+        provider.unsupported.iter().copied().filter(|name| is_set(name)).map(String::from).collect();
     if service == Service::S3 && used.is_empty() {
-        let of_metadata = ["AWS_EC2_METADATA_DISABLED", "AWS_EC2_METADATA_SERVICE_ENDPOINT"];
-        unsupported.extend(of_metadata.into_iter().filter(is_set).map(String::from));
-        let files = ["credentials", "config"].map(|name| Some(format!("{}/.aws/{name}", value("HOME")?)));
-        unsupported.extend(files.into_iter().flatten().filter(|path| Path::new(path).exists()));
-    } else if service == Service::Google && matches!(used, [] | [GOOGLE_FILE]) {
-        let default =
-            value("HOME").map(|home| format!("{home}/.config/gcloud/application_default_credentials.json"));
-        unsupported.extend(value(GOOGLE_FILE).or(default.as_deref()).and_then(unsupported_google_type));
+        unsupported.extend(unsupported_aws_fallbacks(environment));
+    } else if service == Service::Google
+        && matches!(used, [] | [GOOGLE_FILE])
+        && let Some(path) = google_file(environment)
+    {
+        unsupported.extend(unsupported_google_type(&path));
     }
+
     let mut notes: Vec<_> = unsupported.iter().map(|what| format!("{what} is not supported")).collect();
-    for source in provider.sources.iter().filter(|source| is_set(&source[0]) && !used.contains(&source[0])) {
-        notes.push(match source.iter().find(|name| !is_set(name)) {
-            Some(missing) => format!("{} is not used without {missing}", source[0]),
-            None => format!("{} is not used beside {}", source[0], used[0]),
-        });
+    for source in provider.sources {
+        let variable = source[0];
+        if !is_set(variable) || used.contains(&variable) {
+            continue;
+        }
+        let note = match source.iter().find(|name| !is_set(name)) {
+            Some(missing) => format!("{variable} is not used without {missing}"),
+            // This source is complete, so an earlier one is in use.
+            None => format!("{variable} is not used beside {}", used[0]),
+        };
+        notes.push(note);
     }
+    if notes.is_empty() {
+        return None;
+    }
+
     let outcome = match used {
         [] => format!("unless the machine's identity is meant, {}", provider.advice),
         used => format!("the credentials are taken from {}", used.join(", ")),
     };
-    (!notes.is_empty()).then(|| format!("{}; {outcome}", notes.join("; ")))
+    Some(format!("{}; {outcome}", notes.join("; ")))
+}
+
+/// Returns the trimmed value of the setting `name` under any of its names, or `None` if it is unset or empty.
+fn value<'e>(environment: &'e Environment, name: &str) -> Option<&'e str> {
+    environment
+        .iter()
+        .filter(|(other, _)| is_same_setting(name, other))
+        .map(|(_, value)| value.trim())
+        .find(|value| !value.is_empty())
+}
+
+/// Returns the variables and files that AWS's own tools consult if no variable gives them credentials, and that the
+/// `object_store` crate ignores.
+fn unsupported_aws_fallbacks(environment: &Environment) -> Vec<String> {
+    let mut unsupported = Vec::new();
+    for name in ["AWS_EC2_METADATA_DISABLED", "AWS_EC2_METADATA_SERVICE_ENDPOINT"] {
+        if value(environment, name).is_some() {
+            unsupported.push(name.to_owned());
+        }
+    }
+    if let Some(home) = value(environment, "HOME") {
+        for name in ["credentials", "config"] {
+            let path = format!("{home}/.aws/{name}");
+            if Path::new(&path).exists() {
+                unsupported.push(path);
+            }
+        }
+    }
+    unsupported
+}
+
+/// Returns the path of the file with Google's application default credentials.
+fn google_file(environment: &Environment) -> Option<String> {
+    if let Some(path) = value(environment, GOOGLE_FILE) {
+        return Some(path.to_owned());
+    }
+    let home = value(environment, "HOME")?;
+    Some(format!("{home}/.config/gcloud/application_default_credentials.json"))
 }
 
 /// Returns whether two environment variables configure the same setting. Most of Azure's settings have several names.
 fn is_same_setting(name: &str, other: &str) -> bool {
-    let key = |name: &str| name.to_ascii_lowercase().parse::<AzureConfigKey>().ok();
-    name == other || (other.starts_with("AZURE_") && key(name).is_some() && key(name) == key(other))
+    if name == other {
+        return true;
+    }
+    other.starts_with("AZURE_") && azure_key(name).is_some_and(|key| azure_key(other) == Some(key))
+}
+
+fn azure_key(name: &str) -> Option<AzureConfigKey> {
+    name.to_ascii_lowercase().parse().ok()
 }
 
 /// Returns a description of the Google credentials file at `path` if the `object_store` crate does not support its
 /// type, such as `external_account`.
 fn unsupported_google_type(path: &str) -> Option<String> {
-    let json = read_all(&OsDisk.open(Path::new(path), OpenMode::Read).ok()?).ok()?;
-    match serde_json::from_slice::<serde_json::Value>(&json).ok()?["type"].as_str()? {
+    let file = OsDisk.open(Path::new(path), OpenMode::Read).ok()?;
+    let bytes = read_all(&file).ok()?;
+    let json: serde_json::Value = serde_json::from_slice(&bytes).ok()?;
+    match json["type"].as_str()? {
         "service_account" | "authorized_user" => None,
         other => Some(format!("the type {other:?} of {path}")),
     }

@@ -68,13 +68,14 @@ impl Directory {
         let root = self.root.clone();
         let mount = Arc::clone(&self.mount);
         self.executor.run_blocking(bytes, move || {
-            let done = mount.check(&root).and_then(|()| work(&path));
+            let result = mount.check(&root).and_then(|()| work(&path));
             // The mount may have been lost meanwhile.
-            mount.check(&root).and(done).map_err(|error| naming(&path, &error))
+            mount.check(&root).and(result).map_err(|error| naming(&path, &error))
         })
     }
 }
 
+/// Returns `error` as a store error whose message names `path`.
 fn naming(path: &Path, error: &io::Error) -> io::Error {
     StoreError::io(error.kind(), format!("{}: {}", path.display(), go::io_text(error)))
 }
@@ -83,11 +84,17 @@ impl ArchiveStore for Directory {
     fn list<'a>(&'a self, dir: &'a str, after: &'a str, limit: usize) -> Call<'a, Vec<Listed>> {
         let mut listing = Listing { after: after.to_owned(), limit, found: Vec::new() };
         let prefix = if dir.is_empty() { String::new() } else { format!("{dir}/") };
-        self.at(dir, 0, move |path| listing.visit(path, &prefix).map(|()| listing.found))
+        self.at(dir, 0, move |path| {
+            listing.visit(path, &prefix)?;
+            Ok(listing.found)
+        })
     }
 
     fn get<'a>(&'a self, name: &'a str) -> Call<'a, Bytes> {
-        self.at(name, 0, |path| Ok(read_all(&OsDisk.open(path, OpenMode::Read)?)?.into()))
+        self.at(name, 0, |path| {
+            let file = OsDisk.open(path, OpenMode::Read)?;
+            Ok(read_all(&file)?.into())
+        })
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Call<'a, Bytes> {
@@ -113,8 +120,11 @@ impl ArchiveStore for Directory {
         let guarded = Arc::clone(&self.guarded);
         let executor = Arc::clone(&self.executor);
         self.at(name, 0, move |path| {
-            path.parent().into_iter().for_each(remove_stale);
-            Ok(Box::new(FileUpload { file: Some(NewFile::create(path, &guarded)?), executor }) as _)
+            if let Some(dir) = path.parent() {
+                remove_stale(dir);
+            }
+            let file = NewFile::create(path, &guarded)?;
+            Ok(Box::new(FileUpload { file: Some(file), executor }) as Box<dyn Upload>)
         })
     }
 
@@ -145,7 +155,7 @@ fn absent_is_none<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 /// for other files.
 fn final_name(name: &str) -> Option<&str> {
     let (writer, rest) = name.strip_prefix("tmp")?.split_once('.')?;
-    writer.parse::<u64>().is_ok().then_some(rest)
+    if writer.parse::<u64>().is_ok() { Some(rest) } else { None }
 }
 
 /// Returns whether `path` ends with a valid name of an archive object.
@@ -158,11 +168,15 @@ fn is_object(path: &Path) -> bool {
 /// Removes stale temporary files that crashed writers have left in `dir`. Errors are ignored, because the next call
 /// tries again.
 fn remove_stale(dir: &Path) {
-    let is_unfinished = |name: &&String| final_name(name).is_some_and(|name| is_object(&dir.join(name)));
-    for name in OsDisk.list(dir).iter().flatten().filter(is_unfinished) {
+    let Ok(names) = OsDisk.list(dir) else { return };
+    for name in &names {
+        let is_unfinished_object = final_name(name).is_some_and(|name| is_object(&dir.join(name)));
+        if !is_unfinished_object {
+            continue;
+        }
         let path = dir.join(name);
-        let age = fs::metadata(&path).and_then(|found| found.modified()).map(|time| time.elapsed());
-        if matches!(age, Ok(Ok(age)) if age > STALE_AFTER) {
+        let Ok(modified) = fs::metadata(&path).and_then(|metadata| metadata.modified()) else { continue };
+        if modified.elapsed().is_ok_and(|age| age > STALE_AFTER) {
             let _ = OsDisk.remove_file(&path);
         }
     }
@@ -179,8 +193,9 @@ impl Listing {
     /// Adds the objects below `dir`, whose object names begin with `prefix`, to the listing in sorted order. Files that
     /// another member removes meanwhile are skipped.
     fn visit(&mut self, dir: &Path, prefix: &str) -> io::Result<()> {
+        let Some(dir_entries) = absent_is_none(fs::read_dir(dir))? else { return Ok(()) };
         let mut entries = Vec::new();
-        for entry in absent_is_none(fs::read_dir(dir))?.into_iter().flatten() {
+        for entry in dir_entries {
             let entry = entry?;
             let Ok(name) = entry.file_name().into_string() else { continue };
             // Skip hidden directories, such as the `.snapshot` of a file server.
@@ -192,19 +207,26 @@ impl Listing {
             }
             let Some(kind) = absent_is_none(entry.file_type())? else { continue };
             let is_dir = kind.is_dir() || (kind.is_symlink() && entry.path().is_dir());
-            entries.push((format!("{prefix}{name}{}", if is_dir { "/" } else { "" }), entry.path()));
+            // With its slash, a directory sorts like the names of the objects in it.
+            let suffix = if is_dir { "/" } else { "" };
+            entries.push((format!("{prefix}{name}{suffix}"), entry.path()));
         }
         entries.sort();
+
         for (name, path) in entries {
             if self.found.len() >= self.limit {
                 break;
-            } else if name.ends_with('/') {
+            }
+            if name.ends_with('/') {
                 let has_later = name > self.after || self.after.starts_with(&name);
-                if has_later && name.matches('/').count() <= DEPTH_MAX {
-                    match self.visit(&path, &name) {
-                        Err(error) if foreign::is_written(&name) => return Err(error),
-                        Ok(()) | Err(_) => {}
-                    }
+                if !has_later || name.matches('/').count() > DEPTH_MAX {
+                    continue;
+                }
+                // An unreadable directory fails the listing only if members write to it.
+                if let Err(error) = self.visit(&path, &name)
+                    && foreign::is_written(&name)
+                {
+                    return Err(error);
                 }
             } else if name > self.after
                 // A broken symlink is still listed, so that it fails its own read instead of the whole listing.
@@ -229,7 +251,8 @@ struct NewFile {
 
 impl NewFile {
     fn create(path: &Path, guarded: &[PathBuf]) -> io::Result<Self> {
-        let (dir, name) = path.parent().zip(path.file_name()).ok_or(ErrorKind::InvalidFilename)?;
+        let dir = path.parent().ok_or(ErrorKind::InvalidFilename)?;
+        let name = path.file_name().ok_or(ErrorKind::InvalidFilename)?;
         // If a file is in the way of a directory, don't report `AlreadyExists`: callers would take the object for
         // written.
         OsDisk.create_dir_all(dir).map_err(|error| match error.kind() {
@@ -238,8 +261,9 @@ impl NewFile {
         })?;
         let device = fs::metadata(dir)?.dev();
         let is_shared = guarded.iter().any(|own| fs::metadata(own).is_ok_and(|own| own.dev() == device));
+        let shared_disk = if is_shared { Some(dir.to_owned()) } else { None };
         let file = StagedFile::create(OsDisk, dir, &name.to_string_lossy(), rand::random())?;
-        Ok(Self { file, path: path.to_owned(), shared_disk: is_shared.then(|| dir.to_owned()), unsynced: 0 })
+        Ok(Self { file, path: path.to_owned(), shared_disk, unsynced: 0 })
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -286,6 +310,7 @@ impl FileUpload {
         bytes: usize,
         work: impl FnOnce(NewFile) -> io::Result<T> + Send + 'static,
     ) -> Call<'static, T> {
+        // If the work never runs, dropping this wrapper still removes the file on a blocking thread.
         let mut held = Self { file: self.file.take(), executor: Arc::clone(&self.executor) };
         self.executor.run_blocking(bytes, move || {
             let file = held.file.take().ok_or_else(|| io::Error::other("the upload has failed before"))?;
@@ -296,9 +321,15 @@ impl FileUpload {
 }
 
 impl Upload for FileUpload {
-    fn write(&mut self, piece: Bytes) -> Call<'_, ()> {
-        let written = self.with_file(piece.len(), move |mut file| file.write(&piece).map(|()| file));
-        Box::pin(async move { written.await.map(|file| self.file = Some(file)) })
+    fn write(&mut self, chunk: Bytes) -> Call<'_, ()> {
+        let written = self.with_file(chunk.len(), move |mut file| {
+            file.write(&chunk)?;
+            Ok(file)
+        });
+        Box::pin(async move {
+            self.file = Some(written.await?);
+            Ok(())
+        })
     }
 
     fn finish(mut self: Box<Self>) -> Call<'static, ()> {
@@ -309,6 +340,7 @@ impl Upload for FileUpload {
         if self.file.is_none() {
             return Box::pin(std::future::ready(Ok(())));
         }
+        // Dropping the file removes it.
         self.with_file(0, |_| Ok(()))
     }
 }

@@ -49,6 +49,7 @@ impl Executor {
     pub fn run<T: Send + 'static>(self: &Arc<Self>, call: Call<'static, T>) -> Call<'static, T> {
         let executor = Arc::clone(self);
         Box::pin(async move {
+            // Unlike a plain `JoinHandle`, a `JoinSet` aborts its task when it is dropped.
             let mut task = JoinSet::new();
             task.spawn_on(call, executor.runtime().handle());
             task.join_next().await.expect("the set has no task")?
@@ -64,11 +65,12 @@ impl Executor {
         let blocking = Arc::clone(&self.blocking);
         self.run(Box::pin(async move {
             let permit = with_timeout(0, blocking.acquire_owned()).await?;
-            let work = move || {
+            let task = tokio::task::spawn_blocking(move || {
+                // The thread holds the permit, so that work that hangs keeps its slot after the timeout.
                 let _permit = permit;
                 work()
-            };
-            with_timeout(bytes, tokio::task::spawn_blocking(work)).await??
+            });
+            with_timeout(bytes, task).await??
         }))
     }
 }

@@ -21,14 +21,20 @@ use crate::archive::{TIMELINES, TimelineId};
 /// timeline.
 pub(super) fn is_in_archive(name: &str) -> bool {
     let Some((top, _)) = name.split_once('/') else { return false };
-    let is_month = |id: TimelineId| id.number >= 1970 && id.cluster.0 <= 0x12;
-    top == TIMELINES || top.parse().is_ok_and(|id: TimelineId| id.to_string() == top && !is_month(id))
+    if top == TIMELINES {
+        return true;
+    }
+    let Ok(id) = top.parse::<TimelineId>() else { return false };
+    // Another program's directory for a month, such as `2026-12`, parses as a timeline too.
+    let is_month = id.number >= 1970 && id.cluster.0 <= 0x12;
+    id.to_string() == top && !is_month
 }
 
 /// Returns whether `dir` is one of the directories to which members write. `dir` must be inside the archive, and end
 /// with a slash.
 pub(super) fn is_written(dir: &str) -> bool {
-    match dir.split_terminator('/').collect::<Vec<_>>()[..] {
+    let parts: Vec<&str> = dir.split_terminator('/').collect();
+    match parts[..] {
         [_] | [_, "about" | "deltas" | "snapshots"] => true,
         [_, "deltas", group] => group.parse::<u64>().is_ok(),
         _ => false,
@@ -42,9 +48,12 @@ pub(super) fn skip_from(name: &str) -> Option<String> {
     let later = match name.bytes().next()? {
         b':'..=b's' => "t".into(),
         b'u'.. => "~".into(),
-        _ => format!("{}/~", name.split_once('/')?.0),
+        _ => {
+            let (top, _) = name.split_once('/')?;
+            format!("{top}/~")
+        }
     };
-    (*later > *name).then_some(later)
+    if later.as_str() > name { Some(later) } else { None }
 }
 
 /// An HTTP connector for the `object_store` crate. Its clients rewrite listing responses, to replace the keys that the
@@ -64,6 +73,7 @@ struct KeyFilter(HttpClient);
 
 impl HttpService for KeyFilter {
     fn call<'a: 'b, 'b>(&'a self, request: HttpRequest) -> BoxFuture<'b, Result<HttpResponse, HttpError>> {
+        // The query shows whether this is a listing, and so which XML element holds the keys.
         let mut element = None;
         let mut depth = 0;
         for (name, value) in form_urlencoded::parse(request.uri().query().unwrap_or_default().as_bytes()) {
@@ -76,11 +86,14 @@ impl HttpService for KeyFilter {
         }
         Box::pin(async move {
             let response = self.0.execute(request).await?;
-            let Some(element) = element.filter(|_| response.status().is_success()) else {
+            let Some(element) = element else { return Ok(response) };
+            if !response.status().is_success() {
                 return Ok(response);
-            };
+            }
+
             let (head, body) = response.into_parts();
-            let xml = replace_odd_keys(&String::from_utf8_lossy(&body.bytes().await?), element, depth);
+            let bytes = body.bytes().await?;
+            let xml = replace_odd_keys(&String::from_utf8_lossy(&bytes), element, depth);
             // The crate would mistake either response for the end of the listing.
             if xml.contains("<Error>")
                 || (xml.contains("<IsTruncated>true") && !xml.contains("<NextContinuationToken>"))
@@ -98,12 +111,24 @@ impl HttpService for KeyFilter {
 fn replace_odd_keys(xml: &str, element: &str, depth: usize) -> String {
     let open = format!("<{element}");
     let close = format!("</{element}>");
-    let replace = |piece: &str| {
-        let (before, rest) = piece.strip_suffix(&close)?.rsplit_once(&open)?;
-        let name = rest.split_once('>')?.1.splitn(depth + 1, '/').last()?;
-        let is_plain =
-            !name.contains('&') && Path::parse(name.trim()).is_ok_and(|path| path.as_ref() == name);
-        (!is_plain || name.is_empty()).then(|| format!("{before}{open}>-{close}"))
-    };
-    xml.split_inclusive(&close).map(|piece| replace(piece).unwrap_or_else(|| piece.to_owned())).collect()
+    let mut replaced = String::with_capacity(xml.len());
+    for chunk in xml.split_inclusive(&close) {
+        if let Some(unclosed) = chunk.strip_suffix(&close)
+            && let Some((before, rest)) = unclosed.rsplit_once(&open)
+            && let Some((_attributes, key)) = rest.split_once('>')
+            && is_odd_key(key, depth)
+        {
+            replaced += &format!("{before}{open}>-{close}");
+        } else {
+            replaced += chunk;
+        }
+    }
+    replaced
+}
+
+/// Returns whether the `object_store` crate would reject or misread `key`, apart from its first `depth` segments.
+fn is_odd_key(key: &str, depth: usize) -> bool {
+    let name = key.splitn(depth + 1, '/').last().unwrap_or_default();
+    let is_plain = !name.contains('&') && Path::parse(name.trim()).is_ok_and(|path| path.as_ref() == name);
+    !is_plain || name.is_empty()
 }

@@ -41,8 +41,9 @@ pub(crate) use error::StoreError;
 pub(crate) fn of_member(config: &Config, extensions: &Extensions) -> Result<Option<Archive>, Fault> {
     let Some(url) = &extensions.backup_url else { return Ok(None) };
     let Paths { member, wal, .. } = Paths::new(&config.data_dir, config.wal_dir.as_deref());
-    let store = ArchiveUrl::parse(url).and_then(|url| open(&url, vec![member, wal]));
-    let store = store.map_err(|why| Fault::Refused(format!("--backup-url: {why}")))?;
+    let store = ArchiveUrl::parse(url)
+        .and_then(|url| open(&url, vec![member, wal]))
+        .map_err(|why| Fault::Refused(format!("--backup-url: {why}")))?;
     let mut archive = Archive::new(store, extensions.backup);
     if let Some(path) = &extensions.backup_key_file {
         archive.keys = BackupKeys::read(path)?;
@@ -57,7 +58,9 @@ pub(crate) fn of_command(url: &ArchiveUrl, warn: fn(&str)) -> Result<Arc<dyn Arc
     let store = open(url, Vec::new())?;
     #[cfg(feature = "object-store")]
     let store = Arc::new(retry::Retrying::new(store, warn));
-    unused_credentials(url).as_deref().into_iter().for_each(warn);
+    if let Some(warning) = unused_credentials(url) {
+        warn(&warning);
+    }
     Ok(store)
 }
 
@@ -89,7 +92,7 @@ fn unused_credentials(url: &ArchiveUrl) -> Option<String> {
 #[cfg(feature = "object-store")]
 fn environment() -> credentials::Environment {
     std::env::vars_os()
-        .filter_map(|(name, value)| name.into_string().ok().zip(value.into_string().ok()))
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect()
 }
 

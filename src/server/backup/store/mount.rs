@@ -27,12 +27,10 @@ pub(super) struct Mount {
 
 impl Mount {
     pub fn of(dir: &Path, member: Option<PathBuf>) -> Self {
-        let noted = |member: &PathBuf| {
-            let bytes = read_all(&OsDisk.open(&member.join(NOTE), OpenMode::Read).ok()?).ok()?;
-            let (of, point) = str::from_utf8(&bytes).ok()?.strip_suffix('\n')?.split_once('\n')?;
-            (Path::new(of) == dir).then(|| point.into())
-        };
-        Self { point: Mutex::new(member.as_ref().and_then(noted).unwrap_or_else(|| "/".into())), member }
+        let noted = member.as_deref().and_then(|member| read_note(member, dir));
+        // Every mount point is on or below the root, so without a note the first check passes.
+        let point = noted.unwrap_or_else(|| "/".into());
+        Self { point: Mutex::new(point), member }
     }
 
     /// Fails if `dir` is no longer on or below its remembered mount point. If another file system was mounted further
@@ -49,7 +47,9 @@ impl Mount {
             )));
         }
         if *known != current
-            && let (Some(member), Some(dir), Some(point)) = (&self.member, dir.to_str(), current.to_str())
+            && let Some(member) = &self.member
+            && let Some(dir) = dir.to_str()
+            && let Some(point) = current.to_str()
         {
             StagedFile::replace(&OsDisk, member, NOTE, format!("{dir}\n{point}\n").as_bytes())?;
         }
@@ -58,13 +58,29 @@ impl Mount {
     }
 }
 
+/// Returns the mount point that the [`NOTE`] file in the directory `member` records, if the note is about `dir`.
+fn read_note(member: &Path, dir: &Path) -> Option<PathBuf> {
+    let file = OsDisk.open(&member.join(NOTE), OpenMode::Read).ok()?;
+    let bytes = read_all(&file).ok()?;
+    let lines = str::from_utf8(&bytes).ok()?.strip_suffix('\n')?;
+    let (noted_dir, point) = lines.split_once('\n')?;
+    if Path::new(noted_dir) == dir { Some(point.into()) } else { None }
+}
+
+/// Returns the canonical path of `dir`, or of its nearest ancestor that exists.
+fn nearest_existing(dir: &Path) -> io::Result<PathBuf> {
+    for ancestor in std::path::absolute(dir)?.ancestors() {
+        match ancestor.join(".").canonicalize() {
+            Err(error) if error.kind() == ErrorKind::NotFound => {}
+            result => return result,
+        }
+    }
+    Err(ErrorKind::NotFound.into())
+}
+
 /// Returns the mount point of the file system on which `dir` is, or would be created.
 fn mount_point(dir: &Path) -> io::Result<PathBuf> {
-    let dir = std::path::absolute(dir)?;
-    let mut found = dir.ancestors().map(|dir| dir.join(".").canonicalize());
-    let existing =
-        found.find(|found| !found.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound));
-    let mut point = existing.ok_or(ErrorKind::NotFound)??;
+    let mut point = nearest_existing(dir)?;
     let id = mount_id(&point)?;
     while let Some(parent) = point.parent()
         && mount_id(parent)? == id

@@ -28,13 +28,14 @@ pub(super) struct Redactor {
 
 impl Redactor {
     pub fn new(variables: &[(String, String)]) -> Self {
-        let is_secret = |(name, value): &&(String, String)| {
-            SECRET_WORDS.iter().any(|word| name.contains(word))
-                && !name.ends_with("_FILE")
-                && value.len() >= SECRET_CHARS_MIN
-        };
-        let mut secrets: Vec<_> =
-            variables.iter().filter(is_secret).map(|(_, value)| value.clone()).collect();
+        let mut secrets = Vec::new();
+        for (name, value) in variables {
+            let names_secret =
+                SECRET_WORDS.iter().any(|word| name.contains(word)) && !name.ends_with("_FILE");
+            if names_secret && value.len() >= SECRET_CHARS_MIN {
+                secrets.push(value.clone());
+            }
+        }
         // Replace the longest first, because one secret may contain another.
         secrets.sort_by_key(|secret| std::cmp::Reverse(secret.len()));
         Self { secrets }
@@ -43,8 +44,11 @@ impl Redactor {
     /// Formats `error` as one line without secrets. Appends its root cause, which the client's own message omits.
     pub fn describe(&self, error: &(dyn Error + 'static)) -> String {
         let mut text = error.to_string();
-        let first = std::iter::successors(Some(error), |&error| error.source()).last();
-        let cause = explanation(error).or(first.map(ToString::to_string)).unwrap_or_default();
+        let mut root = error;
+        while let Some(source) = root.source() {
+            root = source;
+        }
+        let cause = explanation(error).unwrap_or_else(|| root.to_string());
         if !text.contains(&cause) {
             text = format!("{text}: {cause}");
         }
@@ -52,24 +56,34 @@ impl Redactor {
     }
 
     fn redact(&self, text: &str) -> String {
-        let text =
-            self.secrets.iter().fold(without_details(text), |text, secret| text.replace(secret, HIDDEN));
-        let words = text.split(|c: char| c.is_whitespace() || c.is_control()).filter(|word| !word.is_empty());
-        words.map(bare_url).collect::<Vec<_>>().join(" ").chars().take(CHARS_MAX).collect()
+        let mut text = without_details(text);
+        for secret in &self.secrets {
+            text = text.replace(secret, HIDDEN);
+        }
+        let words: Vec<String> = text
+            .split(|c: char| c.is_whitespace() || c.is_control())
+            .filter(|word| !word.is_empty())
+            .map(bare_url)
+            .collect();
+        words.join(" ").chars().take(CHARS_MAX).collect()
     }
 }
 
 /// If `text` contains an XML error response, reduces that response to its code and its message.
 fn without_details(text: &str) -> String {
-    let element =
-        |name: &str| Some(text.split_once(&format!("<{name}>"))?.1.split_once(&format!("</{name}>"))?.0);
-    match ["<?xml", "<Error"].iter().find_map(|start| text.split_once(start)) {
-        Some((before, _)) => {
-            before.to_owned()
-                + &["Code", "Message"].into_iter().filter_map(element).collect::<Vec<_>>().join(": ")
-        }
-        None => text.to_owned(),
-    }
+    let Some((before, _)) = ["<?xml", "<Error"].iter().find_map(|start| text.split_once(start)) else {
+        return text.to_owned();
+    };
+    let parts: Vec<&str> =
+        ["Code", "Message"].into_iter().filter_map(|name| xml_element(text, name)).collect();
+    format!("{before}{}", parts.join(": "))
+}
+
+/// Returns the contents of the first XML element `name` in `text`.
+fn xml_element<'t>(text: &'t str, name: &str) -> Option<&'t str> {
+    let (_, rest) = text.split_once(&format!("<{name}>"))?;
+    let (contents, _) = rest.split_once(&format!("</{name}>"))?;
+    Some(contents)
 }
 
 /// Returns `word` with the user and password of its URL hidden, and the query removed. A word without a URL is returned
@@ -78,7 +92,7 @@ fn bare_url(word: &str) -> String {
     let Some((scheme, rest)) = word.split_once("://") else { return word.to_owned() };
     let rest = rest.split('?').next().unwrap_or_default();
     match rest.rsplit_once('@') {
-        Some((_, place)) => format!("{scheme}://{HIDDEN}@{place}"),
+        Some((_, location)) => format!("{scheme}://{HIDDEN}@{location}"),
         None => format!("{scheme}://{rest}"),
     }
 }

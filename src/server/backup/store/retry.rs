@@ -82,9 +82,10 @@ impl Retrying {
                 }
                 Err(error) => error,
             };
+
             let Some(limit) = lock(&self.health).retry_time(error.kind()) else { return Err(error) };
-            let waited =
-                Duration::from_secs(first_failure.get_or_insert_with(Instant::now).elapsed().as_secs());
+            let failing_since = *first_failure.get_or_insert_with(Instant::now);
+            let waited = Duration::from_secs(failing_since.elapsed().as_secs());
             if waited >= RETRY_MAX {
                 *lock(&self.health) = Health::Down;
             }
@@ -98,19 +99,20 @@ impl Retrying {
                     )
                 });
             }
+
             self.report(&error, limit - waited);
             tokio::time::sleep(backoff.mul_f64(rand::random_range(0.5..1.0))).await;
             backoff = BACKOFF.end.min(2 * backoff);
         }
     }
 
-    fn report(&self, error: &io::Error, left: Duration) {
+    fn report(&self, error: &io::Error, remaining: Duration) {
         let mut warned = lock(&self.warned);
         if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned = Some(Instant::now());
             (self.warn)(&format!(
                 "waiting for the store, and retrying for up to {}: {error}",
-                go::format_duration(left)
+                go::format_duration(remaining)
             ));
         }
     }

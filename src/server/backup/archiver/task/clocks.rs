@@ -18,25 +18,18 @@ impl<R: Runtime> Uploader<R> {
         let state = &mut self.state;
         let recorded = cursor.about.clocks.skews_at(Index(u64::MAX)).find(|skew| skew.member == member);
         for delta in cursor.recent.iter().filter(|delta| delta.entries() > 0) {
-            let (since, before) = state
-                .skews
-                .back()
-                .copied()
-                .or(recorded)
-                .map_or((Index(0), 0), |skew| (skew.from, skew.millis));
-            if delta.end.index <= state.compared.max(since) || state.skews.len() >= CLOCK_RECORDS_MAX {
+            let no_skew = ClockSkew { member, from: Index(0), millis: 0 };
+            let latest = state.skews.back().copied().or(recorded).unwrap_or(no_skew);
+            if delta.end.index <= state.compared.max(latest.from) || state.skews.len() >= CLOCK_RECORDS_MAX {
                 continue;
             }
             state.compared = delta.end.index;
-            let own = self.feed.backlog().run_of(delta.end.index);
-            if let Some(millis) = own.and_then(|own| own.stamp.ahead_of(delta.end.time))
-                && millis.abs_diff(before) > SKEW_MS
-            {
-                state.skews.push_back(ClockSkew {
-                    member,
-                    from: delta.after.index.max(since).next(),
-                    millis,
-                });
+
+            let Some(own) = self.feed.backlog().run_of(delta.end.index) else { continue };
+            let Some(millis) = own.stamp.ahead_of(delta.end.time) else { continue };
+            if millis.abs_diff(latest.millis) > SKEW_MS {
+                let from = delta.after.index.max(latest.from).next();
+                state.skews.push_back(ClockSkew { member, from, millis });
             }
         }
     }
@@ -71,16 +64,13 @@ impl<R: Runtime> Uploader<R> {
     pub(super) async fn end_orphaned_skew(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         let view = self.handle.view();
         let end = cursor.settled();
-        let is_orphaned = |skew: &ClockSkew| {
-            skew.millis != 0 && view.roster.members().all(|member| member.id != skew.member)
-        };
-        let orphan = cursor.about.clocks.skews_at(Index(u64::MAX)).find(is_orphaned);
+        let orphan =
+            cursor.about.clocks.skews_at(Index(u64::MAX)).find(|skew| {
+                skew.millis != 0 && view.roster.members().all(|member| member.id != skew.member)
+            });
         let Some(ClockSkew { member, from, .. }) = orphan else { return Ok(()) };
-        self.record_if_it_fits(
-            cursor,
-            Fact::Skew(ClockSkew { member, from: from.max(end).next(), millis: 0 }),
-        )
-        .await
+        let ending = ClockSkew { member, from: from.max(end).next(), millis: 0 };
+        self.record_if_it_fits(cursor, Fact::Skew(ending)).await
     }
 
     async fn record_if_it_fits(&mut self, cursor: &mut Cursor, fact: Fact) -> Result<(), Fault> {

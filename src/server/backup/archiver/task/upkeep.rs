@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::Uploader;
 use crate::{
-    archive::{DeltaName, SnapshotName},
+    archive::SnapshotName,
     error::Fault,
     runtime::{PeerNet as _, Runtime},
     server::{
@@ -16,6 +16,7 @@ use crate::{
         },
         member::hooks::BackendView,
     },
+    types::Instant,
 };
 
 /// The minimum total size of the deltas since the last snapshot, in multiples of the backlog's cache limit, before
@@ -47,13 +48,13 @@ impl<R: Runtime> Uploader<R> {
         let is_in_charge = (self.role().uploads() || state.failing) && !self.handle.has_corrupt_alarm();
         if !is_in_charge
             || state.job_runs
-            || state.expired == Some(expiry.kept)
+            || state.expired == Some(expiry.retained)
             || reading.now < state.expiry.not_before
         {
             return;
         }
         if surveyed {
-            self.state.expired = Some(expiry.kept);
+            self.state.expired = Some(expiry.retained);
             self.send(Job::Expire(expiry));
         } else {
             self.state.survey_at = reading.now;
@@ -64,10 +65,16 @@ impl<R: Runtime> Uploader<R> {
     /// member wrote the chain's snapshot and its data differs from another member's. A diverged member may upload
     /// deltas with wrong revisions, which stop any restore, or a snapshot that too few other members could check.
     pub(super) fn check_revisions(&mut self, cursor: &mut Cursor) {
-        let Some(base) = cursor.base().filter(|_| cursor.is_restorable()) else { return };
-        let is_wrong =
-            |name: &&DeltaName| name.end.index > base.at.index && self.feed.backlog().contradicts(name.end);
-        if let Some(delta) = cursor.recent.iter().find(is_wrong) {
+        let Some(base) = cursor.base() else { return };
+        if !cursor.is_restorable() {
+            return;
+        }
+
+        let wrong_delta = cursor
+            .recent
+            .iter()
+            .find(|name| name.end.index > base.at.index && self.feed.backlog().contradicts(name.end));
+        if let Some(delta) = wrong_delta {
             tracing::warn!(%delta, "a delta of the backup has another revision than this member had at that entry");
         } else if base.writer == self.handle.id() && self.handle.is_disputed() {
             tracing::warn!(snapshot = %base, "this member's snapshot may have the data that differ from another member's");
@@ -80,46 +87,29 @@ impl<R: Runtime> Uploader<R> {
 
     /// Starts a full snapshot, the verification of one, or a recheck of the newest chain, if such a job is due.
     pub(super) async fn start_job(&mut self, cursor: &mut Cursor, surveyed: bool) -> Result<(), Fault> {
-        let options = self.feed.archive.options;
         let now = self.now();
-        let bytes_min = OUTGROWN_BACKLOGS.saturating_mul(self.feed.backlog().bytes_max() as u64);
-        let suspect = cursor.base().filter(|base| base.at.index < self.repaired);
-        let is_wanted = cursor.base().is_some_and(|base| base.at.index < self.state.wanted);
-        let due = cursor.snapshot_due(self.time(), options.snapshot_interval, bytes_min);
-        let has_old_key = cursor.base().is_some_and(|base| base.key != self.current_key(cursor));
-        let due = due.or(has_old_key.then_some(Reason::NewKey));
-        let reason = is_wanted.then_some(Reason::Requested).or(due).or(suspect.map(|_| Reason::Suspect));
-        // A member named by a CORRUPT alarm must not replace good snapshots with its own data.
-        let Some(reason) = reason.filter(|_| !self.state.job_runs && !self.handle.has_corrupt_alarm()) else {
-            self.state.job_due_since = None;
-            self.start_recheck(cursor, surveyed);
-            return Ok(());
-        };
-        let since = *self.state.job_due_since.get_or_insert(now);
-        let handle = &self.handle;
-        let writer_connected = |tail: DeltaName| {
-            tail.writer != handle.id() && handle.links().active_since(tail.writer).is_some()
-        };
-        let at = match reason {
-            Reason::Requested => since,
-            // The other members may not know of these reasons, so don't leave the snapshot to them.
-            Reason::Suspect | Reason::Damaged => self.schedule.job_at(self.role(), since, false),
-            Reason::Missing | Reason::Old | Reason::Outgrown | Reason::NewKey => {
-                self.schedule.job_at(self.role(), since, cursor.tail.is_some_and(writer_connected))
+        let reason = match self.snapshot_reason(cursor) {
+            // A member named by a CORRUPT alarm must not replace good snapshots with its own data.
+            Some(reason) if !self.state.job_runs && !self.handle.has_corrupt_alarm() => reason,
+            Some(_) | None => {
+                self.state.job_due_since = None;
+                self.start_recheck(cursor, surveyed);
+                return Ok(());
             }
         };
-        let at = at.max(self.state.snapshots.not_before);
-        let may_do = |name: &SnapshotName| {
-            let is_hopeless = self.state.snapshots.failures >= VERIFICATIONS_MAX
-                && name.at.index != self.state.snapshot_taken;
-            name.at.index >= self.state.wanted && !is_hopeless && name.key == self.current_key(cursor)
-        };
-        if at > now || !surveyed {
+
+        let since = *self.state.job_due_since.get_or_insert(now);
+        let start_at = self.snapshot_start(cursor, reason, since);
+        if start_at > now || !surveyed {
+            self.state.survey_at = self.state.survey_at.min(start_at);
             // While nothing can be restored, survey more often, so that the metrics soon show the recovery.
-            let soon = (!cursor.is_restorable()).then(|| now.after(self.schedule.lag()));
-            self.state.survey_at = soon.into_iter().fold(self.state.survey_at.min(at), Ord::min);
+            if !cursor.is_restorable() {
+                self.state.survey_at = self.state.survey_at.min(now.after(self.schedule.lag()));
+            }
             self.start_recheck(cursor, surveyed);
-        } else if let Some(name) = cursor.unverified().filter(may_do) {
+        } else if let Some(name) = cursor.unverified()
+            && self.is_worth_verifying(cursor, name)
+        {
             self.send(Job::Verify(name));
         } else {
             self.snapshot(cursor, false).await?;
@@ -128,48 +118,115 @@ impl<R: Runtime> Uploader<R> {
         Ok(())
     }
 
-    /// Starts a job that rechecks the newest chain in the archive, if one is due. Every member runs its own rechecks,
-    /// so that the backup age that it reports rests on what it has seen itself.
-    fn start_recheck(&mut self, cursor: &Cursor, surveyed: bool) {
-        let Some(base) = cursor.tail.and(cursor.base()) else { return };
-        let now = self.now();
-        let (deltas, bytes) = cursor.chain_size();
-        // The findings from before a restart are unknown, so the first recheck reads everything.
-        let (listed, read) = self.state.rechecked.unzip();
-        let recent = read.filter(|read| {
-            now < self.schedule.reread_after(*read, deltas, bytes) && self.state.unreadable == 0
-        });
-        let is_due = listed.is_none_or(|listed| now >= self.schedule.relist_after(listed, deltas));
-        if is_due && surveyed && cursor.is_restorable() && !self.state.job_runs {
-            self.state.rechecked = Some((now, recent.unwrap_or(now)));
-            let searched =
-                self.state.searched.filter(|last| now < self.schedule.relist_after(*last, cursor.deltas()));
-            self.state.searched = searched.or(Some(now));
-            let until = cursor.settled();
-            let reads = recent.is_none();
-            self.send(Job::Recheck(Recheck { base, until, reads, searches_all: searched.is_none() }));
+    /// Returns why a full snapshot is due, or `None` if none is.
+    fn snapshot_reason(&self, cursor: &Cursor) -> Option<Reason> {
+        let interval = self.feed.archive.options.snapshot_interval;
+        let bytes_min = OUTGROWN_BACKLOGS.saturating_mul(self.feed.backlog().bytes_max() as u64);
+        let due = cursor.snapshot_due(self.time(), interval, bytes_min);
+        let Some(base) = cursor.base() else { return due };
+
+        if base.at.index < self.state.wanted {
+            Some(Reason::Requested)
+        } else if due.is_some() {
+            due
+        } else if base.key != self.current_key(cursor) {
+            Some(Reason::NewKey)
+        } else if base.at.index < self.repaired {
+            Some(Reason::Suspect)
+        } else {
+            None
         }
     }
 
-    pub(super) fn job_ended(&mut self, done: JobResult) {
+    /// Returns when this member should start the full snapshot that has been due for `reason` since `since`.
+    fn snapshot_start(&self, cursor: &Cursor, reason: Reason, since: Instant) -> Instant {
+        let start_at = match reason {
+            Reason::Requested => since,
+            // The other members may not know of these reasons, so don't leave the snapshot to them.
+            Reason::Suspect | Reason::Damaged => self.schedule.job_at(self.role(), since, false),
+            Reason::Missing | Reason::Old | Reason::Outgrown | Reason::NewKey => {
+                self.schedule.job_at(self.role(), since, self.is_other_writer_connected(cursor))
+            }
+        };
+        start_at.max(self.state.snapshots.not_before)
+    }
+
+    /// Returns whether another member wrote the timeline's newest delta, and is still connected.
+    fn is_other_writer_connected(&self, cursor: &Cursor) -> bool {
+        let Some(tail) = cursor.tail else { return false };
+        tail.writer != self.handle.id() && self.handle.links().active_since(tail.writer).is_some()
+    }
+
+    /// Returns whether verifying the snapshot `name` can take the place of a new snapshot.
+    fn is_worth_verifying(&self, cursor: &Cursor, name: SnapshotName) -> bool {
+        let is_hopeless =
+            self.state.snapshots.failures >= VERIFICATIONS_MAX && name.at.index != self.state.snapshot_taken;
+        name.at.index >= self.state.wanted && !is_hopeless && name.key == self.current_key(cursor)
+    }
+
+    /// Starts a job that rechecks the newest chain in the archive, if one is due. Every member runs its own rechecks,
+    /// so that the backup age that it reports rests on what it has seen itself.
+    fn start_recheck(&mut self, cursor: &Cursor, surveyed: bool) {
+        if cursor.tail.is_none() {
+            return;
+        }
+        let Some(base) = cursor.base() else { return };
+        let now = self.now();
+        let size = cursor.chain_size();
+        let is_due =
+            self.state.relisted.is_none_or(|last| now >= self.schedule.relist_after(last, size.deltas));
+        if !is_due || !surveyed || !cursor.is_restorable() || self.state.job_runs {
+            return;
+        }
+
+        // The findings from before a restart are unknown, so the first recheck reads everything.
+        let reads = self.state.unreadable > 0
+            || self
+                .state
+                .reread
+                .is_none_or(|last| now >= self.schedule.reread_after(last, size.deltas, size.bytes));
+        let searches_all =
+            self.state.searched.is_none_or(|last| now >= self.schedule.relist_after(last, cursor.deltas()));
+
+        self.state.relisted = Some(now);
+        if reads {
+            self.state.reread = Some(now);
+        }
+        if searches_all {
+            self.state.searched = Some(now);
+        }
+        self.send(Job::Recheck(Recheck { base, until: cursor.settled(), reads, searches_all }));
+    }
+
+    pub(super) fn job_ended(&mut self, ended: JobResult) {
         let now = self.now();
         self.state.job_runs = false;
         self.state.survey_at = now;
-        let (result, backoff, message) = match done {
+        let (result, backoff, message) = match ended {
             JobResult::Snapshot(result) => {
                 (result, &mut self.state.snapshots, "failed to back up a full snapshot; retrying")
             }
             JobResult::Expiry(result) => {
-                self.state.expired.take_if(|_| result.is_err());
+                if result.is_err() {
+                    // Otherwise `start_expiry` would take this expiry for done.
+                    self.state.expired = None;
+                }
                 (
                     result,
                     &mut self.state.expiry,
                     "failed to remove what is older than the backup's retention; retrying",
                 )
             }
-            JobResult::Recheck(base, result) => return self.rechecked(base, result),
+            JobResult::Recheck(base, result) => {
+                self.rechecked(base, result);
+                return;
+            }
         };
-        let Err(error) = result else { return backoff.failures = 0 };
+
+        let Err(error) = result else {
+            backoff.failures = 0;
+            return;
+        };
         backoff.not_before = self.schedule.job_retry_after(now, backoff.failures);
         backoff.failures = backoff.failures.saturating_add(1);
         self.feed.failed(&error);
@@ -177,19 +234,24 @@ impl<R: Runtime> Uploader<R> {
     }
 
     fn rechecked(&mut self, base: SnapshotName, result: Result<Histories, Fault>) {
-        let before = std::mem::take(&mut self.state.unreadable);
+        let earlier_failures = std::mem::take(&mut self.state.unreadable);
         let error = match result {
             Ok(Histories::One) => return,
-            Ok(Histories::Two) => return self.timelines.leave(base.timeline),
+            Ok(Histories::Two) => {
+                self.timelines.leave(base.timeline);
+                return;
+            }
             Err(error) => error,
         };
+
         self.state.searched = None;
         self.feed.failed(&error);
         tracing::warn!(%error, "the recheck of the backup has failed");
-        if matches!(error, Fault::Corrupt(_)) || before + 1 >= UNREADABLE_RECHECKS {
+        let failures = earlier_failures + 1;
+        if matches!(error, Fault::Corrupt(_)) || failures >= UNREADABLE_RECHECKS {
             self.timelines.mark_damaged(base);
         } else {
-            self.state.unreadable = before + 1;
+            self.state.unreadable = failures;
         }
     }
 }

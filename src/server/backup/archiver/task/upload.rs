@@ -18,23 +18,39 @@ use crate::{
     types::Index,
 };
 
-fn encode(name: &DeltaName, mut entries: &[Entry], marks: &[Mark]) -> Bytes {
-    let run = |mark: &Mark| {
-        let count = entries.partition_point(|entry| entry.index <= mark.last.index.min(name.end.index));
+/// Encodes the delta `name`, with one run for each of the `marks` that has entries in it.
+fn encode(name: &DeltaName, entries: &[Entry], marks: &[Mark]) -> Bytes {
+    let mut runs = Vec::new();
+    let mut rest = entries;
+    for mark in marks {
+        let last = mark.last.index.min(name.end.index);
+        let count = rest.partition_point(|entry| entry.index <= last);
+        if count == 0 {
+            continue;
+        }
         let Stamp { revision, earliest, time, .. } = mark.stamp;
-        Some(Run {
-            entries: entries.split_off(..count).filter(|run| !run.is_empty())?,
-            revision,
-            earliest,
-            time,
-        })
-    };
-    archive::encode(name, &marks.iter().filter_map(run).collect::<Vec<_>>())
+        runs.push(Run { entries: &rest[..count], revision, earliest, time });
+        rest = &rest[count..];
+    }
+    archive::encode(name, &runs)
+}
+
+/// Returns the link and the point of the last request in `entries`, or `None` if there is none. A delta ends there,
+/// because other entries don't change the revision.
+fn last_request(entries: &[Entry], marks: &[Mark]) -> Option<(Link, Point)> {
+    let link = entries.iter().rev().find_map(Link::of)?;
+    let run = marks.iter().find(|mark| mark.last.index >= link.index)?;
+    Some((link, Point { index: link.index, ..run.point() }))
+}
+
+fn entries_gone(why: &str) -> Fault {
+    Fault::Refused(format!("entries were gone from the WAL before the store could take them: {why}"))
 }
 
 /// Returns the object for the delta `name` with the contents `plain`.
 fn encrypt(keys: &BackupKeys, name: &DeltaName, plain: Bytes) -> Result<Bytes, Fault> {
-    filter_whole(keys.encryptor(name, name.key)?, plain).map_err(|error| Fault::io("encrypt a delta", error))
+    let encryptor = keys.encryptor(name, name.key)?;
+    filter_whole(encryptor, plain).map_err(|error| Fault::io("encrypt a delta", error))
 }
 
 impl<R: Runtime> Uploader<R> {
@@ -47,30 +63,25 @@ impl<R: Runtime> Uploader<R> {
     /// `until`.
     async fn upload_until(&mut self, cursor: &mut Cursor, until: Index) -> Result<(), Fault> {
         self.timelines.check_tail(cursor).await?;
-        let gone = |why| {
-            Fault::Refused(format!("entries were gone from the WAL before the store could take them: {why}"))
-        };
-        while let Some(after) = cursor.tail.map(|tail| tail.link()).or_else(|| self.first_claim(cursor)) {
-            let marks = self.feed.backlog().delta(after.index, until);
-            let marks = marks.ok_or_else(|| gone("a snapshot has replaced them".into()))?;
+        while let Some(after) = self.next_delta_after(cursor) {
+            let Some(marks) = self.feed.backlog().delta(after.index, until) else {
+                return Err(entries_gone("a snapshot has replaced them"));
+            };
             let entries = match self.timelines.log.read(after.index.next(), &marks).await {
                 Err(Fault::Corrupt(why)) => {
                     self.feed.backlog().mark_lost(after.index);
-                    return Err(gone(why));
+                    return Err(entries_gone(&why));
                 }
                 read => read?,
             };
-            // A delta ends with a request. Other entries don't change the revision.
-            let last = entries.iter().rev().find_map(Link::of);
-            let run = last.and_then(|last| marks.iter().find(|mark| mark.last.index >= last.index));
-            let Some((last, run)) = last.zip(run) else {
-                self.feed
-                    .backlog()
-                    .skip_upload(after.index, marks.last().map_or(after.index, |mark| mark.last.index));
+            let Some((last, end)) = last_request(&entries, &marks) else {
+                let idle_until = marks.last().map_or(after.index, |mark| mark.last.index);
+                self.feed.backlog().skip_upload(after.index, idle_until);
                 break;
             };
+
             let key = self.upload_key(cursor).await?;
-            let name = self.name(cursor, key, after, last, Point { index: last.index, ..run.point() });
+            let name = self.name(cursor, key, after, last, end);
             let keys = self.remote.keys().clone();
             let bytes = self
                 .remote
@@ -82,6 +93,14 @@ impl<R: Runtime> Uploader<R> {
         Ok(())
     }
 
+    /// Returns the entry after which the timeline's next delta begins, or `None` if there is none to continue from.
+    fn next_delta_after(&self, cursor: &Cursor) -> Option<Link> {
+        match cursor.tail {
+            Some(tail) => Some(tail.link()),
+            None => self.first_claim(cursor),
+        }
+    }
+
     /// Returns the earliest claimed entry of an empty timeline, if it is still in this member's cache. The first delta
     /// starts after that entry, so two members that begin the timeline at once leave no gap between them.
     fn first_claim(&self, cursor: &Cursor) -> Option<Link> {
@@ -90,7 +109,7 @@ impl<R: Runtime> Uploader<R> {
         let is_recent = cursor.is_empty()
             && backlog.provenance(claim) == Ok(Provenance::Own)
             && backlog.cached(claim.index, claim.index).is_some();
-        is_recent.then_some(claim)
+        if is_recent { Some(claim) } else { None }
     }
 
     fn name(&self, cursor: &Cursor, key: Option<KeyId>, after: Link, last: Link, end: Point) -> DeltaName {
@@ -114,9 +133,12 @@ impl<R: Runtime> Uploader<R> {
         let text = name.to_string();
         let name = DeltaName { bytes: bytes.len() as u64, ..name };
         let ends_plain_chain = name.key.is_some() && cursor.tail.is_some_and(|tail| tail.key.is_none());
+        // A clock step must be in the archive before any delta that this clock has timestamped since.
         self.record_clocks(cursor).await?;
         self.remote.put(&text, bytes.clone()).await?;
         cursor.add_delta(name);
+
+        // If the bytes differ, `check_tail` reads the delta again, and removes it if it is damaged.
         let stored = self.remote.call("read", &text, name.bytes, self.remote.store().get(&text)).await?;
         if stored == bytes {
             cursor.checked = Some(name);
@@ -126,6 +148,7 @@ impl<R: Runtime> Uploader<R> {
             // Release 0.5 sees no encrypted object. This heartbeat keeps it from taking the last plain one for the end.
             self.timelines.record(cursor, Fact::Heartbeat(name.end)).await?;
         }
+
         self.timelines.remember(cursor);
         self.update_status(cursor);
         self.state.tail = cursor.tail;
@@ -151,17 +174,19 @@ impl<R: Runtime> Uploader<R> {
     ) -> Result<bool, Fault> {
         self.state.survey_at = self.now();
         let head = self.feed.backlog().head();
-        let Some((announced, (head, _))) = self.state.announced.zip(head) else {
-            self.state.announced = self.handle.announce().await.then(|| self.now());
-            return Ok(self.state.announced.is_some());
-        };
+        let Some(announced) = self.state.announced else { return Ok(self.announce_chain().await) };
+        let Some(head) = head else { return Ok(self.announce_chain().await) };
+
         let others = if in_doubt { self.handle.view().roster.members().count().saturating_sub(1) } else { 0 };
-        let last = cursor.tail;
-        if !surveyed
-            || self.schedule.begin_at(self.role(), announced, others as u64, last.is_some()) > self.now()
-        {
+        if !surveyed {
             return Ok(false);
         }
+        let resumes = cursor.tail.is_some();
+        let begin_at = self.schedule.begin_at(self.role(), announced, others as u64, resumes);
+        if begin_at > self.now() {
+            return Ok(false);
+        }
+
         self.upload_key(&cursor).await?;
         if !self.timelines.claim(&mut cursor, head).await? {
             // The other cluster may have backed off too, so retry after a random delay.
@@ -169,6 +194,7 @@ impl<R: Runtime> Uploader<R> {
             self.state.announced = Some(self.now().after(pause));
             return Ok(false);
         }
+
         if let Some(cause) = self.gap_before(&cursor) {
             self.report_gap(&cause);
         }
@@ -178,21 +204,34 @@ impl<R: Runtime> Uploader<R> {
         Ok(true)
     }
 
+    /// Proposes the entry that prepares a new chain, and starts the wait for the other members. Returns whether the
+    /// proposal has succeeded.
+    async fn announce_chain(&mut self) -> bool {
+        let is_announced = self.handle.announce().await;
+        self.state.announced = if is_announced { Some(self.now()) } else { None };
+        is_announced
+    }
+
     /// Returns a message that explains why history is missing before a chain that begins now, or `None` if nothing is
     /// missing.
     fn gap_before(&self, cursor: &Cursor) -> Option<String> {
         if let Some(last) = cursor.tail {
             return Some(format!("entries after {} were gone before they could be backed up", last.end));
         }
-        self.timelines.own().filter(|own| *own != cursor.id)?;
+        let has_left_timeline = self.timelines.own().is_some_and(|own| own != cursor.id);
+        if !has_left_timeline {
+            return None;
+        }
         match cursor.about.parent {
             None => Some("this member's timeline is gone, or has another cluster's history".into()),
             Some(parent) if parent.history == self.timelines.history() => {
                 Some("a copy of this cluster's data directories has written to its timeline".into())
             }
-            Some(parent) => (parent.at.revision < self.handle.state().store().revision()).then(|| {
-                format!("the changes after {} were not backed up before a new timeline began", parent.at)
-            }),
+            Some(parent) if parent.at.revision < self.handle.state().store().revision() => Some(format!(
+                "the changes after {} were not backed up before a new timeline began",
+                parent.at
+            )),
+            Some(_) => None,
         }
     }
 
@@ -201,32 +240,39 @@ impl<R: Runtime> Uploader<R> {
     /// it.
     pub(super) async fn snapshot(&mut self, cursor: &mut Cursor, begins_chain: bool) -> Result<(), Fault> {
         // Commit another entry, so that this snapshot sorts after the one it replaces whatever the clock says.
-        let head = self.feed.backlog().head().map(|(link, _)| link.index);
-        if head <= cursor.base().map(|base| base.at.index) && !self.handle.announce().await {
+        let head = self.feed.backlog().head();
+        let has_newer_entry =
+            head.is_some_and(|head| cursor.base().is_none_or(|base| head.index > base.at.index));
+        if !has_newer_entry && !self.handle.announce().await {
             return Err(Fault::Refused("a full snapshot needs a quorum".into()));
         }
+
         let feed = self.feed.clone();
-        let taken = self
+        let inspected = self
             .handle
             .inspect_machine(move |machine| {
                 (machine.tables().snapshot(), machine.store().compacted(), feed.backlog().pin_head())
             })
             .await;
-        let (view, compacted, head) = taken.map_err(|refusal| Fault::Refused(refusal.to_string()))?;
+        let (view, compacted, head) = inspected.map_err(|refusal| Fault::Refused(refusal.to_string()))?;
         let (link, revision) =
             head.ok_or_else(|| Fault::Refused("the member has just installed a snapshot".into()))?;
         let view = view?;
         let at = Point { index: link.index, revision, time: self.time() };
+
         if !begins_chain || cursor.is_empty() {
             self.upload_until(cursor, link.index).await?;
         }
         let writer = self.handle.id();
         let key = self.upload_key(cursor).await?;
-        if cursor.tail.is_none_or(|tail| (tail.link(), tail.writer, tail.key) != (link, writer, key)) {
+        let tail_announces_snapshot =
+            cursor.tail.is_some_and(|tail| tail.link() == link && tail.writer == writer && tail.key == key);
+        if !tail_announces_snapshot {
             let name = self.name(cursor, key, link, link, at);
             let bytes = encrypt(self.remote.keys(), &name, archive::encode(&name, &[]))?;
             self.put(cursor, name, bytes).await?;
         }
+
         // If a job is still running, a later round finds that the snapshot is missing.
         if !self.state.job_runs {
             let number = cursor.tail.map_or(0, |tail| tail.number);
@@ -258,11 +304,15 @@ impl<R: Runtime> Uploader<R> {
     pub(super) async fn heartbeat(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         let now = self.now();
         let time = self.time();
-        let Some(tail) = cursor.tail.filter(|tail| cursor.checked == Some(*tail)) else { return Ok(()) };
+        let Some(tail) = cursor.tail else { return Ok(()) };
+        if cursor.checked != Some(tail) {
+            return Ok(());
+        }
         if now < self.schedule.heartbeat_after(self.state.written) || self.feed.age(now) > 0 {
             return Ok(());
         }
         self.state.written = now;
+
         // Remove first any heartbeat that a wrong clock has dated in the future.
         cursor.about.heartbeats.sort_by_key(|heartbeat| heartbeat.time <= time);
         while let [oldest, _, ..] = cursor.about.heartbeats[..] {
