@@ -83,16 +83,18 @@ pub(super) enum Response {
 }
 
 impl Response {
-    pub fn encode(&self, rest: &[u8]) -> Bytes {
+    pub fn encode(&self, payload: &[u8]) -> Bytes {
         let mut out = serde_json::to_vec(self).expect("failed to encode a response as JSON");
         out.put_u8(b'\n');
-        out.put_slice(rest);
+        out.put_slice(payload);
         out.into()
     }
 
     fn decode(bytes: &Bytes) -> Option<(Self, Bytes)> {
         let end = bytes.iter().position(|byte| *byte == b'\n')?;
-        Some((serde_json::from_slice(&bytes[..end]).ok()?, bytes.slice(end + 1..)))
+        let response = serde_json::from_slice(&bytes[..end]).ok()?;
+        let payload = bytes.slice(end + 1..);
+        Some((response, payload))
     }
 }
 

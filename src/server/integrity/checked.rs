@@ -46,6 +46,7 @@ impl<R: Runtime> CheckedMember<R> {
     pub(super) async fn call(&self, to: NodeId, call: Call, timeout: Duration) -> Result<Response, String> {
         let urls = self.view().roster.member(to).ok_or("it is not a member")?.peer_urls.clone();
         let request = Request { cluster: self.cluster().0, from: self.id().0, to: to.0, call };
-        Ok(request.send(self.runtime(), &urls, timeout).await?.0)
+        let (response, _payload) = request.send(self.runtime(), &urls, timeout).await?;
+        Ok(response)
     }
 }

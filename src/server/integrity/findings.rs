@@ -43,6 +43,13 @@ pub(super) enum Offer<R: Runtime> {
     Refused(String),
 }
 
+/// The snapshot offer for a peer that is repairing itself.
+pub(super) struct PeerOffer<R: Runtime> {
+    pub offer: Offer<R>,
+    /// The time of the peer's last request.
+    pub requested_at: Instant,
+}
+
 pub(crate) struct Integrity<R: Runtime> {
     /// The thread that performs the disk reads for consistency checks and for repairs of other members.
     pub(super) pool: BlockingPool,
@@ -67,8 +74,8 @@ pub(super) struct Findings<R: Runtime> {
     /// The log index and the digest of recent consistency checks, newest first. The digest is `None` if it could not be
     /// computed.
     digests: VecDeque<(Index, Option<u64>)>,
-    /// The snapshot offer for each peer that is repairing itself, and the time of that peer's last request.
-    pub offers: BTreeMap<NodeId, (Offer<R>, Instant)>,
+    /// The snapshot offer for each peer that is repairing itself.
+    pub offers: BTreeMap<NodeId, PeerOffer<R>>,
     condition: Condition,
     /// Whether self-repair is enabled (`--auto-repair`).
     repairs: bool,
@@ -172,23 +179,23 @@ impl<R: Runtime> Integrity<R> {
     /// any check that is still in progress.
     pub(super) fn begin(&self, id: u64, index: Index, moment: CheckView<R>) {
         let mut findings = self.findings();
-        for (offer, _) in findings.offers.values_mut() {
+        for PeerOffer { offer, .. } in findings.offers.values_mut() {
             if matches!(offer, Offer::Proposed(proposed) if *proposed == id) {
                 *offer = Offer::Wanted(index);
             }
         }
-        let before = findings.due.replace(moment);
+        let superseded = findings.due.replace(moment);
         self.newest.send_replace(index);
         // Dropping the last reference to a replaced backend closes it, which must not happen under the lock.
         drop(findings);
-        drop(before);
+        drop(superseded);
         self.wake.notify_one();
     }
 
     pub(super) fn keep_digest(&self, index: Index, digest: Option<u64>) {
-        let digests = &mut self.findings().digests;
-        digests.push_front((index, digest));
-        digests.truncate(DIGESTS_MAX);
+        let mut findings = self.findings();
+        findings.digests.push_front((index, digest));
+        findings.digests.truncate(DIGESTS_MAX);
     }
 
     /// Returns the response to a peer's request for the digest of the consistency check at `index`. `applied` is this

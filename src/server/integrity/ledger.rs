@@ -55,7 +55,8 @@ impl Ledger {
 
     /// Returns the Unix time of the last repair, whether by snapshot or by checkpoint, or 0 if there was none.
     pub fn last_time(&self) -> u64 {
-        self.times.first().map_or(0, |time| *time).max(self.checkpoint_time)
+        let snapshot_time = self.times.first().copied().unwrap_or(0);
+        snapshot_time.max(self.checkpoint_time)
     }
 
     /// Counts and logs a WAL repair that needed only a backend checkpoint. `now` is in Unix seconds.
@@ -70,10 +71,11 @@ impl Ledger {
     /// Returns how long a damaged member keeps serving after a start before it stops for another repair attempt. The
     /// pause doubles with each failed attempt, up to `window`.
     pub(super) fn pause(&self, window: Duration) -> Duration {
-        let doublings = self.failures.checked_sub(1);
-        doublings.map_or(Duration::ZERO, |doublings| {
-            (window / 60).saturating_mul(1 << doublings.min(6)).min(window)
-        })
+        if self.failures == 0 {
+            return Duration::ZERO;
+        }
+        let doublings = (self.failures - 1).min(6);
+        (window / 60).saturating_mul(1 << doublings).min(window)
     }
 
     pub(super) fn with_repair(self, now: u64) -> Self {
@@ -84,9 +86,10 @@ impl Ledger {
     /// Returns how long the next repair must wait, so that at most `REPAIRS_MAX` repairs fall within `window`. Repair
     /// times after `now` are ignored, because the clock may have been set back by years.
     pub(super) fn wait(&self, now: u64, window: Duration) -> Duration {
-        let oldest = self.times.get(IntegrityOptions::REPAIRS_MAX - 1);
-        let age = oldest.and_then(|then| now.checked_sub(*then));
-        age.map_or(Duration::ZERO, |age| window.saturating_sub(Duration::from_secs(age)))
+        match self.times.get(IntegrityOptions::REPAIRS_MAX - 1) {
+            Some(&oldest) if oldest <= now => window.saturating_sub(Duration::from_secs(now - oldest)),
+            Some(_) | None => Duration::ZERO,
+        }
     }
 }
 

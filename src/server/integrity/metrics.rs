@@ -21,7 +21,8 @@ impl<R: Runtime> CheckedMember<R> {
         let member = self.downgrade();
         let integrity = Arc::downgrade(&self.integrity);
         metrics.on_scrape(move || {
-            let (Some(handle), Some(integrity)) = (member.upgrade(), integrity.upgrade()) else { return };
+            let Some(handle) = member.upgrade() else { return };
+            let Some(integrity) = integrity.upgrade() else { return };
             let Checked { tables, log, contents, state_hash, hash_kv, compaction } = &handle.stats().checked;
             for (check, time) in [
                 ("tables", tables),

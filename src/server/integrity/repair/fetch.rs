@@ -7,7 +7,7 @@ use bytes::{BufMut as _, Bytes};
 
 use super::{
     files::{self, Damage},
-    lost_id,
+    lost_id::{self, Candidate},
     space::RepairSpace,
 };
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
         settings::MemberOptions,
     },
     state,
-    storage::{Disk as _, DiskFile as _, FramesWriter, Paths, snapshot_file, wal::Identity},
+    storage::{Disk, DiskFile as _, FramesWriter, Paths, snapshot_file, wal::Identity},
     types::{Index, NodeId, Term},
 };
 
@@ -34,7 +34,10 @@ const ROWS_TIMEOUT: Duration = Duration::from_secs(60);
 const OFFER_TIMEOUT_MS: u64 = 3_600_000;
 
 /// The initial and the maximum pause between two polls of a peer for its snapshot offer.
-const POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_millis(500));
+const POLL_MIN: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_millis(500);
+
+const NO_RESPONSE: &str = "no member of its cluster responds";
 
 /// The number of times that an idempotent request is sent to a peer before the repair gives up on that peer.
 const TRIES_MAX: u32 = 3;
@@ -88,28 +91,54 @@ pub(super) async fn snapshot<R: Runtime>(
     let (identity, mut others) = find_members(runtime, options, damage).await?;
     let first = runtime.entropy().next_u64() as usize % others.len().max(1);
     others.rotate_left(first);
+
     let disk = runtime.disk();
     disk.create_dir_all(&paths.snap).map_err(|error| local(&paths.snap, error))?;
     // A file left by an earlier attempt may be what fills the disk.
-    let discard = || drop(disk.remove_file(&files::download_path(paths)));
-    discard();
+    discard_download(&disk, paths);
     RepairSpace::new(&disk, paths, damage.evidence).require(0, 0).map_err(Failure::Local)?;
+
     let mut refusals = Vec::new();
     let mut is_wasted = false;
     let commit_max = Duration::from_millis(options.request_timeout_ms()) + CALL_TIMEOUT;
     for member in others {
         let source = Source { runtime, identity, member: &member };
-        let fetch = async {
-            source.call(Call::BeginRepair, commit_max, 1).await?;
-            is_wasted = true;
-            source.fetch(paths, damage).await
+        // This request is sent only once, because each one commits another consistency check.
+        let result = match source.call(Call::BeginRepair, commit_max, 1).await {
+            Ok(_) => {
+                is_wasted = true;
+                source.fetch(paths, damage).await
+            }
+            Err(failure) => Err(failure),
         };
-        match fetch.await.inspect_err(|_| discard()) {
-            Err(Failure::Later(why)) => refusals.push(format!("{} ({}): {why}", member.name, member.id)),
-            done => return done,
+        if result.is_err() {
+            discard_download(&disk, paths);
         }
+        let Err(Failure::Later(why)) = result else { return result };
+        refusals.push(format!("{} ({}): {why}", member.name, member.id));
     }
-    Err(if is_wasted { Failure::Wasted } else { Failure::Later }(refusals.join("; ")))
+
+    let why = refusals.join("; ");
+    if is_wasted { Err(Failure::Wasted(why)) } else { Err(Failure::Later(why)) }
+}
+
+/// Removes the file of a download, if there is one.
+fn discard_download(disk: &impl Disk, paths: &Paths) {
+    let _ = disk.remove_file(&files::download_path(paths));
+}
+
+/// Returns the peer URLs at which to request the member list: those in the repair marker, or else those in
+/// `--initial-cluster`.
+fn contacts(options: &MemberOptions, damage: &Damage) -> BTreeSet<Vec<String>> {
+    if !damage.contacts.is_empty() {
+        return damage.contacts.iter().map(|urls| sorted(urls)).collect();
+    }
+    options.cluster.iter().filter(|(name, _)| **name != options.name).map(|(_, urls)| sorted(urls)).collect()
+}
+
+/// Returns whether `members` include the member `id`, and have no quorum without it.
+fn lacks_quorum_without(id: NodeId, members: &[Member]) -> bool {
+    members.iter().any(|member| member.id == id) && !have_quorum_without(id, members.iter())
 }
 
 /// Fetches the current member lists from the peers. Returns this member's identity, and the other members that
@@ -119,34 +148,36 @@ async fn find_members<R: Runtime>(
     options: &MemberOptions,
     damage: &mut Damage,
 ) -> Result<(Identity, Vec<Member>), Failure> {
-    let flagged =
-        options.cluster.iter().filter(|(name, _)| damage.contacts.is_empty() && **name != options.name);
-    let contacts: BTreeSet<_> =
-        damage.contacts.iter().chain(flagged.map(|(_, urls)| urls)).map(|urls| sorted(urls)).collect();
+    let contacts = contacts(options, damage);
     if contacts.is_empty() {
         return Err(Failure::NoQuorum);
     }
-    let heard = fetch_clusters(runtime, contacts, CALL_TIMEOUT).await;
-    let silence = || Failure::Later("no member of its cluster responds".into());
-    let (identity, is_certain) = damage
-        .identity()
-        .map(|known| (known, true))
-        .or_else(|| lost_id::find(&options.name, &options.peer_urls, &heard))
-        .ok_or_else(|| if heard.is_empty() { silence() } else { Failure::Unlisted })?;
-    let lists: Vec<_> = heard.values().filter(|(cluster, _)| *cluster == identity.cluster).collect();
-    let members =
-        || lists.iter().flat_map(|(_, members)| members).filter(|member| member.id != identity.node);
-    let lacks_quorum = |list: &[Member]| {
-        list.iter().any(|member| member.id == identity.node)
-            && !have_quorum_without(identity.node, list.iter())
+    let responses = fetch_clusters(runtime, contacts, CALL_TIMEOUT).await;
+    if responses.is_empty() {
+        return Err(later(NO_RESPONSE));
+    }
+    let Candidate { identity, is_certain } = match damage.identity() {
+        Some(identity) => Candidate { identity, is_certain: true },
+        None => lost_id::find(&options.name, &options.peer_urls, &responses).ok_or(Failure::Unlisted)?,
     };
-    if !lists.is_empty() && lists.iter().all(|(_, list)| lacks_quorum(list)) {
+
+    let lists: Vec<_> = responses
+        .values()
+        .filter(|(cluster, _)| *cluster == identity.cluster)
+        .map(|(_, members)| members)
+        .collect();
+    if !lists.is_empty() && lists.iter().all(|members| lacks_quorum_without(identity.node, members)) {
         return Err(Failure::NoQuorum);
     }
+
+    // The contacts grow even if the id is uncertain, so that the next attempt queries more members.
     let mut others: Vec<Member> = Vec::new();
-    for member in members() {
+    for member in lists.into_iter().flatten() {
+        if member.id == identity.node {
+            continue;
+        }
         let urls = sorted(&member.peer_urls);
-        if heard.contains_key(&urls) && others.iter().all(|other| other.id != member.id) {
+        if responses.contains_key(&urls) && others.iter().all(|other| other.id != member.id) {
             others.push(member.clone());
         }
         if !damage.contacts.contains(&urls) {
@@ -157,7 +188,7 @@ async fn find_members<R: Runtime>(
         return Err(later("its id is lost, and no majority of the voters has named it"));
     }
     damage.set_identity(identity);
-    if others.is_empty() { Err(silence()) } else { Ok((identity, others)) }
+    if others.is_empty() { Err(later(NO_RESPONSE)) } else { Ok((identity, others)) }
 }
 
 /// A peer from which the repair requests a snapshot.
@@ -202,6 +233,7 @@ impl<R: Runtime> Source<'_, R> {
         if !snapshot.meta.config.contains(self.identity.node) || term < last.term {
             return Err(later("its snapshot does not have this member"));
         }
+
         let bytes = self.download(paths, damage, last.index, offered_bytes).await?;
         let history = history.or(damage.past.history);
         Ok(Fetched { identity: self.identity, source: self.member.id, term, history, snapshot, bytes })
@@ -209,17 +241,16 @@ impl<R: Runtime> Source<'_, R> {
 
     async fn offer(&self) -> Result<Offer, Failure> {
         let clock = self.runtime.clock();
-        let mut pause = POLL.0;
+        let mut pause = POLL_MIN;
         let until = clock.now().after(OFFER_TIMEOUT_MS);
         while clock.now() < until {
-            if let (Response::Offer { term, history, bytes }, file) =
-                self.call(Call::Offer, CALL_TIMEOUT, TRIES_MAX).await?
-            {
-                let snapshot = snapshot_file::decode_snapshot(file).map_err(later)?;
+            let (response, payload) = self.call(Call::Offer, CALL_TIMEOUT, TRIES_MAX).await?;
+            if let Response::Offer { term, history, bytes } = response {
+                let snapshot = snapshot_file::decode_snapshot(payload).map_err(later)?;
                 return Ok(Offer { term: Term(term), history, snapshot, bytes });
             }
             clock.sleep(pause).await;
-            pause = (2 * pause).min(POLL.1);
+            pause = (2 * pause).min(POLL_MAX);
         }
         Err(later("it takes too long to compare its data"))
     }
@@ -237,19 +268,24 @@ impl<R: Runtime> Source<'_, R> {
         let path = files::download_path(paths);
         let space = RepairSpace::new(&disk, paths, damage.evidence);
         space.require_for_download(offered_bytes, 0).map_err(Failure::Local)?;
+
         let mut written = 0;
         let mut body = FramesWriter::create(&disk, &path, state::SNAPSHOT_MAGIC).map_err(Failure::Local)?;
         let mut cursor = Some(Cursor::default());
-        let mut found = None;
+        let mut index_in_rows = None;
         while let Some(from) = cursor {
-            let answer = self.call(Call::Rows { index: index.0, from }, ROWS_TIMEOUT, TRIES_MAX).await?;
-            let (Response::Rows { checksum, next }, rows) = answer else {
+            let (response, rows) =
+                self.call(Call::Rows { index: index.0, from }, ROWS_TIMEOUT, TRIES_MAX).await?;
+            let Response::Rows { checksum, next } = response else {
                 return Err(later("it sent no rows"));
             };
             if crc32c::crc32c(&rows) != checksum {
                 return Err(later("its rows were damaged on the way"));
             }
-            found = state::index_in(&state::decode_rows(rows.clone()).map_err(later)?).or(found);
+            if let Some(found) = state::index_in(&state::decode_rows(rows.clone()).map_err(later)?) {
+                index_in_rows = Some(found);
+            }
+
             let received = written + rows.len() as u64;
             space.require_for_download(offered_bytes.max(received), written).map_err(Failure::Local)?;
             if !rows.is_empty() {
@@ -258,28 +294,29 @@ impl<R: Runtime> Source<'_, R> {
             written = received;
             cursor = next;
         }
-        if found != Some(index) {
+
+        if index_in_rows != Some(index) {
             return Err(later("its rows are of another snapshot"));
         }
-        let synced = body.end().map_err(Failure::Local)?.0.sync();
-        synced.map_err(|error| local(&path, error))?;
+        let (mut file, _) = body.end().map_err(Failure::Local)?;
+        file.sync().map_err(|error| local(&path, error))?;
         Ok(written)
     }
 
     async fn call(&self, call: Call, timeout: Duration, tries: u32) -> Result<(Response, Bytes), Failure> {
         let Identity { node, cluster } = self.identity;
         let request = Request { cluster: cluster.0, from: node.0, to: self.member.id.0, call };
-        let mut silence = String::new();
+        let mut last_error = String::new();
         for _ in 0..tries {
             match request.send(self.runtime, &self.member.peer_urls, timeout).await {
                 Ok((Response::Refused(why), _)) => return Err(later(why)),
                 Ok((Response::Removed, _)) => {
                     return Err(Failure::Never(StopReason::RemovedBeforeRepair(node)));
                 }
-                Ok(answer) => return Ok(answer),
-                Err(why) => silence = why,
+                Ok(response) => return Ok(response),
+                Err(why) => last_error = why,
             }
         }
-        Err(later(silence))
+        Err(later(last_error))
     }
 }

@@ -79,8 +79,12 @@ const fn lost_entries() -> Condition {
 }
 
 fn read(disk: &impl Disk, path: &Path) -> io::Result<Damage> {
-    let damage: Damage = serde_json::from_slice(&read_all(&disk.open(path, OpenMode::Read)?)?)?;
-    Ok(if damage.evidence.is_some() { Damage { condition: Condition::Replacing, ..damage } } else { damage })
+    let bytes = read_all(&disk.open(path, OpenMode::Read)?)?;
+    let mut damage: Damage = serde_json::from_slice(&bytes)?;
+    if damage.evidence.is_some() {
+        damage.condition = Condition::Replacing;
+    }
+    Ok(damage)
 }
 
 fn write(disk: &impl Disk, dir: &Path, name: &str, bytes: &[u8]) -> Result<(), Fault> {
@@ -107,13 +111,10 @@ pub(super) fn unmark(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 /// Copies the member-local files back from `evidence`, the directory of the damaged files. They describe the continuous
 /// backup and the managed member list, which a snapshot does not contain.
 pub(super) fn copy_back_local_files(disk: &impl Disk, paths: &Paths, evidence: &Path) {
+    let moved = Paths::new(evidence, None);
     for name in ["kontiki-timeline", "kontiki-parent", "kontiki-archive-mount", "kontiki-listed"] {
         // A member can run without these files.
-        let _ = placement::copy_file(
-            disk,
-            &Paths::new(evidence, None).member.join(name),
-            &paths.member.join(name),
-        );
+        let _ = placement::copy_file(disk, &moved.member.join(name), &paths.member.join(name));
     }
 }
 
@@ -129,10 +130,10 @@ pub(super) fn keep_snap_db(disk: &impl Disk, paths: &Paths, evidence: &Path) {
 /// Deletes the periodic backup (`member/snap/db`) from `evidence`, the directory of the damaged files, to free its
 /// space. Call this only once the member has the majority's data.
 pub(super) fn remove_old_backup(disk: &impl Disk, evidence: &Path) {
-    let kept = Paths::new(evidence, None);
-    if matches!(SnapDb::of(disk, &kept), Ok(SnapDb::Backup)) {
+    let moved = Paths::new(evidence, None);
+    if matches!(SnapDb::of(disk, &moved), Ok(SnapDb::Backup)) {
         // If this fails, the file is deleted later with its directory.
-        let _ = disk.remove_file(&kept.snap.join(SnapDb::NAME));
+        let _ = disk.remove_file(&moved.snap.join(SnapDb::NAME));
     }
 }
 
@@ -144,9 +145,10 @@ pub(super) fn download_path(paths: &Paths) -> PathBuf {
 /// Renames the downloaded and synced snapshot file to the path of a snapshot received at `index`, so that startup
 /// installs it.
 pub(super) fn keep_body(disk: &impl Disk, paths: &Paths, index: Index) -> Result<(), Fault> {
-    let kept =
-        disk.rename(&download_path(paths), &paths.received(index)).and_then(|()| disk.sync_dir(&paths.snap));
-    kept.map_err(failed("save", &paths.received(index)))
+    let received = paths.received(index);
+    let fault = failed("save", &received);
+    disk.rename(&download_path(paths), &received).map_err(&fault)?;
+    disk.sync_dir(&paths.snap).map_err(&fault)
 }
 
 impl Damage {
@@ -159,8 +161,11 @@ impl Damage {
     ) -> Self {
         let others = members.filter(|member| identity.is_none_or(|own| own.node != member.id));
         // With no contacts, release 0.3 (6af470c) does not repair a member from another history either.
-        let contacts =
-            others.filter(|_| condition.needs_snapshot()).map(|member| member.peer_urls.clone()).collect();
+        let contacts = if condition.needs_snapshot() {
+            others.map(|member| member.peer_urls.clone()).collect()
+        } else {
+            Vec::new()
+        };
         let ids = identity.map(|own| (own.node.0, own.cluster.0));
         Self { condition, cause: cause.into(), ids, contacts, past, ..Self::default() }
     }
@@ -205,12 +210,11 @@ impl Damage {
     /// Writes the repair marker like [`Self::write`]. If that fails and forgetting the condition could lose writes,
     /// this leaves an empty marker file, which fits on a full disk and makes every start fail.
     pub fn write_or_block(&self, disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-        self.write(disk, paths).inspect_err(|_| {
-            if self.condition.must_be_stored() {
-                let _ =
-                    disk.open(&marker(paths), OpenMode::Truncate).and_then(|_| disk.sync_dir(&paths.member));
-            }
-        })
+        let result = self.write(disk, paths);
+        if result.is_err() && self.condition.must_be_stored() {
+            let _ = disk.open(&marker(paths), OpenMode::Truncate).and_then(|_| disk.sync_dir(&paths.member));
+        }
+        result
     }
 
     /// Returns the error with which an unrepaired member exits: why it stays down, and what the operator can do.
@@ -236,14 +240,17 @@ impl Damage {
     /// can't start until a repair finishes.
     pub fn move_aside(&mut self, disk: &impl Disk, paths: &Paths, old_wal: OldWal) -> Result<PathBuf, Fault> {
         let names = disk.list(&paths.data).map_err(failed("list", &paths.data))?;
-        let kept = damaged_dirs::numbers(&names);
-        let number = *self.evidence.get_or_insert(kept.last().map_or(1, |last| last.saturating_add(1)));
+        let existing_numbers = damaged_dirs::numbers(&names);
+        let next_number = existing_numbers.last().map_or(1, |last| last.saturating_add(1));
+        let number = *self.evidence.get_or_insert(next_number);
         let dir = evidence(paths, number);
         let fault = failed("move the damaged files to", &dir);
         if self.moved {
             self.remove_unfinished(disk, paths)?;
             return Ok(dir);
         }
+
+        // The marker is written before any file moves, so that a start after a crash resumes the repair.
         self.can_run = false;
         self.step(RepairEvent::Fetched, true);
         self.write(disk, paths)?;
@@ -255,7 +262,8 @@ impl Damage {
         placement::move_member(disk, paths, &Paths::new(&dir, None)).map_err(&fault)?;
         self.moved = true;
         self.write(disk, paths)?;
-        for old in kept.into_iter().filter(|old| *old != number).rev().skip(EVIDENCE_MAX - 1) {
+
+        for old in existing_numbers.into_iter().filter(|old| *old != number).rev().skip(EVIDENCE_MAX - 1) {
             if let Err(error) = disk.remove_dir_all(&evidence(paths, old)) {
                 tracing::warn!(%error, "failed to remove {}", evidence(paths, old).display());
             }
@@ -265,7 +273,10 @@ impl Damage {
 
     /// Deletes the files that an interrupted repair has put in the place of the damaged ones, if it got that far.
     pub fn remove_unfinished(&self, disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
-        let (Some(number), true) = (self.evidence, self.moved) else { return Ok(()) };
+        let Some(number) = self.evidence else { return Ok(()) };
+        if !self.moved {
+            return Ok(());
+        }
         let unfinished = evidence(paths, number).join("unfinished");
         let fault = failed("move the files of an interrupted repair to", &unfinished);
         let _ = disk.remove_dir_all(&unfinished);

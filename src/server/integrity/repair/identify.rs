@@ -11,7 +11,7 @@ use crate::{
         settings::MemberOptions,
     },
     storage::{Disk as _, Paths, wal},
-    types::{Index, NodeId},
+    types::Index,
 };
 
 /// Builds the repair marker for a data directory that fails to start, without modifying any file. Returns `None` if the
@@ -27,33 +27,43 @@ pub(super) fn of_directory<R: Runtime>(
         // The member has never taken part in the cluster.
         return None;
     }
-    let (applied, roster) =
-        stored::newest_roster(&disk, paths, runtime.read_backend(&paths.backend).ok().flatten().as_ref());
+
+    let backend = runtime.read_backend(&paths.backend).ok().flatten();
+    let (applied, roster) = stored::newest_roster(&disk, paths, backend.as_ref());
+    drop(backend);
     let log = wal::salvage_members(&disk, paths, applied).unwrap_or_default();
-    let is_whole = log.entries.range(applied.next()..).zip(applied.0 + 1..).all(|((at, _), due)| at.0 == due)
-        && !log.open_end
-        && log.last_index() > Index(0);
+    let is_contiguous = log
+        .entries
+        .range(applied.next()..)
+        .zip(applied.0 + 1..)
+        .all(|((index, _), expected)| index.0 == expected);
+    let is_log_complete = is_contiguous && !log.open_end && log.last_index() > Index(0);
     let entries: Vec<_> = log.entries.into_values().collect();
     let members = UnappliedMembership::of(&roster, applied, Index(u64::MAX), &entries, usize::MAX).members;
     let identity = wal::identity(&disk, &paths.wal);
-    let is_listed = |me: NodeId| members.iter().any(|member| member.id == me);
+
     // The local member list is reliable only if no log entry can be missing. Otherwise the peers supply the list.
-    if is_whole
-        && identity.is_some_and(|own| is_listed(own.node) && !have_quorum_without(own.node, members.iter()))
+    if is_log_complete
+        && let Some(own) = identity
+        && members.iter().any(|member| member.id == own.node)
+        && !have_quorum_without(own.node, members.iter())
     {
         return None;
     }
-    // Without its id, the member must not wait for itself at a URL that it once had.
-    let may_be_other =
-        |member: &&Member| identity.is_some() || members.len() > 1 && member.name != options.name;
+
     let published = identity.and_then(|own| roster.member(own.node)).is_some_and(Member::has_published);
     let past =
         MemberRecord { history: Known::read(&disk, paths, applied).id(), applied: applied.0, published };
-    let mut damage =
-        Damage::new(Condition::Unreadable, cause, identity, past, members.iter().filter(may_be_other));
-    damage.contacts.extend(
-        options.cluster.iter().filter(|(name, _)| **name != options.name).map(|(_, urls)| urls.clone()),
-    );
+    // Without its id, the member must not wait for itself at a URL that it once had.
+    let peers = members
+        .iter()
+        .filter(|member| identity.is_some() || (members.len() > 1 && member.name != options.name));
+    let mut damage = Damage::new(Condition::Unreadable, cause, identity, past, peers);
+    for (name, urls) in &options.cluster {
+        if *name != options.name {
+            damage.contacts.push(urls.clone());
+        }
+    }
     damage.contacts.retain(|urls| urls.iter().all(|url| !options.peer_urls.contains(url)));
-    (!damage.contacts.is_empty()).then_some(damage)
+    if damage.contacts.is_empty() { None } else { Some(damage) }
 }

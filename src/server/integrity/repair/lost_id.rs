@@ -7,21 +7,35 @@ use crate::{
     storage::wal::Identity,
 };
 
-/// Finds the member with `name` and `peer_urls` in the peers' member lists. Returns its identity, and whether a
-/// majority of the voters list it. A minority is not proof: those peers may all lag, and list a removed predecessor
-/// with the same URLs.
-pub(super) fn find(name: &str, peer_urls: &[String], heard: &PeerResponses) -> Option<(Identity, bool)> {
-    let is_me = |member: &&Member| {
-        // A member that has just joined is listed without a name.
-        (member.name == name || member.name.is_empty()) && sorted(&member.peer_urls) == sorted(peer_urls)
-    };
-    let named = heard.values().filter_map(|(cluster, members)| {
-        let node = members.iter().find(is_me)?.id;
+/// An identity that the member may have.
+pub(super) struct Candidate {
+    pub identity: Identity,
+    /// Whether a majority of the voters list the member with this id. A minority is not proof: those peers may all lag,
+    /// and list a removed predecessor with the same URLs.
+    pub is_certain: bool,
+}
+
+/// Finds the member with `name` and `peer_urls` in the peers' member lists. A certain identity is preferred.
+pub(super) fn find(name: &str, peer_urls: &[String], responses: &PeerResponses) -> Option<Candidate> {
+    let mut candidates = Vec::new();
+    for (cluster, members) in responses.values() {
+        let Some(own) = members.iter().find(|member| is_same_member(member, name, peer_urls)) else {
+            continue;
+        };
         let voters = members.iter().filter(|member| !member.learner);
-        let witnesses = voters.clone().filter(|voter| lists(heard, &sorted(&voter.peer_urls), node)).count();
-        Some((Identity { node, cluster: *cluster }, witnesses >= majority(voters.count())))
-    });
-    named.max_by_key(|(_, is_certain)| *is_certain)
+        let witnesses =
+            voters.clone().filter(|voter| lists(responses, &sorted(&voter.peer_urls), own.id)).count();
+        candidates.push(Candidate {
+            identity: Identity { node: own.id, cluster: *cluster },
+            is_certain: witnesses >= majority(voters.count()),
+        });
+    }
+    candidates.into_iter().max_by_key(|candidate| candidate.is_certain)
+}
+
+fn is_same_member(listed: &Member, name: &str, peer_urls: &[String]) -> bool {
+    // A member that has just joined is listed without a name.
+    (listed.name == name || listed.name.is_empty()) && sorted(&listed.peer_urls) == sorted(peer_urls)
 }
 
 #[cfg(test)]
@@ -36,7 +50,7 @@ mod tests {
         let member = |id| Member { id: NodeId(id), peer_urls: urls(id), ..Member::default() };
         let list = |fifth| (ClusterId(1), [1, 2, 3, 4, fifth].map(member).to_vec());
         let heard = (1..).zip(fifths).map(|(from, fifth)| (urls(from), list(*fifth))).collect();
-        find("m5", &urls(5), &heard).map(|(identity, is_certain)| (identity.node.0, is_certain))
+        find("m5", &urls(5), &heard).map(|found| (found.identity.node.0, found.is_certain))
     }
 
     #[test]

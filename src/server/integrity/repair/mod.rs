@@ -56,7 +56,7 @@ use crate::{
     error::{Advice, Fault},
     knob::Knob,
     node::RepairEvent,
-    raft::HardState,
+    raft::{HardState, Snapshot},
     runtime::{Clock, Entropy, IntegrityOptions, Runtime},
     server::{
         member::{
@@ -75,7 +75,8 @@ use crate::{
 
 /// The initial and the maximum pause between repair attempts, in milliseconds. This maximum applies while the attempts
 /// cause no work for the other members.
-const PAUSE_MS: (u64, u64) = (200, 2_000);
+const PAUSE_MIN_MS: u64 = 200;
+const PAUSE_MAX_MS: u64 = 2_000;
 
 /// The repair window divided by this is the maximum pause after a costly failed repair attempt, such as one that made
 /// the other members run a consistency check. By default that is five minutes.
@@ -86,7 +87,8 @@ const PAUSES_PER_WINDOW: u64 = 12;
 const NO_SOURCE_MS: Knob<u64> = Knob::new("repair.no_source_ms", 30_000, 1_000..=10_000);
 
 /// The delay before a waiting repair is first logged, and the interval between later log messages, in milliseconds.
-const LOG_AFTER_MS: (u64, u64) = (5_000, 60_000);
+const LOG_AFTER_MS: u64 = 5_000;
+const LOG_EVERY_MS: u64 = 60_000;
 
 /// The log message for a repair that waits for the other members. The constants after it are the messages for the other
 /// kinds of failed attempt.
@@ -100,6 +102,19 @@ const TOO_OFTEN: &str = "this member has just been repaired several times, so it
      waits before the next repair. Replace it by a new member on another machine.";
 const NO_DISK: &str =
     "the repair cannot write its snapshot to this member's disk. Free up space, or fix the disk.";
+
+/// How a repair goes on after a failed attempt.
+struct Retry<'a> {
+    /// The log message that explains the wait to the operator.
+    message: &'a str,
+    pause_max_ms: u64,
+}
+
+impl<'a> Retry<'a> {
+    fn new(message: &'a str, pause_max_ms: u64) -> Self {
+        Self { message, pause_max_ms }
+    }
+}
 
 /// Boots the member. If its data is damaged, this calls `repairing` and then repairs the data from the other members
 /// first.
@@ -125,8 +140,10 @@ pub(crate) async fn boot_repaired<R: Runtime>(
     let settings = &Settings { options, ..settings.clone() };
     let options = &settings.options;
     if let Some(damage) = &mut known {
-        damage.step(if forces { RepairEvent::Forced } else { RepairEvent::Started }, repairs);
+        let event = if forces { RepairEvent::Forced } else { RepairEvent::Started };
+        damage.step(event, repairs);
     }
+
     loop {
         let mut damage = match known.take_if(|damage| !damage.condition.takes_part()) {
             Some(damage) => damage,
@@ -135,16 +152,22 @@ pub(crate) async fn boot_repaired<R: Runtime>(
                     if checkpoint_past_damage(runtime, paths, &cause)? {
                         continue;
                     }
-                    let found = identify::of_directory(runtime, options, paths, &cause);
-                    found.filter(|_| !forces).ok_or(StopReason::Corrupt { cause, advice })?
+                    match identify::of_directory(runtime, options, paths, &cause) {
+                        Some(damage) if !forces => damage,
+                        Some(_) | None => return Err(StopReason::Corrupt { cause, advice }),
+                    }
                 }
-                Ok(booted) if known.is_some() => return Ok(files::unmark(&disk, paths).map(|()| booted)?),
+                Ok(booted) if known.is_some() => {
+                    files::unmark(&disk, paths)?;
+                    return Ok(booted);
+                }
                 booted => return booted,
             },
         };
         if !repairs || forces || !damage.condition.needs_snapshot() {
             return Err(damage.refusal(paths));
         }
+
         wal::check_unused(&disk, &paths.wal)?;
         tracing::error!(
             error = damage.cause,
@@ -161,20 +184,29 @@ pub(crate) async fn boot_repaired<R: Runtime>(
 /// such a repair was made.
 fn checkpoint_past_damage<R: Runtime>(runtime: &R, paths: &Paths, cause: &str) -> Result<bool, Fault> {
     let disk = runtime.disk();
-    let found = runtime.read_backend(&paths.backend).ok().flatten().and_then(|backend| {
-        let snapshot = snapshot_body::describe(&backend.snapshot().ok()?).ok()?;
-        // Startup would mistake a snapshot of term 1 for that of a restored member.
-        let last = Some(snapshot.meta.last).filter(|last| last.term > Term(1))?;
-        Some((Suffix::read(&disk, paths, last)?, snapshot))
-    });
-    let Some((suffix, snapshot)) = found else { return Ok(false) };
+    let Some((snapshot, suffix)) = read_checkpoint(runtime, &disk, paths) else { return Ok(false) };
     tracing::error!(error = cause, "the WAL is damaged, but only in entries that are applied");
-    history_file::store(&disk, paths, Known::read(&disk, paths, snapshot.meta.last.index).id())?;
+    let history = Known::read(&disk, paths, snapshot.meta.last.index).id();
+    history_file::store(&disk, paths, history)?;
     snapshot_file::write_snapshot(&disk, &paths.snap, &snapshot)?;
     suffix.write(&disk, &paths.wal, &snapshot.meta)?;
     let mut ledger = Ledger::read(&disk, paths);
     ledger.note_checkpoint(runtime.clock().unix_millis() / 1000);
-    ledger.write(&disk, paths).map(|()| true)
+    ledger.write(&disk, paths)?;
+    Ok(true)
+}
+
+/// Returns a snapshot that describes the member's backend, and the part of the WAL after it. Returns `None` if either
+/// can't be read, or if the snapshot can't serve as a checkpoint.
+fn read_checkpoint<R: Runtime>(runtime: &R, disk: &R::Disk, paths: &Paths) -> Option<(Snapshot, Suffix)> {
+    let Ok(Some(backend)) = runtime.read_backend(&paths.backend) else { return None };
+    let snapshot = snapshot_body::describe(&backend.snapshot().ok()?).ok()?;
+    // Startup would mistake a snapshot of term 1 for that of a restored member.
+    if snapshot.meta.last.term <= Term(1) {
+        return None;
+    }
+    let suffix = Suffix::read(disk, paths, snapshot.meta.last)?;
+    Some((snapshot, suffix))
 }
 
 /// Retries fetching and installing a snapshot from another member until the member may start: it is repaired, or may
@@ -189,52 +221,61 @@ async fn repair<R: Runtime>(
     let clock = runtime.clock();
     let disk = runtime.disk();
     let began = clock.now();
-    let long_pause = PAUSE_MS.1.max(window.as_millis() as u64 / PAUSES_PER_WINDOW);
-    let mut pause = PAUSE_MS.0;
-    let mut log_after = LOG_AFTER_MS.0;
+    let long_pause = PAUSE_MAX_MS.max(window.as_millis() as u64 / PAUSES_PER_WINDOW);
+    let mut pause = PAUSE_MIN_MS;
+    let mut log_after = LOG_AFTER_MS;
     let wait = Ledger::read(&disk, paths).wait(clock.unix_millis() / 1000, window);
-    let waits = format!("{WAITS} {}", Advice::WITHOUT_QUORUM);
-    let allowed = began.after(wait.as_millis() as u64);
+    let no_majority = format!("{WAITS} {}", Advice::WITHOUT_QUORUM);
+    let allowed_at = began.after(wait.as_millis() as u64);
     // The snapshot of an interrupted attempt would take the space of the next one.
     damage.remove_unfinished(&disk, paths)?;
+
     loop {
-        let (why, retry) = if clock.now() < allowed {
+        let (why, retry) = if clock.now() < allowed_at {
             let count = IntegrityOptions::REPAIRS_MAX;
-            let seconds = allowed.since(clock.now()) / 1_000;
-            (format!("after {count} repairs, the next waits {seconds} s"), Some((TOO_OFTEN, PAUSE_MS.1)))
+            let seconds = allowed_at.since(clock.now()) / 1_000;
+            let why = format!("after {count} repairs, the next waits {seconds} s");
+            (why, Some(Retry::new(TOO_OFTEN, PAUSE_MAX_MS)))
         } else {
             match fetch::snapshot(runtime, options, paths, damage).await {
-                Ok(fetched) => return Ok(replace(runtime, options, paths, damage, &fetched)?),
-                Err(Failure::Later(why)) => (why, Some((waits.as_str(), PAUSE_MS.1))),
-                Err(Failure::Wasted(why)) => (why, Some((NO_SNAPSHOT, long_pause))),
-                Err(Failure::Local(fault)) => (fault.to_string(), Some((NO_DISK, long_pause))),
-                Err(Failure::Unlisted) => ("its id is lost".into(), Some((UNLISTED, PAUSE_MS.1))),
+                Ok(fetched) => {
+                    replace(runtime, options, paths, damage, &fetched)?;
+                    return Ok(());
+                }
+                Err(Failure::Later(why)) => (why, Some(Retry::new(&no_majority, PAUSE_MAX_MS))),
+                Err(Failure::Wasted(why)) => (why, Some(Retry::new(NO_SNAPSHOT, long_pause))),
+                Err(Failure::Local(fault)) => (fault.to_string(), Some(Retry::new(NO_DISK, long_pause))),
+                Err(Failure::Unlisted) => ("its id is lost".into(), Some(Retry::new(UNLISTED, PAUSE_MAX_MS))),
                 Err(Failure::NoQuorum) => ("the other voters are not a majority".into(), None),
                 Err(Failure::Never(reason)) => return Err(reason),
             }
         };
+
         let waited = clock.now().since(began);
         if retry.is_none() || waited >= NO_SOURCE_MS.get() {
             damage.step(RepairEvent::NoSource, true);
         }
         if damage.condition.takes_part() {
             tracing::warn!(why, "no member can repair this one now; starting it if its WAL is sound");
-            let ledger = Ledger::read(&disk, paths);
+            let mut ledger = Ledger::read(&disk, paths);
+            ledger.failures = ledger.failures.saturating_add(1);
             // If the failure count is not saved, the next attempt merely comes sooner.
-            let _ = Ledger { failures: ledger.failures.saturating_add(1), ..ledger }.write(&disk, paths);
+            let _ = ledger.write(&disk, paths);
             return Ok(());
         }
-        let Some((message, pause_max)) = retry else {
+        let Some(Retry { message, pause_max_ms }) = retry else {
             damage.cause = format!("{}. It cannot be repaired: {why}", damage.cause);
             return Err(damage.refusal(paths));
         };
+
         if waited >= log_after {
-            log_after = waited + LOG_AFTER_MS.1;
+            log_after = waited + LOG_EVERY_MS;
             tracing::error!(why, seconds = waited / 1_000, "{message}");
         }
-        pause = pause.min(pause_max);
+        pause = pause.min(pause_max_ms);
         // The jitter keeps two members under repair from repeatedly superseding each other's consistency checks.
-        clock.sleep(Duration::from_millis(pause + runtime.entropy().next_u64() % pause)).await;
+        let jitter = runtime.entropy().next_u64() % pause;
+        clock.sleep(Duration::from_millis(pause + jitter)).await;
         pause *= 2;
     }
 }
@@ -256,13 +297,18 @@ fn replace<R: Runtime>(
     let evidence = damage.move_aside(&disk, paths, old_wal)?;
     files::keep_snap_db(&disk, paths, &evidence);
     files::copy_back_local_files(&disk, paths, &evidence);
+
     history_file::store(&disk, paths, *history)?;
     files::keep_body(&disk, paths, index)?;
     snapshot_file::write_snapshot(&disk, &paths.snap, snapshot)?;
     let mut wal = Wal::create(disk.clone(), &paths.wal, *identity, wal_options(options))?;
+    // The member may have voted in this term before the damage, so it begins with its vote used.
     let hard = HardState { term: *term, vote: Some(identity.node), commit: index };
     wal.save_snapshot_record(&snapshot.meta, Some(hard))?;
-    Ledger { index: index.0, ..Ledger::read(&disk, paths).with_repair(now) }.write(&disk, paths)?;
+    let mut ledger = Ledger::read(&disk, paths).with_repair(now);
+    ledger.index = index.0;
+    ledger.write(&disk, paths)?;
+
     // The snapshot is durable now. Free the space before the marker goes: the next start needs it for the backend.
     if !keeps_old_files {
         damaged_dirs::empty(&disk, &evidence);

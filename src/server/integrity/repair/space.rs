@@ -49,8 +49,9 @@ impl<'a, D: Disk> RepairSpace<'a, D> {
         let needed = self.needed_bytes(snapshot_bytes);
         damaged_dirs::make_room(self.disk, self.paths, needed - written, self.evidence);
 
-        let room = self.disk.room(&self.paths.snap);
-        let free = room.map_err(|error| Fault::io("check free disk space", error))?.saturating_add(written);
+        let free_now =
+            self.disk.room(&self.paths.snap).map_err(|error| Fault::io("check free disk space", error))?;
+        let free = free_now.saturating_add(written);
         if free >= needed {
             return Ok(());
         }

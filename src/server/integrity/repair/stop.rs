@@ -21,10 +21,13 @@ pub(crate) fn can_repair<R: Runtime>(handle: &Handle<R>) -> bool {
     let me = handle.id();
     let members = handle.members_known();
     let links = handle.links();
-    let may_be_source = |id| links.capabilities(id).answers_calls || links.active_since(id).is_none();
-    handle.settings().integrity.repair
-        && have_quorum_without(me, members.iter())
-        && members.iter().any(|member| member.id != me && may_be_source(member.id))
+    if !handle.settings().integrity.repair || !have_quorum_without(me, members.iter()) {
+        return false;
+    }
+    members
+        .iter()
+        .filter(|member| member.id != me)
+        .any(|peer| links.capabilities(peer.id).answers_calls || links.active_since(peer.id).is_none())
 }
 
 /// Records that the member is in the damage state `found`, and writes the repair marker if the next start needs it.
@@ -40,6 +43,7 @@ pub(crate) fn self_fence<R: Runtime>(
     let members = handle.members_known();
     let past = handle.record_of(handle.id());
     let can_repair = can_repair(handle);
+
     // The lock keeps a less severe condition from overwriting the marker.
     let mut findings = integrity.findings();
     let condition = findings.step(RepairEvent::Found(found));

@@ -75,7 +75,8 @@ impl<R: Runtime> CheckedMember<R> {
     /// otherwise raises CORRUPT. `what` names the compared value for the log.
     async fn outvoted(&self, what: &str, until: Until) {
         if can_repair(self) {
-            return self.stop_as_outvoted(what).await;
+            self.stop_as_outvoted(what).await;
+            return;
         }
         let why = format!(
             "this member's {what} differs from the majority's, and it does not repair itself: that needs --auto-repair, \
@@ -113,11 +114,9 @@ impl<R: Runtime> CheckedMember<R> {
     /// Disarms the CORRUPT alarm for this member if the member raised it itself, or has since been repaired. Alarms
     /// that others raised stay active.
     async fn disarm_own_alarm(&self) {
-        if self.has_corrupt_alarm()
-            && self.condition().is_source()
-            && self.integrity.ledger().owns_alarm
-            && self.set_alarm(AlarmAction::Deactivate, self.id()).await
-        {
+        let may_disarm =
+            self.has_corrupt_alarm() && self.condition().is_source() && self.integrity.ledger().owns_alarm;
+        if may_disarm && self.set_alarm(AlarmAction::Deactivate, self.id()).await {
             tracing::info!("this member's data is the majority's; disarmed its CORRUPT alarm");
             // If this write fails, the next alarm is also disarmed after a successful check.
             let _ = self.set_owns_alarm(false);
@@ -127,7 +126,10 @@ impl<R: Runtime> CheckedMember<R> {
     /// Raises CORRUPT for each member in `differing` that does not check its own data, because it runs etcd or an
     /// earlier release. As in etcd, only the leader does this.
     async fn raise_alarms_for_older_peers(&self, differing: &[NodeId], what: &str) {
-        for &member in differing.iter().filter(|id| !self.links().capabilities(**id).answers_calls) {
+        for &member in differing {
+            if self.links().capabilities(member).answers_calls {
+                continue;
+            }
             if self.leads() && !self.view().alarms.contains(&corrupt(member)) {
                 let advice = Advice::REPLACE_AND_DISARM;
                 tracing::error!(%member, "raising a CORRUPT alarm: the member's {what} differs from the majority's. {advice}");

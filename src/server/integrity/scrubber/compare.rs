@@ -24,7 +24,8 @@ use crate::{
 };
 
 /// The initial and the maximum pause between two polls of a peer whose digest is not ready yet.
-const POLL: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
+const POLL_MIN: Duration = Duration::from_millis(20);
+const POLL_MAX: Duration = Duration::from_secs(1);
 
 /// How long to wait, in milliseconds, for the digest of a peer that has not yet applied the consistency check entry.
 const BEHIND_MS: Knob<u64> = Knob::new("compare.behind_ms", 5_000, 500..=5_000);
@@ -73,44 +74,51 @@ pub(super) async fn digests<R: Runtime>(
     let config = state::position(&*moment.view).map(|at| at.config).unwrap_or_default();
     let others =
         config.members().filter(|id| *id != handle.id() && handle.links().capabilities(*id).answers_calls);
-    let mut answers: FuturesUnordered<_> =
-        others.map(|id| async move { Some((id, digest_of(handle, id, index).await?)) }).collect();
+    let mut responses: FuturesUnordered<_> =
+        others.map(|id| async move { (id, digest_of(handle, id, index).await) }).collect();
+
     let mut digests = BTreeMap::from([(handle.id(), own)]);
     let mut damaged = Vec::new();
     while matches!(Verdict::of(handle.id(), &config, &digests), Verdict::Split | Verdict::Unknown)
-        && let Some(answer) = answers.next().await
+        && let Some((id, response)) = responses.next().await
     {
-        match answer {
-            Some((id, Response::Digest(digest))) => _ = digests.insert(id, digest),
-            Some((id, Response::Damaged)) => damaged.push(id),
+        match response {
+            Some(Response::Digest(digest)) => {
+                digests.insert(id, digest);
+            }
+            Some(Response::Damaged) => damaged.push(id),
             Some(_) | None => {}
         }
     }
+
     let mut compared = Compared::of(handle.id(), &config, &digests, format!("data at index {index}"));
     compared.is_unopposed = Verdict::is_unopposed(&config, &digests, &damaged);
     if compared.verdict == Verdict::Agreed {
         handle.stats().checked.contents.set(handle.runtime().clock().unix_millis() / 1000);
     }
-    (compared, async move { while answers.next().await.is_some() {} })
+    let stragglers = async move { while responses.next().await.is_some() {} };
+    (compared, stragglers)
 }
 
+/// Polls `member` for its digest of the consistency check at `index`. Returns `None` if the member is disconnected, or
+/// takes too long.
 async fn digest_of<R: Runtime>(handle: &CheckedMember<R>, member: NodeId, index: Index) -> Option<Response> {
     let clock = handle.runtime().clock();
-    let mut pause = POLL.0;
+    let mut pause = POLL_MIN;
     let pending_ms = handle.pending_ms();
     let began = clock.now();
     loop {
         handle.links().active_since(member)?;
-        let patience = match handle.call(member, Call::Digest { index: index.0 }, CALL_TIMEOUT).await {
+        let timeout_ms = match handle.call(member, Call::Digest { index: index.0 }, CALL_TIMEOUT).await {
             Ok(Response::Pending) => pending_ms,
             Ok(Response::Behind) | Err(_) => BEHIND_MS.get(),
             Ok(response) => return Some(response),
         };
-        if clock.now().since(began) > patience {
+        if clock.now().since(began) > timeout_ms {
             return None;
         }
         clock.sleep(pause).await;
-        pause = (2 * pause).min(POLL.1);
+        pause = (2 * pause).min(POLL_MAX);
     }
 }
 
@@ -123,8 +131,10 @@ impl<R: Runtime> CheckedMember<R> {
     /// Returns how long to wait for a peer to compute its digest, in milliseconds. The time grows with the size of the
     /// backend.
     pub(super) fn pending_ms(&self) -> u64 {
-        let pace = self.settings().integrity.scrub_bytes_per_second.clamp(1, 32 << 20);
-        PENDING_MS.get() + PENDING_FACTOR * (self.db_size() * 1000 / pace)
+        let bytes_per_second = self.settings().integrity.scrub_bytes_per_second.clamp(1, 32 << 20);
+        let base_ms = PENDING_MS.get();
+        let read_ms = self.db_size() * 1000 / bytes_per_second;
+        base_ms + PENDING_FACTOR * read_ms
     }
 
     /// Returns whether any connected peer runs etcd or an earlier release, and so computes no digests.

@@ -16,6 +16,10 @@ use crate::{
 /// The number of inconclusive consistency checks after which a backup accepts this member's data unconfirmed.
 const CHECKS_MAX: usize = 3;
 
+fn unconfirmed(why: &str) -> Fault {
+    Fault::Refused(format!("this member's data can't stand for the cluster's: {why}"))
+}
+
 impl<R: Runtime> CheckedMember<R> {
     /// Confirms that a backend view matches the other members' data. The caller has taken the view at `index`, when the
     /// compaction revision was `compacted`. Also returns `true` if too few members respond, because an unchecked backup
@@ -28,9 +32,6 @@ impl<R: Runtime> CheckedMember<R> {
     /// # Errors
     /// Fails if the data differ from another member's, if a snapshot has replaced them, or if the member has no quorum.
     pub async fn confirm_contents(&self, index: Index, compacted: Revision) -> Result<bool, Fault> {
-        let refuse = |why: &str| {
-            Err(Fault::Refused(format!("this member's data can't stand for the cluster's: {why}")))
-        };
         if self.others().is_empty() {
             return Ok(true);
         }
@@ -40,17 +41,17 @@ impl<R: Runtime> CheckedMember<R> {
                 Ok(()) => self.check_now().await,
                 Err(_) => None,
             };
+            let Some(verdict) = verdict else { return Err(unconfirmed("it has no quorum")) };
+            if self.integrity.findings().opened_at > index {
+                return Err(unconfirmed("a snapshot has just replaced them"));
+            }
             match verdict {
-                None => return refuse("it has no quorum"),
-                _ if self.integrity.findings().opened_at > index => {
-                    return refuse("a snapshot has just replaced them");
-                }
-                Some(Verdict::Agreed) => return Ok(self.covers(index, compacted)),
-                Some(Verdict::Outvoted | Verdict::Split) => {
+                Verdict::Agreed => return Ok(self.covers(index, compacted)),
+                Verdict::Outvoted | Verdict::Split => {
                     self.integrity.findings().is_disputed = true;
-                    return refuse("they differ from another member's");
+                    return Err(unconfirmed("they differ from another member's"));
                 }
-                Some(Verdict::Unknown) => {}
+                Verdict::Unknown => {}
             }
         }
         tracing::warn!(
@@ -79,11 +80,15 @@ impl<R: Runtime> CheckedMember<R> {
     /// Proposes an urgent consistency check, and returns its verdict or that of a check that supersedes it. Returns
     /// `None` if the proposal fails.
     async fn check_now(&self) -> Option<Verdict> {
-        let before = *self.integrity.newest.borrow();
+        let previous_check = *self.integrity.newest.borrow();
         let mut verdicts = self.integrity.verdict.subscribe();
         let (id, entry) = self.check_entry(Check { restarts_hash: false, urgent: true });
         self.submit(id, entry).await.ok()?;
-        let ended = async { verdicts.wait_for(|(index, _)| *index > before).await.ok().map(|ended| ended.1) };
+
+        let ended = async {
+            let (_, verdict) = *verdicts.wait_for(|(index, _)| *index > previous_check).await.ok()?;
+            Some(verdict)
+        };
         let clock = self.runtime().clock();
         tokio::select! {
             biased;

@@ -84,9 +84,12 @@ impl DamageHandler {
         if handle.applied() >= index && self.set_aside.is_none() {
             self.set_aside = Some(handle.set_log_aside(index));
         }
-        if self.set_aside.take_if(|done| done.try_recv().is_ok()).is_none() {
+        let Some(set_aside) = &mut self.set_aside else { return };
+        if set_aside.try_recv().is_err() {
             return;
         }
+
+        self.set_aside = None;
         self.sound_from = None;
         handle.integrity.findings().step(RepairEvent::Checkpointed);
         let now = handle.runtime().clock().unix_millis() / 1000;
@@ -102,21 +105,25 @@ impl DamageHandler {
         let why = match remedy {
             Remedy::Withdraw => match self.check_ready(handle) {
                 Ok(()) if others_commit(handle).await => {
-                    return handle.stop_for(Condition::Withdrawn, cause.into(), Advice::Replace).await;
+                    handle.stop_for(Condition::Withdrawn, cause.into(), Advice::Replace).await;
+                    return;
                 }
                 Ok(()) => "too few of the others have stored a new entry in time".into(),
                 Err(fault) => fault.to_string(),
             },
             Remedy::Wait(why) => why.into(),
             Remedy::Alarm(advice) => {
-                let why = format!("{NO_SOURCE} {advice}. The damage: {cause}");
-                self.has_raised_alarm =
-                    self.has_raised_alarm || handle.raise_own_alarm(&why, Until::Agreed).await;
+                if !self.has_raised_alarm {
+                    let why = format!("{NO_SOURCE} {advice}. The damage: {cause}");
+                    self.has_raised_alarm = handle.raise_own_alarm(&why, Until::Agreed).await;
+                }
                 return;
             }
         };
+
         let now = handle.runtime().clock().now();
-        if self.logged.replace(remedy) != Some(remedy) || now >= self.log_at {
+        if self.logged != Some(remedy) || now >= self.log_at {
+            self.logged = Some(remedy);
             self.log_at = now.after(LOG_EVERY_MS);
             tracing::error!(error = cause, "this member is damaged, and goes on serving for now: {why}");
         }
@@ -130,22 +137,23 @@ impl DamageHandler {
         if !options.repair {
             return Ok(());
         }
-        let ran = Duration::from_millis(clock.now().since(self.started));
-        let pause = ledger.pause(options.repair_window).saturating_sub(ran);
+
+        let uptime = Duration::from_millis(clock.now().since(self.started));
+        let pause = ledger.pause(options.repair_window).saturating_sub(uptime);
         let wait = ledger.wait(clock.unix_millis() / 1000, options.repair_window).max(pause);
         RepairSpace::new(&handle.runtime().disk(), handle.paths(), None).require(handle.db_size(), 0)?;
         if !wait.is_zero() {
-            Err(Fault::Refused(format!(
+            return Err(Fault::Refused(format!(
                 "repairs have failed or were frequent, so the next waits {} s",
                 wait.as_secs()
-            )))
-        } else {
-            Ok(())
+            )));
         }
+        Ok(())
     }
 }
 
-/// Deletes the files that repairs and crash recovery have set aside, while the disk has no space for another copy of the member's data.
+/// Deletes the files that repairs and crash recovery have set aside, while the disk has no space for another copy of
+/// the member's data.
 async fn free_replaced_files<R: Runtime>(handle: &CheckedMember<R>) {
     let disk = handle.runtime().disk();
     let data_bytes = handle.db_size();
@@ -164,23 +172,26 @@ async fn free_replaced_files<R: Runtime>(handle: &CheckedMember<R>) {
 
 /// Queries the health of the voter `id`. The voter concludes from the request that this member is damaged.
 pub(super) async fn health_of<R: Runtime>(handle: &CheckedMember<R>, id: NodeId) -> (NodeId, PeerHealth) {
-    match handle.links().active_since(id) {
-        None => (id, PeerHealth::Unreachable),
-        Some(_) if !handle.links().capabilities(id).answers_calls => (id, PeerHealth::Connected),
-        Some(_) => match handle.call(id, Call::Health, CALL_TIMEOUT).await {
-            Ok(Response::Done) => (id, PeerHealth::Source),
-            Ok(Response::Damaged) => (id, PeerHealth::Damaged),
-            Ok(_) | Err(_) => (id, PeerHealth::Lagging),
-        },
+    if handle.links().active_since(id).is_none() {
+        return (id, PeerHealth::Unreachable);
     }
+    if !handle.links().capabilities(id).answers_calls {
+        return (id, PeerHealth::Connected);
+    }
+    let health = match handle.call(id, Call::Health, CALL_TIMEOUT).await {
+        Ok(Response::Done) => PeerHealth::Source,
+        Ok(Response::Damaged) => PeerHealth::Damaged,
+        Ok(_) | Err(_) => PeerHealth::Lagging,
+    };
+    (id, health)
 }
 
 /// Queries the health of the other voters, and decides whether this damaged member stops for a repair, waits, or raises
 /// an alarm.
 async fn remedy<R: Runtime>(handle: &CheckedMember<R>) -> Remedy {
-    let health = |id| health_of(handle, id);
     let voters: Vec<_> = handle.view().roster.voters().map(|member| member.id).collect();
-    let others = join_all(voters.iter().copied().filter(|id| *id != handle.id()).map(health)).await;
+    let other_voters = voters.iter().copied().filter(|id| *id != handle.id());
+    let others = join_all(other_voters.map(|id| health_of(handle, id))).await;
     Remedy::of(handle.id(), voters.len(), &others, handle.settings().integrity.repair)
 }
 

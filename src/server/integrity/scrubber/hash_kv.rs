@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
 use super::compare::Compared;
 use crate::{
@@ -42,27 +42,45 @@ pub(super) async fn compare_present<R: Runtime>(handle: &CheckedMember<R>) -> Ve
     compare_newest(handle).await.verdict
 }
 
+/// A peer's response to `HashKV`.
+struct PeerHash {
+    id: NodeId,
+    hash: u32,
+    /// The revision up to which the peer has compacted.
+    compacted: Revision,
+}
+
+/// Requests the `HashKV` at `revision` from the peer `id`. Returns `None` if the peer is disconnected, or gives no
+/// hash.
+async fn hash_of_peer<R: Runtime>(
+    handle: &CheckedMember<R>,
+    id: NodeId,
+    revision: Revision,
+) -> Option<PeerHash> {
+    for _ in 0..TRIES_MAX {
+        handle.links().active_since(id)?;
+        if let Some((hash, compacted)) = handle.links().hash_kv(id, revision).await {
+            return Some(PeerHash { id, hash, compacted });
+        }
+        handle.runtime().clock().sleep(RETRY).await;
+    }
+    None
+}
+
 async fn compare<R: Runtime>(handle: &CheckedMember<R>, revision: Revision) -> Compared {
     let config = Configuration::of_voters(handle.view().roster.voters().map(|member| member.id));
-    let of_peer = async |id: NodeId| {
-        for _ in 0..TRIES_MAX {
-            handle.links().active_since(id)?;
-            if let Some(hash) = handle.links().hash_kv(id, revision).await {
-                return Some((id, hash));
-            }
-            handle.runtime().clock().sleep(RETRY).await;
-        }
-        None
-    };
-    let theirs = join_all(handle.others().into_iter().map(|member| of_peer(member.id)));
+    let peers = join_all(handle.others().into_iter().map(|member| hash_of_peer(handle, member.id, revision)));
     let own = handle.hash_revisions(revision, Connection::default());
-    let (own, theirs) = futures_util::future::join(own, theirs).await;
+    let (own, peers) = join(own, peers).await;
+
     let mut digests = BTreeMap::new();
     if let Ok(own) = own {
-        // Hashes after different compactions cover different revisions.
-        let comparable =
-            theirs.into_iter().flatten().filter(|(_, (_, compacted))| *compacted == own.compacted);
-        digests.extend(comparable.map(|(id, (hash, _))| (id, u64::from(hash))));
+        for peer in peers.into_iter().flatten() {
+            // Hashes after different compactions cover different revisions.
+            if peer.compacted == own.compacted {
+                digests.insert(peer.id, u64::from(peer.hash));
+            }
+        }
         digests.insert(handle.id(), own.hash.into());
     }
     Compared::of(handle.id(), &config, &digests, format!("HashKV at revision {revision}"))
@@ -86,7 +104,8 @@ pub(crate) async fn before_serving<R: Runtime>(handle: &CheckedMember<R>) {
         Verdict::Split => {}
         Verdict::Outvoted => {
             handle.stop_as_outvoted(&compared.what).await;
-            return std::future::pending().await;
+            // This never completes, so the member serves no clients while it stops.
+            std::future::pending::<()>().await;
         }
     }
     handle.act_on(&compared).await;

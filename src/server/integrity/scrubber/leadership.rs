@@ -28,7 +28,9 @@ pub(in super::super) async fn avoid_leading_while_damaged<R: Runtime>(handle: Ch
         let mut pause = POLL_EVERY;
         let mut transfer_at = clock.now();
         while handle.condition() == Condition::Damaged {
-            if let Some(leader) = handle.known_leader().filter(|leader| *leader != handle.id()) {
+            if let Some(leader) = handle.known_leader()
+                && leader != handle.id()
+            {
                 // This call makes the leader disregard this member's `--leader-priority`.
                 health_of(&handle, leader).await;
             } else if handle.leads()
@@ -55,10 +57,16 @@ async fn transferee<R: Runtime>(handle: &CheckedMember<R>) -> Option<NodeId> {
     let Ok(Answer::Progress(matched)) = handle.ask(|waiter| Request::Progress { waiter }).await else {
         return None;
     };
-    let voters = view.roster.voters().map(|voter| voter.id).filter(|id| {
-        *id != handle.id() && matched.get(id) >= Some(&committed) && !view.alarms.contains(&corrupt(*id))
+
+    let eligible = view.roster.voters().map(|voter| voter.id).filter(|id| {
+        let keeps_up = matched.get(id).is_some_and(|index| *index >= committed);
+        *id != handle.id() && keeps_up && !view.alarms.contains(&corrupt(*id))
     });
-    let voters = join_all(voters.map(|id| health_of(handle, id))).await;
-    let find = |wanted| voters.iter().find(|(_, health)| *health == wanted).map(|(id, _)| *id);
-    find(PeerHealth::Source).or_else(|| find(PeerHealth::Connected))
+    let candidates = join_all(eligible.map(|id| health_of(handle, id))).await;
+    for preferred in [PeerHealth::Source, PeerHealth::Connected] {
+        if let Some((id, _)) = candidates.iter().find(|(_, health)| *health == preferred) {
+            return Some(*id);
+        }
+    }
+    None
 }

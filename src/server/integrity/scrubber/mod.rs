@@ -90,17 +90,27 @@ pub(super) async fn run<R: Runtime>(handle: CheckedMember<R>, is_new: bool) {
         let wait = scrubber.poll_delay();
         tokio::select! { biased; () = integrity.wake.notified() => {}, () = clock.sleep(wait) => {} }
         if let Some(moment) = scrubber.next_moment().await {
-            let index = moment.check.map_or(*integrity.newest.borrow(), |(index, _)| index);
+            let newest_check = *integrity.newest.borrow();
+            let index = moment.check.map_or(newest_check, |(index, _)| index);
             let mut newest = integrity.newest.subscribe();
             let superseded = async { drop(newest.wait_for(|newest| *newest > index).await) };
             tokio::select! { biased; () = superseded => {}, () = scrubber.check(moment) => {} }
         }
         damage_handler.advance(&scrubber.handle).await;
-        let now = clock.now();
-        let idle = |_: &_, (_, asked): &mut (Offer<R>, Instant)| now.since(*asked) > OFFER_IDLE_MS.get();
-        let expired: Vec<_> = integrity.findings().offers.extract_if(.., idle).collect();
-        drop(expired);
+        drop_idle_offers(&handle, clock.now());
     }
+}
+
+/// Drops the snapshot offers of the peers that have sent no request for `OFFER_IDLE_MS`.
+fn drop_idle_offers<R: Runtime>(handle: &CheckedMember<R>, now: Instant) {
+    let mut findings = handle.integrity.findings();
+    let expired: Vec<_> = findings
+        .offers
+        .extract_if(.., |_, peer| now.since(peer.requested_at) > OFFER_IDLE_MS.get())
+        .collect();
+    // Dropping the last reference to a replaced backend closes it, which must not happen under the lock.
+    drop(findings);
+    drop(expired);
 }
 
 /// Returns the member's current state, as far as it decides whether a pass is due.
@@ -128,7 +138,7 @@ impl<R: Runtime> Scrubber<R> {
         }
         match self.schedule.ended.after(self.schedule.pause_ms).since(self.now()) {
             0 => POLL_EVERY,
-            left_ms => Duration::from_millis(left_ms).min(POLL_EVERY),
+            remaining_ms => Duration::from_millis(remaining_ms).min(POLL_EVERY),
         }
     }
 
@@ -136,7 +146,6 @@ impl<R: Runtime> Scrubber<R> {
     /// which this member may first propose, or else the current view for a local check.
     async fn next_moment(&mut self) -> Option<CheckView<R>> {
         let handle = self.handle.clone();
-        let due = || handle.integrity.findings().due.take();
         let others = self.handle.others();
         let restarts_hash = !handle.integrity.hash_known.load(Relaxed)
             && !others.is_empty()
@@ -149,29 +158,39 @@ impl<R: Runtime> Scrubber<R> {
             && is_ready
             && self.handle.compares_contents()
             && self.now() >= self.proposed.after(RETRY_MS);
-        if !is_overdue && let Some(moment) = due() {
+        if !is_overdue && let Some(moment) = self.take_due_check() {
             return Some(moment);
         }
-        let is_new_alarm =
-            !std::mem::replace(&mut self.has_alarm, handle.has_corrupt_alarm()) && self.has_alarm;
+
+        let had_alarm = self.has_alarm;
+        self.has_alarm = handle.has_corrupt_alarm();
+        let is_new_alarm = self.has_alarm && !had_alarm;
         let retries_hash = restarts_hash && self.now() >= self.schedule.ended.after(RETRY_MS);
-        if !is_new_alarm && !is_overdue && !retries_hash && !self.schedule.is_due(activity(&handle)) {
+        let is_due = is_new_alarm || is_overdue || retries_hash || self.schedule.is_due(activity(&handle));
+        if !is_due {
             return None;
         }
         if !is_ready && self.now() < self.started.after(LEADER_MS.get()) {
             return None;
         }
+
         if is_ready && self.handle.compares_contents() {
             let (id, entry) = self.handle.check_entry(Check { restarts_hash, urgent: false });
             // If the proposal fails, the member can still read its own files.
             let _ = self.handle.submit(id, entry).await;
             self.proposed = self.now();
         }
-        due().or_else(|| {
-            let state = handle.state();
-            let view = handle.or_stop(state.tables().snapshot())?;
-            Some(CheckView { view: Arc::new(view), state, check: None })
-        })
+        if let Some(moment) = self.take_due_check() {
+            return Some(moment);
+        }
+        let state = handle.state();
+        let view = handle.or_stop(state.tables().snapshot())?;
+        Some(CheckView { view: Arc::new(view), state, check: None })
+    }
+
+    /// Takes the backend view of the most recently applied consistency check, unless it was taken before.
+    fn take_due_check(&self) -> Option<CheckView<R>> {
+        self.handle.integrity.findings().due.take()
     }
 
     /// Runs one consistency check: reads the backend view in `moment` and the WAL, compares the digest with the other
@@ -180,7 +199,8 @@ impl<R: Runtime> Scrubber<R> {
         let handle = self.handle.clone();
         let before = activity(&handle);
         let scrubbed_before = handle.stats().scrubbed_bytes.get();
-        let mut pass = Pass::new(&handle, moment.check.is_some_and(|(_, check)| check.urgent));
+        let is_urgent = moment.check.is_some_and(|(_, check)| check.urgent);
+        let mut pass = Pass::new(&handle, is_urgent);
         let digest = pass.read_tables(&moment).await;
         if let Some((index, _)) = moment.check {
             handle.integrity.keep_digest(index, digest);
@@ -188,6 +208,7 @@ impl<R: Runtime> Scrubber<R> {
         let is_intact = pass.read_files().await;
         let took_ms = self.now().since(before.now);
         let read_bytes = handle.stats().scrubbed_bytes.get() - scrubbed_before;
+
         let outcome = match self.compare(&moment, digest).await {
             Some(Verdict::Agreed) | None if is_intact => Outcome::Clean,
             Some(Verdict::Agreed) | None => Outcome::Unread,
@@ -201,31 +222,45 @@ impl<R: Runtime> Scrubber<R> {
     async fn compare(&mut self, moment: &CheckView<R>, digest: Option<u64>) -> Option<Verdict> {
         let handle = self.handle.clone();
         let index = moment.check.map(|(index, _)| index);
-        let (mut compared, stragglers) = match (index, digest) {
-            (Some(index), Some(digest)) => Some(compare::digests(&handle, moment, index, digest).await),
-            _ => None,
+        let mut compared = None;
+        let mut stragglers = None;
+        if let Some(index) = index
+            && let Some(digest) = digest
+        {
+            let (by_digests, remaining) = compare::digests(&handle, moment, index, digest).await;
+            compared = Some(by_digests);
+            stragglers = Some(remaining);
         }
-        .unzip();
         let is_unopposed = compared.as_ref().is_some_and(|compared| compared.is_unopposed);
         let is_open = compared.as_ref().is_none_or(|compared| compared.verdict == Verdict::Unknown);
         if is_open && handle.has_peers_without_checks() && self.wants_hash_kv() {
             compared = Some(hash_kv::compare_newest(&handle).await);
         }
+
         let verdict = compared.as_ref().map(|compared| compared.verdict);
         if let Some(index) = index {
             if !is_open && verdict == Some(Verdict::Agreed) {
                 handle.integrity.findings().note_agreement(index, index);
             }
             handle.integrity.verdict.send_replace((index, verdict.unwrap_or(Verdict::Unknown)));
-            // A snapshot is offered only if this member could read all of its rows.
-            let offered =
-                verdict.map(|of| if of == Verdict::Unknown && is_unopposed { Verdict::Agreed } else { of });
-            handle.settle_offers(index, moment, offered.filter(|_| digest.is_some()));
+            let verdict_for_offers = if digest.is_none() {
+                // A snapshot is offered only if this member could read all of its rows.
+                None
+            } else if verdict == Some(Verdict::Unknown) && is_unopposed {
+                Some(Verdict::Agreed)
+            } else {
+                verdict
+            };
+            handle.settle_offers(index, moment, verdict_for_offers);
         }
+
         let Some(compared) = compared else {
-            return (index.is_some() || handle.compares_contents() || handle.known_leader().is_none())
-                .then_some(Verdict::Unknown)
-                .filter(|_| !handle.others().is_empty());
+            let expects_comparison =
+                index.is_some() || handle.compares_contents() || handle.known_leader().is_none();
+            if expects_comparison && !handle.others().is_empty() {
+                return Some(Verdict::Unknown);
+            }
+            return None;
         };
         self.splits = if compared.verdict == Verdict::Split { self.splits + 1 } else { 0 };
         if compared.verdict.is_settled(compared.is_complete, self.splits) {
@@ -243,9 +278,10 @@ impl<R: Runtime> Scrubber<R> {
     /// snapshot from it.
     fn wants_hash_kv(&self) -> bool {
         let handle = &self.handle;
-        let is_wanted = |(offer, _): &(Offer<R>, Instant)| matches!(offer, Offer::Wanted(_));
-        handle.leads() && !handle.settings().integrity.check_interval.is_zero()
-            || self.has_alarm
-            || handle.integrity.findings().offers.values().any(is_wanted)
+        let checks_as_leader = handle.leads() && !handle.settings().integrity.check_interval.is_zero();
+        if checks_as_leader || self.has_alarm {
+            return true;
+        }
+        handle.integrity.findings().offers.values().any(|peer| matches!(peer.offer, Offer::Wanted(_)))
     }
 }

@@ -43,51 +43,67 @@ impl<'m, R: Runtime> Pass<'m, R> {
             let [scheduled, finished] =
                 [SCHEDULED, FINISHED].map(|row| mvcc::compaction_revision(&*view, row));
             let compacted: Revision = scheduled?.max(finished?);
-            let kept = state.store().kept_by(compacted);
-            Ok((kept.is_some(), Digest::new(compacted, kept.unwrap_or_default())))
+            let retained = state.store().kept_by(compacted);
+            let is_comparable = retained.is_some();
+            Ok((is_comparable, Digest::new(compacted, retained.unwrap_or_default())))
         };
         let (is_comparable, mut digest) = self.blocking(begin).await?;
-        let step = self.handle.settings().tuning.chunk_bytes_max;
+
+        let step_bytes = self.handle.settings().tuning.chunk_bytes_max;
         while digest.result().is_none() {
             let view = moment.view.clone();
-            let read;
-            (read, digest) = self.blocking(move || Ok((digest.advance(&*view, step)?, digest))).await?;
+            // The digest moves to the scrubber's thread, and comes back with the result.
+            let advance = move || {
+                let read_bytes = digest.advance(&*view, step_bytes)?;
+                Ok((read_bytes, digest))
+            };
+            let (read_bytes, advanced) = self.blocking(advance).await?;
+            digest = advanced;
+
             // While the view is open, the revisions that are compacted meanwhile keep their disk space.
             if self.handle.has_ample_disk_space() {
-                self.pace(read).await;
+                self.pace(read_bytes).await;
             } else {
-                self.handle.stats().scrubbed_bytes.add(read as u64);
+                self.handle.stats().scrubbed_bytes.add(read_bytes as u64);
             }
         }
-        digest.result().filter(|_| is_comparable)
+        if is_comparable { digest.result() } else { None }
     }
 
     /// Verifies the backend's files and the WAL, and records any damage in the member's findings. This finishes the
     /// scrubber pass. Returns whether the whole pass has read everything, and found it intact.
     pub async fn read_files(mut self) -> bool {
         let handle = self.handle;
-        let seconds = || handle.runtime().clock().unix_millis() / 1000;
         if self.read_backend().await.is_some() && self.damage.is_none() {
-            handle.stats().checked.tables.set(seconds());
+            handle.stats().checked.tables.set(self.unix_seconds());
         }
-        let backend = self.damage.take();
+        let backend_damage = self.damage.take();
         if self.read_log().await.is_some() {
-            handle.stats().checked.log.set(seconds());
+            handle.stats().checked.log.set(self.unix_seconds());
         }
+        let log_damage = self.damage;
+
         let mut findings = handle.integrity.findings();
-        findings.step(RepairEvent::Scrubbed { log: self.damage.is_some(), backend: backend.is_some() });
-        if let Some(cause) = backend.or(self.damage) {
+        findings.step(RepairEvent::Scrubbed { log: log_damage.is_some(), backend: backend_damage.is_some() });
+        if let Some(cause) = backend_damage.or(log_damage) {
             tracing::error!(error = cause, "the scrubber has found damage");
             findings.cause = cause;
         }
         !self.has_failed
     }
 
+    fn unix_seconds(&self) -> u64 {
+        self.handle.runtime().clock().unix_millis() / 1000
+    }
+
     async fn read_backend(&mut self) -> Option<()> {
         let state = self.handle.state();
-        for path in
-            self.blocking(move || state.tables().verify().and_then(|()| state.tables().live_files())).await?
-        {
+        let verify_and_list = move || {
+            state.tables().verify()?;
+            state.tables().live_files()
+        };
+        let files = self.blocking(verify_and_list).await?;
+        for path in files {
             for offset in (0..).step_by(STEP_BYTES) {
                 let disk = self.handle.runtime().disk();
                 let path = path.clone();
@@ -104,12 +120,13 @@ impl<'m, R: Runtime> Pass<'m, R> {
     async fn read_log(&mut self) -> Option<()> {
         let mut scrub = Scrub::default();
         loop {
-            let piece = self.handle.reread_log(scrub.next, STEP_BYTES).await?;
-            let piece = self.record_damage(piece)?;
-            if self.record_damage(scrub.take(&piece))? {
+            let read = self.handle.reread_log(scrub.next, STEP_BYTES).await?;
+            let chunk = self.record_damage(read)?;
+            let is_finished = self.record_damage(scrub.take(&chunk))?;
+            if is_finished {
                 return Some(());
             }
-            self.pace(piece.bytes.len()).await;
+            self.pace(chunk.bytes.len()).await;
         }
     }
 
@@ -119,13 +136,17 @@ impl<'m, R: Runtime> Pass<'m, R> {
         &mut self,
         work: impl FnOnce() -> Result<T, Fault> + Send + 'static,
     ) -> Option<T> {
+        // The pool takes a function that it may call repeatedly, until it returns `Some`.
         let mut work = Some(work);
-        let done = self.handle.integrity.pool.run(Asker::default(), move || work.take().map(|work| work()));
-        let Ok(done) = done.await else {
+        let job = self.handle.integrity.pool.run(Asker::default(), move || work.take().map(|work| work()));
+        let Ok(result) = job.await else {
             self.has_failed = true;
             return None;
         };
-        self.record_damage(done.inspect_err(|fault| self.handle.integrity.note_failed_read(fault)))
+        if let Err(fault) = &result {
+            self.handle.integrity.note_failed_read(fault);
+        }
+        self.record_damage(result)
     }
 
     /// Returns the value of `result`, or records its error as damage if that is corruption. Other errors, such as a
@@ -133,13 +154,16 @@ impl<'m, R: Runtime> Pass<'m, R> {
     fn record_damage<T>(&mut self, result: Result<T, Fault>) -> Option<T> {
         match result {
             Ok(value) => return Some(value),
-            Err(Fault::Corrupt(text)) => _ = self.damage.get_or_insert(text),
+            Err(Fault::Corrupt(text)) => {
+                self.damage.get_or_insert(text);
+            }
             Err(fault) => tracing::warn!(error = %fault, "failed to check the stored data; will try again"),
         }
         self.has_failed = true;
         None
     }
 
+    /// Counts `bytes` as read, and sleeps for as long as the rate limit demands, if there is one.
     async fn pace(&self, bytes: usize) {
         self.handle.stats().scrubbed_bytes.add(bytes as u64);
         if let Some(micros) = (bytes as u64 * 1_000_000).checked_div(self.bytes_per_second) {

@@ -109,7 +109,8 @@ impl Schedule {
             interval => (interval.as_millis() as u64).max(100),
         };
         if outcome == Outcome::Unconfirmed {
-            self.pause_ms = self.pause_ms.min((RETRY_MS << self.retries.min(16)).max(took_ms));
+            let backoff_ms = RETRY_MS << self.retries.min(16);
+            self.pause_ms = self.pause_ms.min(backoff_ms.max(took_ms));
             self.retries += 1;
         } else {
             self.retries = 0;

@@ -15,7 +15,7 @@ use crate::{
         integrity::{
             calls::{Call, Cursor, Request, Response},
             checked::CheckedMember,
-            findings::Offer,
+            findings::{Offer, PeerOffer},
         },
         member::hooks::{BackendView, CheckView},
     },
@@ -44,15 +44,17 @@ fn bare(response: Response) -> CallResult {
 impl<R: Runtime> CheckedMember<R> {
     /// Handles an encoded consistency-check or repair request from another member, and returns the encoded response.
     pub(in super::super) async fn respond(&self, request: &[u8]) -> Bytes {
-        let answered = match serde_json::from_slice(request) {
-            Ok(request) => self.answer_call(request).await,
+        let result = match serde_json::from_slice(request) {
+            Ok(request) => self.handle_call(request).await,
             Err(error) => Err(format!("it does not know this request: {error}")),
         };
-        let (response, rest) = answered.unwrap_or_else(|why| (Response::Refused(why), Bytes::new()));
-        response.encode(&rest)
+        match result {
+            Ok((response, payload)) => response.encode(&payload),
+            Err(why) => Response::Refused(why).encode(&[]),
+        }
     }
 
-    async fn answer_call(&self, Request { cluster, from, to, call }: Request) -> CallResult {
+    async fn handle_call(&self, Request { cluster, from, to, call }: Request) -> CallResult {
         let from = NodeId(from);
         let view = self.view();
         let integrity = &self.integrity;
@@ -65,6 +67,7 @@ impl<R: Runtime> CheckedMember<R> {
         if view.roster.member(from).is_none() {
             return Err(format!("it does not know member {from}"));
         }
+
         match call {
             Call::Digest { index } => bare(integrity.digest(Index(index), self.applied())),
             // Only entries that are synced to the WAL are applied, so a member with a frozen disk does not respond.
@@ -98,23 +101,33 @@ impl<R: Runtime> CheckedMember<R> {
     /// Starts the repair of `member` by committing a consistency check entry without that member's help. The `repair`
     /// module explains why a snapshot at that entry is safe for the member to install.
     async fn begin_repair(&self, member: NodeId) -> CallResult {
-        let integrity = &self.integrity;
         if self.links().active_since(member).is_some() {
             return Err(format!("it is still connected to a process that runs as member {member}"));
         }
-        let set = |offer| integrity.findings().offers.insert(member, (offer, self.runtime().clock().now()));
+
         let (id, entry) = self.check_entry(Check { restarts_hash: false, urgent: true });
         // Register the offer before proposing, so that it exists however soon the check finishes.
-        drop(set(Offer::Proposed(id)));
+        self.register_offer(member, id);
         let proposed = self.submit(id, entry).await;
         proposed.map_err(|refusal| format!("it cannot commit without member {member}: {refusal}"))?;
         bare(Response::Done)
     }
 
+    /// Records that the consistency check with the request id `id` is proposed for the repair of `member`. This
+    /// replaces any earlier offer to that member.
+    fn register_offer(&self, member: NodeId, id: u64) {
+        let mut findings = self.integrity.findings();
+        let requested_at = self.runtime().clock().now();
+        let replaced = findings.offers.insert(member, PeerOffer { offer: Offer::Proposed(id), requested_at });
+        // Dropping the last reference to a replaced backend closes it, which must not happen under the lock.
+        drop(findings);
+        drop(replaced);
+    }
+
     /// Resolves the pending repair offers that wait for the consistency check at `index` or an earlier one. They get
     /// the view in `moment` if `verdict` is agreement, and are rejected otherwise.
     pub(super) fn settle_offers(&self, index: Index, moment: &CheckView<R>, verdict: Option<Verdict>) {
-        for (offer, _) in self.integrity.findings().offers.values_mut() {
+        for PeerOffer { offer, .. } in self.integrity.findings().offers.values_mut() {
             if matches!(offer, Offer::Wanted(after) if *after <= index) {
                 *offer = match verdict {
                     Some(Verdict::Agreed) => Offer::Made(index, moment.view.clone()),
@@ -133,9 +146,9 @@ impl<R: Runtime> CheckedMember<R> {
     /// will be none.
     fn offered(&self, member: NodeId) -> Result<Option<Offered<R>>, String> {
         let mut findings = self.integrity.findings();
-        let (offer, asked) = findings.offers.get_mut(&member).ok_or("it has restarted")?;
-        *asked = self.runtime().clock().now();
-        match offer {
+        let peer = findings.offers.get_mut(&member).ok_or("it has restarted")?;
+        peer.requested_at = self.runtime().clock().now();
+        match &peer.offer {
             Offer::Proposed(_) | Offer::Wanted(_) => Ok(None),
             Offer::Made(index, view) => Ok(Some((*index, view.clone()))),
             Offer::Refused(why) => Err(why.clone()),
@@ -148,23 +161,26 @@ impl<R: Runtime> CheckedMember<R> {
         tracing::info!(%member, %index, "sending a snapshot to a member that repairs itself");
         let term = self.term().0;
         let history = self.record_of(member).history;
-        Ok((
-            Response::Offer { term, history, bytes: self.db_size() },
-            snapshot_file::encode_snapshot(&snapshot),
-        ))
+        let response = Response::Offer { term, history, bytes: self.db_size() };
+        Ok((response, snapshot_file::encode_snapshot(&snapshot)))
     }
 
     async fn rows(&self, member: NodeId, index: Index, cursor: Cursor) -> CallResult {
-        let offered = self.offered(member)?.filter(|(offered, _)| *offered == index);
-        let (_, view) = offered.ok_or("it no longer has that snapshot")?;
+        let view = match self.offered(member)? {
+            Some((offered_index, view)) if offered_index == index => view,
+            Some(_) | None => return Err("it no longer has that snapshot".into()),
+        };
         let bytes_max = (4 * self.settings().tuning.snapshot_frame_bytes_max).max(ROWS_BYTES_MIN.get());
         let read = move || -> Result<_, Fault> {
             let mut rows = Rows::new(&*view, bytes_max).resumed(cursor.clone());
             let mut out = BytesMut::new();
-            state::encode_rows(&rows.next().transpose()?.unwrap_or_default(), &mut out);
+            let batch = rows.next().transpose()?.unwrap_or_default();
+            state::encode_rows(&batch, &mut out);
             Ok((Response::Rows { checksum: crc32c::crc32c(&out), next: rows.rest() }, out.freeze()))
         };
-        let read = self.integrity.pool.run(Asker::default(), move || Some(read())).await;
-        read.map_err(|refusal| refusal.to_string())?.map_err(|fault| fault.to_string())
+        match self.integrity.pool.run(Asker::default(), move || Some(read())).await {
+            Ok(result) => result.map_err(|fault| fault.to_string()),
+            Err(refusal) => Err(refusal.to_string()),
+        }
     }
 }
