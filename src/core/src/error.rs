@@ -1,5 +1,16 @@
 //! The two error types of the server: error responses for clients, and fatal errors of a member.
 //!
+//! ```
+//! use kontiki_core::error::{Code, Refusal};
+//!
+//! let refusal = Refusal::EmptyKey;
+//! assert_eq!(refusal.code(), Code::InvalidArgument);
+//! assert_eq!(refusal.to_string(), "etcdserver: key is not provided");
+//!
+//! // A client gets only the code and the text.
+//! assert_eq!(Refusal::of_text("etcdserver: key is not provided"), Some(refusal));
+//! ```
+//!
 //! A [`Refusal`] is an error response with etcd's text and gRPC code. It is deterministic: every replica that applies
 //! the same entry rejects it for the same reason, so it can be sent as a reply. A failure that is not deterministic
 //! (I/O, corruption, a broken invariant) is a [`Fault`], and stops the member.

@@ -1,6 +1,70 @@
 //! The storage interface of the pure state machines: ordered tables of byte keys and values, which are changed by
 //! atomic batches.
 //!
+//! A backend in memory, like this one, is the `MapTables` of the other modules' examples:
+//!
+//! ```
+//! use std::{
+//!     collections::BTreeMap,
+//!     sync::{Arc, RwLock},
+//! };
+//!
+//! use bytes::Bytes;
+//! use kontiki_core::{
+//!     error::Fault,
+//!     table::{Batch, RowFn, Scan, Table, Tables, Write},
+//! };
+//!
+//! #[derive(Clone, Default)]
+//! struct MapTables(Arc<RwLock<BTreeMap<(Table, Bytes), Bytes>>>);
+//!
+//! impl MapTables {
+//!     fn write(&self, batch: Batch) {
+//!         // Readers must see all of a batch or none of it, so one lock covers it.
+//!         let mut rows = self.0.write().unwrap();
+//!         for write in batch.writes {
+//!             match write {
+//!                 Write::Put(table, key, value) => {
+//!                     rows.insert((table, key), value);
+//!                 }
+//!                 Write::Delete(table, key) => {
+//!                     rows.remove(&(table, key));
+//!                 }
+//!                 Write::DeleteRange(table, start, end) => {
+//!                     let deleted = (table, start)..(table, end);
+//!                     rows.retain(|key, _| !deleted.contains(key));
+//!                 }
+//!             }
+//!         }
+//!     }
+//! }
+//!
+//! impl Tables for MapTables {
+//!     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
+//!         let rows = self.0.read().unwrap();
+//!         Ok(rows.get(&(table, Bytes::copy_from_slice(key))).cloned())
+//!     }
+//!
+//!     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
+//!         let rows = self.0.read().unwrap();
+//!         for ((row_table, key), value) in rows.range((table, Bytes::copy_from_slice(start))..) {
+//!             let is_past_end = *row_table != table || end.is_some_and(|end| **key >= *end);
+//!             if is_past_end || row(key, value)? == Scan::Stop {
+//!                 break;
+//!             }
+//!         }
+//!         Ok(())
+//!     }
+//! }
+//!
+//! let tables = MapTables::default();
+//! let mut batch = Batch::default();
+//! batch.put(Table::Meta, "greeting", "hello");
+//! tables.write(batch);
+//! assert_eq!(tables.get(Table::Meta, b"greeting")?.unwrap(), "hello");
+//! # Ok::<(), Fault>(())
+//! ```
+//!
 //! `state` and its components collect their changes in a [`Batch`], which the backend writes atomically, and they read
 //! through [`Tables`]. The names, keys and values of the tables are those of the buckets in etcd's database.
 

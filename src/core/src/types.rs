@@ -1,5 +1,14 @@
 //! The basic types that all layers share: ids, terms, log indices, revisions and key ranges.
 //!
+//! ```
+//! use kontiki_core::types::{KeyRange, prefix_end};
+//!
+//! // etcd's clients send a prefix as a key and the end of its range.
+//! let pods = KeyRange::from_wire("/pods/".into(), prefix_end(b"/pods/"));
+//! assert!(pods.contains(b"/pods/web"));
+//! assert!(!pods.contains(b"/services/web"));
+//! ```
+//!
 //! The numeric ones are newtypes, so that the integer arguments of a function can't be mixed up.
 
 use std::{fmt, num::ParseIntError, str::FromStr};

@@ -1,6 +1,43 @@
 //! Authorization: users, roles, and what each user may do. The state machine and the API both use this module, which
 //! does no I/O of its own.
 //!
+//! ```
+//! use std::sync::Arc;
+//!
+//! use kontiki_core::{
+//!     auth::{Access, Action, AuthStore, Need, Password, Permission, Who},
+//!     error::Refusal,
+//!     lease::Book,
+//!     table::Batch,
+//!     types::{Index, KeyRange},
+//! };
+//!
+//! let read_config = Permission { access: Access::Read, key: "config".into(), range_end: "".into() };
+//! let actions = [
+//!     Action::UserAdd { user: "root".into(), password: Password::default(), no_password: Some(true) },
+//!     Action::UserGrantRole { user: "root".into(), role: "root".into() },
+//!     Action::RoleAdd { role: "reader".into() },
+//!     Action::RoleGrant { role: "reader".into(), permission: Some(read_config) },
+//!     Action::UserAdd { user: "app".into(), password: Password::default(), no_password: Some(true) },
+//!     Action::UserGrantRole { user: "app".into(), role: "reader".into() },
+//!     Action::Enable,
+//! ];
+//! let mut store = Arc::new(AuthStore::default());
+//! let mut batch = Batch::default();
+//! let mut log_index = Index(0);
+//! for action in &actions {
+//!     log_index = log_index.next();
+//!     AuthStore::act(&mut store, action, log_index, &mut batch)?;
+//! }
+//!
+//! let app = Who { user: "app".into(), revision: store.revision() };
+//! let config = KeyRange::single("config".into());
+//! let leases = Book::default();
+//! assert_eq!(store.permits(&app, &[Need::Read(config.clone())], &leases), Ok(()));
+//! assert_eq!(store.permits(&app, &[Need::Write(config)], &leases), Err(Refusal::PermissionDenied));
+//! # Ok::<(), Refusal>(())
+//! ```
+//!
 //! - [`AuthStore`] is the replicated state: users, roles, whether authorization is enabled, and the authorization
 //!   revision, which each change increases. Only committed entries change the store. It is persisted in the backend, in
 //!   etcd's buckets and format.

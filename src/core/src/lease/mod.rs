@@ -1,5 +1,31 @@
 //! Leases. Keys can be attached to a lease, and are deleted in one revision when the lease expires or is revoked.
 //!
+//! ```
+//! use kontiki_core::{
+//!     error::Refusal,
+//!     lease::{Book, Expirer, ExpirerOptions, Renewal},
+//!     table::Batch,
+//!     types::{Instant, LeaseId},
+//! };
+//!
+//! // Each member applies the grant, and writes the batch to its backend.
+//! let lease = LeaseId(7);
+//! let mut book = Book::default();
+//! let mut batch = Batch::default();
+//! book.grant(lease, 10, &mut batch)?;
+//! book.bind(lease, "lock".into());
+//!
+//! // Only the leader tracks the time, in milliseconds.
+//! let mut expirer = Expirer::new(ExpirerOptions::default(), book.seconds(), 0, Instant(0));
+//! assert_eq!(expirer.renew(lease, Instant(8_000)), Renewal::Renewed(10));
+//! assert_eq!(expirer.due(Instant(17_000), 100), []);
+//! assert_eq!(expirer.due(Instant(19_000), 100), [lease]);
+//!
+//! // The leader proposes the revocation. Each member applies it, and deletes the lease's keys.
+//! assert_eq!(book.revoke(lease, &mut batch)?, ["lock"]);
+//! # Ok::<(), Refusal>(())
+//! ```
+//!
 //! The module has two parts, both free of I/O:
 //!
 //! - [`Book`] is replicated: the leases, their TTLs, and the keys attached to them. Only committed entries change it,

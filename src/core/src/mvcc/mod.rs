@@ -1,6 +1,38 @@
 //! The multi-version key-value store, which keeps every change of every key since the last compaction, by revision. The
 //! state machine writes to it, and range requests and watches read from it.
 //!
+//! ```
+//! # use models::mvcc_tables::MapTables;
+//! use kontiki_core::{
+//!     lease::Book,
+//!     mvcc::{PutRequest, RangeRequest, Store, StoreOptions},
+//!     table::Batch,
+//!     types::{KeyRange, Revision},
+//! };
+//!
+//! // Your implementation of `Tables`. The module `table` shows this one.
+//! let tables = MapTables::default();
+//! let store = Store::open(tables.clone(), StoreOptions::default())?;
+//! let mut leases = Book::load(&tables)?;
+//!
+//! // An empty store has revision 1, so these writes get the revisions 2 and 3.
+//! let mut batch = Batch::default();
+//! let mut events = Vec::new();
+//! for value in ["red", "green"] {
+//!     let put = PutRequest { key: "light".into(), value: value.into(), ..PutRequest::default() };
+//!     store.writer().put(&put, &mut leases, &mut batch, &mut events)?;
+//! }
+//! tables.write(batch);
+//! store.publish();
+//!
+//! let newest = RangeRequest::of(KeyRange::single("light".into()));
+//! assert_eq!(store.range(&newest)?.kvs[0].decode()?.value, "green");
+//!
+//! let earlier = RangeRequest { revision: Revision(2), ..newest };
+//! assert_eq!(store.range(&earlier)?.kvs[0].decode()?.value, "red");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! ```text
 //!  committed entries                                  readers
 //!        │ Writer: put, delete, txn, compact             ▲ range, txn_readonly, events, hash_kv

@@ -1,6 +1,55 @@
 //! Raft as a pure state machine: it accepts inputs and returns a [`Ready`], without a clock, a disk or a network.
 //! `node` drives it, and `membership` supplies its configurations and quorums.
 //!
+//! A cluster of one member elects itself, and commits a command:
+//!
+//! ```
+//! use kontiki_core::{
+//!     membership::Configuration,
+//!     raft::{Entry, HardState, Input, LogId, Payload, Raft, RaftOptions, Restored, SnapshotMeta, StepError},
+//!     types::{Index, NodeId, Term},
+//! };
+//!
+//! /// Steps `raft`, does the work that results, and returns the entries that are newly committed.
+//! fn step(raft: &mut Raft, input: Input) -> Result<Vec<Entry>, StepError> {
+//!     let mut committed = Vec::new();
+//!     raft.step(input)?;
+//!     while let Some(ready) = raft.poll_ready() {
+//!         // A server sends `ready.messages` at once, and queues `ready.entries` and `ready.hard` for its disk.
+//!         // It reports the write when the disk is done, which may be much later.
+//!         if let Some(write_id) = ready.persist {
+//!             raft.step(Input::Persisted(write_id))?;
+//!         }
+//!         if let Some(last) = ready.committed.last() {
+//!             raft.step(Input::Applied(last.index))?;
+//!         }
+//!         committed.extend(ready.committed);
+//!     }
+//!     Ok(committed)
+//! }
+//!
+//! let id = NodeId(1);
+//! let voters = Configuration::of_voters([id]);
+//!
+//! // A new cluster begins with a snapshot that has its configuration.
+//! let first = LogId { term: Term(1), index: Index(1) };
+//! let restored = Restored {
+//!     hard: HardState { term: first.term, vote: None, commit: first.index },
+//!     snapshot: SnapshotMeta { last: first, config: voters.clone() },
+//!     entries: Vec::new(),
+//!     applied: first.index,
+//!     config: voters,
+//! };
+//! let random_seed = 7;
+//! let mut raft = Raft::new(RaftOptions::new(id, random_seed), restored)?;
+//! step(&mut raft, Input::Campaign)?;
+//!
+//! let command = Payload::Command("hello".into());
+//! let committed = step(&mut raft, Input::Propose(vec![command.clone()]))?;
+//! assert_eq!(committed[0].payload, command);
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! ```text
 //!   Tick, Receive, Propose, Read, ...          Persisted(id)      Applied(i), ApplyChange
 //!          │                                        ▲                     ▲
@@ -9,22 +58,6 @@
 //!                            │             (disk, in the order        (apply worker)
 //!                            ▼              of the Readys)
 //!                 messages, reads: at once
-//! ```
-//!
-//! ```
-//! # use kontiki_core::raft::*;
-//! # fn drive(raft: &mut Raft) -> Result<(), StepError> {
-//! raft.step(Input::Tick)?;
-//! while let Some(ready) = raft.poll_ready() {
-//!     // Hand ready.messages to the network, ready.entries and ready.hard to the disk's queue,
-//!     // ready.committed to the apply worker. None of them has to wait for another.
-//!     if let Some(id) = ready.persist {
-//!         // Whenever the disk is done, at once or much later:
-//!         raft.step(Input::Persisted(id))?;
-//!     }
-//! }
-//! # Ok(())
-//! # }
 //! ```
 //!
 //! Names follow the Raft paper and Ongaro's thesis. Messages have the same meaning as in etcd's raft 3.5.

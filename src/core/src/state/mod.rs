@@ -1,6 +1,41 @@
 //! The replicated state machine, which applies committed entries to the keys, leases, members, alarms, users and the v2
 //! store. It builds on `mvcc`, and leaves writing to the backend to its caller, the member's apply worker.
 //!
+//! ```
+//! # use models::mvcc_tables::MapTables;
+//! use bytes::Bytes;
+//! use kontiki_core::{
+//!     error::Fault,
+//!     mvcc::{PutRequest, RangeRequest},
+//!     raft::{Entry, Payload},
+//!     state::{Command, Machine, MachineOptions, Request},
+//!     types::{Index, KeyRange, Term},
+//! };
+//!
+//! /// You choose the encoding of the entries. Here each is a new value for one key.
+//! fn decode(payload: &Bytes) -> Result<Request, Fault> {
+//!     let put = PutRequest { key: "light".into(), value: payload.clone(), ..PutRequest::default() };
+//!     Ok(Request { id: 1, user: String::new(), auth_revision: 0, command: Command::Put(put) })
+//! }
+//!
+//! // Your implementation of `Tables`. The module `table` shows this one.
+//! let tables = MapTables::default();
+//! let mut machine = Machine::open(tables.clone(), MachineOptions::default())?;
+//!
+//! let entry = Entry { term: Term(1), index: Index(1), payload: Payload::Command("green".into()) };
+//! let (batch, applied) = machine.apply(&[entry], &decode)?;
+//! tables.write(batch);
+//! machine.publish();
+//! assert!(applied.replies[0].reply.is_ok());
+//!
+//! // The backend has all that a restart needs.
+//! let restarted = Machine::open(tables, MachineOptions::default())?;
+//! assert_eq!(restarted.applied(), Index(1));
+//! let get = RangeRequest::of(KeyRange::single("light".into()));
+//! assert_eq!(restarted.store().range(&get)?.kvs[0].decode()?.value, "green");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! The caller passes batches of committed entries to [`Machine`], in order. For each apply batch, the machine returns
 //! one backend [`Batch`](crate::table::Batch) and the other results ([`Applied`]). The caller writes the batch, then
 //! calls [`Machine::publish`], then sends the replies and passes on the events:

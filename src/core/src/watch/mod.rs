@@ -1,5 +1,41 @@
 //! Watches: decides which client gets which key-value events, and in what order.
 //!
+//! ```
+//! # use models::mvcc_tables::MapTables;
+//! use kontiki_core::{
+//!     lease::Book,
+//!     mvcc::{PutRequest, Store, StoreOptions},
+//!     table::Batch,
+//!     types::{Instant, KeyRange, Revision},
+//!     watch::{Create, Hub, HubOptions, WatchRequest},
+//! };
+//!
+//! // Your implementation of `Tables`. The module `table` shows this one.
+//! let tables = MapTables::default();
+//! let store = Store::open(tables.clone(), StoreOptions::default())?;
+//! let mut hub = Hub::new(HubOptions::default(), store.revision());
+//!
+//! // The start revision 0 stands for the next write.
+//! let stream = hub.open_stream();
+//! let create = Create::of(KeyRange::single("light".into()), Revision(0));
+//! hub.request(stream, WatchRequest::Create(create), store.revision(), Instant(0));
+//! let (_, frame) = hub.poll(&store)?.remove(0);
+//! assert!(frame.created);
+//! hub.drained(stream, 1);
+//!
+//! let mut batch = Batch::default();
+//! let mut events = Vec::new();
+//! let put = PutRequest { key: "light".into(), value: "green".into(), ..PutRequest::default() };
+//! store.writer().put(&put, &mut Book::load(&tables)?, &mut batch, &mut events)?;
+//! tables.write(batch);
+//! store.publish();
+//!
+//! hub.events(&events, store.revision());
+//! let (_, frame) = hub.poll(&store)?.remove(0);
+//! assert_eq!(frame.events[0].kv.decode()?.value, "green");
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
 //! [`Hub`] is a pure state machine. The member's watch worker passes it the streams, their clients' requests, the
 //! applied events and the time. [`Hub::poll`] returns the frames (watch responses) for each stream. If a watch needs
 //! older events, the hub reads them from the store through [`History`].
