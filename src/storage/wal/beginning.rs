@@ -37,10 +37,12 @@ pub(crate) fn first_command(disk: &impl Disk, dir: &Path, applied: Index) -> Fir
     search(disk, dir, &names, applied).unwrap_or(FirstCommand::Unknown)
 }
 
+/// Searches the segments `names` for [`first_command`]. Returns `None` if the command is unknown.
 fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Option<FirstCommand> {
     // The term at each index, from 0 on.
     let mut terms = vec![Term(0)];
-    let mut first = None::<(Index, Bytes)>;
+    // The first command in the log so far, with its index. Until it is committed, a later record may replace it.
+    let mut candidate: Option<(Index, Bytes)> = None;
     let mut is_torn = false;
     let mut chain = Some(0);
     let mut is_restored = false;
@@ -50,42 +52,56 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
         }
         let mut reader = SegmentReader::open(disk, &name.path(dir), seq, chain).ok()?;
         while let Ok(Some(record)) = reader.next().ok()? {
-            let commit = match Content::of(record)? {
+            let commit = match Content::decode(record)? {
                 Content::Entry(entry) => {
                     if entry.index.0 > terms.len() as u64 {
                         return None;
                     }
                     terms.truncate(entry.index.0 as usize);
                     terms.push(entry.term);
-                    first.take_if(|(index, _)| *index >= entry.index);
+                    candidate.take_if(|(index, _)| *index >= entry.index);
                     if let Payload::Command(command) = entry.payload {
-                        first.get_or_insert((entry.index, command));
+                        candidate.get_or_insert((entry.index, command));
                     }
                     continue;
                 }
                 Content::State(hard) => hard.commit,
-                Content::Snapshot(last) if terms.get(last.index.0 as usize) == Some(&last.term) => {
-                    is_restored |= last.term == Term(1);
+                Content::Snapshot(last) => {
+                    // A snapshot whose last entry is not in the log may cover commands that this WAL never had.
+                    if terms.get(last.index.0 as usize) != Some(&last.term) {
+                        return None;
+                    }
+                    // Only the snapshot of a restore has term 1.
+                    if last.term == Term(1) {
+                        is_restored = true;
+                    }
                     last.index
                 }
-                Content::Snapshot(_) => return None,
                 Content::Head => continue,
             };
-            if let Some((index, command)) = first.take_if(|(index, _)| *index <= commit) {
-                return match is_restored {
-                    false => Some(FirstCommand::Committed(command)),
-                    true => (index > applied).then_some(FirstCommand::Pending),
-                };
+            if let Some((index, command)) = candidate.take_if(|(index, _)| *index <= commit) {
+                if !is_restored {
+                    return Some(FirstCommand::Committed(command));
+                }
+                return if index > applied { Some(FirstCommand::Pending) } else { None };
             }
         }
         is_torn = reader.offset < reader.used().ok()?;
         chain = reader.chain;
     }
-    match first.filter(|(index, _)| *index <= applied) {
+
+    // No record shows that a command is committed. But one that the backend has applied must be.
+    if let Some((index, command)) = candidate
+        && index <= applied
+    {
         // If the WAL is damaged, an unreadable later record may have replaced this entry.
-        Some((_, command)) => (!is_torn && !is_restored).then_some(FirstCommand::Committed(command)),
-        None => (applied.0 < terms.len() as u64).then_some(FirstCommand::Pending),
+        if is_torn || is_restored {
+            return None;
+        }
+        return Some(FirstCommand::Committed(command));
     }
+    let has_applied_entry = applied.0 < terms.len() as u64;
+    if has_applied_entry { Some(FirstCommand::Pending) } else { None }
 }
 
 #[cfg(test)]

@@ -20,16 +20,21 @@ pub(super) enum Content {
 }
 
 impl Content {
-    pub fn of(record: Record<'_>) -> Option<Self> {
+    /// Decodes the payload of `record`, or returns `None` if it is invalid.
+    pub fn decode(record: Record<'_>) -> Option<Self> {
         let data = record.data.unwrap_or_default();
-        Some(match record.kind {
+        let content = match record.kind {
             Kind::Crc | Kind::Metadata => Self::Head,
             Kind::Entry => Self::Entry(decode_entry(data).ok()?),
-            Kind::State => Self::State(raftpb::HardState::decode(data).ok()?.try_into().ok()?),
+            Kind::State => {
+                let wire = raftpb::HardState::decode(data).ok()?;
+                Self::State(HardState::try_from(wire).ok()?)
+            }
             Kind::Snapshot => {
                 let snapshot = walpb::Snapshot::decode(data).ok()?;
                 Self::Snapshot(LogId { term: Term(snapshot.term), index: Index(snapshot.index) })
             }
-        })
+        };
+        Some(content)
     }
 }

@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     error::Fault,
-    storage::{Disk, DiskFile, OpenMode, Paths, read_all, remove_durably},
+    storage::{Disk, DiskFile, OpenMode, Paths, ignore_not_found, read_all, remove_durably},
 };
 
 /// The name of the file, in the `member` directory, that records how far the WAL is known to be durable (the end mark).
@@ -55,8 +55,11 @@ impl Extent {
 
     fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
-        let extent = Self { seq: rest.try_get_u64().ok()?, durable: rest.try_get_u64().ok()? };
-        (extent.encode() == bytes).then_some(extent)
+        let seq = rest.try_get_u64().ok()?;
+        let durable = rest.try_get_u64().ok()?;
+        let extent = Self { seq, durable };
+        // Encoding the extent again verifies the checksum.
+        if extent.encode() == bytes { Some(extent) } else { None }
     }
 }
 
@@ -78,17 +81,19 @@ pub(crate) struct EndMark<F> {
 impl<F: DiskFile> EndMark<F> {
     pub fn open(disk: &impl Disk<File = F>, paths: &Paths) -> Result<Self, Fault> {
         let path = path(paths);
-        let file = disk.open(&path, OpenMode::Create);
-        let file = file.map_err(|error| Fault::io(format!("opening {}", path.display()), error))?;
+        let file = disk
+            .open(&path, OpenMode::Create)
+            .map_err(|error| Fault::io(format!("opening {}", path.display()), error))?;
         Ok(Self { identity: file.identity().unwrap_or(0), file, path, marked: None })
     }
 
     /// Records in the end mark how far the WAL was durable `before` the last batch, and how far it is durable `after`
     /// it. Does not sync the file.
     pub fn set(&mut self, before: Extent, after: Extent) -> Result<(), Fault> {
-        if self.marked.replace([before, after]) == Some([before, after]) {
+        if self.marked == Some([before, after]) {
             return Ok(());
         }
+        self.marked = Some([before, after]);
         let bytes = [&before.encode()[..], &after.encode(), &self.identity.to_be_bytes()].concat();
         self.file
             .write_at(0, &bytes)
@@ -99,28 +104,30 @@ impl<F: DiskFile> EndMark<F> {
 /// Durably removes the end mark file of a previous WAL. Call this before creating a new WAL.
 pub(crate) fn forget_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let path = path(paths);
-    match remove_durably(disk, &path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Fault::io(format!("removing {}", path.display()), error))
-        }
-        Ok(()) | Err(_) => Ok(()),
-    }
+    ignore_not_found(remove_durably(disk, &path))
+        .map_err(|error| Fault::io(format!("removing {}", path.display()), error))
 }
 
 /// Returns a corruption error unless the WAL is readable up to the position recorded in its end mark. Modifies no file.
 /// Call this before the WAL is opened for writing, because closing a segment releases this process's lock on it.
 pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let Some(end) = MarkedEnd::read(disk, paths)? else { return Ok(()) };
-    let what = match end.missing(disk)? {
-        None => end.unreadable(disk)?,
-        missing => missing,
-    };
-    let Some(what) = what else { return Ok(()) };
+    let mut damage = end.missing(disk)?;
+    if damage.is_none() {
+        damage = end.unreadable(disk)?;
+    }
+    let Some(what) = damage else { return Ok(()) };
+
     // The mark is the only evidence, so it must survive a power loss. If the sync fails, the WAL damage is still the
     // error to report.
-    let synced = disk.open(&path(paths), OpenMode::Read).and_then(|mut mark| mark.sync());
-    let _ = synced.and_then(|()| disk.sync_dir(&paths.member));
+    let _ = sync_mark(disk, paths);
     Err(Fault::corrupt(format!("the WAL is corrupt: {what}")))
+}
+
+/// Makes the end mark file and its directory entry durable.
+fn sync_mark(disk: &impl Disk, paths: &Paths) -> io::Result<()> {
+    disk.open(&path(paths), OpenMode::Read)?.sync()?;
+    disk.sync_dir(&paths.member)
 }
 
 /// Returns whether etcd has replaced Kontiki's WAL: etcd's records are at the position of Kontiki's last write, or etcd
@@ -129,25 +136,34 @@ pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 pub(crate) fn is_replaced_by_etcd(disk: &impl Disk, paths: &Paths) -> Result<bool, Fault> {
     let Some(end) = MarkedEnd::read(disk, paths)? else { return Ok(false) };
     let Extent { seq, durable } = end.after.unwrap_or(end.before);
-    let (mut reader, until) = match segment::list(disk, &paths.wal)?.iter().find(|name| name.seq == seq) {
+    let names = segment::list(disk, &paths.wal)?;
+    let (mut reader, until) = match names.iter().find(|name| name.seq == seq) {
         Some(name) => (SegmentReader::open(disk, &name.path(&paths.wal), seq, None)?, durable),
+        // The marked segment is gone, so the author of the newest record decides.
         None => (SegmentReader::open(disk, &end.segment, end.seq, None)?, u64::MAX),
     };
-    let mut is_etcds = false;
+
+    let mut etcd_wrote_last = false;
     while (reader.offset as u64) < until
         && let Ok(Some(record)) = reader.next()?
     {
-        is_etcds = record.author == Author::Etcd;
+        etcd_wrote_last = record.author == Author::Etcd;
     }
+    if !etcd_wrote_last {
+        return Ok(false);
+    }
+
     // Kontiki's records may follow a damaged one.
-    Ok(is_etcds && reader.furthest_durable(reader.used()?)? == 0)
+    let used = reader.used()?;
+    Ok(reader.furthest_durable(used)? == 0)
 }
 
 /// Describes the synced data that are missing from the end of the WAL according to its end mark, or returns `None` if
 /// there are none. Unlike `check_end`, it does not check the records, so it suits readers that continue past damaged
 /// ones.
 pub(super) fn missing_end(disk: &impl Disk, paths: &Paths) -> Result<Option<String>, Fault> {
-    MarkedEnd::read(disk, paths)?.map_or(Ok(None), |end| end.missing(disk))
+    let Some(end) = MarkedEnd::read(disk, paths)? else { return Ok(None) };
+    end.missing(disk)
 }
 
 fn fault(path: &Path, error: io::Error) -> Fault {
@@ -162,6 +178,7 @@ struct MarkedEnd {
     after: Option<Extent>,
     /// Whether the end mark is the very file that a member wrote, and not a copy of it.
     is_original: bool,
+    /// The sequence number of the newest WAL segment, whose path is `segment`.
     seq: u64,
     segment: PathBuf,
 }
@@ -169,23 +186,23 @@ struct MarkedEnd {
 impl MarkedEnd {
     /// Reads the end mark and finds the newest WAL segment. Returns `None` if there is no valid mark, or no segment.
     fn read(disk: &impl Disk, paths: &Paths) -> Result<Option<Self>, Fault> {
-        let read = |file| Ok((read_all(&file)?, DiskFile::identity(&file)));
-        let (bytes, own) = match disk.open(&path(paths), OpenMode::Read).and_then(read) {
+        let path = path(paths);
+        let file = match disk.open(&path, OpenMode::Read) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(|error| fault(&path(paths), error))?,
+            opened => opened.map_err(|error| fault(&path, error))?,
         };
+        let bytes = read_all(&file).map_err(|error| fault(&path, error))?;
+        let identity = file.identity();
+        drop(file);
+
         let mut parts = bytes.chunks(EXTENT_BYTES);
         let Some(before) = parts.next().and_then(Extent::decode) else { return Ok(None) };
         let after = parts.next().and_then(Extent::decode);
-        let is_original = own.is_some_and(|own| parts.next() == Some(&own.to_be_bytes()));
-        let tail = segment::list(disk, &paths.wal)?.pop();
-        Ok(tail.map(|tail| Self {
-            before,
-            after,
-            is_original,
-            seq: tail.seq,
-            segment: tail.path(&paths.wal),
-        }))
+        let stored_identity = parts.next();
+        let is_original = identity.is_some_and(|identity| stored_identity == Some(&identity.to_be_bytes()));
+
+        let Some(tail) = segment::list(disk, &paths.wal)?.pop() else { return Ok(None) };
+        Ok(Some(Self { before, after, is_original, seq: tail.seq, segment: tail.path(&paths.wal) }))
     }
 
     /// Returns a description of the loss if WAL data that were synced before the last batch are gone, because a segment
@@ -193,41 +210,59 @@ impl MarkedEnd {
     fn missing(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
         let Extent { seq, durable } = self.before;
         let shown = self.segment.display();
-        if self.seq != seq {
-            return Ok(
-                (self.seq < seq).then(|| format!("segment {seq:016x}-*.wal, after {shown}, is missing"))
-            );
+        if self.seq < seq {
+            return Ok(Some(format!("segment {seq:016x}-*.wal, after {shown}, is missing")));
         }
+        if self.seq > seq {
+            return Ok(None);
+        }
+
+        let read_error = |error| fault(&self.segment, error);
+        let file = disk.open(&self.segment, OpenMode::Read).map_err(read_error)?;
         let mut last = [0; LAST_BYTES];
-        let read = disk.open(&self.segment, OpenMode::Read).and_then(|file| {
-            file.read_at(durable.saturating_sub(LAST_BYTES as u64), &mut last).and_then(|_| file.len())
-        });
-        let length = read.map_err(|error| fault(&self.segment, error))?;
+        file.read_at(durable.saturating_sub(LAST_BYTES as u64), &mut last).map_err(read_error)?;
+        let length = file.len().map_err(read_error)?;
+
         if length < durable {
             return Ok(Some(format!(
                 "{shown} is truncated: it has {length} bytes, but {durable} were synced"
             )));
         }
         let is_zeroed = self.is_original && durable > 0 && last == [0; LAST_BYTES];
-        Ok(is_zeroed.then(|| format!("{shown} has zeros before offset {durable}, up to which it was synced")))
+        if is_zeroed {
+            return Ok(Some(format!("{shown} has zeros before offset {durable}, up to which it was synced")));
+        }
+        Ok(None)
     }
 
     /// Returns a description of the damage if a synced record in the newest WAL segment can't be read. As in etcd, a
     /// record of the last batch that looks partly written is tolerated.
     fn unreadable(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
-        let Some(Extent { seq, durable }) = self.after.filter(|after| after.seq == self.seq) else {
+        let Some(Extent { seq, durable }) = self.after else { return Ok(None) };
+        if seq != self.seq {
             return Ok(None);
-        };
-        let whole = if self.is_original && self.before.seq == seq { self.before.durable } else { 0 };
+        }
+
+        // No damage is tolerated before the last batch, except in a copy, whose mark may be newer than its WAL.
+        let intact_until = if self.is_original && self.before.seq == seq { self.before.durable } else { 0 };
         let mut reader = SegmentReader::open(disk, &self.segment, seq, None)?;
         while (reader.offset as u64) < durable {
-            let what = match reader.next()?.map(|record| record.map(drop)) {
-                Ok(Some(())) => continue,
-                Ok(None) if (reader.offset as u64) < whole => Damage::Hole.text(),
-                Err(damage) if (reader.offset as u64) < whole => damage.text(),
-                Err(Damage::Garbage(what)) if !reader.is_at_unfinished_record()? => what,
-                Ok(None) | Err(_) => break,
+            let damage = match reader.next()? {
+                Ok(Some(_)) => continue,
+                Ok(None) => Damage::Hole,
+                Err(damage) => damage,
             };
+            if reader.offset as u64 >= intact_until {
+                let looks_partly_written = match damage {
+                    Damage::Cut | Damage::Hole => true,
+                    Damage::Garbage(_) => reader.is_at_unfinished_record()?,
+                };
+                if looks_partly_written {
+                    break;
+                }
+            }
+
+            let what = damage.text();
             let shown = self.segment.display();
             let offset = reader.offset;
             return Ok(Some(format!(

@@ -133,9 +133,11 @@ impl Encoder {
     pub fn push(&mut self, kind: Kind, data: Option<&[u8]>, durable: Option<u64>) {
         let offset = self.end();
         assert!(offset.is_multiple_of(8), "WAL frame offset {offset} is not 8-byte aligned");
-        let before = durable.is_none_or(|durable| durable <= offset);
-        assert!(before, "WAL record at {offset} claims {durable:?} synced bytes before it");
+        let is_durable_valid = durable.is_none_or(|durable| durable <= offset);
+        assert!(is_durable_valid, "WAL record at {offset} claims {durable:?} synced bytes before it");
         self.chain = extend(self.chain, data.unwrap_or_default());
+
+        // The header is filled in below, when the record's length is known.
         let head = self.out.len();
         self.out.extend_from_slice(&[0; 8]);
         self.out.extend_from_slice(&[TAG_TYPE, kind as u8, TAG_CRC]);
@@ -154,12 +156,14 @@ impl Encoder {
             let check = check(self.seq, offset, kind, self.chain, durable);
             self.out.extend_from_slice(&check.to_le_bytes());
         }
-        let len = self.out.len() - head - 8;
-        let pad = padding(len as u64);
-        let flag = if pad == 0 { 0 } else { 0x80 | pad };
-        self.out[head..head + 8].copy_from_slice(&(len as u64 | flag << 56).to_le_bytes());
+
+        let len = (self.out.len() - head - 8) as u64;
+        let pad = padding(len);
+        let header = len | padding_flag(pad) << 56;
+        self.out[head..head + 8].copy_from_slice(&header.to_le_bytes());
         self.out.resize(self.out.len() + pad as usize, 0);
-        let durable = durable.filter(|_| self.stamped);
+
+        let durable = if self.stamped { durable } else { None };
         let author = if self.stamped { Author::Kontiki } else { Author::Etcd };
         self.check_last(head, Record { kind, crc: self.chain, data, durable, author });
     }
@@ -167,15 +171,23 @@ impl Encoder {
     /// Asserts that the record just encoded, at offset `head` in the buffer, decodes to `written` as it will in
     /// recovery. Recovery would treat an undecodable record as a torn tail, and drop it.
     fn check_last(&self, head: usize, written: Record<'_>) {
-        let (body, end) = frame(&self.out, head).ok().flatten().expect("encoded WAL frame does not parse");
+        let Ok(Some(Frame { body, end })) = frame(&self.out, head) else {
+            panic!("encoded WAL frame does not parse");
+        };
         assert!(end == self.out.len(), "parsed WAL frame ends at the wrong offset");
         let read = parse(body).map(|fields| checked(fields, self.seq, self.start as usize + head));
         assert!(read == Some(Ok(written)), "WAL record does not decode to what was encoded");
     }
 }
 
+/// Returns the number of zeros that follow a record of `len` bytes, so that the next frame is 8-byte aligned.
 fn padding(len: u64) -> u64 {
     (8 - len % 8) % 8
+}
+
+/// Returns the top byte of the header of a frame with `pad` bytes of padding.
+fn padding_flag(pad: u64) -> u64 {
+    if pad == 0 { 0 } else { 0x80 | pad }
 }
 
 /// The mask that extracts the record's length from the 8-byte header of a WAL frame. The top byte describes the
@@ -185,7 +197,9 @@ const LEN_MASK: u64 = (1 << 56) - 1;
 /// Returns the total length, with header and padding, that the WAL frame at the start of `bytes` declares. If the
 /// header is damaged, this may far exceed the size of the file.
 pub(super) fn claimed_length(bytes: &[u8]) -> u64 {
-    8 + bytes.first_chunk().map_or(0, |head| (u64::from_le_bytes(*head) & LEN_MASK).next_multiple_of(8))
+    let Some(head) = bytes.first_chunk() else { return 8 };
+    let len = u64::from_le_bytes(*head) & LEN_MASK;
+    8 + len.next_multiple_of(8)
 }
 
 /// Returns whether `bytes` plausibly begin with a WAL frame, so that a search for intact records should read all of it.
@@ -196,9 +210,17 @@ pub(super) fn may_be_record(bytes: &[u8]) -> bool {
     len < 64 << 10 || confirms_length(rest, len)
 }
 
-/// Splits off the WAL frame at `offset` in `bytes`, and returns its encoded record and the offset of the next frame.
-/// Returns `None` if nothing was written there: the length field is zero, or the file ends.
-pub(super) fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)>, Damage> {
+/// A WAL frame that has been split off, but whose record is not parsed yet.
+pub(super) struct Frame<'a> {
+    /// The encoded record, without the header and the padding.
+    pub body: &'a [u8],
+    /// The offset at which the next frame begins.
+    pub end: usize,
+}
+
+/// Splits off the WAL frame at `offset` in `bytes`. Returns `None` if nothing was written there: the length field is
+/// zero, or the file ends.
+pub(super) fn frame(bytes: &[u8], offset: usize) -> Result<Option<Frame<'_>>, Damage> {
     let rest = bytes.get(offset..).unwrap_or_default();
     if rest.is_empty() {
         return Ok(None);
@@ -210,18 +232,20 @@ pub(super) fn frame(bytes: &[u8], offset: usize) -> Result<Option<(&[u8], usize)
     if head == 0 {
         return Ok(None);
     }
+
     let len = head & LEN_MASK;
     let flag = head >> 56;
     let pad = padding(len);
-    if len == 0 || flag != (if pad == 0 { 0 } else { 0x80 | pad }) {
+    if len == 0 || flag != padding_flag(pad) {
         return Err(Damage::Garbage("invalid record length"));
     }
-    let whole = len.saturating_add(pad);
-    if whole > rest.len() as u64 {
-        let plausible = whole < LARGE_RECORD || whole < super::RECORD_MAX && confirms_length(rest, len);
-        return Err(if plausible { Damage::Cut } else { Damage::Garbage("invalid record length") });
+    let padded_len = len.saturating_add(pad);
+    if padded_len > rest.len() as u64 {
+        let is_plausible =
+            padded_len < LARGE_RECORD || (padded_len < super::RECORD_MAX && confirms_length(rest, len));
+        return Err(if is_plausible { Damage::Cut } else { Damage::Garbage("invalid record length") });
     }
-    Ok(Some((&rest[..len as usize], offset + 8 + whole as usize)))
+    Ok(Some(Frame { body: &rest[..len as usize], end: offset + 8 + padded_len as usize }))
 }
 
 /// The size in bytes from which a WAL record that extends past the end of the file counts as truncated only if its
@@ -236,13 +260,21 @@ fn confirms_length(start: &[u8], len: u64) -> bool {
     const OVERHEAD: u64 = 64;
     /// The maximum number of bytes in a WAL record before its data.
     const FIRST_FIELDS: usize = 14;
-    let data_len = || {
-        let mut rest = start.strip_prefix(&[TAG_TYPE, Kind::Entry as u8, TAG_CRC])?;
-        decode_varint(&mut rest).ok()?;
-        decode_varint(&mut rest.strip_prefix(&[TAG_DATA])?).ok()
-    };
-    data_len().is_some_and(|data| data < len && len - data <= OVERHEAD)
-        || start.iter().skip(FIRST_FIELDS).all(|byte| *byte == 0)
+    if let Some(data_len) = entry_data_len(start)
+        && data_len < len
+        && len - data_len <= OVERHEAD
+    {
+        return true;
+    }
+    start.iter().skip(FIRST_FIELDS).all(|byte| *byte == 0)
+}
+
+/// Returns the length of the data that an entry record declares, or `None` if `start` does not begin like one.
+fn entry_data_len(start: &[u8]) -> Option<u64> {
+    let mut rest = start.strip_prefix(&[TAG_TYPE, Kind::Entry as u8, TAG_CRC])?;
+    let _crc = decode_varint(&mut rest).ok()?;
+    rest = rest.strip_prefix(&[TAG_DATA])?;
+    decode_varint(&mut rest).ok()
 }
 
 /// The protobuf fields of a WAL record, parsed but with the checksums not yet verified.
@@ -326,21 +358,27 @@ impl<'a> Reader<'a> {
     /// Returns the next WAL record with its offset, as (offset, record), or `None` at the end of the written data.
     pub fn next(&mut self) -> Result<Option<(usize, Record<'a>)>, Damage> {
         let offset = self.offset;
-        let Some((body, end)) = frame(self.bytes, offset)? else {
+        let Some(Frame { body, end }) = frame(self.bytes, offset)? else {
             return Ok(None);
         };
-        let record = parse(body)
-            .ok_or("failed to parse record")
-            .and_then(|fields| checked(fields, self.seq, self.base + offset))
-            .and_then(|record| self.verify(record))
-            .map_err(
-                |what| if self.has_hole(offset + 8, end) { Damage::Hole } else { Damage::Garbage(what) },
-            )?;
+        let record = match self.decode(body, offset) {
+            Ok(record) => record,
+            Err(_) if self.has_hole(offset + 8, end) => return Err(Damage::Hole),
+            Err(what) => return Err(Damage::Garbage(what)),
+        };
         assert!(end > offset && end.is_multiple_of(8), "WAL frame is not 8-byte aligned");
         self.offset = end;
         Ok(Some((offset, record)))
     }
 
+    /// Parses the `body` of the frame at `offset`, and verifies both of its checksums.
+    fn decode(&mut self, body: &'a [u8], offset: usize) -> Result<Record<'a>, &'static str> {
+        let fields = parse(body).ok_or("failed to parse record")?;
+        let record = checked(fields, self.seq, self.base + offset)?;
+        self.verify(record)
+    }
+
+    /// Verifies the running CRC in `record`, and advances the reader's own to it.
     fn verify(&mut self, record: Record<'a>) -> Result<Record<'a>, &'static str> {
         const WRONG: &str = "record checksum mismatch";
         let chain = match (record.kind, self.chain) {
@@ -361,7 +399,8 @@ impl<'a> Reader<'a> {
     fn has_hole(&self, start: usize, end: usize) -> bool {
         let mut at = start;
         while at < end {
-            let next = (at + 512 - (self.base + at) % 512).min(end);
+            let offset_in_sector = (self.base + at) % 512;
+            let next = (at + 512 - offset_in_sector).min(end);
             if self.bytes[at..next].iter().all(|byte| *byte == 0) {
                 return true;
             }
@@ -374,6 +413,7 @@ impl<'a> Reader<'a> {
 /// Parses the WAL record at the start of `bytes` without verifying the running CRC, and returns it with the length of
 /// its frame. `bytes` must come from `offset` in the segment `seq`. Returns `None` if there is no valid record.
 pub(super) fn unverified(bytes: &[u8], seq: u64, offset: usize) -> Option<(Record<'_>, usize)> {
-    let (body, length) = frame(bytes, 0).ok()??;
-    Some((checked(parse(body)?, seq, offset).ok()?, length))
+    let Ok(Some(Frame { body, end })) = frame(bytes, 0) else { return None };
+    let record = checked(parse(body)?, seq, offset).ok()?;
+    Some((record, end))
 }

@@ -43,10 +43,10 @@ impl Lookup {
     /// Starts a lookup of the entries `wanted`, after this lookup has succeeded. It continues from the current WAL
     /// position if `wanted` comes after the previous range, and starts over otherwise.
     pub fn then(self, wanted: Wanted) -> Self {
-        Self {
-            wanted,
-            bytes: 0,
-            ..if wanted.first > self.wanted.last.index { self } else { Self::default() }
+        if wanted.first > self.wanted.last.index {
+            Self { wanted, bytes: 0, ..self }
+        } else {
+            Self { wanted, ..Self::default() }
         }
     }
 
@@ -57,27 +57,32 @@ impl Lookup {
     /// Fails if the WAL does not have the entries, is damaged, or if the entries exceed the size limit.
     pub fn take(&mut self, chunk: &WalChunk) -> Result<Option<Vec<Entry>>, Fault> {
         if chunk.at != self.next {
+            // The reader skipped to the segment that holds the first entry.
             *self = Self { wanted: self.wanted, ..Self::default() };
         }
         let mut bytes = std::mem::take(&mut self.partial);
         let base = chunk.at.offset as usize - bytes.len();
         bytes.extend_from_slice(&chunk.bytes);
         let mut reader = Reader::new(&bytes, chunk.at.seq, self.chain).starting_at(base);
-        let lacks = |why: &str| Fault::corrupt(format!("{}: {why}", chunk.path.display()));
+
+        let corrupt = |why: &str| Fault::corrupt(format!("{}: {why}", chunk.path.display()));
         let ends_segment = loop {
             let record = match reader.next() {
                 Ok(Some((_, record))) => record,
                 // If zeroed bytes hide records here, the next segment's CRC record will not match.
                 Ok(None) => break chunk.ends_segment || reader.offset < bytes.len(),
                 Err(Damage::Cut) if !chunk.ends_segment => break false,
-                Err(damage) => return Err(lacks(damage.text())),
+                Err(damage) => return Err(corrupt(damage.text())),
             };
-            if self.add(Content::of(record).ok_or_else(|| lacks("invalid record"))?).map_err(lacks)? {
+            let content = Content::decode(record).ok_or_else(|| corrupt("invalid record"))?;
+            let is_complete = self.add(content).map_err(corrupt)?;
+            if is_complete {
                 self.chain = reader.chain;
                 self.next = WalPosition { offset: (base + reader.offset) as u64, ..chunk.at };
                 return Ok(Some(std::mem::take(&mut self.found)));
             }
         };
+
         self.chain = reader.chain;
         if !ends_segment {
             self.next = WalPosition { offset: (base + bytes.len()) as u64, ..chunk.at };
@@ -86,7 +91,7 @@ impl Lookup {
         } else if chunk.at.seq < chunk.log_end.seq {
             self.next = WalPosition { seq: chunk.at.seq + 1, offset: 0 };
         } else {
-            return Err(lacks("the log ends before the entries"));
+            return Err(corrupt("the log ends before the entries"));
         }
         Ok(None)
     }
@@ -94,35 +99,53 @@ impl Lookup {
     /// Processes one decoded WAL record, and collects it if it is a requested entry. Returns `true` once the last
     /// requested entry has been found.
     fn add(&mut self, content: Content) -> Result<bool, &'static str> {
-        let Wanted { first, last, bytes_max } = self.wanted;
-        let offset = |index: Index| index.0.checked_sub(first.0).map(|offset| offset as usize);
         match content {
-            Content::Entry(entry) if entry.index <= last.index => {
-                let at = offset(entry.index);
-                let is_last = (entry.index, entry.term) == (last.index, last.term);
-                let kept = at.unwrap_or(0).min(self.found.len());
-                self.bytes -= self.found.drain(kept..).map(|entry| entry.size()).sum::<usize>();
-                if at > Some(kept) {
-                    return Err("the log has a gap");
-                } else if at.is_some() {
-                    self.bytes += entry.size();
-                    self.found.push(entry);
-                }
-                if self.bytes > bytes_max {
-                    Err("too many entries have no recorded revision")
-                } else {
-                    Ok(is_last)
-                }
+            Content::Entry(entry) if entry.index <= self.wanted.last.index => {
+                let is_last = LogId { term: entry.term, index: entry.index } == self.wanted.last;
+                self.add_entry(entry)?;
+                Ok(is_last)
             }
-            Content::Snapshot(at) => {
-                let lacks = |offset| self.found.get(offset).is_none_or(|entry: &Entry| entry.term != at.term);
-                if offset(at.index).is_some_and(lacks) {
-                    Err("a snapshot has replaced the entries")
-                } else {
-                    Ok(false)
+            Content::Snapshot(last) => {
+                let Some(position) = self.position_of(last.index) else { return Ok(false) };
+                let has_last_entry = self.found.get(position).is_some_and(|entry| entry.term == last.term);
+                if !has_last_entry {
+                    return Err("a snapshot has replaced the entries");
                 }
+                Ok(false)
             }
             Content::Entry(_) | Content::State(_) | Content::Head => Ok(false),
+        }
+    }
+
+    /// Drops the collected entries that `entry` replaces, and collects it unless it precedes the requested range.
+    fn add_entry(&mut self, entry: Entry) -> Result<(), &'static str> {
+        let Some(position) = self.position_of(entry.index) else {
+            self.truncate(0);
+            return Ok(());
+        };
+        if position > self.found.len() {
+            return Err("the log has a gap");
+        }
+
+        self.truncate(position);
+        self.bytes += entry.size();
+        self.found.push(entry);
+        if self.bytes > self.wanted.bytes_max {
+            return Err("too many entries have no recorded revision");
+        }
+        Ok(())
+    }
+
+    /// Returns the position in `found` for the entry at `index`, or `None` if that precedes the requested range.
+    fn position_of(&self, index: Index) -> Option<usize> {
+        let position = index.0.checked_sub(self.wanted.first.0)?;
+        Some(position as usize)
+    }
+
+    /// Drops all but the first `len` collected entries.
+    fn truncate(&mut self, len: usize) {
+        for entry in self.found.drain(len..) {
+            self.bytes -= entry.size();
         }
     }
 }

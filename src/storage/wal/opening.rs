@@ -40,23 +40,27 @@ impl Opening {
 
     /// Fills in the fields. Returns `None` at the first record that can't be read.
     fn scan(&mut self, disk: &impl Disk, dir: &Path) -> Option<()> {
-        let all = segment::list(disk, dir).ok()?;
-        let names = segment::newest_run(&all);
+        let all_names = segment::list(disk, dir).ok()?;
+        let names = segment::newest_run(&all_names);
         if names.first()?.seq > 0 {
             self.is_purged = true;
             return Some(());
         }
-        let mut first: Option<(Index, Bytes)> = None;
+
+        // The first command in the log so far, with its index. Until it is committed, a later record may replace it.
+        let mut candidate: Option<(Index, Bytes)> = None;
         let mut chain = Some(0);
         for name in names {
             let mut reader = SegmentReader::open(disk, &name.path(dir), name.seq, chain).ok()?;
-            while let Some(record) = reader.next().ok()?.ok()? {
-                match Content::of(record)? {
+            loop {
+                let next = reader.next().ok()?;
+                let Some(record) = next.ok()? else { break };
+                match Content::decode(record)? {
                     Content::Entry(entry) => {
                         // An entry replaces those from its index on.
-                        first.take_if(|(index, _)| *index >= entry.index);
+                        candidate.take_if(|(index, _)| *index >= entry.index);
                         if let Payload::Command(command) = entry.payload {
-                            first.get_or_insert((entry.index, command));
+                            candidate.get_or_insert((entry.index, command));
                         }
                     }
                     Content::State(hard) => {
@@ -70,11 +74,12 @@ impl Opening {
                     Content::Snapshot(last) if last.index > Index(0) => return Some(()),
                     Content::Snapshot(_) | Content::Head => {}
                 }
-                if let Some((_, command)) = first.take_if(|(index, _)| *index <= self.commit) {
+                if let Some((_, command)) = candidate.take_if(|(index, _)| *index <= self.commit) {
                     self.first_command = Some(command);
                     return Some(());
                 }
             }
+            // Only zeros may follow the last record.
             if reader.offset < reader.used().ok()? {
                 return None;
             }

@@ -122,6 +122,16 @@ fn undecodable(what: &str, error: impl std::fmt::Display) -> String {
     format!("failed to decode {what} ({error})")
 }
 
+fn decode_hard_state(data: &[u8]) -> Result<HardState, String> {
+    let wire = raftpb::HardState::decode(data).map_err(|error| error.to_string())?;
+    HardState::try_from(wire).map_err(|error| error.to_string())
+}
+
+fn decode_snapshot_record(data: &[u8]) -> Result<SnapshotMeta, String> {
+    let wire = walpb::Snapshot::decode(data).map_err(|error| error.to_string())?;
+    SnapshotMeta::try_from(wire).map_err(|error| error.to_string())
+}
+
 impl Findings {
     /// Runs the first pass of WAL recovery. It starts at the segment that should hold the record of the snapshot at
     /// index `from`, and rereads all segments if it finds no committed snapshot at or after `from`.
@@ -135,6 +145,7 @@ impl Findings {
         Self::read(disk, dir, &names, 0)
     }
 
+    /// Checks the records of the segments `names`, from the one at position `first` on.
     fn read<D: Disk>(disk: &D, dir: &Path, names: &[Name], first: usize) -> Result<Self, Fault> {
         let Some(tail) = names.last().copied() else {
             return Err(Fault::Refused(format!("no WAL found in {}", dir.display())));
@@ -151,13 +162,15 @@ impl Findings {
             torn: None,
             last: Index(0),
         };
-        let mut chain = (names[first].seq == 0).then_some(0);
+
+        // The running CRC starts at 0. For any later segment, it is known only from that segment's first record.
+        let mut chain = if names[first].seq == 0 { Some(0) } else { None };
         for name in names[first..].iter().copied() {
             let reader = SegmentReader::open(disk, &name.path(dir), name.seq, chain)?;
-            let mut pass = SegmentScan { dir, name, found: &mut found, durable: 0, has_metadata: false };
-            chain = Some(pass.run(reader, name == tail)?);
-            let durable = pass.durable;
-            found.durable = durable;
+            let mut scan = SegmentScan { dir, name, found: &mut found, durable: 0, has_metadata: false };
+            let end_chain = scan.run(reader, name == tail)?;
+            chain = Some(end_chain);
+            found.durable = scan.durable;
         }
         assert!(found.durable <= found.end, "torn write starts within synced WAL data");
         assert!(found.metadata.is_some(), "WAL has no metadata");
@@ -199,29 +212,31 @@ impl SegmentScan<'_> {
         corrupt(self.dir, self.name, offset as u64, self.found.last, what)
     }
 
-    /// Checks all records of the segment, and returns the running CRC at its end. `tail` says whether it is the last
-    /// segment, the only one that may have a torn write.
-    fn run(&mut self, mut reader: SegmentReader<impl DiskFile>, tail: bool) -> Result<u32, Fault> {
+    /// Checks all records of the segment, and returns the running CRC at its end. `is_tail` says whether it is the
+    /// last segment, the only one that may have a torn write.
+    fn run(&mut self, mut reader: SegmentReader<impl DiskFile>, is_tail: bool) -> Result<u32, Fault> {
         assert!(self.found.torn.is_none(), "WAL segment follows a torn write");
         // Get the length before reading the records, because a running member may append meanwhile.
         let used = reader.used()?;
-        let damage = loop {
+        let mut damage = loop {
             let offset = reader.offset;
             match reader.next()? {
-                Ok(Some(record)) => self.take(offset, record)?,
+                Ok(Some(record)) => self.add_record(offset, record)?,
                 Ok(None) => break None,
                 Err(damage) => break Some(damage),
             }
         };
+
         let end = reader.offset;
         assert!(end <= reader.file_bytes(), "WAL end is beyond its segment");
         let chain = reader.chain.unwrap_or(0);
-        let damage = damage.or_else(|| {
-            // Nothing was written from here on, so only zeros may follow.
-            (used > end).then_some(Damage::Hole)
-        });
+        // If nothing was written from here on, only zeros may follow.
+        if damage.is_none() && used > end {
+            damage = Some(Damage::Hole);
+        }
         if let Some(damage) = damage {
-            self.classify_damage(end, damage, tail, reader.furthest_durable(used)?)?;
+            let later_durable = reader.furthest_durable(used)?;
+            self.classify_damage(end, damage, is_tail, later_durable)?;
         } else if !self.has_metadata {
             return Err(self.corrupt(end, "metadata record is missing"));
         }
@@ -231,21 +246,30 @@ impl SegmentScan<'_> {
     }
 
     /// Classifies the `damage` at offset `end` of a WAL segment: records it if it is a torn tail, and returns an error
-    /// if it is corruption. `tail` says whether this is the last segment. `durable` is the highest durable offset in
-    /// the records after the damage.
-    fn classify_damage(&mut self, end: usize, damage: Damage, tail: bool, durable: u64) -> Result<(), Fault> {
+    /// if it is corruption. `is_tail` says whether this is the last segment. `later_durable` is the highest durable
+    /// offset in the records after the damage.
+    fn classify_damage(
+        &mut self,
+        end: usize,
+        damage: Damage,
+        is_tail: bool,
+        later_durable: u64,
+    ) -> Result<(), Fault> {
         let what = damage.text();
-        if !tail || !self.has_metadata {
+        // Earlier segments and the header of this one were synced, so no crash can have torn them.
+        if !is_tail || !self.has_metadata {
             return Err(self.corrupt(end, what));
         }
-        let durable = durable.max(self.durable);
+        let durable = later_durable.max(self.durable);
         if durable > end as u64 {
             return Err(self.corrupt(end, &format!("{what} (the first {durable} bytes were synced)")));
         }
-        let torn = self.found.last_author != Author::Etcd || matches!(damage, Damage::Cut | Damage::Hole);
-        if !torn {
+        // etcd writes no durable offsets, so its own rule applies: only a cut or a zeroed sector is a torn write.
+        let is_torn = self.found.last_author != Author::Etcd || matches!(damage, Damage::Cut | Damage::Hole);
+        if !is_torn {
             return Err(self.corrupt(end, what));
         }
+
         self.found.torn = Some(Torn {
             what: format!(
                 "{what} in {} at offset {end}, after index {}: a crash interrupted this write, or the disk damaged it later",
@@ -256,12 +280,14 @@ impl SegmentScan<'_> {
         Ok(())
     }
 
-    fn take(&mut self, offset: usize, record: Record<'_>) -> Result<(), Fault> {
+    /// Checks the `record` at `offset`, and adds it to the findings.
+    fn add_record(&mut self, offset: usize, record: Record<'_>) -> Result<(), Fault> {
         let data = record.data.unwrap_or_default();
         match record.kind {
             Kind::Crc => {}
             Kind::Metadata => {
-                if self.found.metadata.get_or_insert_with(|| data.to_vec()) != data {
+                let first_metadata = self.found.metadata.get_or_insert_with(|| data.to_vec());
+                if first_metadata != data {
                     return Err(self.corrupt(offset, "metadata differs from that of earlier segments"));
                 }
                 self.has_metadata = true;
@@ -273,22 +299,17 @@ impl SegmentScan<'_> {
                 self.found.last = Index(wire.index);
             }
             Kind::State => {
-                let hard = raftpb::HardState::decode(data)
-                    .map_err(|error| error.to_string())
-                    .and_then(|wire| HardState::try_from(wire).map_err(|error| error.to_string()));
-                self.found.hard =
-                    hard.map_err(|error| self.corrupt(offset, &undecodable("a hard state", error)))?;
+                self.found.hard = decode_hard_state(data)
+                    .map_err(|error| self.corrupt(offset, &undecodable("a hard state", error)))?;
             }
             Kind::Snapshot => {
-                let snapshot = walpb::Snapshot::decode(data)
-                    .map_err(|error| error.to_string())
-                    .and_then(|wire| SnapshotMeta::try_from(wire).map_err(|error| error.to_string()));
-                let snapshot = snapshot
+                let snapshot = decode_snapshot_record(data)
                     .map_err(|error| self.corrupt(offset, &undecodable("a snapshot record", error)))?;
                 self.found.last = self.found.last.max(snapshot.last.index);
                 self.found.snapshot_records.push(snapshot);
             }
         }
+
         self.found.last_author = record.author;
         if let Some(durable) = record.durable {
             if durable > offset as u64 {
@@ -314,15 +335,15 @@ impl Replay {
     fn entry(&mut self, entry: &Entry, location: Location) -> Result<(), String> {
         if entry.index <= self.start.index {
             self.entries.clear();
-            self.start_term = (entry.index == self.start.index).then_some(entry.term);
+            self.start_term = if entry.index == self.start.index { Some(entry.term) } else { None };
             return Ok(());
         }
-        let at = entry.index.0 - self.start.index.0 - 1;
-        if at > self.entries.len() as u64 {
-            let due = self.start.index.0 + self.entries.len() as u64 + 1;
-            return Err(format!("found entry {}, expected {due}", entry.index));
+        let position = entry.index.0 - self.start.index.0 - 1;
+        if position > self.entries.len() as u64 {
+            let expected = self.start.index.0 + self.entries.len() as u64 + 1;
+            return Err(format!("found entry {}, expected {expected}", entry.index));
         }
-        self.entries.truncate(at as usize);
+        self.entries.truncate(position as usize);
         self.entries.push(location);
         Ok(())
     }
@@ -366,31 +387,35 @@ fn replay<D: Disk>(disk: &D, dir: &Path, found: &Findings, start: LogId) -> Resu
     let tail = found.names.last().copied();
     for (name, segment) in found.names.iter().zip(0..).skip(first) {
         let mut reader = SegmentReader::open(disk, &name.path(dir), name.seq, None)?;
-        while Some(*name) != tail || (reader.offset as u64) < found.end {
+        // The last segment may have a torn write after `found.end`.
+        let is_tail = Some(*name) == tail;
+        while !is_tail || (reader.offset as u64) < found.end {
             let offset = reader.offset;
             let chain = reader.chain;
             let last = Index(start.index.0 + replay.entries.len() as u64);
-            let fault = |what: &str| corrupt(dir, *name, offset as u64, last, what);
+            let corrupt_here = |what: &str| corrupt(dir, *name, offset as u64, last, what);
             // The first pass accepted these bytes. If they differ now, the disk has changed them.
-            let Some(record) = reader.next()?.map_err(|damage| fault(damage.text()))? else {
+            let Some(record) = reader.next()?.map_err(|damage| corrupt_here(damage.text()))? else {
                 break;
             };
+
             let data = record.data.unwrap_or_default();
-            let taken = match record.kind {
+            match record.kind {
                 Kind::Entry => {
-                    decode_entry(data).map_err(|error| undecodable("an entry", error)).and_then(|entry| {
-                        let bytes = (reader.offset - offset) as u32;
-                        replay.entry(&entry, Location { term: entry.term, segment, offset, bytes, chain })
-                    })
+                    let entry =
+                        decode_entry(data).map_err(|error| corrupt_here(&undecodable("an entry", error)))?;
+                    let bytes = (reader.offset - offset) as u32;
+                    let location = Location { term: entry.term, segment, offset, bytes, chain };
+                    replay.entry(&entry, location).map_err(|what| corrupt_here(&what))?;
                 }
-                Kind::Snapshot => walpb::Snapshot::decode(data)
-                    .map_err(|error| undecodable("a snapshot record", error))
-                    .and_then(|snapshot| {
-                        replay.snapshot(LogId { term: Term(snapshot.term), index: Index(snapshot.index) })
-                    }),
-                Kind::Metadata | Kind::State | Kind::Crc => Ok(()),
-            };
-            taken.map_err(|what| fault(&what))?;
+                Kind::Snapshot => {
+                    let wire = walpb::Snapshot::decode(data)
+                        .map_err(|error| corrupt_here(&undecodable("a snapshot record", error)))?;
+                    let snapshot = LogId { term: Term(wire.term), index: Index(wire.index) };
+                    replay.snapshot(snapshot).map_err(|what| corrupt_here(&what))?;
+                }
+                Kind::Metadata | Kind::State | Kind::Crc => {}
+            }
         }
     }
     Ok(replay.entries)
@@ -411,13 +436,18 @@ pub(super) fn finish_recovery<D: Disk>(
         None => snapshot_records.iter().max_by_key(|snapshot| snapshot.last.index),
     };
     let Some(start) = chosen.cloned() else {
-        let wanted = start
-            .map_or_else(|| "any snapshot".to_owned(), |id| format!("the snapshot at index {}", id.index));
+        let wanted = match start {
+            Some(id) => format!("the snapshot at index {}", id.index),
+            None => "any snapshot".to_owned(),
+        };
         return Err(first_segments_missing(dir, found, &format!("has no record of {wanted}")));
     };
+
     let entries = replay(disk, dir, found, start.last)?;
-    let index = Index(start.last.index.0 + entries.len() as u64);
-    let last = entries.last().map_or(start.last, |entry| LogId { term: entry.term, index });
+    let last = match entries.last() {
+        Some(entry) => LogId { term: entry.term, index: Index(start.last.index.0 + entries.len() as u64) },
+        None => start.last,
+    };
     let mut hard_state = found.hard;
     if hard_state.commit > last.index {
         return Err(Fault::corrupt(format!(
@@ -427,13 +457,17 @@ pub(super) fn finish_recovery<D: Disk>(
             hard_state.commit
         )));
     }
-    // A received snapshot replaced a log that lacked its last entry. Some of what is left of that log may never have been
-    // committed.
-    let term_at =
-        |index: Index| entries.get((index.0 - start.last.index.0 - 1) as usize).map(|entry| entry.term);
-    let later = snapshot_records.iter().filter(|snapshot| snapshot.last.index > start.last.index);
-    for LogId { term, index } in later.map(|snapshot| snapshot.last) {
-        if term_at(index) != Some(term) {
+
+    // A received snapshot replaced a log that lacked its last entry. Some of what is left of that log may never have
+    // been committed.
+    for snapshot in &snapshot_records {
+        let LogId { term, index } = snapshot.last;
+        if index <= start.last.index {
+            continue;
+        }
+        let position = (index.0 - start.last.index.0 - 1) as usize;
+        let has_last_entry = entries.get(position).is_some_and(|entry| entry.term == term);
+        if !has_last_entry {
             return Err(Fault::corrupt(format!(
                 "the WAL in {} has no entries before index {index}: it continues there from a snapshot \
                  received from another member",
@@ -441,6 +475,9 @@ pub(super) fn finish_recovery<D: Disk>(
             )));
         }
     }
+
+    // A crash may have kept a batch's entries without its hard state. A vote in their term would have been synced
+    // earlier, so there is none.
     if hard_state.term < last.term {
         hard_state = HardState { term: last.term, vote: None, commit: hard_state.commit };
     }
@@ -449,6 +486,7 @@ pub(super) fn finish_recovery<D: Disk>(
         hard_state == found.hard || hard_state.term > found.hard.term,
         "WAL recovery changed the hard state without a new term"
     );
+
     let repaired = found.torn.clone().map(|torn| torn.what);
     let summary = Recovered { identity, hard_state, snapshot_records, start, entries: Vec::new(), repaired };
     Ok(StoredLog { summary, dir: dir.to_owned(), segments: found.names.clone(), locations: entries })

@@ -3,6 +3,7 @@
 
 use std::{collections::BTreeMap, path::Path};
 
+use bytes::Bytes;
 use prost::Message as _;
 
 use super::{
@@ -53,48 +54,70 @@ pub(crate) fn salvage_members(disk: &impl Disk, paths: &Paths, applied: Index) -
     read_into(SalvagedLog { members_after: Some(applied), ..SalvagedLog::default() }, disk, paths)
 }
 
-fn read_into(mut remains: SalvagedLog, disk: &impl Disk, paths: &Paths) -> Result<SalvagedLog, Fault> {
+fn read_into(mut log: SalvagedLog, disk: &impl Disk, paths: &Paths) -> Result<SalvagedLog, Fault> {
     if !super::exists(disk, &paths.wal)? {
-        remains.gap(format!("no WAL found in {}; use --wal-dir if it is elsewhere", paths.wal.display()));
-        return Ok(remains);
+        log.add_gap(format!("no WAL found in {}; use --wal-dir if it is elsewhere", paths.wal.display()));
+        return Ok(log);
     }
-    let mut due = None;
+
+    let mut expected_seq = None;
     for name in segment::list(disk, &paths.wal)? {
         let path = name.path(&paths.wal);
-        if due.replace(name.seq + 1).is_some_and(|due| due != name.seq) {
-            remains.gap(format!("the segment before {} is missing", path.display()));
+        if expected_seq.is_some_and(|expected| expected != name.seq) {
+            log.add_gap(format!("the segment before {} is missing", path.display()));
         }
-        if let Err(fault) = remains.segment(disk, &path, name.seq) {
-            remains.gap(fault.to_string());
+        expected_seq = Some(name.seq + 1);
+        if let Err(fault) = log.read_segment(disk, &path, name.seq) {
+            log.add_gap(fault.to_string());
         }
     }
-    if let Some(what) = missing_end(disk, paths).unwrap_or_else(|fault| Some(fault.to_string())) {
-        remains.gap(what);
+
+    match missing_end(disk, paths) {
+        Ok(None) => {}
+        Ok(Some(what)) => log.add_gap(what),
+        Err(fault) => log.add_gap(fault.to_string()),
     }
-    Ok(remains)
+    Ok(log)
 }
 
 /// Returns the member and cluster ids of the WAL in `dir`, from the newest segment whose metadata record is readable.
 /// Returns `None` if there is no such segment.
 pub(crate) fn identity(disk: &impl Disk, dir: &Path) -> Option<Identity> {
-    let of_segment = |name: Name| {
-        let mut head = [0; 512];
-        let read = disk.open(&name.path(dir), OpenMode::Read).ok()?.read_at(0, &mut head).ok()?;
-        let mut reader = Reader::new(&head[..read], name.seq, None);
-        let mut records = std::iter::from_fn(|| reader.next().ok()?);
-        let (_, record) = records.find(|(_, record)| record.kind == Kind::Metadata)?;
-        let wire = walpb::Metadata::decode(record.data?).ok()?;
-        Some(Identity { node: NodeId(wire.node_id), cluster: ClusterId(wire.cluster_id) })
-    };
-    segment::list(disk, dir).ok()?.into_iter().rev().find_map(of_segment)
+    let names = segment::list(disk, dir).ok()?;
+    names.into_iter().rev().find_map(|name| segment_identity(disk, dir, name))
+}
+
+/// Returns the ids in the metadata record at the head of the segment `name`, or `None` if that is unreadable.
+fn segment_identity(disk: &impl Disk, dir: &Path, name: Name) -> Option<Identity> {
+    let file = disk.open(&name.path(dir), OpenMode::Read).ok()?;
+    let mut head = [0; 512];
+    let read = file.read_at(0, &mut head).ok()?;
+    let mut reader = Reader::new(&head[..read], name.seq, None);
+    while let Ok(Some((_, record))) = reader.next() {
+        if record.kind == Kind::Metadata {
+            let wire = walpb::Metadata::decode(record.data?).ok()?;
+            return Some(Identity { node: NodeId(wire.node_id), cluster: ClusterId(wire.cluster_id) });
+        }
+    }
+    None
+}
+
+fn undecodable(error: impl std::fmt::Display) -> String {
+    format!("failed to decode a record ({error})")
+}
+
+/// Returns whether the payload `bytes` is a valid request that sets a member's name and client URLs.
+fn sets_member_attributes(bytes: &Bytes) -> bool {
+    command::decode(bytes).is_ok_and(|request| matches!(request.command, Command::SetMemberAttributes { .. }))
 }
 
 impl SalvagedLog {
     /// Returns the highest index that the WAL is known to have reached, from its readable entries, snapshot records and
     /// commit index.
     pub fn last_index(&self) -> Index {
-        let snapshots = self.snapshots.iter().map(|snapshot| snapshot.index);
-        snapshots.chain(self.entries.keys().next_back().copied()).fold(self.commit, Index::max)
+        let last_snapshot = self.snapshots.iter().map(|snapshot| snapshot.index).max().unwrap_or_default();
+        let last_entry = self.entries.keys().next_back().copied().unwrap_or_default();
+        self.commit.max(last_snapshot).max(last_entry)
     }
 
     /// Returns the term and index of the newest readable entry, or of the newest snapshot record if that is later.
@@ -105,24 +128,25 @@ impl SalvagedLog {
     }
 
     /// Records the damage described by `what` as a gap in the WAL, in which entries may have been lost.
-    fn gap(&mut self, what: String) {
+    fn add_gap(&mut self, what: String) {
         self.damage.push(what);
-        if !std::mem::replace(&mut self.open_end, true) {
+        if !self.open_end {
+            self.open_end = true;
             self.commit_before_gap = self.commit;
         }
     }
 
-    fn segment(&mut self, disk: &impl Disk, path: &Path, seq: u64) -> Result<(), Fault> {
+    fn read_segment(&mut self, disk: &impl Disk, path: &Path, seq: u64) -> Result<(), Fault> {
         let mut reader = SegmentReader::open(disk, path, seq, None)?;
         let used = reader.used()?;
         let path = path.display();
         if used == 0 {
-            self.gap(format!("{path} is empty"));
+            self.add_gap(format!("{path} is empty"));
         }
         while reader.offset < used {
             let offset = reader.offset;
             let (what, kind) = match reader.next()? {
-                Ok(Some(record)) => match self.take(record) {
+                Ok(Some(record)) => match self.add_record(record) {
                     Ok(()) => continue,
                     Err(what) => (what, Some(record.kind)),
                 },
@@ -132,24 +156,23 @@ impl SalvagedLog {
             let what = format!("{what} in {path} at offset {offset}");
             match kind {
                 Some(Kind::State | Kind::Crc | Kind::Metadata) => self.damage.push(what),
-                Some(Kind::Entry | Kind::Snapshot) | None => self.gap(what),
+                Some(Kind::Entry | Kind::Snapshot) | None => self.add_gap(what),
             }
         }
         Ok(())
     }
 
-    fn take(&mut self, record: Record<'_>) -> Result<(), String> {
+    fn add_record(&mut self, record: Record<'_>) -> Result<(), String> {
         let data = record.data.unwrap_or_default();
-        let undecodable = |error: &dyn std::fmt::Display| format!("failed to decode a record ({error})");
         match record.kind {
             Kind::Crc | Kind::Metadata => {}
-            Kind::Entry => self.entry(decode_entry(data).map_err(|error| undecodable(&error))?),
+            Kind::Entry => self.add_entry(decode_entry(data).map_err(undecodable)?),
             Kind::State => {
-                let state = raftpb::HardState::decode(data).map_err(|error| undecodable(&error))?;
+                let state = raftpb::HardState::decode(data).map_err(undecodable)?;
                 self.commit = self.commit.max(Index(state.commit));
             }
             Kind::Snapshot => {
-                let snapshot = walpb::Snapshot::decode(data).map_err(|error| undecodable(&error))?;
+                let snapshot = walpb::Snapshot::decode(data).map_err(undecodable)?;
                 let last = LogId { term: Term(snapshot.term), index: Index(snapshot.index) };
                 // A received snapshot has replaced the log.
                 if self.entries.get(&last.index).is_none_or(|entry| entry.term != last.term) {
@@ -161,20 +184,22 @@ impl SalvagedLog {
         Ok(())
     }
 
-    fn entry(&mut self, mut entry: Entry) {
+    fn add_entry(&mut self, mut entry: Entry) {
         // Entries in the gap may have replaced uncommitted ones of earlier terms.
-        if std::mem::take(&mut self.open_end) {
+        if self.open_end {
+            self.open_end = false;
             self.drop_older(self.commit_before_gap, entry.term);
         }
+        // An entry replaces those from its index on.
         drop(self.entries.split_off(&entry.index));
+
         if let Some(applied) = self.members_after {
             if entry.index <= applied {
                 self.entries.clear();
                 entry.payload = Payload::Empty;
             }
             if let Payload::Command(bytes) = &entry.payload
-                && !command::decode(bytes)
-                    .is_ok_and(|request| matches!(request.command, Command::SetMemberAttributes { .. }))
+                && !sets_member_attributes(bytes)
             {
                 entry.payload = Payload::Empty;
             }
@@ -205,7 +230,7 @@ mod tests {
             let disk = crate::storage::MemDisk::new();
             let path = Path::new("/segment");
             disk.put(path, &bytes).expect("no fault");
-            remains.segment(&disk, path, 0).expect("no fault");
+            remains.read_segment(&disk, path, 0).expect("no fault");
             assert_eq!(remains.damage, Vec::<String>::new(), "{zeros} zeros");
         }
     }

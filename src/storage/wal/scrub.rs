@@ -49,6 +49,7 @@ impl Scrub {
             self.partial = Vec::new();
             self.chain = None;
         }
+
         let base = chunk.at.offset as usize - self.partial.len();
         self.partial.extend_from_slice(&chunk.bytes);
         let mut reader = Reader::new(&self.partial, chunk.at.seq, self.chain).starting_at(base);
@@ -77,6 +78,7 @@ impl Scrub {
                 base + checked
             )));
         }
+
         self.chain = chain;
         if chunk.ends_segment {
             self.partial.clear();

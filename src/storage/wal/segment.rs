@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     error::Fault,
-    storage::{Disk, DiskFile},
+    storage::{Disk, DiskFile, ignore_not_found},
     types::Index,
 };
 
@@ -45,8 +45,11 @@ impl Name {
 
 /// Parses a number of exactly 16 lowercase hex digits, as used in WAL and snapshot file names.
 pub(in crate::storage) fn hex(text: &str) -> Option<u64> {
-    let digits = text.len() == 16 && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-    digits.then(|| u64::from_str_radix(text, 16).ok()).flatten()
+    let is_lowercase_hex = text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+    if text.len() != 16 || !is_lowercase_hex {
+        return None;
+    }
+    u64::from_str_radix(text, 16).ok()
 }
 
 /// Returns the names of all WAL segments in `dir`, oldest first. Fails if two have the same sequence number.
@@ -70,13 +73,17 @@ pub(super) fn list<D: Disk>(disk: &D, dir: &Path) -> Result<Vec<Name>, Fault> {
 /// because a crash may undo the removal of some purged segments.
 pub(super) fn newest_run(names: &[Name]) -> &[Name] {
     assert!(names.is_sorted(), "WAL segments are not sorted");
-    let gap = names.windows(2).rposition(|pair| pair[0].seq + 1 != pair[1].seq);
-    &names[gap.map_or(0, |at| at + 1)..]
+    match names.windows(2).rposition(|pair| pair[0].seq + 1 != pair[1].seq) {
+        Some(before_gap) => &names[before_gap + 1..],
+        None => names,
+    }
 }
 
+/// Locks the WAL segment `file`, or fails if another process has locked it. `path` is used only in error messages.
 pub(super) fn lock<F: DiskFile>(file: &mut F, path: &Path) -> Result<(), Fault> {
-    let taken = file.try_lock().map_err(|error| Fault::io(format!("locking {}", path.display()), error))?;
-    if taken {
+    let is_locked =
+        file.try_lock().map_err(|error| Fault::io(format!("locking {}", path.display()), error))?;
+    if is_locked {
         return Ok(());
     }
     Err(Fault::Refused(format!(
@@ -88,22 +95,25 @@ pub(super) fn lock<F: DiskFile>(file: &mut F, path: &Path) -> Result<(), Fault> 
 /// Treats `NotFound` from an operation on a WAL segment as success. Released segments are purged by another thread than
 /// the log worker, so they may disappear at any time.
 pub(super) fn unless_missing(result: io::Result<()>) -> io::Result<()> {
-    result.or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
+    ignore_not_found(result)
 }
 
 /// Renames the WAL segments with sequence numbers below `seq` to `*.wal.broken`, oldest first. Removes any existing
 /// `*.wal.broken` files beforehand.
 pub(super) fn set_aside_before(disk: &impl Disk, dir: &Path, seq: u64) -> Result<(), Fault> {
     let names = list(disk, dir)?;
-    let set_aside = || {
-        for earlier in disk.list(dir)?.iter().filter(|name| name.ends_with(".wal.broken")) {
-            disk.remove_file(&dir.join(earlier))?;
+    let set_aside_error =
+        |error| Fault::io(format!("setting damaged segments aside in {}", dir.display()), error);
+    for name in disk.list(dir).map_err(set_aside_error)? {
+        if name.ends_with(".wal.broken") {
+            disk.remove_file(&dir.join(name)).map_err(set_aside_error)?;
         }
-        for name in names.iter().filter(|name| name.seq < seq) {
-            unless_missing(disk.rename(&name.path(dir), &name.path(dir).with_extension("wal.broken")))?;
-        }
-        disk.sync_dir(dir)
-    };
-    set_aside()
-        .map_err(|error| Fault::io(format!("setting damaged segments aside in {}", dir.display()), error))
+    }
+
+    for name in names.iter().filter(|name| name.seq < seq) {
+        let path = name.path(dir);
+        let renamed = disk.rename(&path, &path.with_extension("wal.broken"));
+        unless_missing(renamed).map_err(set_aside_error)?;
+    }
+    disk.sync_dir(dir).map_err(set_aside_error)
 }

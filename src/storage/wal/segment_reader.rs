@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use super::frame::{self, Author, Damage, Kind, Reader, Record};
+use super::frame::{self, Author, Damage, Frame, Kind, Reader, Record};
 use crate::{
     error::Fault,
     knob::Knob,
@@ -56,18 +56,24 @@ impl<F: DiskFile> SegmentReader<F> {
 
     /// Returns the segment file's length in bytes without its trailing zeros.
     pub fn used(&self) -> Result<usize, Fault> {
-        Ok(self.file.file.used_len().map_err(|error| fault(&self.file.path, error))? as usize)
+        let BufferedFile { file, path, .. } = &self.file;
+        let used = file.used_len().map_err(|error| fault(path, error))?;
+        Ok(used as usize)
     }
 
     /// Returns the next WAL record, or `None` at the end of the written data. The outer error is a failed read, and the
     /// inner error is a damaged record.
     pub fn next(&mut self) -> Result<Result<Option<Record<'_>>, Damage>, Fault> {
-        let mut reader =
-            Reader::new(self.file.frame_at(self.offset)?, self.seq, self.chain).starting_at(self.offset);
+        let bytes = self.file.frame_at(self.offset)?;
+        let mut reader = Reader::new(bytes, self.seq, self.chain).starting_at(self.offset);
         let next = reader.next();
         self.offset += reader.offset;
         self.chain = reader.chain;
-        Ok(next.map(|found| found.map(|(_, record)| record)))
+        match next {
+            Ok(Some((_, record))) => Ok(Ok(Some(record))),
+            Ok(None) => Ok(Ok(None)),
+            Err(damage) => Ok(Err(damage)),
+        }
     }
 
     /// Skips a damaged part of the segment. Resumes after the first parsable frame before the offset `end`, and adopts
@@ -79,7 +85,8 @@ impl<F: DiskFile> SegmentReader<F> {
             if let Some((record, length)) = self.file.unverified(self.seq, at)? {
                 self.offset = at + length;
                 self.chain = Some(record.crc);
-                return Ok((at == damaged && record.author == Author::Kontiki).then_some(record.kind));
+                let is_kind_known = at == damaged && record.author == Author::Kontiki;
+                return Ok(if is_kind_known { Some(record.kind) } else { None });
             }
         }
         self.offset = end.next_multiple_of(8);
@@ -89,19 +96,20 @@ impl<F: DiskFile> SegmentReader<F> {
     /// Skips one damaged record, and returns the record after it, resuming after that. Returns `None` and stays in
     /// place unless the damage spans exactly one record and Kontiki wrote the following one.
     pub fn skip_damaged_record(&mut self) -> Result<Option<Record<'_>>, Fault> {
-        let Ok(Some((_, length))) = frame::frame(self.file.frame_at(self.offset)?, 0) else {
-            return Ok(None);
-        };
-        let next = self.offset + length;
+        let bytes = self.file.frame_at(self.offset)?;
+        let Ok(Some(damaged)) = frame::frame(bytes, 0) else { return Ok(None) };
+        let next = self.offset + damaged.end;
         // A damaged length may lead past intact records.
         for at in (self.offset + 8..next).step_by(8) {
             if self.file.unverified(self.seq, at)?.is_some() {
                 return Ok(None);
             }
         }
-        let found =
-            self.file.unverified(self.seq, next)?.filter(|(record, _)| record.author == Author::Kontiki);
-        let Some((record, length)) = found else { return Ok(None) };
+
+        let Some((record, length)) = self.file.unverified(self.seq, next)? else { return Ok(None) };
+        if record.author != Author::Kontiki {
+            return Ok(None);
+        }
         self.offset = next + length;
         self.chain = Some(record.crc);
         Ok(Some(record))
@@ -110,21 +118,23 @@ impl<F: DiskFile> SegmentReader<F> {
     /// Returns whether the next record looks partly written: it ends in zeros, and only zeros follow it. A single
     /// trailing zero is not enough, because it may be part of the checksum.
     pub fn is_at_unfinished_record(&mut self) -> Result<bool, Fault> {
-        let Ok(Some((body, length))) = frame::frame(self.file.frame_at(self.offset)?, 0) else {
-            return Ok(false);
-        };
-        Ok(body.ends_with(&[0; 2]) && self.used()? <= self.offset + length)
+        let bytes = self.file.frame_at(self.offset)?;
+        let Ok(Some(Frame { body, end })) = frame::frame(bytes, 0) else { return Ok(false) };
+        Ok(body.ends_with(&[0; 2]) && self.used()? <= self.offset + end)
     }
 
     /// Returns the highest durable offset in any Kontiki record that begins between the current position and `end`,
     /// searching past damage. Returns 0 if there is none.
     pub fn furthest_durable(&mut self, end: usize) -> Result<u64, Fault> {
-        let mut furthest = None;
+        let mut furthest = 0;
         for at in (self.offset..end).step_by(8) {
-            furthest =
-                furthest.max(self.file.unverified(self.seq, at)?.and_then(|(record, _)| record.durable));
+            if let Some((record, _)) = self.file.unverified(self.seq, at)?
+                && let Some(durable) = record.durable
+            {
+                furthest = durable.max(furthest);
+            }
         }
-        Ok(furthest.unwrap_or(0))
+        Ok(furthest)
     }
 }
 
@@ -145,9 +155,13 @@ impl<F: DiskFile> BufferedFile<F> {
     /// Returns the file's bytes from the offset `at`, refilling the buffer if needed. Returns at least `count` bytes,
     /// unless the file ends first.
     fn bytes_at(&mut self, at: usize, count: usize) -> Result<&[u8], Fault> {
-        if at < self.start || (at + count).min(self.len) > self.start + self.buffer.len() {
+        let needed_end = (at + count).min(self.len);
+        let buffered_end = self.start + self.buffer.len();
+        if at < self.start || needed_end > buffered_end {
             self.start = at;
-            self.buffer.resize(count.max(BUFFER_BYTES.get()).min(self.len.saturating_sub(at)), 0);
+            let remaining = self.len.saturating_sub(at);
+            let buffer_bytes = count.max(BUFFER_BYTES.get()).min(remaining);
+            self.buffer.resize(buffer_bytes, 0);
             let read =
                 self.file.read_at(at as u64, &mut self.buffer).map_err(|error| fault(&self.path, error))?;
             self.buffer.truncate(read);
@@ -159,10 +173,9 @@ impl<F: DiskFile> BufferedFile<F> {
     /// past the end of the file.
     fn frame_at(&mut self, at: usize) -> Result<&[u8], Fault> {
         let length = frame::claimed_length(self.bytes_at(at, HEAD_BYTES)?);
-        self.bytes_at(
-            at,
-            if at as u64 + length <= self.len as u64 { length as usize } else { CUT_FRAME_BYTES },
-        )
+        let is_within_file = at as u64 + length <= self.len as u64;
+        let count = if is_within_file { length as usize } else { CUT_FRAME_BYTES };
+        self.bytes_at(at, count)
     }
 
     /// Tries to parse a WAL record at the arbitrary offset `at` of the segment `seq`, without verifying the running CRC

@@ -48,17 +48,24 @@ impl StoredLog {
     /// inclusive.
     pub fn id_at(&self, index: Index) -> LogId {
         let before = &self.locations[..(index.0 - self.base().0) as usize];
-        before.last().map_or(self.summary.start.last, |location| LogId { term: location.term, index })
+        match before.last() {
+            Some(location) => LogId { term: location.term, index },
+            None => self.summary.start.last,
+        }
     }
 
     /// Returns the lowest index such that the WAL records of all entries after it total at most `bytes_max` bytes.
     pub fn start_of_tail(&self, bytes_max: u64) -> Index {
         let mut bytes = 0;
-        let tail = self.locations.iter().rev().take_while(|location| {
+        let mut start = self.last();
+        for location in self.locations.iter().rev() {
             bytes += u64::from(location.bytes);
-            bytes <= bytes_max
-        });
-        Index(self.last().0 - tail.count() as u64)
+            if bytes > bytes_max {
+                break;
+            }
+            start.0 -= 1;
+        }
+        start
     }
 
     /// Returns an iterator that reads the entries after `index` from disk, one at a time. Reading releases this
@@ -68,28 +75,45 @@ impl StoredLog {
         disk: &D,
         index: Index,
     ) -> impl Iterator<Item = Result<Entry, Fault>> {
-        let mut open: Option<(u32, SegmentReader<D::File>)> = None;
-        let locations = (self.base().0 + 1..).zip(&self.locations);
-        locations.skip(index.0.saturating_sub(self.base().0) as usize).map(move |(index, location)| {
-            let name = self.segments[location.segment as usize];
-            let reader = match open.take() {
-                Some((segment, reader)) if segment == location.segment => reader,
-                _ => SegmentReader::open(disk, &name.path(&self.dir), name.seq, None)?,
-            };
-            let (_, reader) = open.insert((location.segment, reader));
-            reader.offset = location.offset;
-            reader.chain = location.chain;
-            match reader.next()?.ok().flatten().and_then(Content::of) {
-                Some(Content::Entry(entry)) if (entry.index.0, entry.term) == (index, location.term) => {
-                    Ok(entry)
-                }
-                _ => Err(Fault::corrupt(format!(
-                    "the WAL is corrupt: an entry has changed since it was checked in {} at offset {}",
-                    name.path(&self.dir).display(),
-                    location.offset
-                ))),
-            }
-        })
+        let first_index = self.base().0 + 1;
+        let skipped = index.0.saturating_sub(self.base().0) as usize;
+        let mut open_segment = None;
+        (first_index..)
+            .zip(&self.locations)
+            .skip(skipped)
+            .map(move |(index, location)| self.read_entry(disk, &mut open_segment, Index(index), location))
+    }
+
+    /// Reads the entry at `index` from its `location`. `open_segment` holds the reader of the previous call, with the
+    /// number of its segment, so that each segment is opened only once.
+    fn read_entry<D: Disk>(
+        &self,
+        disk: &D,
+        open_segment: &mut Option<(u32, SegmentReader<D::File>)>,
+        index: Index,
+        location: &Location,
+    ) -> Result<Entry, Fault> {
+        let name = self.segments[location.segment as usize];
+        let reader = match open_segment.take() {
+            Some((segment, reader)) if segment == location.segment => reader,
+            _ => SegmentReader::open(disk, &name.path(&self.dir), name.seq, None)?,
+        };
+        let (_, reader) = open_segment.insert((location.segment, reader));
+
+        reader.offset = location.offset;
+        reader.chain = location.chain;
+        if let Ok(Some(record)) = reader.next()?
+            && let Some(Content::Entry(entry)) = Content::decode(record)
+            && entry.index == index
+            && entry.term == location.term
+        {
+            return Ok(entry);
+        }
+        Err(Fault::corrupt(format!(
+            "the WAL is corrupt: an entry has changed since it was checked in {} at offset {}",
+            name.path(&self.dir).display(),
+            location.offset
+        )))
     }
 
     /// Reads all entries from disk, and returns the complete recovered state.

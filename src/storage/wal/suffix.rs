@@ -5,7 +5,7 @@
 //! the last damage are the complete log after the backend's applied entry, provided that they include a hard state and
 //! the entries from that index on. The applied entry itself may be the damaged record.
 
-use std::path::Path;
+use std::{io, path::Path};
 
 use prost::Message as _;
 
@@ -47,7 +47,8 @@ struct IntactRecords {
 }
 
 impl IntactRecords {
-    fn take(&mut self, content: Content, applied: LogId) {
+    /// Adds the `content` of the next intact record. `applied` is the backend's last applied entry.
+    fn add(&mut self, content: Content, applied: LogId) {
         self.awaits_applied = match &content {
             Content::Entry(entry) => entry.index.next() == applied.index,
             Content::Snapshot(last) => self.awaits_applied && last.index < applied.index,
@@ -56,13 +57,16 @@ impl IntactRecords {
         match content {
             Content::State(hard) => self.hard = Some(hard),
             Content::Entry(entry) if entry.index <= applied.index => {
-                self.entries = (LogId { term: entry.term, index: entry.index } == applied).then(Vec::new);
+                // This entry replaces all later ones, so the log is complete only if it is the applied entry itself.
+                let is_applied_entry = LogId { term: entry.term, index: entry.index } == applied;
+                self.entries = if is_applied_entry { Some(Vec::new()) } else { None };
             }
             Content::Entry(entry) => {
                 let mut entries = self.entries.take().unwrap_or_default();
-                let at = entry.index.0 - applied.index.0 - 1;
-                if at <= entries.len() as u64 {
-                    entries.truncate(at as usize);
+                let position = entry.index.0 - applied.index.0 - 1;
+                // After a gap, `self.entries` stays `None`.
+                if position <= entries.len() as u64 {
+                    entries.truncate(position as usize);
                     entries.push(entry);
                     self.entries = Some(entries);
                 }
@@ -82,43 +86,56 @@ impl Suffix {
             return None;
         }
         let names = segment::list(disk, &paths.wal).ok()?;
-        let mut run = IntactRecords::default();
+
+        let mut intact = IntactRecords::default();
         let mut is_damaged = false;
         let mut chain = None;
         for name in segment::newest_run(&names) {
             let mut reader = SegmentReader::open(disk, &name.path(&paths.wal), name.seq, chain).ok()?;
-            let used = reader.used().ok().filter(|used| *used > 0)?;
+            let used = reader.used().ok()?;
+            if used == 0 {
+                return None;
+            }
             while reader.offset < used {
                 match reader.next().ok()? {
                     Ok(Some(record)) if record.author == Author::Kontiki => {
-                        run.take(Content::of(record)?, applied)
+                        intact.add(Content::decode(record)?, applied);
                     }
                     // Only Kontiki's per-record checksum proves that a record is at its original position.
-                    Ok(Some(_)) => run = IntactRecords::default(),
+                    Ok(Some(_)) => intact = IntactRecords::default(),
                     Ok(None) | Err(_) => {
-                        let next = if run.awaits_applied { reader.skip_damaged_record().ok()? } else { None };
-                        run = IntactRecords::default();
                         is_damaged = true;
-                        match next {
-                            // A single damaged record can be the applied entry, but can't also hide a later one.
-                            Some(record) => {
-                                run.entries = Some(Vec::new());
-                                run.take(Content::of(record)?, applied);
-                            }
-                            None => _ = reader.skip_damage(used).ok()?,
+                        let may_be_applied_entry = intact.awaits_applied;
+                        intact = IntactRecords::default();
+                        // A single damaged record can be the applied entry, but can't also hide a later one.
+                        if may_be_applied_entry && let Some(record) = reader.skip_damaged_record().ok()? {
+                            intact.entries = Some(Vec::new());
+                            intact.add(Content::decode(record)?, applied);
+                        } else {
+                            reader.skip_damage(used).ok()?;
                         }
                     }
                 }
             }
             chain = reader.chain;
         }
-        let (hard, entries) = run.hard.zip(run.entries).filter(|_| is_damaged)?;
-        let last = entries.last().map_or(applied.index, |entry| entry.index);
-        let follows = entries.first().is_none_or(|entry| entry.term >= applied.term);
+        if !is_damaged {
+            return None;
+        }
+
+        let mut hard = intact.hard?;
+        // An applied entry is committed, even if no hard state in the WAL says so.
+        hard.commit = hard.commit.max(applied.index);
+        let entries = intact.entries?;
         let identity = identity(disk, &paths.wal)?;
         let seq = names.last()?.seq;
-        let hard = HardState { commit: hard.commit.max(applied.index), ..hard };
-        (follows && hard.commit <= last).then_some(Self { identity, hard, entries, seq })
+
+        let last_index = entries.last().map_or(applied.index, |entry| entry.index);
+        let follows_applied = entries.first().is_none_or(|entry| entry.term >= applied.term);
+        if !follows_applied || hard.commit > last_index {
+            return None;
+        }
+        Some(Self { identity, hard, entries, seq })
     }
 
     /// Durably replaces the damaged WAL in `dir` with a new segment that holds the snapshot record `checkpoint` (at the
@@ -139,17 +156,23 @@ impl Suffix {
             records.push(Kind::Entry, Some(&encode_entry(entry)), None);
         }
         records.push(Kind::State, Some(&raftpb::HardState::from(&self.hard).encode_to_vec()), None);
+        // The segment is synced before it gets its name, so this record can state that all before it is durable.
         records.push(Kind::Crc, None, Some(records.end()));
-        let write = || {
-            let mut file = disk.open(&name.staging(dir), OpenMode::Truncate)?;
-            file.write_at(0, &records.out)?;
-            file.sync()?;
-            disk.rename(&name.staging(dir), &name.path(dir))?;
-            disk.sync_dir(dir)
-        };
-        write().map_err(|error| Fault::io(format!("writing {}", name.path(dir).display()), error))?;
+
+        write_segment(disk, dir, name, &records.out)
+            .map_err(|error| Fault::io(format!("writing {}", name.path(dir).display()), error))?;
         segment::set_aside_before(disk, dir, name.seq)
     }
+}
+
+/// Atomically and durably creates the segment `name` in `dir`, with the contents `bytes`.
+fn write_segment(disk: &impl Disk, dir: &Path, name: Name, bytes: &[u8]) -> io::Result<()> {
+    let staging = name.staging(dir);
+    let mut file = disk.open(&staging, OpenMode::Truncate)?;
+    file.write_at(0, bytes)?;
+    file.sync()?;
+    disk.rename(&staging, &name.path(dir))?;
+    disk.sync_dir(dir)
 }
 
 #[cfg(test)]

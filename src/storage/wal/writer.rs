@@ -94,33 +94,33 @@ impl<D: Disk> Wal<D> {
     /// Durably creates a new WAL in `dir`, and creates `dir` if it is missing. Replaces a partly created WAL, but fails
     /// if a complete one exists. Leaves other files in `dir` alone.
     pub fn create(disk: D, dir: &Path, identity: Identity, options: WalOptions) -> Result<Self, Fault> {
-        let check_missing = || match super::exists(&disk, dir)? {
-            true => Err(Fault::Refused(format!("a WAL already exists in {}", dir.display()))),
-            false => Ok(()),
-        };
-        check_missing()?;
-        let fault = |error| Fault::io(format!("creating the WAL in {}", dir.display()), error);
-        disk.create_dir_all(dir).map_err(fault)?;
+        check_missing(&disk, dir)?;
+        let create_error = |error| Fault::io(format!("creating the WAL in {}", dir.display()), error);
+        disk.create_dir_all(dir).map_err(create_error)?;
         let name = Name { seq: 0, index: Index(0) };
-        let mut tail = disk.open(&name.staging(dir), OpenMode::Create).map_err(fault)?;
-        segment::lock(&mut tail, &name.staging(dir))?;
+        let staging = name.staging(dir);
+        // Another process may be writing this file, so it is truncated only under the lock.
+        let mut tail = disk.open(&staging, OpenMode::Create).map_err(create_error)?;
+        segment::lock(&mut tail, &staging)?;
         // Another process may have made a log before this one got the lock.
-        check_missing()?;
-        if !tail.is_empty().map_err(fault)? {
-            tail.set_len(0).map_err(fault)?;
+        check_missing(&disk, dir)?;
+        if !tail.is_empty().map_err(create_error)? {
+            tail.set_len(0).map_err(create_error)?;
         }
+
         let metadata =
             walpb::Metadata { node_id: identity.node.0, cluster_id: identity.cluster.0 }.encode_to_vec();
         let mut head = Encoder::new(0, 0, 0);
         head.push(Kind::Crc, None, Some(0));
         head.push(Kind::Metadata, Some(&metadata), None);
-        head.push(Kind::Snapshot, Some(&snapshot(&SnapshotMeta::default())), None);
+        head.push(Kind::Snapshot, Some(&encode_snapshot(&SnapshotMeta::default())), None);
+
         let tail_bytes_max = segment_bytes(&disk, dir, &options);
-        tail.allocate(tail_bytes_max).map_err(fault)?;
-        tail.write_at(0, &head.out).map_err(fault)?;
-        tail.sync().map_err(fault)?;
-        disk.rename(&name.staging(dir), &name.path(dir)).map_err(fault)?;
-        disk.sync_dir(dir).map_err(fault)?;
+        tail.allocate(tail_bytes_max).map_err(create_error)?;
+        tail.write_at(0, &head.out).map_err(create_error)?;
+        tail.sync().map_err(create_error)?;
+        disk.rename(&staging, &name.path(dir)).map_err(create_error)?;
+        disk.sync_dir(dir).map_err(create_error)?;
         Ok(Self {
             disk,
             dir: dir.to_owned(),
@@ -159,22 +159,26 @@ impl<D: Disk> Wal<D> {
     /// Locks and checks the WAL in `dir` without modifying it (the first half of [`Wal::open`]). Returns the locked
     /// WAL, and its recovered state with the locations of its entries.
     pub(crate) fn lock(disk: D, dir: &Path, options: WalOptions) -> Result<(Locked<D>, StoredLog), Fault> {
-        let fault = |error| Fault::io(format!("opening the WAL in {}", dir.display()), error);
+        let open_error = |error| Fault::io(format!("opening the WAL in {}", dir.display()), error);
         let mut held = Vec::new();
         for name in segment::newest_run(&segment::list(&disk, dir)?) {
             let path = name.path(dir);
-            let mut file = disk.open(&path, OpenMode::Write).map_err(fault)?;
+            let mut file = disk.open(&path, OpenMode::Write).map_err(open_error)?;
             segment::lock(&mut file, &path)?;
             held.push((*name, file));
         }
+
         let found = Findings::gather(&disk, dir, options.from)?;
         let log = recover::finish_recovery(&disk, dir, &found, options.start)?;
         let Some((name, tail)) = held.pop() else {
             return Err(Fault::Refused(format!("no WAL found in {}", dir.display())));
         };
-        let allocated = tail.len().map_err(fault)?.min(options.segment_bytes);
+
+        let allocated = tail.len().map_err(open_error)?.min(options.segment_bytes);
+        let tail_bytes_max = allocated.max(segment_bytes(&disk, dir, &options));
+        let newest_snapshot = log.summary.snapshot_records.iter().map(|record| record.last.index).max();
         let mut wal = Self {
-            tail_bytes_max: allocated.max(segment_bytes(&disk, dir, &options)),
+            tail_bytes_max,
             disk,
             dir: dir.to_owned(),
             options,
@@ -188,16 +192,11 @@ impl<D: Disk> Wal<D> {
             chain: found.chain,
             hard: log.summary.hard_state,
             last: log.last(),
-            snapshot: log
-                .summary
-                .snapshot_records
-                .iter()
-                .map(|record| record.last.index)
-                .max()
-                .unwrap_or_default(),
+            snapshot: newest_snapshot.unwrap_or_default(),
             written: 0,
             poison: None,
         };
+        // Recovery has read the segments through handles of its own, and closing those has released the locks.
         wal.lock_again()?;
         Ok((Locked { wal, found }, log))
     }
@@ -216,25 +215,28 @@ impl<D: Disk> Wal<D> {
     /// are on disk.
     fn repair_tail(&mut self, found: &Findings) -> Result<(), Fault> {
         let path = self.name.path(&self.dir);
-        let fault = |error| Fault::io(format!("repairing {}", path.display()), error);
-        let len = self.tail.len().map_err(fault)?;
+        let repair_error = |error| Fault::io(format!("repairing {}", path.display()), error);
+        let len = self.tail.len().map_err(repair_error)?;
         if found.torn.is_some() {
             // The copy is only for the curious, and must not fill the disk.
             if marks::room(&self.disk, &self.dir) > 2 * len {
-                self.keep_copy(&path).map_err(fault)?;
+                self.keep_copy(&path).map_err(repair_error)?;
             }
-            self.tail.set_len(found.end).map_err(fault)?;
+            self.tail.set_len(found.end).map_err(repair_error)?;
         }
         if len < self.tail_bytes_max || found.torn.is_some() {
-            self.tail.allocate(len.max(self.tail_bytes_max)).map_err(fault)?;
+            self.tail.allocate(len.max(self.tail_bytes_max)).map_err(repair_error)?;
         }
+
         // Write these bytes again. If a sync of an earlier process failed, they read as if they were on the disk, but
         // another sync alone would not write them.
         for at in (found.durable..found.end).step_by(COPY_BYTES) {
-            self.read_chunk(at, found.end).and_then(|chunk| self.tail.write_at(at, &chunk)).map_err(fault)?;
+            let chunk = self.read_chunk(at, found.end).map_err(repair_error)?;
+            self.tail.write_at(at, &chunk).map_err(repair_error)?;
         }
-        self.tail.sync().map_err(fault)?;
-        self.disk.sync_dir(&self.dir).map_err(fault)?;
+        self.tail.sync().map_err(repair_error)?;
+        self.disk.sync_dir(&self.dir).map_err(repair_error)?;
+
         if found.last_author != Author::Kontiki {
             // Kontiki's rule for a torn tail applies from here on, and the last record does not show that. So first
             // durably mark where the rule begins.
@@ -257,9 +259,9 @@ impl<D: Disk> Wal<D> {
     /// Saves a copy of the current WAL segment as `NAME.wal.broken` before its torn tail is truncated, as etcd does.
     /// Omits the trailing zeros.
     fn keep_copy(&self, path: &Path) -> std::io::Result<()> {
-        let mut copy = path.as_os_str().to_owned();
-        copy.push(".broken");
-        let mut copy = self.disk.open(Path::new(&copy), OpenMode::Truncate)?;
+        let mut copy_path = path.as_os_str().to_owned();
+        copy_path.push(".broken");
+        let mut copy = self.disk.open(Path::new(&copy_path), OpenMode::Truncate)?;
         let end = self.tail.used_len()?;
         for at in (0..end).step_by(COPY_BYTES) {
             copy.write_at(at, &self.read_chunk(at, end)?)?;
@@ -282,6 +284,7 @@ impl<D: Disk> Wal<D> {
         let mut batch = self.encoder();
         let bytes: usize = entries.iter().map(|entry| entry.payload.size() + RECORD_OVERHEAD).sum();
         batch.out.reserve(bytes + RECORD_OVERHEAD);
+        // Only the first record of a batch carries the durable offset.
         let mut durable = Some(self.durable);
         let mut last = self.last;
         if let Some(first) = entries.first() {
@@ -292,10 +295,12 @@ impl<D: Disk> Wal<D> {
                 first.index
             );
         }
+
         // A record's checksum precedes its data, so each entry is encoded here first.
         let mut encoded = Vec::new();
-        for (at, entry) in entries.iter().enumerate() {
-            let follows = if at == 0 { entry.index <= last.next() } else { entry.index == last.next() };
+        for (position, entry) in entries.iter().enumerate() {
+            // The first entry may replace uncommitted ones.
+            let follows = if position == 0 { entry.index <= last.next() } else { entry.index == last.next() };
             assert!(follows, "gap in the WAL: entry {} follows {last}", entry.index);
             let size = entry.payload.size() as u64;
             if size + RECORD_OVERHEAD as u64 > RECORD_MAX {
@@ -310,14 +315,18 @@ impl<D: Disk> Wal<D> {
             batch.push(Kind::Entry, Some(&encoded), durable.take());
             last = entry.index;
         }
-        if let Some(hard) = hard.filter(|hard| *hard != HardState::default()) {
-            batch.push(Kind::State, Some(&state(&hard)), durable.take());
+
+        if let Some(hard) = hard
+            && hard != HardState::default()
+        {
+            batch.push(Kind::State, Some(&encode_hard_state(&hard)), durable.take());
             self.set_hard_state(hard);
         }
         // Recovery treats an entry's term that has no hard state as a term in which this member has not voted.
         let term = entries.last().map_or(Term(0), |entry| entry.term);
         assert!(term <= self.hard.term, "entry of term {term} is written in earlier term {}", self.hard.term);
         assert!(entries.is_sorted_by_key(|entry| entry.term), "entry terms decrease");
+
         self.last = last;
         self.write(batch)?;
         if sync {
@@ -352,11 +361,12 @@ impl<D: Disk> Wal<D> {
         let mut hard = hard.unwrap_or(self.hard);
         hard.commit = hard.commit.max(meta.last.index);
         let mut batch = self.encoder();
-        batch.push(Kind::Snapshot, Some(&snapshot(meta)), Some(self.durable));
+        batch.push(Kind::Snapshot, Some(&encode_snapshot(meta)), Some(self.durable));
         if hard != self.hard {
-            batch.push(Kind::State, Some(&state(&hard)), None);
+            batch.push(Kind::State, Some(&encode_hard_state(&hard)), None);
             self.set_hard_state(hard);
         }
+
         self.last = self.last.max(meta.last.index);
         self.snapshot = self.snapshot.max(meta.last.index);
         self.write(batch)?;
@@ -406,11 +416,14 @@ impl<D: Disk> Wal<D> {
         self.usable()?;
         let start = self.zeroed.max(self.offset);
         let end = (start + ZEROS_BYTES.get()).min(self.tail_bytes_max);
-        if start >= end.min(self.offset + bytes) {
+        let needed_end = end.min(self.offset + bytes);
+        if start >= needed_end {
             return Ok(());
         }
+
         for at in (start..end).step_by(ZERO_PAGE.len()) {
-            let written = self.tail.write_at(at, &ZERO_PAGE[..ZERO_PAGE.len().min((end - at) as usize)]);
+            let len = ZERO_PAGE.len().min((end - at) as usize);
+            let written = self.tail.write_at(at, &ZERO_PAGE[..len]);
             self.poisoning("writing", written)?;
         }
         self.zeroed = end;
@@ -432,7 +445,8 @@ impl<D: Disk> Wal<D> {
     pub(crate) fn begin_segment(&mut self) -> Result<Index, Fault> {
         self.usable()?;
         let cut = self.cut();
-        self.poisoning("cutting", cut).map(|()| self.name.index)
+        self.poisoning("cutting", cut)?;
+        Ok(self.name.index)
     }
 
     /// Returns the position (segment and offset) up to which the WAL is durable.
@@ -450,6 +464,7 @@ impl<D: Disk> Wal<D> {
         self.last
     }
 
+    /// Fails if an earlier write has poisoned the WAL.
     fn usable(&self) -> Result<(), Fault> {
         match &self.poison {
             None => Ok(()),
@@ -503,6 +518,7 @@ impl<D: Disk> Wal<D> {
         self.tail.set_len(self.offset)?;
         self.tail.sync()?;
         assert!(self.offset.is_multiple_of(8), "WAL segment ends inside a frame");
+
         let name = Name { seq: self.name.seq + 1, index: self.last.next() };
         assert!(name.index > self.snapshot, "new WAL segment starts at or before the snapshot");
         let staging = name.staging(&self.dir);
@@ -511,8 +527,9 @@ impl<D: Disk> Wal<D> {
         head.push(Kind::Crc, None, Some(0));
         head.push(Kind::Metadata, Some(&self.metadata), None);
         if self.hard != HardState::default() {
-            head.push(Kind::State, Some(&state(&self.hard)), None);
+            head.push(Kind::State, Some(&encode_hard_state(&self.hard)), None);
         }
+
         if !tail.try_lock()? {
             return Err(std::io::Error::other("the new segment is locked by another process"));
         }
@@ -522,6 +539,7 @@ impl<D: Disk> Wal<D> {
         tail.sync()?;
         self.disk.rename(&staging, &name.path(&self.dir))?;
         self.disk.sync_dir(&self.dir)?;
+
         let old = std::mem::replace(&mut self.tail, tail);
         self.held.push((self.name, old));
         self.name = name;
@@ -539,10 +557,18 @@ fn segment_bytes(disk: &impl Disk, dir: &Path, options: &WalOptions) -> u64 {
     options.segment_bytes.min(share.max(SMALL_SEGMENT_BYTES))
 }
 
-fn snapshot(meta: &SnapshotMeta) -> Vec<u8> {
+/// Fails if `dir` already holds a WAL.
+fn check_missing(disk: &impl Disk, dir: &Path) -> Result<(), Fault> {
+    if super::exists(disk, dir)? {
+        return Err(Fault::Refused(format!("a WAL already exists in {}", dir.display())));
+    }
+    Ok(())
+}
+
+fn encode_snapshot(meta: &SnapshotMeta) -> Vec<u8> {
     walpb::Snapshot::from(meta).encode_to_vec()
 }
 
-fn state(hard: &HardState) -> Vec<u8> {
+fn encode_hard_state(hard: &HardState) -> Vec<u8> {
     raftpb::HardState::from(hard).encode_to_vec()
 }

@@ -33,14 +33,21 @@ impl Surplus {
     }
 
     fn unlink(&self, disk: &impl Disk) -> Result<(), Fault> {
-        let segments = self.names.iter().map(|name| name.path(&self.dir));
-        // Each crash that tears a write leaves a copy of its segment.
-        let copies = segments.clone().map(|path| path.with_extension("wal.broken"));
-        let copies: Vec<_> = copies.filter(|path| disk.exists(path).unwrap_or(false)).collect();
-        copies.into_iter().chain(segments).try_for_each(|path| {
+        let mut paths = Vec::new();
+        for name in &self.names {
+            // Each crash that tears a write leaves a copy of its segment.
+            let copy = name.path(&self.dir).with_extension("wal.broken");
+            if disk.exists(&copy).unwrap_or(false) {
+                paths.push(copy);
+            }
+        }
+        paths.extend(self.names.iter().map(|name| name.path(&self.dir)));
+
+        for path in paths {
             segment::unless_missing(disk.remove_file(&path))
-                .map_err(|error| Fault::io(format!("removing {}", path.display()), error))
-        })
+                .map_err(|error| Fault::io(format!("removing {}", path.display()), error))?;
+        }
+        Ok(())
     }
 
     fn sync_dir(&self, disk: &impl Disk) -> io::Result<()> {
@@ -57,24 +64,35 @@ impl<D: Disk> Wal<D> {
             "releasing the WAL before {index}, beyond its latest snapshot at {}",
             self.snapshot
         );
-        let before = |name: &Name| name.index < index;
-        let keep = if before(&self.name) {
+        // The newest segment that starts before `index` stays locked, because it may hold later entries.
+        let released_count = if self.name.index < index {
             self.held.len()
         } else {
-            self.held.iter().rposition(|(name, _)| before(name)).unwrap_or(0)
+            self.held.iter().rposition(|(name, _)| name.index < index).unwrap_or(0)
         };
-        self.held.drain(..keep);
-        let first = self.held.first().map_or(self.name.index, |(name, _)| name.index);
+        self.held.drain(..released_count);
         assert!(
-            keep == 0 || first <= index.next(),
+            released_count == 0 || self.oldest_locked().index <= index.next(),
             "releasing the WAL segment that holds the entry after {index}"
         );
     }
 
+    /// Returns the name of the oldest segment that has not been released.
+    fn oldest_locked(&self) -> Name {
+        match self.held.first() {
+            Some((name, _)) => *name,
+            None => self.name,
+        }
+    }
+
     /// Returns whether a checkpoint at `index` would release a segment.
     pub(crate) fn can_release_to(&self, index: Index) -> bool {
-        let second = self.held.get(1).map_or(self.name, |(name, _)| *name);
-        !self.held.is_empty() && second.index < index
+        let second_oldest = match &self.held[..] {
+            [] => return false,
+            [_] => self.name,
+            [_, (name, _), ..] => *name,
+        };
+        second_oldest.index < index
     }
 
     /// Returns the index of the newest snapshot that has a record in the WAL.
@@ -88,7 +106,7 @@ impl<D: Disk> Wal<D> {
         if self.options.wals_max == 0 {
             return Ok(Surplus::default());
         }
-        let first_held = self.held.first().map_or(self.name.seq, |(name, _)| name.seq);
+        let first_held = self.oldest_locked().seq;
         let mut names = segment::list(&self.disk, &self.dir)?;
         names.retain(|name| name.seq < first_held);
         Ok(Surplus { dir: self.dir.clone(), names })
@@ -111,14 +129,19 @@ impl<D: Disk> Wal<D> {
             return Ok(Surplus::default());
         }
         let names = segment::list(&self.disk, &self.dir)?;
-        let first_held = self.held.first().map_or(self.name.seq, |(name, _)| name.seq);
-        let surplus = names.len().saturating_sub(self.options.wals_max);
-        let needless = names.iter().rposition(|name| name.index <= first).unwrap_or(0);
-        let has_room =
-            bytes_max > 0 && self.disk.room(&self.dir).is_ok_and(|room| room >= RETAIN_FREE_BYTES_MIN);
-        let extra = if has_room { bytes_max / self.options.segment_bytes.max(1) } else { 0 };
-        let surplus = surplus.min(needless).max(surplus.saturating_sub(extra as usize));
-        let names = names.into_iter().take(surplus).take_while(|name| name.seq < first_held).collect();
+        let over_limit = names.len().saturating_sub(self.options.wals_max);
+
+        // Of the segments over the limit, the backup needs those from the one that holds `first` on.
+        let archived = names.iter().rposition(|name| name.index <= first).unwrap_or(0);
+        let unarchived = over_limit.saturating_sub(archived);
+        let has_space = bytes_max > 0
+            && self.disk.room(&self.dir).is_ok_and(|free_bytes| free_bytes >= RETAIN_FREE_BYTES_MIN);
+        let spared_max = if has_space { bytes_max / self.options.segment_bytes.max(1) } else { 0 };
+        let spared = unarchived.min(spared_max as usize);
+
+        let first_held = self.oldest_locked().seq;
+        let names =
+            names.into_iter().take(over_limit - spared).take_while(|name| name.seq < first_held).collect();
         Ok(Surplus { dir: self.dir.clone(), names })
     }
 
