@@ -22,22 +22,28 @@ impl RocksBackend {
     pub(super) fn checkpoint(&self, dir: &Path) -> Result<Option<RocksView>, Fault> {
         let database = self.inner.database();
         let shared = self.inner.shared.clone();
-        let fault = |error| Fault::io(format!("link the backend's files in {}", dir.display()), error);
+        let link_error = |error| Fault::io(format!("link the backend's files in {}", dir.display()), error);
         database.flush()?;
-        OsDisk.create_dir_all(dir).map_err(fault)?;
+        OsDisk.create_dir_all(dir).map_err(link_error)?;
+
         database.db.disable_file_deletions().map_err(|error| database.fault("keep the files of", error))?;
-        let linked = link_all(self.path(), dir);
+        let link_result = link_all(self.path(), dir);
+        // Allow deletions again even if linking has failed.
         database.db.enable_file_deletions().map_err(|error| database.fault("release the files of", error))?;
-        if !linked.map_err(fault)? {
-            return OsDisk.remove_dir_all(dir).map(|()| None).map_err(fault);
+        let is_linked = link_result.map_err(link_error)?;
+        if !is_linked {
+            OsDisk.remove_dir_all(dir).map_err(link_error)?;
+            return Ok(None);
         }
-        let linked = Database::open_read_only(dir, &shared)?;
-        let linked = linked.ok_or_else(|| fault(io::Error::other("they are no database")))?;
+
+        let Some(linked) = Database::open_read_only(dir, &shared)? else {
+            return Err(link_error(io::Error::other("they are no database")));
+        };
         // Remove the SST files that the MANIFEST does not list: they are obsolete, or still being written.
-        let live = linked.db.live_files().map_err(|error| linked.fault("list", error))?;
-        let live: BTreeSet<&str> = live.iter().map(|file| file.name.trim_start_matches('/')).collect();
+        let live_files = linked.db.live_files().map_err(|error| linked.fault("list", error))?;
+        let live: BTreeSet<&str> = live_files.iter().map(|file| file.name.trim_start_matches('/')).collect();
         for name in files::table_files(dir)?.iter().filter(|name| !live.contains(name.as_str())) {
-            OsDisk.remove_file(&dir.join(name)).map_err(fault)?;
+            OsDisk.remove_file(&dir.join(name)).map_err(link_error)?;
         }
         Self::read_only(linked, current(dir)?, shared).snapshot().map(Some)
     }
@@ -45,17 +51,22 @@ impl RocksBackend {
     /// Checks that the received snapshot files in `dir` are a RocksDB database whose last applied entry is `last`.
     /// Reads all blocks, so that corruption on the sender's disk does not spread. The error describes the problem.
     pub(crate) fn check_files(dir: &Path, last: LogId) -> Result<(), String> {
-        let check = || {
-            let tables = Self::open_read_only(dir, &Default::default())?;
-            let tables = tables.ok_or_else(|| Fault::corrupt("there is no database"))?;
-            let found = state::position(&tables)?.last;
-            if found != last {
-                return Err(Fault::corrupt(format!("the database is at {found:?}, not at {last:?}")));
-            }
-            Table::ALL.into_iter().try_for_each(|table| tables.inner.database().read_through(table))?;
-            tables.check_openable()
+        Self::verify_received(dir, last).map_err(|fault| fault.to_string())
+    }
+
+    /// Does the work of [`Self::check_files`].
+    fn verify_received(dir: &Path, last: LogId) -> Result<(), Fault> {
+        let Some(tables) = Self::open_read_only(dir, &Default::default())? else {
+            return Err(Fault::corrupt("there is no database"));
         };
-        check().map_err(|fault| fault.to_string())
+        let found = state::position(&tables)?.last;
+        if found != last {
+            return Err(Fault::corrupt(format!("the database is at {found:?}, not at {last:?}")));
+        }
+        for table in Table::ALL {
+            tables.inner.database().read_through(table)?;
+        }
+        tables.check_openable()
     }
 
     /// Installs the RocksDB database in `dir` as the replacement of this backend: renames `dir` to the next `tables-N`
@@ -83,26 +94,38 @@ impl RocksBackend {
 /// that a crash could leave in `from`. RocksDB's file deletions must be disabled meanwhile. Returns `false` if linking
 /// fails, or if there are too many files for a snapshot.
 fn link_all(from: &Path, to: &Path) -> io::Result<bool> {
-    let read = |name: &str| read_all(&OsDisk.open(&from.join(name), OpenMode::Read)?);
-    let write =
-        |name: &str, bytes: &[u8]| OsDisk.open(&to.join(name), OpenMode::Truncate)?.write_at(0, bytes);
-    let current = read("CURRENT")?;
-    let name = String::from_utf8_lossy(&current).trim_end().to_owned();
-    let manifest = read(&name)?;
+    let current = read_file(&from.join("CURRENT"))?;
+    let manifest_name = String::from_utf8_lossy(&current).trim_end().to_owned();
+    let manifest = read_file(&from.join(&manifest_name))?;
     if !files::ends_with_a_record(&manifest) {
         return Err(io::Error::other("RocksDB was writing its MANIFEST"));
     }
-    write("CURRENT", &current)?;
-    write(&name, &manifest)?;
+    write_file(&to.join("CURRENT"), &current)?;
+    write_file(&to.join(&manifest_name), &manifest)?;
+
     let mut tables = OsDisk.list(from)?;
     tables.retain(|name| name.ends_with(".sst"));
-    // A file that is gone was obsolete before the MANIFEST was read.
-    let link = |name: &String| {
-        let linked = OsDisk.link(&from.join(name), &to.join(name));
-        linked.err().is_none_or(|error| error.kind() == io::ErrorKind::NotFound)
-    };
     // A snapshot also has CURRENT, the MANIFEST and the key index.
-    Ok(tables.len() + 3 <= FILES_MAX && tables.iter().all(link))
+    if tables.len() + 3 > FILES_MAX {
+        return Ok(false);
+    }
+    for name in &tables {
+        match OsDisk.link(&from.join(name), &to.join(name)) {
+            Ok(()) => {}
+            // A file that is gone was obsolete before the MANIFEST was read.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(_) => return Ok(false),
+        }
+    }
+    Ok(true)
+}
+
+fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    read_all(&OsDisk.open(path, OpenMode::Read)?)
+}
+
+fn write_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    OsDisk.open(path, OpenMode::Truncate)?.write_at(0, bytes)
 }
 
 #[cfg(test)]

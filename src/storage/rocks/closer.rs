@@ -24,7 +24,9 @@ impl Closer {
         let started = thread::Builder::new().name("old backend".into()).spawn(close);
         let mut threads = lock(&self.threads);
         threads.retain(|thread| !thread.is_finished());
-        threads.extend(started);
+        if let Ok(thread) = started {
+            threads.push(thread);
+        }
     }
 }
 

@@ -54,9 +54,9 @@ impl SharedOptions {
     fn families(&self) -> impl Iterator<Item = ColumnFamilyDescriptor> {
         let tables = Table::ALL.map(|table| (table.name(), table));
         // The default column family is small, and changes as often as the meta table.
-        let all = tables.into_iter().chain([(DEFAULT_COLUMN_FAMILY_NAME, Table::Meta)]);
-        all.map(|(name, like)| {
-            ColumnFamilyDescriptor::new(name, family_options(like, &self.options, &self.cache))
+        let default_family = (DEFAULT_COLUMN_FAMILY_NAME, Table::Meta);
+        tables.into_iter().chain([default_family]).map(|(name, table)| {
+            ColumnFamilyDescriptor::new(name, family_options(table, &self.options, &self.cache))
         })
     }
 }
@@ -99,14 +99,14 @@ impl Database {
     /// Opens the database in `path` read-only, without writing anything, not even a lock file. Returns `None` if `path`
     /// holds no database, or only one whose creation was interrupted.
     pub fn open_read_only(path: &Path, shared: &SharedOptions) -> Result<Option<Self>, Fault> {
-        let blank = files::table_files(path)?.is_empty();
+        let has_no_data = files::table_files(path)?.is_empty();
         match files::check_current(path) {
-            Err(Fault::Corrupt(_)) if blank => return Ok(None),
+            Err(Fault::Corrupt(_)) if has_no_data => return Ok(None),
             checked => checked?,
         }
         let options = db_options(&shared.options);
         match Db::open_cf_descriptors_read_only(&options, path, shared.families(), false) {
-            Err(error) if blank && lacks_a_table(&error) => Ok(None),
+            Err(error) if has_no_data && lacks_a_table(&error) => Ok(None),
             opened => Self::opened(path, opened).map(Some),
         }
     }
@@ -183,26 +183,31 @@ impl Database {
 
     /// Changes options of the revision table, given by their names in RocksDB.
     pub fn set_revision_options(&self, options: &[(&str, u64)]) -> Result<(), Fault> {
-        let values: Vec<String> = options.iter().map(|(_, value)| value.to_string()).collect();
-        let names = options.iter().map(|(name, _)| *name);
-        let options: Vec<_> = names.zip(values.iter().map(String::as_str)).collect();
-        let set = self.db.set_options_cf(self.family(Table::Rev), &options);
-        set.map_err(|error| self.fault("set the options of", error))
+        let owned: Vec<(&str, String)> =
+            options.iter().map(|(name, value)| (*name, value.to_string())).collect();
+        let borrowed: Vec<(&str, &str)> = owned.iter().map(|(name, value)| (*name, value.as_str())).collect();
+        self.db
+            .set_options_cf(self.family(Table::Rev), &borrowed)
+            .map_err(|error| self.fault("set the options of", error))
     }
 
     /// Returns an error if a RocksDB flush or compaction has failed since the database was opened.
     pub fn check(&self) -> Result<(), Fault> {
         // RocksDB forgets an error from which it has recovered, but it keeps the count. The count is read first, so
         // that an error which comes meanwhile is not reported without its cause.
-        let failed = self.db.property_int_value(properties::BACKGROUND_ERRORS);
+        let error_count = self.db.property_int_value(properties::BACKGROUND_ERRORS);
+
         // This call returns the error at once if there is one. Otherwise there is no need to wait.
         let mut options = WaitForCompactOptions::default();
         options.set_timeout(1);
-        match self.db.wait_for_compact(&options) {
-            Err(error) if error.kind() != ErrorKind::TimedOut => return Err(self.fault("compact", error)),
-            Ok(()) | Err(_) => {}
+        if let Err(error) = self.db.wait_for_compact(&options)
+            && error.kind() != ErrorKind::TimedOut
+        {
+            return Err(self.fault("compact", error));
         }
-        if failed.map_err(|error| self.fault("measure", error))?.unwrap_or(0) == 0 {
+
+        let error_count = error_count.map_err(|error| self.fault("measure", error))?;
+        if error_count.unwrap_or(0) == 0 {
             return Ok(());
         }
         // A full disk is the only error from which RocksDB recovers by itself.
@@ -213,8 +218,10 @@ impl Database {
     /// Checks that the data needed to open the backend are readable: the newest revision and the stored size counter.
     pub fn check_openable(&self) -> Result<(), Fault> {
         self.last_key(Table::Rev)?;
-        let mut rows = self.db.iterator_cf(self.default_family(), rocksdb::IteratorMode::Start);
-        rows.try_for_each(|row| row.map(drop)).map_err(|error| self.fault("read", error))
+        for row in self.db.iterator_cf(self.default_family(), rocksdb::IteratorMode::Start) {
+            row.map_err(|error| self.fault("read", error))?;
+        }
+        Ok(())
     }
 
     /// Returns the greatest key in `table`, or `None` if the table is empty.
@@ -251,11 +258,12 @@ impl Database {
 
     /// Lists the SST files of the revision table by level.
     pub fn layout(&self) -> Result<Layout, Fault> {
-        Ok(Layout::new(self.files_of(Table::Rev)?.map(|file| {
+        let files = self.files_of(Table::Rev)?.map(|file| {
             let first = Bytes::from(file.start_key.unwrap_or_default());
             let last = Bytes::from(file.end_key.unwrap_or_default());
             (file.level, Extent { span: first..=last, bytes: file.size as u64 })
-        })))
+        });
+        Ok(Layout::new(files))
     }
 
     /// Returns the sequence number of the oldest open view (RocksDB snapshot), or `u64::MAX` if none is open.
@@ -269,21 +277,28 @@ impl Database {
 
     /// Returns an integer RocksDB `property` of the revision table.
     pub fn revision_property(&self, property: &PropName) -> Result<u64, Fault> {
-        let value = self.db.property_int_value_cf(self.family(Table::Rev), property);
-        value.map(Option::unwrap_or_default).map_err(|error| self.fault("measure", error))
+        self.property(Table::Rev, property)
+    }
+
+    /// Returns an integer RocksDB `property` of `table`, or 0 if it has no value.
+    fn property(&self, table: Table, property: &PropName) -> Result<u64, Fault> {
+        let value = self
+            .db
+            .property_int_value_cf(self.family(table), property)
+            .map_err(|error| self.fault("measure", error))?;
+        Ok(value.unwrap_or(0))
     }
 
     /// Returns the sum of an integer RocksDB `property` over the column families of all backend tables.
     pub fn sum(&self, property: &PropName) -> Result<u64, Fault> {
-        let of = |table| {
-            self.db.property_int_value_cf(self.family(table), property).map(Option::unwrap_or_default)
-        };
-        Table::ALL.into_iter().map(of).sum::<Result<_, _>>().map_err(|error| self.fault("measure", error))
+        Table::ALL.into_iter().map(|table| self.property(table, property)).sum()
     }
 
     pub fn get(&self, table: Table, key: &[u8], options: &ReadOptions) -> Result<Option<Bytes>, Fault> {
-        let value = self.db.get_pinned_cf_opt(self.family(table), key, options);
-        let value = value.map_err(|error| self.fault("read", error))?;
+        let value = self
+            .db
+            .get_pinned_cf_opt(self.family(table), key, options)
+            .map_err(|error| self.fault("read", error))?;
         Ok(value.map(|value| Bytes::copy_from_slice(&value)))
     }
 
@@ -326,13 +341,17 @@ fn rocks_batch(db: &Db, batch: &Batch) -> WriteBatch {
     /// lengths. `BATCH_OVERHEAD` covers the batch's header and the size counter row that `usage` adds.
     const WRITE_OVERHEAD: usize = 12;
     const BATCH_OVERHEAD: usize = 64;
-    let bytes = batch.writes.iter().map(|write| match write {
-        Write::Put(_, first, second) | Write::DeleteRange(_, first, second) => {
-            WRITE_OVERHEAD + first.len() + second.len()
-        }
-        Write::Delete(_, key) => WRITE_OVERHEAD + key.len(),
-    });
-    let mut rocks = WriteBatch::with_capacity_bytes(BATCH_OVERHEAD + bytes.sum::<usize>());
+    let mut capacity = BATCH_OVERHEAD;
+    for write in &batch.writes {
+        let data_bytes = match write {
+            Write::Put(_, key, value) => key.len() + value.len(),
+            Write::Delete(_, key) => key.len(),
+            Write::DeleteRange(_, start, end) => start.len() + end.len(),
+        };
+        capacity += WRITE_OVERHEAD + data_bytes;
+    }
+
+    let mut rocks = WriteBatch::with_capacity_bytes(capacity);
     let revisions = family(db, Table::Rev);
     for write in &batch.writes {
         match write {
@@ -365,9 +384,12 @@ fn fault(doing: &str, path: &Path, error: rocksdb::Error) -> Fault {
 /// Returns whether a RocksDB error indicates corruption: a file is missing, or does not read back as it was written. A
 /// lack of resources or a failed write does not count.
 fn is_damage(kind: &ErrorKind, text: &str) -> bool {
-    let says = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
+    const RESOURCE_ERRORS: [&str; 3] = ["Permission denied", "Too many open files", "Cannot allocate memory"];
+    const READ_OPERATIONS: [&str; 5] =
+        ["While pread", "While reading", "random read", "sequentially reading", "stat a file"];
+
     // RocksDB reports any SST file that it can't open as corrupt, so rule out the other causes first.
-    if says(&["Permission denied", "Too many open files", "Cannot allocate memory"]) || says(&OUT_OF_SPACE) {
+    if contains_any(text, &RESOURCE_ERRORS) || contains_any(text, &OUT_OF_SPACE) {
         return false;
     }
     match kind {
@@ -377,12 +399,16 @@ fn is_damage(kind: &ErrorKind, text: &str) -> bool {
         | ErrorKind::InvalidArgument
         | ErrorKind::NotFound => true,
         ErrorKind::IOError => {
-            let reads =
-                says(&["While pread", "While reading", "random read", "sequentially reading", "stat a file"]);
-            says(&["No such file"]) || reads && says(&MEDIA_ERRORS.map(|(_, text)| text))
+            let is_read = contains_any(text, &READ_OPERATIONS);
+            let is_media_error = MEDIA_ERRORS.iter().any(|(_, message)| text.contains(message));
+            text.contains("No such file") || (is_read && is_media_error)
         }
         _ => false,
     }
+}
+
+fn contains_any(text: &str, parts: &[&str]) -> bool {
+    parts.iter().any(|part| text.contains(part))
 }
 
 fn lacks_a_table(error: &rocksdb::Error) -> bool {
@@ -396,7 +422,7 @@ fn is_locked(text: &str) -> bool {
 }
 
 fn io_kind(text: &str) -> io::ErrorKind {
-    if OUT_OF_SPACE.iter().any(|cause| text.contains(cause)) {
+    if contains_any(text, &OUT_OF_SPACE) {
         io::ErrorKind::StorageFull
     } else if text.contains("Permission denied") {
         io::ErrorKind::PermissionDenied

@@ -63,15 +63,19 @@ impl DeadRows {
 
     /// Returns the size of the dead rows in `span` that were deleted up to RocksDB's sequence number `sequence`.
     pub fn bytes_in(&self, span: &Span, sequence: u64) -> u64 {
-        let samples = self.samples.range(span.clone()).map(|(_, sample)| sample);
-        samples.filter(|sample| sample.sequence <= sequence).map(|sample| sample.bytes).sum()
+        self.samples
+            .range(span.clone())
+            .filter(|(_, sample)| sample.sequence <= sequence)
+            .map(|(_, sample)| sample.bytes)
+            .sum()
     }
 
     /// Counts a deleted row of `bytes` bytes in a store of `store_bytes`. Returns the size of the sample that is due at
     /// this row, if one is.
     pub fn count(&mut self, bytes: u64, store_bytes: u64) -> Option<u64> {
         self.unsampled += bytes;
-        if self.unsampled < QUANTUM_MIN.max(store_bytes / QUANTA_MAX) {
+        let quantum = QUANTUM_MIN.max(store_bytes / QUANTA_MAX);
+        if self.unsampled < quantum {
             return None;
         }
         Some(std::mem::take(&mut self.unsampled))

@@ -23,6 +23,7 @@ pub(super) fn damaged(path: &Path, why: &str) -> Fault {
     Fault::corrupt(format!("{}: the backend is corrupt ({why})", path.display()))
 }
 
+/// Returns a function that converts an error of the operation `doing` on `path` to a `Fault`.
 fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
     let what = format!("{doing} {}", path.display());
     move |error| Fault::io(what.clone(), error)
@@ -39,17 +40,19 @@ pub(super) fn table_files(dir: &Path) -> Result<Vec<String>, Fault> {
 
 /// Returns the names of RocksDB's `CURRENT` and `MANIFEST-*` files in `dir`.
 pub(super) fn manifests(dir: &Path) -> Result<Vec<String>, Fault> {
-    let names = OsDisk.list(dir).map_err(failed("list", dir))?.into_iter();
-    Ok(names.filter(|name| name == "CURRENT" || name.starts_with("MANIFEST-")).collect())
+    let mut names = OsDisk.list(dir).map_err(failed("list", dir))?;
+    names.retain(|name| name == "CURRENT" || name.starts_with("MANIFEST-"));
+    Ok(names)
 }
 
 /// Fails with [`Fault::Corrupt`] if `CURRENT`, which names the MANIFEST, is missing.
 pub(super) fn check_current(dir: &Path) -> Result<(), Fault> {
     let current = dir.join("CURRENT");
-    match current.try_exists().map_err(failed("stat", &current))? {
-        true => Ok(()),
-        false => Err(damaged(dir, &format!("{} is missing", current.display()))),
+    let exists = current.try_exists().map_err(failed("stat", &current))?;
+    if !exists {
+        return Err(damaged(dir, &format!("{} is missing", current.display())));
     }
+    Ok(())
 }
 
 /// Fails with [`Fault::Corrupt`] if RocksDB's current MANIFEST in `dir` is truncated in the middle of a record.
@@ -57,7 +60,8 @@ pub(super) fn check_manifest(dir: &Path) -> Result<(), Fault> {
     let Ok(name) = fs::read_to_string(dir.join("CURRENT")) else { return Ok(()) };
     let manifest = dir.join(name.trim_end());
     // RocksDB's own error says more about a file that is missing.
-    if fs::read(&manifest).map_or(true, |bytes| ends_with_a_record(&bytes)) {
+    let Ok(bytes) = fs::read(&manifest) else { return Ok(()) };
+    if ends_with_a_record(&bytes) {
         return Ok(());
     }
     Err(Fault::corrupt(format!(
@@ -78,12 +82,15 @@ pub(super) fn ends_with_a_record(bytes: &[u8]) -> bool {
     for block in bytes.chunks(BLOCK) {
         let mut rest = block;
         while let Some((&[.., low, high, kind], data)) = rest.split_first_chunk::<HEADER>() {
-            let Some(behind) = data.get(usize::from(u16::from_le_bytes([low, high]))..) else { return false };
+            let len = usize::from(u16::from_le_bytes([low, high]));
+            let Some(after_fragment) = data.get(len..) else { return false };
             complete = kind != FIRST && kind != MIDDLE;
-            rest = behind;
+            rest = after_fragment;
         }
-        // A full block ends with padding.
-        complete &= rest.is_empty() || block.len() == BLOCK;
+        // A full block ends with padding. In any other, the remaining bytes are a header that was cut off.
+        if !rest.is_empty() && block.len() < BLOCK {
+            complete = false;
+        }
     }
     complete
 }
@@ -95,23 +102,25 @@ pub(super) fn keep_if_manifest_is_cut(dir: &Path, aside: &Path) -> Result<(), Fa
         return Ok(());
     }
     let names = table_files(dir)?;
-    let keep = || {
-        if aside.try_exists()? {
-            fs::remove_dir_all(aside)?;
-        }
-        OsDisk.create_dir_all(aside)?;
-        for name in &names {
-            OsDisk.link_or_copy(&dir.join(name), &aside.join(name))?;
-        }
-        OsDisk.sync_dir(aside)
-    };
-    keep().map_err(failed("preserve the SST files in", aside))?;
+    link_into_new_dir(dir, aside, &names).map_err(failed("preserve the SST files in", aside))?;
     tracing::warn!(
         path = %aside.display(),
         "the backend's MANIFEST ends inside a record; its SST files are preserved here, and can be removed \
          once the member is healthy"
     );
     Ok(())
+}
+
+/// Replaces the directory `to` with one that has hard links to, or copies of, the files `names` in `from`.
+fn link_into_new_dir(from: &Path, to: &Path, names: &[String]) -> io::Result<()> {
+    if to.try_exists()? {
+        fs::remove_dir_all(to)?;
+    }
+    OsDisk.create_dir_all(to)?;
+    for name in names {
+        OsDisk.link_or_copy(&from.join(name), &to.join(name))?;
+    }
+    OsDisk.sync_dir(to)
 }
 
 /// Creates a symbolic link in the directory `to` for each SST file in `dir`.

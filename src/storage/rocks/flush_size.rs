@@ -1,7 +1,7 @@
 //! Estimates the disk space that the next flush needs.
 //!
 //! That is at most the size of the memtables, which usually is small. But one deletion can write a million tombstones
-//! in one batch, and their keys mostly compress well. Counting them in full would stall a member that has room.
+//! in one batch, and their keys mostly compress well. Counting them in full would stall a member that has space.
 
 use crate::{
     mvcc::tombstone_bytes,

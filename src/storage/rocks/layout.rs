@@ -1,15 +1,15 @@
-//! Describes the SST files of the revision table, and the pieces in which they can be rewritten. It does no I/O.
+//! Describes the SST files of the revision table, and the chunks in which they can be rewritten. It does no I/O.
 //!
 //! ```text
 //!   flushed (level 0)   [ deletions of old rows .......................... new rows ]
 //!   pending (level 5)   [ deletions ]  [ deletions ]              [ deletions ]
 //!   settled (level 6)   [rows] [rows]  [   rows    ]  [  rows  ]  [rows] [rows]
-//!                       └── piece ──┘  └── piece ──┘  └ piece ─┘  └── piece ──┘
+//!                       └── chunk ──┘  └── chunk ──┘  └ chunk ─┘  └── chunk ──┘
 //! ```
 //!
 //! A flushed file with deletions spans the whole table, so merging it with the rows would need a copy of them all. It
 //! is merged into a small level instead, where RocksDB cuts its output so that each file overlaps only a few settled
-//! files. Those files together are a piece, which one step rewrites.
+//! files. Those files together are a chunk, which one step rewrites.
 
 use std::ops::RangeInclusive;
 
@@ -21,19 +21,19 @@ pub(super) type Span = RangeInclusive<Bytes>;
 /// RocksDB's last level.
 const SETTLED_LEVEL: i32 = 6;
 
-/// The smallest and the largest size that a piece is meant to have, in bytes.
-pub(super) const PIECE_BYTES_MIN: u64 = 8 << 20;
-const PIECE_BYTES_MAX: u64 = 256 << 20;
+/// The smallest and the largest size that a chunk is meant to have, in bytes.
+pub(super) const CHUNK_BYTES_MIN: u64 = 8 << 20;
+const CHUNK_BYTES_MAX: u64 = 256 << 20;
 
-/// Returns the size that pieces are meant to have in a table with `data_bytes` of live rows on disk. It is at most a
+/// Returns the size that chunks are meant to have in a table with `data_bytes` of live rows on disk. It is at most a
 /// twentieth of a large table, because a step may need twice this size. It is a power of two, so that it seldom
 /// changes.
-pub(super) fn piece_bytes(data_bytes: u64) -> u64 {
-    let bytes = (data_bytes / 20).clamp(PIECE_BYTES_MIN, PIECE_BYTES_MAX);
+pub(super) fn chunk_bytes(data_bytes: u64) -> u64 {
+    let bytes = (data_bytes / 20).clamp(CHUNK_BYTES_MIN, CHUNK_BYTES_MAX);
     1 << bytes.ilog2()
 }
 
-/// One SST file of the revision table, or a piece of several.
+/// One SST file of the revision table, or a chunk of several.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Extent {
     pub span: Span,
@@ -43,7 +43,7 @@ pub(super) struct Extent {
 
 impl Extent {
     /// Returns the extent of all `files` together, or `None` if there are none.
-    pub fn of<'a>(files: impl IntoIterator<Item = &'a Self>) -> Option<Self> {
+    pub fn spanning<'a>(files: impl IntoIterator<Item = &'a Self>) -> Option<Self> {
         files.into_iter().cloned().reduce(|all, file| {
             let first = all.span.start().min(file.span.start()).clone();
             let last = all.span.end().max(file.span.end()).clone();
@@ -98,29 +98,36 @@ impl Layout {
         &self.settled[first..end]
     }
 
-    /// Returns the piece that consists of the pending file `file` and the settled files that it overlaps.
-    pub fn piece_of(&self, file: &Extent) -> Extent {
+    /// Returns the chunk that consists of the pending file `file` and the settled files that it overlaps.
+    pub fn chunk_of(&self, file: &Extent) -> Extent {
         let files = self.settled_in(&file.span).iter().chain([file]);
-        Extent::of(files).expect("a piece has no file")
+        Extent::spanning(files).expect("a piece has no file")
     }
 
-    /// Returns all pieces: that of each pending file, and each settled file that no pending file overlaps.
-    pub fn pieces(&self) -> Vec<Extent> {
-        let mut pieces: Vec<_> = self.pending.iter().map(|file| self.piece_of(file)).collect();
-        let is_alone = |file: &&Extent| !self.pending.iter().any(|other| overlap(&other.span, &file.span));
-        pieces.extend(self.settled.iter().filter(is_alone).cloned());
-        pieces
+    /// Returns all chunks: that of each pending file, and each settled file that no pending file overlaps.
+    pub fn chunks(&self) -> Vec<Extent> {
+        let mut chunks: Vec<_> = self.pending.iter().map(|file| self.chunk_of(file)).collect();
+        for file in &self.settled {
+            let is_overlapped = self.pending.iter().any(|pending| overlap(&pending.span, &file.span));
+            if !is_overlapped {
+                chunks.push(file.clone());
+            }
+        }
+        chunks
     }
 
     /// Returns the size of the files that RocksDB reads when it merges the flushed files into the level below them.
     /// Flushed files that overlap no other file are only moved, and don't count.
     pub fn merge_bytes(&self) -> u64 {
-        let overlaps_another = |file: &&Extent| {
-            let overlapping = self.files().filter(|other| overlap(&other.span, &file.span));
-            overlapping.count() > 1
-        };
-        let merged: u64 = self.flushed.iter().filter(overlaps_another).map(|file| file.bytes).sum();
-        merged + bytes_of(&self.pending)
+        let mut bytes = bytes_of(&self.pending);
+        for file in &self.flushed {
+            // The count includes the file itself.
+            let overlapping = self.files().filter(|other| overlap(&other.span, &file.span)).count();
+            if overlapping > 1 {
+                bytes += file.bytes;
+            }
+        }
+        bytes
     }
 
     /// Returns whether any file spans `key`.

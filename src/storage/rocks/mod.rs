@@ -6,7 +6,7 @@
 //!
 //! Revisions are appended in order, so the SST files with new rows don't overlap, and are written only once. To free
 //! the space of compacted revisions, `rewriter` rewrites those files in small steps: `dead_rows` knows where the space
-//! is, `layout` divides the files into pieces, and `rewrite_rule` picks the next one.
+//! is, `layout` divides the files into chunks, and `rewrite_rule` picks the next one.
 
 mod checkpoint;
 mod closer;
@@ -92,7 +92,7 @@ impl RocksBackend {
         Self::open_with(path, SharedOptions::new(options))
     }
 
-    /// Opens the backend like [`RocksBackend::open`], for a running member. Its writes wait while the disk has no room
+    /// Opens the backend like [`RocksBackend::open`], for a running member. Its writes wait while the disk has no space
     /// to flush them, where those of a command fail.
     pub(crate) fn open_for_member(path: &Path, options: &RocksOptions) -> Result<Self, Fault> {
         Self::open_with(path, SharedOptions { stalls_when_full: true, ..SharedOptions::new(options) })
@@ -101,7 +101,8 @@ impl RocksBackend {
     fn open_with(path: &Path, shared: SharedOptions) -> Result<Self, Fault> {
         let location = current(path)?;
         let dir = location.path();
-        let database = if dir == path && files::table_files(path)?.is_empty() {
+        let is_new = dir == path && files::table_files(path)?.is_empty();
+        let database = if is_new {
             Database::create(path, &shared)?
         } else {
             files::keep_if_manifest_is_cut(&dir, &path.with_extension("broken"))?;
@@ -220,7 +221,10 @@ impl RocksBackend {
     /// Returns `None` if no such release wrote this backend, or after [`RocksBackend::forget_compressed_size`].
     pub(crate) fn compressed_size(&self) -> Result<Option<u64>, Fault> {
         let database = self.inner.database();
-        usage::is_upgraded(database)?.then(|| database.allocated()).transpose()
+        if !usage::is_upgraded(database)? {
+            return Ok(None);
+        }
+        Ok(Some(database.allocated()?))
     }
 
     /// Clears the mark that says that an earlier release, whose quota counted compressed bytes, wrote this backend.
@@ -232,7 +236,9 @@ impl RocksBackend {
     /// Copies to the backend `to`, which replaces this one, the mark that makes [`RocksBackend::compressed_size`]
     /// report a size for the quota.
     pub(crate) fn pass_on_compressed_size(&self, to: &Self) -> Result<(), Fault> {
-        to.inner.usage()?.set_upgraded(to.inner.database(), usage::is_upgraded(self.inner.database())?)
+        let new_usage = to.inner.usage()?;
+        let upgraded = usage::is_upgraded(self.inner.database())?;
+        new_usage.set_upgraded(to.inner.database(), upgraded)
     }
 }
 
@@ -242,8 +248,10 @@ impl Inner {
     }
 
     fn writer(&self) -> Result<&Writer, Fault> {
-        let read_only = || Fault::Refused(format!("{} is open read-only", self.location.path().display()));
-        self.writer.as_ref().ok_or_else(read_only)
+        match &self.writer {
+            Some(writer) => Ok(writer),
+            None => Err(Fault::Refused(format!("{} is open read-only", self.location.path().display()))),
+        }
     }
 
     fn usage(&self) -> Result<&Usage, Fault> {
@@ -261,7 +269,8 @@ impl Inner {
         for batch in batches {
             writer.write(&database, &batch?, &Lengths::new())?;
         }
-        writer.usage.set_upgraded(&database, usage::is_upgraded(self.database())?)?;
+        let upgraded = usage::is_upgraded(self.database())?;
+        writer.usage.set_upgraded(&database, upgraded)?;
         database.flush()
     }
 }
@@ -275,15 +284,15 @@ impl Drop for Inner {
         let db = self.database.take();
         let location = self.location.clone();
         let writer = self.writer.take();
-        let close = move || {
-            drop(writer);
+        // If no thread can be started, the database is closed here, and the next startup removes its files.
+        self.closer.start(move || {
+// The rewriter's thread also holds the database, so it must end first.
+drop(writer);
             drop(db);
             if let Err(error) = location.remove(&OsDisk) {
                 tracing::warn!(%error, "the old backend remains in {} until the next start", location.path().display());
             }
-        };
-        // If no thread can be started, the database is closed here, and the next startup removes its files.
-        self.closer.start(close);
+        });
     }
 }
 
@@ -368,14 +377,16 @@ impl Backend for RocksBackend {
         let Inner { location, replaced, .. } = &*self.inner;
         assert!(!replaced.load(Ordering::Acquire), "backend was already replaced through this handle");
         let next = location.next();
-        let cannot = |error| Fault::io(format!("replace the backend in {}", self.path().display()), error);
-        let staging = next.stage(&OsDisk).map_err(cannot)?;
+        let replace_error =
+            |error| Fault::io(format!("replace the backend in {}", self.path().display()), error);
+        let staging = next.stage(&OsDisk).map_err(replace_error)?;
         if let Err(fault) = self.inner.fill(&staging, batches) {
             // If this fails, the next start removes the directory.
             let _ = next.discard_staging(&OsDisk);
             return Err(fault);
         }
-        next.activate(&OsDisk).map_err(cannot)?;
+
+        next.activate(&OsDisk).map_err(replace_error)?;
         replaced.store(true, Ordering::Release);
         self.open_successor(next)
     }
@@ -395,12 +406,13 @@ impl Backend for RocksBackend {
         let mut batch = WriteBatch::default();
         for table in Table::ALL {
             if let Some(last) = database.last_key(table)? {
-                batch.delete_range_cf(database.family(table), Vec::new(), [&last[..], &[0]].concat());
+                batch.delete_range_cf(database.family(table), Bytes::new(), layout::key_after(&last));
             }
         }
         if batch.is_empty() {
             return Ok(());
         }
+
         inner.usage()?.clear(database, batch)?;
         database.flush()?;
         for table in Table::ALL {
@@ -411,7 +423,8 @@ impl Backend for RocksBackend {
     }
 
     fn size(&self) -> Result<u64, Fault> {
-        Ok(self.inner.database().allocated()?.max(self.size_in_use()?))
+        let allocated = self.inner.database().allocated()?;
+        Ok(allocated.max(self.size_in_use()?))
     }
 
     fn size_in_use(&self) -> Result<u64, Fault> {
@@ -445,13 +458,16 @@ impl Backend for RocksBackend {
     fn live_files(&self) -> Result<Vec<PathBuf>, Fault> {
         let database = self.inner.database();
         let tables = database.db.live_files().map_err(|error| database.fault("list", error))?;
-        let names =
-            files::manifests(self.path())?.into_iter().chain(tables.into_iter().map(|file| file.name));
-        Ok(names.map(|name| self.path().join(name.trim_start_matches('/'))).collect())
+        let mut names = files::manifests(self.path())?;
+        names.extend(tables.into_iter().map(|file| file.name));
+        Ok(names.iter().map(|name| self.path().join(name.trim_start_matches('/'))).collect())
     }
 
     fn check(&self) -> Result<(), Fault> {
         self.inner.database().check()?;
-        self.inner.writer.as_ref().map_or(Ok(()), |writer| writer.rewriter.check())
+        if let Some(writer) = &self.inner.writer {
+            writer.rewriter.check()?;
+        }
+        Ok(())
     }
 }

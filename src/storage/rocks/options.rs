@@ -3,7 +3,7 @@
 
 use rocksdb::{BlockBasedOptions, Cache, DBCompressionType, LogLevel, Options};
 
-use super::layout::PIECE_BYTES_MIN;
+use super::layout::CHUNK_BYTES_MIN;
 use crate::table::Table;
 
 /// Limits on the memory, background threads and open files that RocksDB may use.
@@ -41,7 +41,8 @@ impl RocksOptions {
     pub(crate) fn for_loading(bytes: u64) -> Self {
         const FILES: u64 = 256;
         let usual = Self::default();
-        Self { write_buffer_max: ((bytes / FILES) as usize).clamp(2 << 20, usual.write_buffer_max), ..usual }
+        let file_bytes = (bytes / FILES) as usize;
+        Self { write_buffer_max: file_bytes.clamp(2 << 20, usual.write_buffer_max), ..usual }
     }
 }
 
@@ -91,6 +92,7 @@ pub(super) fn family_options(table: Table, options: &RocksOptions, cache: &Cache
     // The indexes of open files stay in memory, outside the cache. With this restart interval, they take about eight
     // bytes per block.
     blocks.set_index_block_restart_interval(16);
+
     let mut family =
         if table == Table::Rev { revision_options(options) } else { small_table_options(options) };
     family.set_block_based_table_factory(&blocks);
@@ -103,9 +105,9 @@ pub(super) fn family_options(table: Table, options: &RocksOptions, cache: &Cache
 }
 
 fn revision_options(options: &RocksOptions) -> Options {
-    let sizes = for_pieces(PIECE_BYTES_MIN, u64::MAX, options).map(|(name, value)| format!("{name}={value}"));
-    let family = Options::default().get_options_from_string(sizes.join(";"));
-    let mut family = family.expect("RocksDB lacks an option");
+    let sizes = for_chunks(CHUNK_BYTES_MIN, u64::MAX, options).map(|(name, value)| format!("{name}={value}"));
+    let mut family =
+        Options::default().get_options_from_string(sizes.join(";")).expect("RocksDB lacks an option");
     // The module `rewriter` does this work.
     family.set_disable_auto_compactions(true);
     // Beyond the base size, RocksDB puts levels between the first and the last. With this multiplier, one is enough for
@@ -125,46 +127,47 @@ fn revision_options(options: &RocksOptions) -> Options {
 fn small_table_options(options: &RocksOptions) -> Options {
     const MEMTABLE_BYTES_MAX: usize = 4 << 20;
     // Each flush replaces files. By default their blocks stay in the cache until it is full, which takes weeks.
-    let family = Options::default().get_options_from_string("uncache_aggressiveness=300");
-    let mut family = family.expect("RocksDB lacks an option");
+    let mut family = Options::default()
+        .get_options_from_string("uncache_aggressiveness=300")
+        .expect("RocksDB lacks an option");
     family.set_write_buffer_size(MEMTABLE_BYTES_MAX.min(options.write_buffer_max / 4));
     // Each memtable of the revisions has one of these beside it, which is nearly empty.
-    family.set_max_write_buffer_number(memtables_max(PIECE_BYTES_MIN, u64::MAX, options) as i32);
+    family.set_max_write_buffer_number(memtables_max(CHUNK_BYTES_MIN, u64::MAX, options) as i32);
     family.set_arena_block_size(64 << 10);
     family
 }
 
 /// Returns the size of a memtable of the revision table. Each becomes one file, and RocksDB moves a file without a
-/// rewrite only if it is smaller than a piece.
-pub(super) fn memtable_bytes(piece_bytes: u64, options: &RocksOptions) -> u64 {
-    (piece_bytes / 4 * 3).min(options.write_buffer_max as u64)
+/// rewrite only if it is smaller than a chunk.
+pub(super) fn memtable_bytes(chunk_bytes: u64, options: &RocksOptions) -> u64 {
+    (chunk_bytes / 4 * 3).min(options.write_buffer_max as u64)
 }
 
-/// Returns how many memtables of the revision table may exist before writes wait, on a disk with `room` free bytes.
+/// Returns how many memtables of the revision table may exist before writes wait, on a disk with `free_bytes` free.
 ///
 /// A flush takes several syncs, so on a slow disk three small memtables can't absorb a burst of writes. More of them
-/// are flushed together, into one file that is larger than a piece. That needs a disk with the room to copy it.
-fn memtables_max(piece_bytes: u64, room: u64, options: &RocksOptions) -> u64 {
+/// are flushed together, into one file that is larger than a chunk. That needs a disk with the space to copy it.
+fn memtables_max(chunk_bytes: u64, free_bytes: u64, options: &RocksOptions) -> u64 {
     const MEMTABLES_MIN: u64 = 3;
     let total_bytes = MEMTABLES_MIN * options.write_buffer_max as u64;
-    if room < 8 * total_bytes {
+    if free_bytes < 8 * total_bytes {
         return MEMTABLES_MIN;
     }
-    let memtables = total_bytes / memtable_bytes(piece_bytes, options).max(1);
+    let memtables = total_bytes / memtable_bytes(chunk_bytes, options).max(1);
     memtables.max(MEMTABLES_MIN)
 }
 
 /// The names and values of options of the revision table.
-pub(super) type PieceOptions = [(&'static str, u64); 4];
+pub(super) type ChunkOptions = [(&'static str, u64); 4];
 
-/// Returns the revision table's options that follow the size of a piece, and the free space `room`.
-pub(super) fn for_pieces(piece_bytes: u64, room: u64, options: &RocksOptions) -> PieceOptions {
+/// Returns the revision table's options that follow the size of a chunk, and the disk's `free_bytes`.
+pub(super) fn for_chunks(chunk_bytes: u64, free_bytes: u64, options: &RocksOptions) -> ChunkOptions {
     [
-        ("write_buffer_size", memtable_bytes(piece_bytes, options)),
-        ("max_write_buffer_number", memtables_max(piece_bytes, room, options)),
-        ("target_file_size_base", piece_bytes),
+        ("write_buffer_size", memtable_bytes(chunk_bytes, options)),
+        ("max_write_buffer_number", memtables_max(chunk_bytes, free_bytes, options)),
+        ("target_file_size_base", chunk_bytes),
         // This limits both the input of a job and the settled files that one pending file overlaps.
-        ("max_compaction_bytes", piece_bytes),
+        ("max_compaction_bytes", chunk_bytes),
     ]
 }
 

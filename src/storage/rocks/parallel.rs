@@ -44,24 +44,27 @@ impl Database {
         row: &mut RowFn<'_>,
     ) -> Result<(), Fault> {
         let groups: Vec<_> = keys.chunks(GROUP_KEYS).collect();
-        let read =
+        let read_group =
             &|keys: &&[Vec<u8>]| self.db.batched_multi_get_cf_opt(self.family(table), *keys, true, options);
         let mut unread = &groups[..];
         thread::scope(|scope| {
-            let mut shared = None;
-            let values = std::iter::from_fn(|| {
+            // Groups are read on this thread until one is slow. Then all unread ones move to `parallel_reads`.
+            let mut parallel_reads = None;
+            let group_values = std::iter::from_fn(|| {
                 let Some(group) = unread.split_off_first() else {
-                    return shared.as_mut().and_then(Iterator::next);
+                    return parallel_reads.as_mut().and_then(Iterator::next);
                 };
-                let began = Instant::now();
-                let values = read(group);
-                if began.elapsed() > CACHED_GROUP_MAX {
+                let started_at = Instant::now();
+                let values = read_group(group);
+                if started_at.elapsed() > CACHED_GROUP_MAX {
                     let threads = THREADS.min(unread.len() / THREAD_GROUPS_MIN);
-                    shared = Some(map_in_parallel(scope, threads, std::mem::take(&mut unread), read));
+                    let remaining = std::mem::take(&mut unread);
+                    parallel_reads = Some(map_in_parallel(scope, threads, remaining, read_group));
                 }
                 Some(values)
             });
-            for (key, value) in keys.iter().zip(values.flatten()) {
+
+            for (key, value) in keys.iter().zip(group_values.flatten()) {
                 if let Some(value) = value.map_err(|error| self.fault("read", error))?
                     && row(key, &value)? == Scan::Stop
                 {
@@ -74,17 +77,20 @@ impl Database {
 
     /// Reads every row of `table`, on several threads, so that RocksDB verifies the checksum of each block.
     pub fn read_through(&self, table: Table) -> Result<(), Fault> {
-        let files = self.files_of(table)?;
-        let mut starts: Vec<Vec<u8>> = files.filter_map(|file| file.start_key).chain([Vec::new()]).collect();
+        // Split the table into parts at the first key of each file.
+        let mut starts: Vec<Vec<u8>> = self.files_of(table)?.filter_map(|file| file.start_key).collect();
+        starts.push(Vec::new());
         starts.sort();
         let ends = starts.iter().skip(1).map(|end| Some(&end[..])).chain([None]);
         let parts: Vec<_> = starts.iter().zip(ends).collect();
-        let read = |(start, end): &(&Vec<u8>, Option<&[u8]>)| {
+
+        let read_part = |(start, end): &(&Vec<u8>, Option<&[u8]>)| {
             let mut options = ReadOptions::default();
             options.fill_cache(false);
             self.scan(table, start, *end, options, &mut |_, _| Ok(Scan::Continue))
         };
-        thread::scope(|scope| map_in_parallel(scope, THREADS.min(parts.len()), &parts, &read).collect())
+        let threads = THREADS.min(parts.len());
+        thread::scope(|scope| map_in_parallel(scope, threads, &parts, &read_part).collect())
     }
 }
 
@@ -97,16 +103,29 @@ fn map_in_parallel<'s, J: Sync, R: Send + 's>(
     jobs: &'s [J],
     work: &'s (impl Fn(&J) -> R + Sync),
 ) -> impl Iterator<Item = R> {
-    let start = |turn| {
-        let (results, taken) = mpsc::sync_channel(1);
-        let run =
-            move || jobs.iter().skip(turn).step_by(threads).try_for_each(|job| results.send(work(job)).ok());
-        thread::Builder::new().name("reader".into()).spawn_scoped(scope, run).ok().map(|_| taken)
-    };
-    let others: Vec<_> = [None].into_iter().chain((1..threads).map(start)).collect();
-    jobs.iter().enumerate().map(move |(n, job)| {
-        let done = others[n % others.len()].as_ref().and_then(|results| results.recv().ok());
-        done.unwrap_or_else(|| work(job))
+    // The channel from each thread, or `None` where the caller runs the jobs. The first turn is always the caller's.
+    let mut receivers = Vec::with_capacity(threads.max(1));
+    receivers.push(None);
+    for turn in 1..threads {
+        let (sender, receiver) = mpsc::sync_channel(1);
+        let spawned = thread::Builder::new().name("reader".into()).spawn_scoped(scope, move || {
+            for job in jobs.iter().skip(turn).step_by(threads) {
+                // The caller may stop before it has taken all results.
+                if sender.send(work(job)).is_err() {
+                    return;
+                }
+            }
+        });
+        receivers.push(if spawned.is_ok() { Some(receiver) } else { None });
+    }
+
+    jobs.iter().enumerate().map(move |(position, job)| {
+        if let Some(receiver) = &receivers[position % receivers.len()]
+            && let Ok(result) = receiver.recv()
+        {
+            return result;
+        }
+        work(job)
     })
 }
 

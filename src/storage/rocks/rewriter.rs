@@ -20,7 +20,7 @@ use rocksdb::{ReadOptions, properties};
 
 use super::{
     database::{Database, SettledFiles},
-    layout::{Extent, Layout, PIECE_BYTES_MIN, Span, key_after},
+    layout::{CHUNK_BYTES_MIN, Extent, Layout, Span, key_after},
     options::{self, RocksOptions},
     rewrite_rule::{Situation, Step},
     usage::Usage,
@@ -37,7 +37,7 @@ use crate::{
 };
 
 /// How often the thread looks for work when nothing wakes it. Other programs change the free space, and views close.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The backend's handle to the thread. Dropping it waits for the current step to end.
 pub(super) struct Rewriter {
@@ -52,7 +52,7 @@ struct Shared {
     defragmentations: Mutex<Option<Vec<Done>>>,
     /// The latest value of [`Situation::step_bytes`].
     step_bytes: AtomicU64,
-    /// The value of [`options::memtable_bytes`] for the current size of a piece.
+    /// The value of [`options::memtable_bytes`] for the current size of a chunk.
     memtable_bytes_max: AtomicU64,
     /// The error that has ended the thread, until [`Rewriter::check`] has reported it.
     failure: Mutex<Option<Fault>>,
@@ -63,13 +63,15 @@ impl Rewriter {
         let shared = Arc::new(Shared {
             is_stopping: AtomicBool::new(false),
             defragmentations: Mutex::new(Some(Vec::new())),
-            step_bytes: AtomicU64::new(2 * PIECE_BYTES_MIN),
-            memtable_bytes_max: AtomicU64::new(options::memtable_bytes(PIECE_BYTES_MIN, &options)),
+            step_bytes: AtomicU64::new(2 * CHUNK_BYTES_MIN),
+            memtable_bytes_max: AtomicU64::new(options::memtable_bytes(CHUNK_BYTES_MIN, &options)),
             failure: Mutex::new(None),
         });
         let worker = Worker::new(database, usage, options, shared.clone());
-        let started = thread::Builder::new().name("rewriter".into()).spawn(move || worker.run());
-        let thread = started.map_err(|error| Fault::io("start the thread that rewrites SST files", error))?;
+        let thread = thread::Builder::new()
+            .name("rewriter".into())
+            .spawn(move || worker.run())
+            .map_err(|error| Fault::io("start the thread that rewrites SST files", error))?;
         Ok(Self { shared, thread: Some(thread) })
     }
 
@@ -89,18 +91,21 @@ impl Rewriter {
         self.shared.step_bytes.load(Relaxed)
     }
 
-    /// Requests a rewrite of all files, and calls `done` after it. Fails if the disk of `database` has no room for a
+    /// Requests a rewrite of all files, and calls `done` after it. Fails if the disk of `database` has no space for a
     /// step.
     pub fn defragment(&self, database: &Database, done: Done) -> Result<(), Fault> {
-        let room = room(database);
-        let needed = FULL_BYTES + database.unflushed()? + self.step_bytes().min(database.allocated()?);
-        if room < needed {
+        let free_bytes = free_bytes(database);
+        let flush_bytes = database.unflushed()?;
+        let step_bytes = self.step_bytes().min(database.allocated()?);
+        let needed = FULL_BYTES + flush_bytes + step_bytes;
+        if free_bytes < needed {
             return Err(Fault::Refused(format!(
-                "defragmenting {} needs up to {needed} bytes, but its disk has only {room} free: free up disk \
+                "defragmenting {} needs up to {needed} bytes, but its disk has only {free_bytes} free: free up disk \
                  space",
                 database.path.display()
             )));
         }
+
         match &mut *lock(&self.shared.defragmentations) {
             Some(waiting) => waiting.push(done),
             // The caller's next check reports why the thread has ended.
@@ -112,7 +117,10 @@ impl Rewriter {
 
     /// Returns the error that has ended the thread, if any.
     pub fn check(&self) -> Result<(), Fault> {
-        lock(&self.shared.failure).take().map_or(Ok(()), Err)
+        match lock(&self.shared.failure).take() {
+            Some(fault) => Err(fault),
+            None => Ok(()),
+        }
     }
 }
 
@@ -128,7 +136,7 @@ impl Drop for Rewriter {
 }
 
 /// Returns the free space in bytes on the database's disk, or `u64::MAX` if that is unknown.
-pub(super) fn room(database: &Database) -> u64 {
+pub(super) fn free_bytes(database: &Database) -> u64 {
     marks::room(&OsDisk, &database.path)
 }
 
@@ -148,9 +156,9 @@ struct Worker {
     layout: Layout,
     /// RocksDB's number for the set of files that `layout` describes.
     version: Option<u64>,
-    /// The size of a piece for which RocksDB's options are set, and those options.
-    piece_bytes: u64,
-    piece_options: options::PieceOptions,
+    /// The size of a chunk for which RocksDB's options are set, and those options.
+    chunk_bytes: u64,
+    chunk_options: options::ChunkOptions,
     /// RocksDB's sequence number at the last [`Step::MergeDeletions`].
     merged_sequence: u64,
     /// The value of [`Usage::deleted`] at that step.
@@ -169,8 +177,8 @@ impl Worker {
             shared,
             layout: Layout::default(),
             version: None,
-            piece_bytes: PIECE_BYTES_MIN,
-            piece_options: options::for_pieces(PIECE_BYTES_MIN, u64::MAX, &options),
+            chunk_bytes: CHUNK_BYTES_MIN,
+            chunk_options: options::for_chunks(CHUNK_BYTES_MIN, u64::MAX, &options),
             merged_sequence: 0,
             merged_bytes: 0,
             unsplit_from: Bytes::new(),
@@ -180,10 +188,13 @@ impl Worker {
 
     fn run(mut self) {
         while !self.shared.is_stopping.load(Relaxed) {
-            match self.step(room(&self.database)) {
+            match self.step(free_bytes(&self.database)) {
                 Ok(true) => {}
-                Ok(false) => thread::park_timeout(LOOK_EVERY),
-                Err(fault) => return self.fail(fault),
+                Ok(false) => thread::park_timeout(POLL_INTERVAL),
+                Err(fault) => {
+                    self.fail(fault);
+                    return;
+                }
             }
         }
     }
@@ -192,88 +203,94 @@ impl Worker {
     fn fail(self, fault: Fault) {
         *lock(&self.shared.failure) = Some(fault);
         let mut callers = lock(&self.shared.defragmentations).take().unwrap_or_default();
-        callers.extend(self.defragmentation.into_iter().flat_map(|running| running.callers));
-        callers.into_iter().for_each(|done| done());
+        if let Some(running) = self.defragmentation {
+            callers.extend(running.callers);
+        }
+        for done in callers {
+            done();
+        }
     }
 
-    /// Takes the next step on a disk with `room` free bytes. Returns whether there may be another one at once.
-    fn step(&mut self, room: u64) -> Result<bool, Fault> {
+    /// Takes the next step on a disk with `free_bytes` free. Returns whether there may be another one at once.
+    fn step(&mut self, free_bytes: u64) -> Result<bool, Fault> {
         self.list_files()?;
-        let situation = self.situation(room)?;
+        let situation = self.situation(free_bytes)?;
         self.shared.step_bytes.store(situation.step_bytes(), Relaxed);
-        let piece_bytes = situation.piece_bytes();
-        let piece_options = options::for_pieces(piece_bytes, room, &self.options);
-        // The options are stored in a file.
-        if piece_options != self.piece_options && situation.usable_room() > 0 {
-            self.database.set_revision_options(&piece_options)?;
-            self.piece_bytes = piece_bytes;
-            self.piece_options = piece_options;
+
+        let chunk_bytes = situation.chunk_bytes();
+        let chunk_options = options::for_chunks(chunk_bytes, free_bytes, &self.options);
+        // RocksDB stores the options in a file, so changing them needs free space.
+        if chunk_options != self.chunk_options && situation.usable_bytes() > 0 {
+            self.database.set_revision_options(&chunk_options)?;
+            self.chunk_bytes = chunk_bytes;
+            self.chunk_options = chunk_options;
             self.unsplit_from = Bytes::new();
-            self.shared
-                .memtable_bytes_max
-                .store(options::memtable_bytes(piece_bytes, &self.options), Relaxed);
+            let memtable_bytes = options::memtable_bytes(chunk_bytes, &self.options);
+            self.shared.memtable_bytes_max.store(memtable_bytes, Relaxed);
             return Ok(true);
         }
+
+        // A rewrite frees a row only if its deletion has been merged, and no open view can still read it.
         let sequence = self.merged_sequence.min(self.database.oldest_view());
-        let freeable = |span: &Span| self.usage.dead_bytes_in(span, sequence);
-        if let Some(step) = situation.next_step(freeable, |piece| self.fits(piece, &situation)) {
-            return self.take(step, room);
+        let next_step = situation
+            .next_step(|span| self.usage.dead_bytes_in(span, sequence), |chunk| self.fits(chunk, &situation));
+        if let Some(step) = next_step {
+            return self.execute(step, free_bytes);
         }
+
         if let Some(file) = situation.file_to_split(&self.unsplit_from)
-            && situation.has_room_to_begin()
+            && situation.has_space_to_begin()
         {
             let span = file.span.clone();
             self.unsplit_from = key_after(span.end());
-            return self.take(Step::Rewrite(span), room);
+            return self.execute(Step::Rewrite(span), free_bytes);
         }
-        self.defragment(room)
+        self.defragment(free_bytes)
     }
 
+    /// Updates `layout` if RocksDB's set of files has changed.
     fn list_files(&mut self) -> Result<(), Fault> {
         let version = self.database.revision_property(properties::CURRENT_SUPER_VERSION_NUMBER)?;
-        if self.version.replace(version) != Some(version) {
+        if self.version != Some(version) {
+            self.version = Some(version);
             self.layout = self.database.layout()?;
         }
         Ok(())
     }
 
-    fn situation(&self, room: u64) -> Result<Situation<'_>, Fault> {
+    fn situation(&self, free_bytes: u64) -> Result<Situation<'_>, Fault> {
         Ok(Situation {
             layout: &self.layout,
             live: self.usage.bytes(),
             dead: self.usage.dead_bytes(),
             unmerged: self.usage.deleted() - self.merged_bytes,
             unflushed: self.database.unflushed()?,
-            room,
+            free_bytes,
             open_files_max: u64::try_from(self.options.open_files_max).unwrap_or(u64::from(u32::MAX)),
         })
     }
 
-    /// Returns whether the disk has room for the result of rewriting `piece`.
-    fn fits(&self, piece: &Extent, situation: &Situation<'_>) -> bool {
+    /// Returns whether the disk has space for the result of rewriting `chunk`.
+    fn fits(&self, chunk: &Extent, situation: &Situation<'_>) -> bool {
         // The old files would stay, so a low member would only lose more space.
-        if situation.spare() == 0 && self.has_linked_file(&piece.span) {
+        if situation.spare() == 0 && self.has_linked_file(&chunk.span) {
             return false;
         }
-        let room = situation.usable_room();
-        if piece.bytes <= room {
+        let usable_bytes = situation.usable_bytes();
+        if chunk.bytes <= usable_bytes {
             return true;
         }
-        // Another program has taken the space for a step. The piece may still have few enough live rows.
-        let mut live = 0;
-        let end = key_after(piece.span.end());
-        let mut count = |key: &[u8], value: &[u8]| {
-            live += row_bytes(key, value);
-            Ok(if live < room { Scan::Continue } else { Scan::Stop })
-        };
-        let read = self.database.scan(
-            Table::Rev,
-            piece.span.start(),
-            Some(&end),
-            ReadOptions::default(),
-            &mut count,
-        );
-        read.is_ok() && live < room
+
+        // Another program has taken the space for a step. The chunk may still have few enough live rows.
+        let mut live_bytes = 0;
+        let start = chunk.span.start();
+        let end = key_after(chunk.span.end());
+        let scanned =
+            self.database.scan(Table::Rev, start, Some(&end), ReadOptions::default(), &mut |key, value| {
+                live_bytes += row_bytes(key, value);
+                Ok(if live_bytes < usable_bytes { Scan::Continue } else { Scan::Stop })
+            });
+        scanned.is_ok() && live_bytes < usable_bytes
     }
 
     /// Returns whether a file within `span` has a second name, as it does while it is being sent in a snapshot.
@@ -287,18 +304,23 @@ impl Worker {
     }
 
     /// Carries out `step`, and returns whether it has changed anything.
-    fn take(&mut self, step: Step, room: u64) -> Result<bool, Fault> {
+    fn execute(&mut self, step: Step, free_bytes: u64) -> Result<bool, Fault> {
         let (span, settled) = match step {
-            Step::MergeDeletions => return self.merge_deletions(room).map(|()| true),
+            Step::MergeDeletions => {
+                self.merge_deletions(free_bytes)?;
+                return Ok(true);
+            }
             Step::MoveDown(span) => (span, SettledFiles::Overlapped),
             Step::Rewrite(span) => (span, SettledFiles::All),
         };
+
         // RocksDB first flushes the deletions in the span. Views that open from now on don't keep their rows.
         let sequence = self.database.db.latest_sequence_number().min(self.database.oldest_view());
         let version = self.version;
         let dead_bytes = self.usage.dead_bytes_in(&span, sequence);
         self.database.compact(Table::Rev, Some(span.start()), Some(span.end()), settled);
         self.database.check()?;
+
         // A file that was only moved still has its dead rows.
         let was_rewritten = settled == SettledFiles::All || !self.layout.settled_in(&span).is_empty();
         let has_freed = was_rewritten && dead_bytes > 0;
@@ -311,16 +333,16 @@ impl Worker {
         Ok(has_freed || self.version != version)
     }
 
-    fn merge_deletions(&mut self, room: u64) -> Result<(), Fault> {
+    fn merge_deletions(&mut self, free_bytes: u64) -> Result<(), Fault> {
         self.merged_bytes = self.usage.deleted();
         self.merged_sequence = self.database.db.latest_sequence_number();
         self.database.flush()?;
         self.list_files()?;
         // Each step moves at least one file. The count keeps new flushes from prolonging this.
         for _ in 0..self.layout.flushed.len() {
-            let situation = self.situation(room)?;
-            let Some(step) = situation.move_flushed_file(|piece| self.fits(piece, &situation)) else { break };
-            self.take(step, room)?;
+            let situation = self.situation(free_bytes)?;
+            let Some(step) = situation.move_flushed_file(|chunk| self.fits(chunk, &situation)) else { break };
+            self.execute(step, free_bytes)?;
         }
         // Rows that were deleted while they were new have been dropped by the flush or by the merge.
         self.usage.forget_dead(&self.database, |key, deleted_at| {
@@ -330,38 +352,44 @@ impl Worker {
 
     /// Takes the next step of a defragmentation, and returns whether there was one. It does not wait for open views:
     /// the rows that they keep are still counted as dead afterwards.
-    fn defragment(&mut self, room: u64) -> Result<bool, Fault> {
-        let Some(running) = &self.defragmentation else { return self.begin_defragmentation(room) };
+    fn defragment(&mut self, free_bytes: u64) -> Result<bool, Fault> {
+        let Some(running) = &self.defragmentation else { return self.begin_defragmentation(free_bytes) };
         let (next_key, last_key) = running.remaining.clone().into_inner();
         let first = self.layout.settled.partition_point(|file| *file.span.end() < next_key);
-        if self.layout.settled.get(first).is_none_or(|file| *file.span.start() > last_key) {
+        let is_finished = self.layout.settled.get(first).is_none_or(|file| *file.span.start() > last_key);
+        if is_finished {
             self.end_defragmentation()?;
             return Ok(true);
         }
-        let files = self.layout.settled_from(first, self.piece_bytes / 2);
-        let files = Extent::of(files).expect("a run of files is empty");
-        if !self.fits(&files, &self.situation(room)?) {
+
+        let files = self.layout.settled_from(first, self.chunk_bytes / 2);
+        let extent = Extent::spanning(files).expect("a run of files is empty");
+        if !self.fits(&extent, &self.situation(free_bytes)?) {
             return Ok(false);
         }
-        let remaining = key_after(files.span.end())..=last_key;
-        self.take(Step::Rewrite(files.span), room)?;
+        let remaining = key_after(extent.span.end())..=last_key;
+        self.execute(Step::Rewrite(extent.span), free_bytes)?;
         if let Some(running) = &mut self.defragmentation {
             running.remaining = remaining;
         }
         Ok(true)
     }
 
-    fn begin_defragmentation(&mut self, room: u64) -> Result<bool, Fault> {
-        let callers = lock(&self.shared.defragmentations).as_mut().map(std::mem::take).unwrap_or_default();
+    fn begin_defragmentation(&mut self, free_bytes: u64) -> Result<bool, Fault> {
+        let callers = match &mut *lock(&self.shared.defragmentations) {
+            Some(waiting) => std::mem::take(waiting),
+            None => Vec::new(),
+        };
         if callers.is_empty() {
             return Ok(false);
         }
+
         // Files that are flushed later have no dead rows of the time before the request.
-        let last_key = self.database.last_key(Table::Rev).ok().flatten();
+        let last_key = self.database.last_key(Table::Rev).unwrap_or(None);
         let last_in_files = self.layout.files().map(|file| file.span.end().clone()).max();
         let remaining = Bytes::new()..=last_key.max(last_in_files).unwrap_or_default();
         self.defragmentation = Some(Defragmentation { callers, remaining });
-        self.merge_deletions(room)?;
+        self.merge_deletions(free_bytes)?;
         Ok(true)
     }
 
@@ -370,8 +398,11 @@ impl Worker {
             self.database.compact(table, None, None, SettledFiles::All);
         }
         self.database.check()?;
-        let callers = self.defragmentation.take().into_iter().flat_map(|ended| ended.callers);
-        callers.for_each(|done| done());
+        if let Some(ended) = self.defragmentation.take() {
+            for done in ended.callers {
+                done();
+            }
+        }
         Ok(())
     }
 }

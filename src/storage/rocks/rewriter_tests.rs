@@ -17,7 +17,7 @@ const ROWS: u64 = 1024;
 const AMPLE: u64 = u64::MAX;
 
 fn low() -> u64 {
-    low_mark(0, 2 * PIECE_BYTES_MIN)
+    low_mark(0, 2 * CHUNK_BYTES_MIN)
 }
 
 struct Store {
@@ -95,10 +95,10 @@ impl Store {
     }
 
     /// Takes steps until none is left.
-    fn settle(&mut self, room: u64) -> Result<(), Fault> {
+    fn settle(&mut self, free_bytes: u64) -> Result<(), Fault> {
         for _ in 0..1000 {
             let before = self.files();
-            let has_more = self.worker.step(room)?;
+            let has_more = self.worker.step(free_bytes)?;
             let written = self.files().difference(&before).map(|(_, bytes)| bytes).sum();
             self.largest_step = self.largest_step.max(written);
             self.rewritten += written;
@@ -126,13 +126,13 @@ fn scattered_deletions_on_a_small_disk_are_freed_in_small_steps() -> Result<(), 
     store.delete((0..ROWS).step_by(8))?;
     store.settle(low())?;
     assert!(store.stored_rows() < ROWS - ROWS / 8 + MIB / ROW_BYTES, "{}", store.stored_rows());
-    assert!(store.largest_step <= PIECE_BYTES_MIN, "{}", store.largest_step);
+    assert!(store.largest_step <= CHUNK_BYTES_MIN, "{}", store.largest_step);
     assert!(store.worker.usage.dead_bytes() < MIB);
     Ok(())
 }
 
 #[test]
-fn with_ample_room_a_rewrite_copies_less_than_it_frees() -> Result<(), Fault> {
+fn with_ample_space_a_rewrite_copies_less_than_it_frees() -> Result<(), Fault> {
     let mut store = Store::filled()?;
     store.delete((0..ROWS / 2).step_by(8))?;
     store.delete((ROWS / 2..ROWS).filter(|row| row % 4 != 0))?;
@@ -176,7 +176,7 @@ fn overlapping_views_keep_their_rows_and_do_not_postpone_a_rewrite_forever() -> 
 }
 
 #[test]
-fn dead_files_are_freed_with_less_room_than_a_piece() -> Result<(), Fault> {
+fn dead_files_are_freed_with_less_space_than_a_chunk() -> Result<(), Fault> {
     let mut store = Store::filled()?;
     store.delete((0..ROWS).filter(|row| row % 128 != 0))?;
     store.settle(2 * FULL_BYTES + 2 * MIB)?;
@@ -195,8 +195,8 @@ fn low_member_does_not_rewrite_files_that_a_snapshot_links() -> Result<(), Fault
     store.delete((0..ROWS).step_by(8))?;
     store.put(ROWS..ROWS + 1)?;
     store.settle(low())?;
-    // The newest piece moves down together with the new row.
-    assert!(store.rewritten < PIECE_BYTES_MIN, "{}", store.rewritten);
+    // The newest chunk moves down together with the new row.
+    assert!(store.rewritten < CHUNK_BYTES_MIN, "{}", store.rewritten);
     drop(links);
     store.settle(low())?;
     assert!(store.stored_rows() < ROWS - ROWS / 8 + MIB / ROW_BYTES, "{}", store.stored_rows());
@@ -212,7 +212,7 @@ fn defragmentation_frees_all_dead_rows_in_small_steps() -> Result<(), Fault> {
     store.settle(AMPLE)?;
     assert_eq!(is_done.try_recv(), Ok(()));
     assert_eq!(store.stored_rows(), ROWS - ROWS / 128);
-    assert!(store.largest_step <= 2 * PIECE_BYTES_MIN, "{}", store.largest_step);
+    assert!(store.largest_step <= 2 * CHUNK_BYTES_MIN, "{}", store.largest_step);
     Ok(())
 }
 

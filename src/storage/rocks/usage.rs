@@ -41,15 +41,15 @@ impl Count {
     /// different applied index.
     fn stored(database: &Database) -> Result<Option<Self>, Fault> {
         // Read the counter and the applied index from the same RocksDB snapshot.
-        let moment = database.db.snapshot();
-        let read = |family, key| moment.get_cf(family, key).map_err(|error| database.fault("read", error));
-        let Some(row) = read(database.default_family(), KEY)? else { return Ok(None) };
-        let applied = index(read(database.family(Table::Meta), INDEX_KEY)?.as_deref());
-        let mut row = &row[..];
-        let mut next = || row.try_get_u64().ok();
-        let mut decode =
-            || Some(Self { applied: next()?, rows: next()?, deleted: next()?, upgraded: next()? != 0 });
-        Ok(decode().filter(|count| count.applied == applied))
+        let view = database.db.snapshot();
+        let read_error = |error| database.fault("read", error);
+        let Some(row) = view.get_cf(database.default_family(), KEY).map_err(read_error)? else {
+            return Ok(None);
+        };
+        let index_row = view.get_cf(database.family(Table::Meta), INDEX_KEY).map_err(read_error)?;
+
+        let applied = decode_index(index_row.as_deref());
+        Ok(Self::decode(&row).filter(|count| count.applied == applied))
     }
 
     /// Returns the stored size counter if it is current, and otherwise recomputes it by scanning all rows.
@@ -57,6 +57,7 @@ impl Count {
         if let Some(count) = Self::stored(database)? {
             return Ok(count);
         }
+
         let mut rows = 0;
         for table in Table::ALL.into_iter().filter(|table| *table != Table::Meta) {
             let mut options = ReadOptions::default();
@@ -66,7 +67,9 @@ impl Count {
                 Ok(Scan::Continue)
             })?;
         }
-        let applied = index(database.get(Table::Meta, INDEX_KEY, &ReadOptions::default())?.as_deref());
+
+        let index_row = database.get(Table::Meta, INDEX_KEY, &ReadOptions::default())?;
+        let applied = decode_index(index_row.as_deref());
         let deleted = database.sum(properties::LIVE_SST_FILES_SIZE)?.saturating_sub(rows);
         Ok(Self { applied, rows, deleted, upgraded: rows > 0 })
     }
@@ -74,10 +77,20 @@ impl Count {
     fn encode(self) -> Vec<u8> {
         [self.applied, self.rows, self.deleted, self.upgraded.into()].map(u64::to_be_bytes).concat()
     }
+
+    fn decode(mut row: &[u8]) -> Option<Self> {
+        let applied = row.try_get_u64().ok()?;
+        let rows = row.try_get_u64().ok()?;
+        let deleted = row.try_get_u64().ok()?;
+        let upgraded = row.try_get_u64().ok()? != 0;
+        Some(Self { applied, rows, deleted, upgraded })
+    }
 }
 
-fn index(row: Option<&[u8]>) -> u64 {
-    row.and_then(|mut row| row.try_get_u64().ok()).unwrap_or(0)
+/// Decodes the row with the backend's applied index. Returns 0 if the row is missing or too short.
+fn decode_index(row: Option<&[u8]>) -> u64 {
+    let Some(mut row) = row else { return 0 };
+    row.try_get_u64().unwrap_or(0)
 }
 
 /// Returns the uncompressed size in bytes (`dbSizeInUse`) of a database that is open read-only.
@@ -192,33 +205,34 @@ impl Usage {
     /// batch deletes, which saves reading them. Concurrent batches must not change the same row. Returns the size in
     /// bytes of the rows that were added or removed.
     pub fn write(&self, database: &Database, batch: &Batch, known: &Lengths) -> Result<u64, Fault> {
-        let mut added = 0;
+        let appended = self.appended(batch);
+        let mut added = appended.unwrap_or(0);
         let mut removed = 0;
         let mut deleted_revisions = Vec::new();
-        let appended = self.appended(batch);
-        added += appended.unwrap_or(0);
         for ((table, key), bytes) in sizes_after(database, batch, appended.is_some())? {
             added += bytes;
             if table == Table::Rev && self.is_new_revision(&key) {
                 continue;
             }
-            let before = if let Some(length) = known.get(&key).filter(|_| table == Table::Rev) {
+            let before = if table == Table::Rev
+                && let Some(length) = known.get(&key)
+            {
                 row_bytes(&key, &[]) + length
             } else {
-                let value = database.db.get_pinned_cf(database.family(table), &key);
-                value
-                    .map_err(|error| database.fault("read", error))?
-                    .map_or(0, |value| row_bytes(&key, &value))
+                stored_row_bytes(database, table, &key)?
             };
             removed += before;
             if table == Table::Rev {
                 deleted_revisions.push((key, before));
             }
         }
+
         let applied = state::index_in(batch);
         let deleted = deleted_revisions.iter().map(|(_, bytes)| bytes).sum();
         self.commit(database, database.encode(batch), |count, batch| {
-            count.applied = applied.map_or(count.applied, |applied| applied.0);
+            if let Some(applied) = applied {
+                count.applied = applied.0;
+            }
             count.rows = (count.rows + added).saturating_sub(removed);
             if !deleted_revisions.is_empty() {
                 count.deleted = self.sample(deleted_revisions, database, batch);
@@ -252,7 +266,8 @@ impl Usage {
         for write in &batch.writes {
             match write {
                 Write::Put(Table::Rev, key, value) if key > last => {
-                    (last, bytes) = (key, bytes + row_bytes(key, value))
+                    last = key;
+                    bytes += row_bytes(key, value);
                 }
                 Write::Put(Table::Rev, ..)
                 | Write::Delete(Table::Rev, _)
@@ -264,15 +279,17 @@ impl Usage {
         Some(bytes)
     }
 
+    /// Returns whether `key` is beyond all keys in the revision table, and if so records it as the last one.
     fn is_new_revision(&self, key: &Bytes) -> bool {
         let mut last = lock(&self.last_revision);
-        let new = *key > *last;
-        if new {
+        let is_new = *key > *last;
+        if is_new {
             *last = key.clone();
         }
-        new
+        is_new
     }
 
+    /// Lets `change` update the size counter and add to `batch`, and then writes both atomically.
     fn commit(
         &self,
         database: &Database,
@@ -285,6 +302,15 @@ impl Usage {
         database.write(batch)?;
         self.rows.store(count.rows, Ordering::Relaxed);
         Ok(())
+    }
+}
+
+/// Returns the size in bytes of the row at `key` in `table`, or 0 if there is none.
+fn stored_row_bytes(database: &Database, table: Table, key: &[u8]) -> Result<u64, Fault> {
+    match database.db.get_pinned_cf(database.family(table), key) {
+        Ok(Some(value)) => Ok(row_bytes(key, &value)),
+        Ok(None) => Ok(0),
+        Err(error) => Err(database.fault("read", error)),
     }
 }
 
@@ -305,8 +331,11 @@ fn sizes_after(
             Write::Put(table, key, value) => _ = sizes.insert((*table, key.clone()), row_bytes(key, value)),
             Write::Delete(table, key) => _ = sizes.insert((*table, key.clone()), 0),
             Write::DeleteRange(table, start, end) if start < end => {
-                let written = sizes.range_mut((*table, start.clone())..(*table, end.clone()));
-                written.for_each(|(_, bytes)| *bytes = 0);
+                // The range also deletes rows that this batch has put, which the scan does not see.
+                let range = (*table, start.clone())..(*table, end.clone());
+                for (_, bytes) in sizes.range_mut(range) {
+                    *bytes = 0;
+                }
                 database.scan(*table, start, Some(end), ReadOptions::default(), &mut |key, _| {
                     sizes.insert((*table, Bytes::copy_from_slice(key)), 0);
                     Ok(Scan::Continue)

@@ -12,7 +12,7 @@ use std::{
 use super::{
     database::{Database, SharedOptions},
     flush_size::LargeBatch,
-    rewriter::{Rewriter, room},
+    rewriter::{Rewriter, free_bytes},
     usage::Usage,
 };
 use crate::{
@@ -22,7 +22,7 @@ use crate::{
     table::{Batch, Lengths},
 };
 
-/// After this many bytes of changes, the rewriter is woken, and the room for a flush is checked.
+/// After this many bytes of changes, the rewriter is woken, and the space for a flush is checked.
 const CHECK_AFTER_BYTES: u64 = 1 << 20;
 
 /// How often a stalled write checks for free space.
@@ -48,37 +48,43 @@ impl Writer {
         let LargeBatch { flushed_bytes, saved_bytes } = LargeBatch::measure(batch);
         if flushed_bytes >= CHECK_AFTER_BYTES {
             // Another thread may request a flush while this batch is written, and would not know its size.
-            self.wait_for_room(database, flushed_bytes)?;
+            self.wait_for_space(database, flushed_bytes)?;
         } else if self.changed.load(Relaxed) >= CHECK_AFTER_BYTES {
-            if database.memtable_bytes()? + CHECK_AFTER_BYTES >= self.rewriter.memtable_bytes_max() {
-                self.wait_for_room(database, 0)?;
+            let may_flush_soon =
+                database.memtable_bytes()? + CHECK_AFTER_BYTES >= self.rewriter.memtable_bytes_max();
+            if may_flush_soon {
+                self.wait_for_space(database, 0)?;
             }
             self.changed.store(0, Relaxed);
         }
+
         let changed_bytes = self.usage.write(database, batch, deleted)?;
+
         if saved_bytes > 0 {
             lock(&database.flush_size).note_saving(saved_bytes, database.memtable_bytes()?);
         }
-        if self.changed.fetch_add(changed_bytes, Relaxed) + changed_bytes >= CHECK_AFTER_BYTES {
+        let changed_since_check = self.changed.fetch_add(changed_bytes, Relaxed) + changed_bytes;
+        if changed_since_check >= CHECK_AFTER_BYTES {
             self.rewriter.wake();
         }
         Ok(())
     }
 
-    /// Waits until the disk has room to flush the memtables and `batch_bytes` more. The entries are committed, so a
+    /// Waits until the disk has space to flush the memtables and `batch_bytes` more. The entries are committed, so a
     /// flush that fails would fail again after each restart.
-    fn wait_for_room(&self, database: &Database, batch_bytes: u64) -> Result<(), Fault> {
+    fn wait_for_space(&self, database: &Database, batch_bytes: u64) -> Result<(), Fault> {
         if !self.stalls_when_full {
             return Ok(());
         }
         let mut has_warned = false;
         loop {
             let flush_bytes = database.unflushed()? + batch_bytes;
-            let needs_bytes = (flush_bytes + AFTER_FLUSH_BYTES).saturating_sub(room(database));
+            let needs_bytes = (flush_bytes + AFTER_FLUSH_BYTES).saturating_sub(free_bytes(database));
             if needs_bytes == 0 {
                 return Ok(());
             }
-            if !std::mem::replace(&mut has_warned, true) {
+            if !has_warned {
+                has_warned = true;
                 tracing::error!(
                     needs_bytes,
                     "the disk has no room to flush the backend, so its writes wait for space"
