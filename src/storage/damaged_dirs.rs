@@ -40,29 +40,34 @@ pub(crate) fn empty(disk: &impl Disk, dir: &Path) {
 /// Empties `damaged-N` directories, oldest first, until `needed` bytes are free for the member with these `paths`. The
 /// directory with the number `spared` stays as it is.
 pub(crate) fn make_room(disk: &impl Disk, paths: &Paths, needed: u64, spared: Option<u64>) {
-    let is_short = || disk.room(&paths.member).is_ok_and(|room| room < needed);
-    if !is_short() {
+    if !lacks_space(disk, paths, needed) {
         return;
     }
-    for number in numbers(&disk.list(&paths.data).unwrap_or_default()) {
-        if Some(number) != spared && is_short() {
+    let names = disk.list(&paths.data).unwrap_or_default();
+    for number in numbers(&names) {
+        if Some(number) != spared && lacks_space(disk, paths, needed) {
             empty(disk, &path(&paths.data, number));
         }
     }
+}
+
+/// Returns whether the member's disk is known to have fewer than `needed` bytes free.
+fn lacks_space(disk: &impl Disk, paths: &Paths, needed: u64) -> bool {
+    disk.room(&paths.member).is_ok_and(|free_bytes| free_bytes < needed)
 }
 
 /// Deletes `member/kontiki.broken`, the links to the table files that a start keeps if RocksDB's MANIFEST was cut off,
 /// as a full disk may leave it. They hold the space of all files that have been rewritten since. Call this only on a
 /// member that has started, because its WAL then had all that the backend had lost.
 pub(crate) fn remove_kept_table_files(disk: &impl Disk, paths: &Paths) {
-    let kept = paths.backend.with_extension("broken");
-    if !disk.exists(&kept).unwrap_or(false) {
+    let dir = paths.backend.with_extension("broken");
+    if !disk.exists(&dir).unwrap_or(false) {
         return;
     }
-    match disk.remove_dir_all(&kept) {
+    match disk.remove_dir_all(&dir) {
         Ok(()) => {
-            tracing::warn!(path = %kept.display(), "deleted old table files, because the member needs their space")
+            tracing::warn!(path = %dir.display(), "deleted old table files, because the member needs their space")
         }
-        Err(error) => tracing::warn!(%error, "failed to remove {}", kept.display()),
+        Err(error) => tracing::warn!(%error, "failed to remove {}", dir.display()),
     }
 }

@@ -13,21 +13,25 @@ use crate::{error::Fault, types::common_prefix_len};
 /// returns a corruption error if they differ. Returns the number of bytes compared, which is 0 at the end of the file
 /// or if the file was removed.
 pub(crate) fn compare(disk: &impl Disk, path: &Path, offset: u64, bytes_max: usize) -> Result<usize, Fault> {
-    let fault = |error| Fault::reading(format!("read {}", path.display()), error);
+    let read_error = |error| Fault::reading(format!("read {}", path.display()), error);
     let file = match disk.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
-        opened => opened.map_err(fault)?,
+        opened => opened.map_err(read_error)?,
     };
+
     let mut cached = vec![0; bytes_max];
-    let mut stored = vec![0; file.read_at(offset, &mut cached).map_err(fault)?];
-    let count = file.read_device_at(offset, &mut stored).map_err(fault)?;
+    let cached_len = file.read_at(offset, &mut cached).map_err(read_error)?;
+    // The file may grow meanwhile, so read no more from the device than the cache has returned.
+    let mut stored = vec![0; cached_len];
+    let count = file.read_device_at(offset, &mut stored).map_err(read_error)?;
     if cached[..count] == stored[..count] {
         return Ok(count);
     }
-    let equal = common_prefix_len(&cached, &stored);
+
+    let equal_bytes = common_prefix_len(&cached, &stored);
     Err(Fault::corrupt(format!(
         "the backend is corrupt: the device and the page cache differ in {} at offset {}",
         path.display(),
-        offset + equal as u64
+        offset + equal_bytes as u64
     )))
 }

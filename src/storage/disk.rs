@@ -92,10 +92,11 @@ pub trait DiskFile: Send + Sync + 'static {
         while end > 0 {
             let start = end.saturating_sub(CHUNK);
             let read = self.read_at(start, &mut chunk[..(end - start) as usize])?;
-            match used(&chunk[..read]) {
-                0 => end = start,
-                len => return Ok(start + len as u64),
+            let used_bytes = used(&chunk[..read]);
+            if used_bytes > 0 {
+                return Ok(start + used_bytes as u64);
             }
+            end = start;
         }
         Ok(0)
     }
@@ -146,15 +147,20 @@ pub(super) fn ignore_not_found(result: io::Result<()>) -> io::Result<()> {
     }
 }
 
+/// Syncs the directory that contains `entry`, which makes its creation, rename or removal durable.
 pub(super) fn sync_parent(disk: &impl Disk, entry: &Path) -> io::Result<()> {
-    entry.parent().map_or(Ok(()), |dir| disk.sync_dir(dir))
+    match entry.parent() {
+        Some(dir) => disk.sync_dir(dir),
+        None => Ok(()),
+    }
 }
 
 /// Reads the entire contents of `file` into memory.
 pub fn read_all<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
-    let mut bytes = vec![0; usize::try_from(file.len()?).map_err(io::Error::other)?];
-    let n = file.read_at(0, &mut bytes)?;
-    bytes.truncate(n);
+    let len = usize::try_from(file.len()?).map_err(io::Error::other)?;
+    let mut bytes = vec![0; len];
+    let read = file.read_at(0, &mut bytes)?;
+    bytes.truncate(read);
     Ok(bytes)
 }
 
@@ -162,7 +168,7 @@ pub fn read_all<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
 pub(super) fn used(bytes: &[u8]) -> usize {
     // A WAL segment is mostly reserved zeros, so whole blocks of them are skipped at once.
     const BLOCK: usize = 1024;
-    let zeros = bytes.rchunks_exact(BLOCK).take_while(|block| *block == [0; BLOCK]);
-    let rest = &bytes[..bytes.len() - zeros.count() * BLOCK];
+    let zero_blocks = bytes.rchunks_exact(BLOCK).take_while(|block| *block == [0; BLOCK]).count();
+    let rest = &bytes[..bytes.len() - zero_blocks * BLOCK];
     rest.iter().rposition(|byte| *byte != 0).map_or(0, |at| at + 1)
 }

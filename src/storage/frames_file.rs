@@ -87,22 +87,23 @@ impl<F: DiskFile> FramesReader<F> {
                 assert!(!payload.is_empty(), "empty frame is reserved as the end marker");
                 return Ok(Some(payload));
             }
-            let mut read = vec![0; READ_BYTES];
+
+            let mut buffer = vec![0; READ_BYTES];
             let length = self
                 .file
-                .read_at(self.offset, &mut read)
+                .read_at(self.offset, &mut buffer)
                 .map_err(|e| Fault::reading(format!("read {}", self.path.display()), e))?;
             if length == 0 {
                 let checksum = self.frames.finish().map_err(|broken| self.corrupt(broken))?;
-                return match self.expected {
-                    Some(expected) if expected != checksum => {
-                        Err(self.corrupt(Broken("checksum does not match the one recorded in the backend")))
-                    }
-                    Some(_) | None => Ok(None),
-                };
+                if self.expected.is_some_and(|expected| expected != checksum) {
+                    return Err(
+                        self.corrupt(Broken("checksum does not match the one recorded in the backend"))
+                    );
+                }
+                return Ok(None);
             }
             self.offset += length as u64;
-            self.frames.push(&read[..length]);
+            self.frames.push(&buffer[..length]);
         }
     }
 

@@ -75,24 +75,27 @@ fn write_to<T: Tables>(
     cut: &mut Cut,
     bytes_max: u64,
 ) -> Result<SavedIndexName, NotWritten> {
-    let synced = |path: &Path, e| Fault::io(format!("sync {}", path.display()), e);
     // Don't recreate a data directory that has been deleted.
-    if dir.parent().is_some_and(|member| disk.exists(member).is_ok_and(|exists| !exists)) {
+    if let Some(member) = dir.parent()
+        && matches!(disk.exists(member), Ok(false))
+    {
         return Err(Fault::io(format!("create {}", dir.display()), io::ErrorKind::NotFound.into()).into());
     }
     disk.create_dir_all(dir).map_err(|e| Fault::io(format!("create {}", dir.display()), e))?;
-    let mut out = FramesWriter::create(disk, path, MAGIC)?;
+
+    let mut writer = FramesWriter::create(disk, path, MAGIC)?;
     let mut bytes = 0;
-    while let Some(piece) = cut.piece(store).map_err(|Overtaken| NotWritten::Overtaken)? {
-        bytes += piece.len() as u64;
+    while let Some(chunk) = cut.piece(store).map_err(|Overtaken| NotWritten::Overtaken)? {
+        bytes += chunk.len() as u64;
         if bytes > bytes_max {
             return Err(NotWritten::TooLarge);
         }
-        out.frame(|out| out.extend_from_slice(&piece))?;
+        writer.frame(|out| out.extend_from_slice(&chunk))?;
     }
-    let (mut file, checksum) = out.end()?;
-    file.sync().map_err(|e| synced(path, e))?;
-    disk.sync_dir(dir).map_err(|e| synced(dir, e))?;
+    let (mut file, checksum) = writer.end()?;
+
+    file.sync().map_err(|e| Fault::io(format!("sync {}", path.display()), e))?;
+    disk.sync_dir(dir).map_err(|e| Fault::io(format!("sync {}", dir.display()), e))?;
     Ok(SavedIndexName { at: cut.at(), checksum })
 }
 
@@ -105,20 +108,22 @@ pub(crate) fn open<D: Disk>(
 ) -> Result<Option<FramesReader<D::File>>, Fault> {
     let Some(SavedIndexName { at, checksum }) = SavedIndexName::load(tables)? else { return Ok(None) };
     let path = path_of(&paths.index, at);
-    let file = disk.open(&path, OpenMode::Read).ok();
-    Ok(file.map(|file| FramesReader::new(file, path, MAGIC, Some(checksum))))
+    let Ok(file) = disk.open(&path, OpenMode::Read) else { return Ok(None) };
+    Ok(Some(FramesReader::new(file, path, MAGIC, Some(checksum))))
 }
 
-/// Removes all saved key index files except the one for revision `kept`.
-pub(crate) fn purge(disk: &impl Disk, paths: &Paths, kept: Revision) -> Result<(), Fault> {
-    let fault = |e| Fault::io(format!("clean up {}", paths.index.display()), e);
+/// Removes all saved key index files except the one for revision `current`.
+pub(crate) fn purge(disk: &impl Disk, paths: &Paths, current: Revision) -> Result<(), Fault> {
+    let cleanup_error = |e| Fault::io(format!("clean up {}", paths.index.display()), e);
     let names = match disk.list(&paths.index) {
         Err(e) if e.kind() == io::ErrorKind::NotFound => return Ok(()),
-        names => names.map_err(fault)?,
+        names => names.map_err(cleanup_error)?,
     };
-    let kept = path_of(&paths.index, kept);
-    for path in names.iter().map(|name| paths.index.join(name)).filter(|path| *path != kept) {
-        disk.remove_file(&path).map_err(fault)?;
+    let current_name = name_of(current);
+    for name in names {
+        if name != current_name {
+            disk.remove_file(&paths.index.join(name)).map_err(cleanup_error)?;
+        }
     }
     Ok(())
 }

@@ -29,20 +29,23 @@ impl<D: Disk> LockFile<D> {
     /// file system that does not support locks.
     pub fn try_acquire(disk: &D, path: &Path) -> io::Result<Option<Self>> {
         let mut locked = disk.open(path, OpenMode::Create)?;
-        let is_locked = locked.try_lock().or_else(|error| match Errno::from_io_error(&error) {
-            Some(errno) if means_no_locks(errno) => Ok(true),
-            _ => Err(error),
-        })?;
-        if !is_locked {
+        match locked.try_lock() {
+            Ok(true) => {}
+            Ok(false) => return Ok(None),
+            Err(error) if Errno::from_io_error(&error).is_some_and(means_no_locks) => {}
+            Err(error) => return Err(error),
+        }
+
+        // The previous holder may have removed the file after it was opened here. A lock on that file would exclude
+        // nobody.
+        let reopened = match disk.open(path, OpenMode::Read) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            opened => opened?,
+        };
+        if reopened.identity() != locked.identity() {
             return Ok(None);
         }
-        // The previous holder may have removed the file after it was opened here. A lock on that file would exclude nobody.
-        let named = match disk.open(path, OpenMode::Read) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            named => named?,
-        };
-        let is_in_place = named.identity() == locked.identity();
-        Ok(is_in_place.then(|| Self { disk: disk.clone(), path: path.to_owned(), _handles: [locked, named] }))
+        Ok(Some(Self { disk: disk.clone(), path: path.to_owned(), _handles: [locked, reopened] }))
     }
 }
 

@@ -29,13 +29,12 @@ pub struct MemBackend {
     state: Arc<Mutex<State>>,
     /// The backend state that a restart would find: this handle's own state, or the newest one that has replaced it
     /// through `Backend::replace`.
-    found: Arc<Mutex<Arc<Mutex<State>>>>,
+    current: Arc<Mutex<Arc<Mutex<State>>>>,
 }
 
 impl Default for MemBackend {
     fn default() -> Self {
-        let state: Arc<Mutex<State>> = Arc::default();
-        Self { found: Arc::new(Mutex::new(state.clone())), state }
+        Self::with_state(State::default())
     }
 }
 
@@ -70,26 +69,30 @@ impl MemBackend {
 
     /// Returns the number of batches written since the last flush, which a crash could lose.
     pub fn unflushed(&self) -> usize {
-        lock(&self.found()).pending.len()
+        lock(&self.current_state()).pending.len()
     }
 
     /// Simulates a crash, and returns the backend that the restarted process finds: everything flushed, plus at most
     /// the first `keep` batches written since. If the backend was replaced, starts from the newest replacement. The
     /// result shares no state with `self`, so tasks of the crashed process that still write can't change it.
     pub fn crash(&self, keep: usize) -> Self {
-        let found = self.found();
-        let state = lock(&found);
+        let current = self.current_state();
+        let state = lock(&current);
         let mut survivor = state.durable.clone();
         for pending in state.pending.iter().take(keep) {
             survivor.apply(pending.clone());
         }
-        let state = State { visible: survivor.clone(), durable: survivor, pending: VecDeque::new() };
-        let state = Arc::new(Mutex::new(state));
-        Self { found: Arc::new(Mutex::new(state.clone())), state }
+        Self::with_state(State { visible: survivor.clone(), durable: survivor, pending: VecDeque::new() })
     }
 
-    fn found(&self) -> Arc<Mutex<State>> {
-        lock(&self.found).clone()
+    fn with_state(state: State) -> Self {
+        let state = Arc::new(Mutex::new(state));
+        Self { current: Arc::new(Mutex::new(state.clone())), state }
+    }
+
+    /// Returns the state that a restart would find.
+    fn current_state(&self) -> Arc<Mutex<State>> {
+        lock(&self.current).clone()
     }
 
     #[track_caller]
@@ -180,7 +183,8 @@ impl Tables for Contents {
     }
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
-        let (Some(rows), Some(bounds)) = (self.tables.get(&table), bounds(start, end)) else { return Ok(()) };
+        let Some(rows) = self.tables.get(&table) else { return Ok(()) };
+        let Some(bounds) = bounds(start, end) else { return Ok(()) };
         for (key, value) in rows.range::<[u8], _>(bounds) {
             match row(key, value)? {
                 Scan::Continue => {}
@@ -222,13 +226,16 @@ impl Backend for MemBackend {
     }
 
     fn replace(&self, batches: &mut dyn Iterator<Item = Result<Batch, Fault>>) -> Result<Self, Fault> {
-        assert!(Arc::ptr_eq(&self.found(), &self.state), "backend was already replaced through this handle");
-        let new = Self { state: Arc::default(), found: self.found.clone() };
+        assert!(
+            Arc::ptr_eq(&self.current_state(), &self.state),
+            "backend was already replaced through this handle"
+        );
+        let new = Self { state: Arc::default(), current: self.current.clone() };
         for batch in batches {
             new.write(batch?)?;
         }
         new.flush()?;
-        *lock(&self.found) = new.state.clone();
+        *lock(&self.current) = new.state.clone();
         Ok(new)
     }
 

@@ -74,12 +74,17 @@ impl OsDisk {
     /// Recursively changes the owner of `new` to the owner of `old`, so that the server can open files that root has
     /// written for it.
     pub(crate) fn give_to_owner_of(self, old: &Path, new: &Path) -> io::Result<()> {
-        let owner = old.metadata()?;
-        let made = new.symlink_metadata()?;
-        if made.is_dir() {
-            fs::read_dir(new)?.try_for_each(|entry| self.give_to_owner_of(old, &entry?.path()))?;
+        let old_metadata = old.metadata()?;
+        let new_metadata = new.symlink_metadata()?;
+        if new_metadata.is_dir() {
+            for entry in fs::read_dir(new)? {
+                self.give_to_owner_of(old, &entry?.path())?;
+            }
         }
-        if owner.uid() == made.uid() { Ok(()) } else { lchown(new, Some(owner.uid()), Some(owner.gid())) }
+        if old_metadata.uid() == new_metadata.uid() {
+            return Ok(());
+        }
+        lchown(new, Some(old_metadata.uid()), Some(old_metadata.gid()))
     }
 }
 
@@ -122,13 +127,16 @@ impl OsFile {
         let skip = (offset % ALIGN as u64) as usize;
         let len = (skip + buf.len()).next_multiple_of(ALIGN);
         let mut memory = vec![0; len + ALIGN];
-        let start = memory.as_ptr().addr().wrapping_neg() % ALIGN;
-        let blocks = &mut memory[start..start + len];
+        let aligned_start = memory.as_ptr().addr().wrapping_neg() % ALIGN;
+        let blocks = &mut memory[aligned_start..aligned_start + len];
+        let aligned_offset = offset - skip as u64;
+
         let flags = fcntl_getfl(&self.0)?;
         fcntl_setfl(&self.0, flags | OFlags::DIRECT)?;
-        let read =
-            rustix::io::retry_on_intr(|| rustix::io::pread(&self.0, &mut *blocks, offset - skip as u64));
+        let read = rustix::io::retry_on_intr(|| rustix::io::pread(&self.0, &mut *blocks, aligned_offset));
+        // Restore the flags even if the read has failed, because the handle is also used for unaligned I/O.
         fcntl_setfl(&self.0, flags)?;
+
         let count = read?.saturating_sub(skip).min(buf.len());
         buf[..count].copy_from_slice(&blocks[skip..skip + count]);
         Ok(count)
@@ -207,22 +215,23 @@ impl Disk for OsDisk {
     }
 
     fn room(&self, path: &Path) -> io::Result<u64> {
-        let found = statvfs(path)?;
+        let stats = statvfs(path)?;
         // Some network and FUSE file systems report zeros for all sizes.
-        if found.f_blocks == 0 {
+        if stats.f_blocks == 0 {
             return Ok(u64::MAX);
         }
         // Without inodes, no byte can be stored in a new file. btrfs has no limit, and reports none.
-        if found.f_files > 0 && found.f_favail < FREE_INODES_MIN {
+        if stats.f_files > 0 && stats.f_favail < FREE_INODES_MIN {
             return Ok(0);
         }
-        let mut free_blocks = found.f_bavail;
+
+        let mut free_blocks = stats.f_bavail;
         if may_use_reserved_blocks(path) {
             // ext4 keeps 2% of its blocks, and at most 4,096, even from root.
-            let kept_blocks = (found.f_blocks / 50).min(4096);
-            free_blocks = free_blocks.max(found.f_bfree.saturating_sub(kept_blocks));
+            let withheld_blocks = (stats.f_blocks / 50).min(4096);
+            free_blocks = free_blocks.max(stats.f_bfree.saturating_sub(withheld_blocks));
         }
-        Ok(free_blocks.saturating_mul(found.f_frsize))
+        Ok(free_blocks.saturating_mul(stats.f_frsize))
     }
 
     fn resolve(&self, path: &Path) -> io::Result<PathBuf> {
@@ -244,7 +253,7 @@ fn may_use_reserved_blocks(path: &Path) -> bool {
         let user_ids = fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
         geteuid().is_root() && user_ids.split_whitespace().eq(["0", "0", "4294967295"])
     });
-    *IS_ROOT && statfs(path).is_ok_and(|found| u16::try_from(found.f_type) == Ok(EXT4_MAGIC))
+    *IS_ROOT && statfs(path).is_ok_and(|stats| u16::try_from(stats.f_type) == Ok(EXT4_MAGIC))
 }
 
 impl DiskFile for OsFile {
@@ -265,7 +274,7 @@ impl DiskFile for OsFile {
         while done < buf.len() {
             match self.0.read_at(&mut buf[done..], offset + done as u64) {
                 Ok(0) => break,
-                Ok(n) => done += n,
+                Ok(read) => done += read,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
@@ -276,7 +285,8 @@ impl DiskFile for OsFile {
     #[cfg(target_os = "linux")]
     fn read_device_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<usize> {
         let done = match self.read_direct(offset, buf) {
-            // The file system has no direct reads, so evict the range. Linux evicts only the folios that lie wholly in it.
+            // The file system has no direct reads, so evict the range. Linux evicts only the folios that lie wholly
+            // in it.
             Err(Errno::INVAL | Errno::OPNOTSUPP) => {
                 const FOLIO_MAX: u64 = 2 << 20;
                 let start = offset - offset % FOLIO_MAX;
@@ -292,7 +302,8 @@ impl DiskFile for OsFile {
             read => read?,
         };
         // Read the rest normally, so that a short direct read is not mistaken for the end of the file.
-        Ok(done + self.read_at(offset + done as u64, &mut buf[done..])?)
+        let rest = self.read_at(offset + done as u64, &mut buf[done..])?;
+        Ok(done + rest)
     }
 
     fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {

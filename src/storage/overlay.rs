@@ -1,7 +1,12 @@
 //! An in-memory layer of changes over a read-only backend. The `utl` commands use it to apply a stopped member's WAL
 //! without writing to that member's disk.
 
-use std::{collections::BTreeMap, ops::Bound, sync::Arc};
+use std::{
+    collections::{BTreeMap, btree_map::Range},
+    iter::Peekable,
+    ops::Bound,
+    sync::Arc,
+};
 
 use bytes::Bytes;
 
@@ -27,25 +32,30 @@ impl Overlay {
     }
 
     pub fn write(&self, batch: Batch) -> Result<(), Fault> {
-        let set = |table, key, value| {
-            let mut changes = self.changes.write();
-            changes.entry(table).or_default().insert(key, value);
-        };
         for write in batch.writes {
             match write {
-                Write::Put(table, key, value) => set(table, key, Some(value)),
-                Write::Delete(table, key) => set(table, key, None),
+                Write::Put(table, key, value) => self.set(table, key, Some(value)),
+                Write::Delete(table, key) => self.set(table, key, None),
                 Write::DeleteRange(table, start, end) => {
+                    // The scan holds the read lock, so the keys can be deleted only after it.
                     let mut keys = Vec::new();
                     self.scan(table, &start, Some(&end), &mut |key, _| {
                         keys.push(Bytes::copy_from_slice(key));
                         Ok(Scan::Continue)
                     })?;
-                    keys.into_iter().for_each(|key| set(table, key, None));
+                    for key in keys {
+                        self.set(table, key, None);
+                    }
                 }
             }
         }
         Ok(())
+    }
+
+    /// Records the new `value` of a row, or its deletion if that is `None`.
+    fn set(&self, table: Table, key: Bytes, value: Option<Bytes>) {
+        let mut changes = self.changes.write();
+        changes.entry(table).or_default().insert(key, value);
     }
 }
 
@@ -60,37 +70,57 @@ impl Tables for Overlay {
 
     fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
         let changes = self.changes.read();
-        let Some(rows) = changes.get(&table).filter(|_| end.is_none_or(|end| start < end)) else {
+        let Some(rows) = changes.get(&table) else {
             return self.base.scan(table, start, end, row);
         };
+        // `BTreeMap::range` panics if its start is beyond its end.
+        if end.is_some_and(|end| start >= end) {
+            return self.base.scan(table, start, end, row);
+        }
+
         let bounds = (Bound::Included(start), end.map_or(Bound::Unbounded, Bound::Excluded));
         let mut changed = rows.range::<[u8], _>(bounds).peekable();
-        // Emits the changed rows up to the given base row, and then that row unless it was changed. `None` means that
-        // the base has no more rows.
-        let mut merge = |base: Option<(&[u8], &[u8])>| {
-            let mut base = base;
-            let until = base.map(|(key, _)| key);
-            while let Some((key, value)) = changed.next_if(|(key, _)| until.is_none_or(|until| *key <= until))
-            {
-                base = base.filter(|(base, _)| base != key);
-                if let Some(value) = value
-                    && row(key, value)? == Scan::Stop
-                {
-                    return Ok(Scan::Stop);
-                }
-            }
-            base.map_or(Ok(Scan::Continue), |(key, value)| row(key, value))
-        };
-        let mut last = Scan::Continue;
+        let mut last_result = Scan::Continue;
         self.base.scan(table, start, end, &mut |key, value| {
-            last = merge(Some((key, value)))?;
-            Ok(last)
+            last_result = merge_base_row(&mut changed, key, value, row)?;
+            Ok(last_result)
         })?;
-        if last == Scan::Continue {
-            merge(None)?;
+        if last_result == Scan::Stop {
+            return Ok(());
+        }
+
+        // The remaining changes come after the last row of the base.
+        for (key, value) in changed {
+            if let Some(value) = value
+                && row(key, value)? == Scan::Stop
+            {
+                break;
+            }
         }
         Ok(())
     }
+}
+
+/// Calls `row` with the `changed` rows up to `base_key`, and then with the base's row unless that was changed.
+fn merge_base_row(
+    changed: &mut Peekable<Range<'_, Bytes, Option<Bytes>>>,
+    base_key: &[u8],
+    base_value: &[u8],
+    row: &mut RowFn<'_>,
+) -> Result<Scan, Fault> {
+    let mut is_overridden = false;
+    while let Some((key, value)) = changed.next_if(|(key, _)| key[..] <= *base_key) {
+        is_overridden = key[..] == *base_key;
+        if let Some(value) = value
+            && row(key, value)? == Scan::Stop
+        {
+            return Ok(Scan::Stop);
+        }
+    }
+    if is_overridden {
+        return Ok(Scan::Continue);
+    }
+    row(base_key, base_value)
 }
 
 #[cfg(test)]

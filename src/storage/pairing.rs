@@ -52,24 +52,26 @@ impl DataDir {
         };
         let wal_id = WalId::read(disk, paths);
         let has_end_mark = disk.exists(&paths.member.join(wal::END_MARK)).unwrap_or(true);
-        Ok(Self { was_started: wal_id.is_some() || has_end_mark, wal_id, origin, ..stored })
+        let was_started = wal_id.is_some() || has_end_mark;
+        Ok(Self { was_started, wal_id, origin, ..stored })
     }
 
     /// Describes a data directory by its database alone, as a takeover must. Kontiki's files beside etcd's database are
     /// from an earlier time.
     pub fn of_database(disk: &impl Disk, paths: &Paths, database: &impl Tables) -> Result<Self, Fault> {
         let applied = state::position(database)?.last;
-        let mut found = Self { applied, ..Self::default() };
+        let mut data_dir = Self { applied, ..Self::default() };
         if applied.term == Term(1) {
-            found.has_restored_rows = has_client_data(database)?;
+            data_dir.has_restored_rows = has_client_data(database)?;
         }
         // Before 3.5, etcd kept no term in the database.
         if applied.term <= Term(1) {
             let name = snapshot_file::snapshot_name(LogId { term: Term(1), index: applied.index });
-            let snapshot = snapshot_file::read_snapshot(disk, &paths.snap.join(name)).ok();
-            found.restored_members = snapshot.map(|snapshot| snapshot.meta.config);
+            if let Ok(snapshot) = snapshot_file::read_snapshot(disk, &paths.snap.join(name)) {
+                data_dir.restored_members = Some(snapshot.meta.config);
+            }
         }
-        Ok(found)
+        Ok(data_dir)
     }
 
     pub fn applied(&self) -> Index {
@@ -81,11 +83,16 @@ impl DataDir {
     pub fn check_opening(&self, disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
         let Some(identity) = wal::identity(disk, &paths.wal) else { return Ok(()) };
         let opening = Opening::read(disk, &paths.wal);
-        let evidence = self
-            .other_wal_id(identity, &opening)
-            .or_else(|| self.restored_beside_old_wal(identity, &opening, is_separate(disk, paths)))
-            .or_else(|| self.old_beside_restored_wal(&opening));
-        evidence.map_or(Ok(()), |evidence| Err(refusal(disk, paths, &evidence)))
+        if let Some(evidence) = self.other_wal_id(identity, &opening) {
+            return Err(refusal(disk, paths, &evidence));
+        }
+        if let Some(evidence) = self.restored_beside_old_wal(identity, &opening, is_separate(disk, paths)) {
+            return Err(refusal(disk, paths, &evidence));
+        }
+        if let Some(evidence) = self.old_beside_restored_wal(&opening) {
+            return Err(refusal(disk, paths, &evidence));
+        }
+        Ok(())
     }
 
     /// Refuses `log` if its entry at the backend's applied index is not the one that the backend has applied.
@@ -122,16 +129,15 @@ impl DataDir {
 
     /// Returns the hash of the first command that the directory's own WAL has, or 0 if it is unknown.
     fn first_command(&self, opening: &Opening) -> u32 {
-        match (self.wal_id, self.origin) {
-            (Some(id), _) => id.first_command,
-            // The origin of a restored history may be a random number, so it proves nothing against a restored WAL.
-            (None, Some(origin))
-                if opening.restored_at.is_none() || !origin.contradicts(Origin::at(Revision(1))) =>
-            {
-                origin.0 as u32
-            }
-            (None, _) => 0,
+        if let Some(id) = self.wal_id {
+            return id.first_command;
         }
+        let Some(origin) = self.origin else { return 0 };
+        // The origin of a restored history may be a random number, so it proves nothing against a restored WAL.
+        if opening.restored_at.is_some() && origin.contradicts(Origin::at(Revision(1))) {
+            return 0;
+        }
+        origin.0 as u32
     }
 
     /// Returns the evidence that the directory is from a restore that has not written this WAL, if there is any.
@@ -199,10 +205,9 @@ pub(crate) fn check_snapshots(
 
 /// Returns whether the WAL lies outside `member`, so that one of them can be replaced without the other.
 fn is_separate(disk: &impl Disk, paths: &Paths) -> bool {
-    match (disk.resolve(&paths.wal), disk.resolve(&paths.member)) {
-        (Ok(wal), Ok(member)) => !wal.starts_with(member),
-        (Err(_), _) | (_, Err(_)) => false,
-    }
+    let Ok(wal) = disk.resolve(&paths.wal) else { return false };
+    let Ok(member) = disk.resolve(&paths.member) else { return false };
+    !wal.starts_with(member)
 }
 
 fn has_client_data(tables: &impl Tables) -> Result<bool, Fault> {
@@ -224,8 +229,8 @@ fn refusal(disk: &impl Disk, paths: &Paths, evidence: &str) -> Fault {
         "the WAL in {wal} does not belong to the data directory {data}: {evidence}. Nothing was changed"
     );
     let usual = Paths::new(&paths.data, None).wal;
-    let has_second_wal = disk.resolve(&usual).ok() != disk.resolve(&paths.wal).ok()
-        && wal::exists(disk, &usual).unwrap_or(false);
+    let is_elsewhere = disk.resolve(&usual).ok() != disk.resolve(&paths.wal).ok();
+    let has_second_wal = is_elsewhere && wal::exists(disk, &usual).unwrap_or(false);
     if has_second_wal {
         return Fault::Refused(format!(
             "{cause}. The data directory has a WAL in {}, as after a restore without --wal-dir. Move the files in {wal} \

@@ -65,13 +65,14 @@ impl Paths {
     /// Returns an error if one of the member's directories, or an ancestor of one, is a dangling symbolic link. The
     /// data may be on a disk that is not mounted, and must not be mistaken for missing.
     pub(crate) fn check_links(&self, disk: &impl Disk) -> Result<(), Fault> {
-        let dirs = [&self.wal, &self.snap, &self.backend, &self.index];
-        let mut entries = dirs.into_iter().flat_map(|dir| dir.ancestors());
-        let Some((link, target)) = entries.find_map(|entry| Some((entry, missing_target(disk, entry)?)))
-        else {
-            return Ok(());
-        };
-        Err(Fault::Refused(dangling(link, &target)))
+        for dir in [&self.wal, &self.snap, &self.backend, &self.index] {
+            for entry in dir.ancestors() {
+                if let Some(target) = missing_target(disk, entry) {
+                    return Err(Fault::Refused(dangling(entry, &target)));
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Derives the backend directory ([`Paths::backend`]) from the snapshot directory ([`Paths::snap`]), which is the
@@ -132,10 +133,16 @@ impl Paths {
 /// Returns the target of `entry` if it is a dangling symbolic link. Ignores I/O errors, which the code that opens the
 /// path will report.
 fn missing_target(disk: &impl Disk, entry: &Path) -> Option<PathBuf> {
+    // The parent of a bare name would be the empty path, which can't be resolved.
     let entry = Path::new(".").join(entry);
     let target = disk.resolve(&entry).ok()?;
-    let is_link = target != disk.resolve(entry.parent()?).ok()?.join(entry.file_name()?);
-    (is_link && !disk.exists(&entry).ok()?).then_some(target)
+    let parent = disk.resolve(entry.parent()?).ok()?;
+    let is_link = target != parent.join(entry.file_name()?);
+    if !is_link {
+        return None;
+    }
+    let target_exists = disk.exists(&entry).ok()?;
+    if target_exists { None } else { Some(target) }
 }
 
 /// Returns the error message for a directory path that is a dangling symbolic `link` to `target`.

@@ -45,12 +45,12 @@ pub(crate) struct Target<'d, D> {
 impl<'d, D: Disk> Target<'d, D> {
     pub fn new(disk: &'d D, data: &Path, wal_dir: Option<&Path>) -> Result<Self, Fault> {
         Paths::new(data, wal_dir).check_links(disk)?;
-        let resolve =
-            |path: &Path| disk.resolve(path).map_err(|e| Fault::io(format!("resolve {}", path.display()), e));
-        let usual = Paths::new(&resolve(data)?, None);
-        let usual_wal = resolve(&usual.wal)?;
-        let wal = resolve(wal_dir.unwrap_or(&usual_wal))?;
-        let paths = Paths { member: resolve(&usual.member)?, snap: resolve(&usual.snap)?, wal, ..usual };
+        let usual = Paths::new(&resolve(disk, data)?, None);
+        let usual_wal = resolve(disk, &usual.wal)?;
+        let wal = resolve(disk, wal_dir.unwrap_or(&usual_wal))?;
+        let member = resolve(disk, &usual.member)?;
+        let snap = resolve(disk, &usual.snap)?;
+        let paths = Paths { member, snap, wal, ..usual };
         Ok(Self { disk, paths, usual_wal })
     }
 
@@ -76,39 +76,63 @@ impl<'d, D: Disk> Target<'d, D> {
     ) -> Result<T, Fault> {
         // Check before locking, so that not even the lock file is created in an occupied directory.
         check_vacant()?;
-        let fault = |error| Fault::io(format!("create {}", self.paths.member.display()), error);
-        let ancestors = self.directories().into_iter().flat_map(Path::ancestors);
-        let missing: BTreeSet<_> =
-            ancestors.filter(|dir| matches!(self.disk.exists(dir), Ok(false))).collect();
-        let filled = self.lock().and_then(|_lock| {
-            // Another command may have finished since the first check.
-            check_vacant()?;
-            let filled = self.discard().map_err(fault).and_then(|()| {
-                let staged = self.stage()?;
-                let built = build(&staged)?;
-                self.publish(&staged).map_err(fault)?;
-                Ok(built)
-            });
-            // What can't be removed now does no harm. The first error is the one to report.
-            let _ = self.discard();
-            filled
-        });
-        if filled.is_err() {
-            for dir in missing.into_iter().rev() {
+        let missing_dirs: BTreeSet<_> = self
+            .directories()
+            .into_iter()
+            .flat_map(Path::ancestors)
+            .filter(|dir| self.is_missing(dir))
+            .collect();
+
+        let result = self.fill_under_lock(check_vacant, build);
+        if result.is_err() {
+            // In reverse order, each directory comes before its parent, which is empty only after that.
+            for dir in missing_dirs.into_iter().rev() {
                 if self.disk.list(dir).is_ok_and(|names| names.is_empty()) {
                     let _ = self.disk.remove_dir_all(dir);
                 }
             }
         }
-        filled
+        result
+    }
+
+    /// Does the part of [`Self::fill`] that needs the lock, and leaves no staging directory behind.
+    fn fill_under_lock<T>(
+        &self,
+        check_vacant: impl Fn() -> Result<(), Fault>,
+        build: impl FnOnce(&Paths) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
+        let _lock = self.lock()?;
+        // Another command may have finished since the first check.
+        check_vacant()?;
+        let result = self.build_and_publish(build);
+        // What can't be removed now does no harm. The first error is the one to report.
+        let _ = self.discard();
+        result
+    }
+
+    /// Removes the leftovers of an interrupted call, runs `build` in new staging directories, and moves its files into
+    /// place.
+    fn build_and_publish<T>(&self, build: impl FnOnce(&Paths) -> Result<T, Fault>) -> Result<T, Fault> {
+        let member = &self.paths.member;
+        self.discard().map_err(|error| cannot_create(member, error))?;
+        let staged = self.stage()?;
+        let built = build(&staged)?;
+        self.publish(&staged).map_err(|error| cannot_create(member, error))?;
+        Ok(built)
+    }
+
+    /// Returns whether `path` is known not to exist.
+    fn is_missing(&self, path: &Path) -> bool {
+        matches!(self.disk.exists(path), Ok(false))
     }
 
     /// Takes the lock that keeps other commands out of the staging directories. Fails if another command holds it.
     fn lock(&self) -> Result<LockFile<D>, Fault> {
         let data = &self.paths.data;
-        let fault = |error| Fault::io(format!("create {}", data.display()), error);
-        self.disk.create_dir_all(data).map_err(fault)?;
-        LockFile::try_acquire(self.disk, &data.join(LOCK)).map_err(fault)?.ok_or_else(|| {
+        self.disk.create_dir_all(data).map_err(|error| cannot_create(data, error))?;
+        let lock =
+            LockFile::try_acquire(self.disk, &data.join(LOCK)).map_err(|error| cannot_create(data, error))?;
+        lock.ok_or_else(|| {
             Fault::Refused(format!("another command is creating a member in {}", data.display()))
         })
     }
@@ -121,35 +145,57 @@ impl<'d, D: Disk> Target<'d, D> {
     /// Returns whether a member may be created in `dir`. It must be missing, or hold only `lost+found`, the member's
     /// other directories, data kept from earlier members, and the leftovers of an interrupted [`Self::fill`].
     fn is_vacant(&self, dir: &Path) -> bool {
-        let (Ok(names), Ok(stranded)) = (names(self.disk, dir), self.stranded()) else { return false };
-        let leads_on = |entry: PathBuf| self.directories().iter().any(|dir| dir.starts_with(&entry));
+        let Ok(names) = names(self.disk, dir) else { return false };
+        let Ok(stranded) = self.stranded() else { return false };
         names.iter().all(|name| {
             let entry = dir.join(name);
             [LOST_AND_FOUND, Paths::RESTORING, LOCK].contains(&name.as_str())
-                || (dir == self.paths.data && is_kept(name))
+                || (dir == self.paths.data && is_harmless_leftover(name))
                 || stranded.contains(&entry)
-                || self.disk.resolve(&entry).is_ok_and(leads_on)
+                || self.leads_to_member_dir(&entry)
         })
+    }
+
+    /// Returns whether `entry` resolves to one of the member's directories, or to an ancestor of one.
+    fn leads_to_member_dir(&self, entry: &Path) -> bool {
+        let Ok(resolved) = self.disk.resolve(entry) else { return false };
+        self.directories().iter().any(|dir| dir.starts_with(&resolved))
+    }
+
+    /// Returns whether the member at `paths` has a backend, or a `member/snap/db` with data.
+    fn has_database(&self, paths: &Paths) -> io::Result<bool> {
+        Ok(self.disk.exists(&paths.backend)? || SnapDb::of(self.disk, paths)?.has_data())
+    }
+
+    /// Returns whether the staging directory in `dir` holds a database.
+    fn has_staged_database(&self, dir: &Path) -> io::Result<bool> {
+        self.has_database(&Paths::new(&dir.join(Paths::RESTORING), None))
     }
 
     /// Returns the files that an interrupted restore had already moved into place while its database was still staged.
     /// No server has run on them, so they can be removed.
     fn stranded(&self) -> io::Result<Vec<PathBuf>> {
-        let has_database = |paths: &Paths| -> io::Result<bool> {
-            Ok(self.disk.exists(&paths.backend)? || SnapDb::of(self.disk, paths)?.has_data())
-        };
-        let staged_in = |dir: &Path| has_database(&Paths::new(&dir.join(Paths::RESTORING), None));
-        let mut stranded = Vec::new();
-        if has_database(&self.paths)? || !(staged_in(&self.paths.data)? || staged_in(&self.paths.member)?) {
-            return Ok(stranded);
+        // The database is moved last, so a member that has one is complete.
+        if self.has_database(&self.paths)? {
+            return Ok(Vec::new());
         }
+        let is_database_staged =
+            self.has_staged_database(&self.paths.data)? || self.has_staged_database(&self.paths.member)?;
+        if !is_database_staged {
+            return Ok(Vec::new());
+        }
+
+        let mut stranded = Vec::new();
         for part in Part::ALL {
             let dir = part.dir(&self.paths);
             // The interrupted call may have had another WAL directory.
-            if part != Part::Wal || self.disk.exists(&dir.join(Paths::RESTORING))? {
-                let names = names(self.disk, dir)?.into_iter();
-                let own = names.filter(|name| part.owns(name.trim_end_matches(COPYING)));
-                stranded.extend(own.map(|name| dir.join(name)));
+            if part == Part::Wal && !self.disk.exists(&dir.join(Paths::RESTORING))? {
+                continue;
+            }
+            for name in names(self.disk, dir)? {
+                if part.owns(name.trim_end_matches(COPYING)) {
+                    stranded.push(dir.join(name));
+                }
             }
         }
         Ok(stranded)
@@ -174,22 +220,31 @@ impl<'d, D: Disk> Target<'d, D> {
     /// Creates the `restore.part` staging directories, and returns the paths in them at which to build the member.
     fn stage(&self) -> Result<Paths, Fault> {
         let Paths { data, member, wal, .. } = &self.paths;
-        let stage_in = |dir: &Path| {
-            let staging = dir.join(Paths::RESTORING);
-            let made = self.disk.create_dir_all(&staging);
-            made.map(|()| staging).map_err(|error| Fault::io(format!("create {}", dir.display()), error))
-        };
-        let can_rename = || *member == data.join("member") && matches!(self.disk.exists(member), Ok(false));
-        let outer = stage_in(data)?;
-        if can_rename() && *wal == self.usual_wal {
-            return Ok(Paths::new(&outer, None));
+        let data_staging = self.stage_in(data)?;
+        if self.can_rename_member() && *wal == self.usual_wal {
+            return Ok(Paths::new(&data_staging, None));
         }
-        // This makes `member` if the WAL is in it.
-        let wal = stage_in(wal)?;
-        let root = if can_rename() { outer } else { stage_in(member)? };
-        Ok(Paths::new(&root, Some(&wal)))
+
+        // This makes `member` if the WAL is in it, so `can_rename_member` may change its result.
+        let wal_staging = self.stage_in(wal)?;
+        let root = if self.can_rename_member() { data_staging } else { self.stage_in(member)? };
+        Ok(Paths::new(&root, Some(&wal_staging)))
     }
 
+    /// Creates the staging directory in `dir`, and returns its path.
+    fn stage_in(&self, dir: &Path) -> Result<PathBuf, Fault> {
+        let staging = dir.join(Paths::RESTORING);
+        self.disk.create_dir_all(&staging).map_err(|error| cannot_create(dir, error))?;
+        Ok(staging)
+    }
+
+    /// Returns whether a staged `member` can be renamed into place as a whole: the target is missing, and is no link.
+    fn can_rename_member(&self) -> bool {
+        let Paths { data, member, .. } = &self.paths;
+        *member == data.join("member") && self.is_missing(member)
+    }
+
+    /// Moves the member from the `staged` paths into place.
     fn publish(&self, staged: &Paths) -> io::Result<()> {
         if staged.data != self.paths.restoring {
             return move_member(self.disk, staged, &self.paths);
@@ -202,10 +257,18 @@ impl<'d, D: Disk> Target<'d, D> {
     }
 }
 
+fn resolve(disk: &impl Disk, path: &Path) -> Result<PathBuf, Fault> {
+    disk.resolve(path).map_err(|error| Fault::io(format!("resolve {}", path.display()), error))
+}
+
+fn cannot_create(dir: &Path, error: io::Error) -> Fault {
+    Fault::io(format!("create {}", dir.display()), error)
+}
+
 /// Returns whether `name` is an entry that Kontiki leaves in the data directory beside `member`, and that can't harm a
 /// newly restored member. `removed.part` and `force-new-cluster` are excluded, because the next startup would move the
 /// new member aside, or force a new cluster.
-fn is_kept(name: &str) -> bool {
+fn is_harmless_leftover(name: &str) -> bool {
     match name.rsplit_once('-') {
         Some(("etcd.old" | "kontiki.old" | "damaged" | "removed", number)) => number.parse::<u64>().is_ok(),
         _ => [
@@ -268,8 +331,12 @@ impl Part {
         let to = self.dir(to);
         let mut names = names(disk, from)?;
         names.retain(|name| self.owns(name));
-        // Move the newest segment first, so that a partly moved WAL is not mistaken for a complete, shorter one.
-        names.sort_by_cached_key(|name| (name == "db" || name == "kontiki", Reverse(name.clone())));
+        // Move the newest segment first, so that a partly moved WAL is not mistaken for a complete, shorter one. Move
+        // the database last.
+        names.sort_by_cached_key(|name| {
+            let is_database = name == "db" || name == "kontiki";
+            (is_database, Reverse(name.clone()))
+        });
         move_entries(disk, from, to, &names)
     }
 }
@@ -295,9 +362,13 @@ pub(crate) fn move_entries(disk: &impl Disk, from: &Path, to: &Path, names: &[St
     Ok(())
 }
 
+/// Moves the file or directory `from` that can't be renamed to `to`. A file is removed only once its copy is durable.
 fn move_by_copying(disk: &impl Disk, from: &Path, to: &Path) -> io::Result<()> {
     match disk.list(from) {
-        Ok(names) => move_entries(disk, from, to, &names).and_then(|()| disk.remove_dir_all(from)),
+        Ok(names) => {
+            move_entries(disk, from, to, &names)?;
+            disk.remove_dir_all(from)
+        }
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
             let mut copy = to.as_os_str().to_owned();
             copy.push(COPYING);

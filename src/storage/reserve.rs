@@ -1,5 +1,5 @@
 //! The file `member/kontiki-reserve`, which holds disk space for the member's next start. It has no contents. A start
-//! on a disk that another program has filled removes it, and the member creates it again when there is room.
+//! on a disk that another program has filled removes it, and the member creates it again when there is space.
 
 use std::{io, path::PathBuf};
 

@@ -57,20 +57,24 @@ impl SnapDb {
         if !disk.exists(&path)? {
             return Ok(Self::Missing);
         }
-        Ok(disk.open(&path, OpenMode::Read).map_or(Self::Etcd, |file| Self::of_file(&file)))
+        match disk.open(&path, OpenMode::Read) {
+            Ok(file) => Ok(Self::of_file(&file)),
+            Err(_) => Ok(Self::Etcd),
+        }
     }
 
     /// Classifies an open file as a Kontiki backup, a placeholder or an etcd database. Unlike with [`Self::of`], the
     /// file may be a copy outside a data directory.
     pub fn of_file(file: &impl DiskFile) -> Self {
         let mut metas = vec![0; META_ENDS[1]];
-        let is_marked =
-            file.read_at(0, &mut metas).is_ok() && META_ENDS.iter().all(|end| metas[..*end].ends_with(MARK));
-        match is_marked {
-            true if metas.starts_with(HEADING.as_bytes()) => Self::Placeholder,
-            true => Self::Backup,
-            false => Self::Etcd,
+        if file.read_at(0, &mut metas).is_err() {
+            return Self::Etcd;
         }
+        let is_marked = META_ENDS.iter().all(|end| metas[..*end].ends_with(MARK));
+        if !is_marked {
+            return Self::Etcd;
+        }
+        if metas.starts_with(HEADING.as_bytes()) { Self::Placeholder } else { Self::Backup }
     }
 
     /// Returns whether `member/snap/db` holds real data (etcd's database or a backup), and is neither missing nor a
@@ -113,9 +117,9 @@ impl SnapDb {
     pub fn mark(opening: &mut [u8], unix_seconds: u64) {
         opening[WRITTEN_AT].copy_from_slice(&unix_seconds.to_be_bytes());
         for end in META_ENDS {
-            let place = &mut opening[end - MARK.len()..end];
-            assert!(place.iter().all(|byte| *byte == 0), "the end of a bbolt meta page is in use");
-            place.copy_from_slice(MARK);
+            let slot = &mut opening[end - MARK.len()..end];
+            assert!(slot.iter().all(|byte| *byte == 0), "the end of a bbolt meta page is in use");
+            slot.copy_from_slice(MARK);
         }
     }
 
@@ -154,14 +158,19 @@ impl BackendState {
     /// Determines whether the data directory has a usable Kontiki backend. No member in this process may be running on
     /// the directory.
     pub fn of(disk: &impl Disk, paths: &Paths) -> Result<Self, Fault> {
-        let fault = |path: &Path, error| Fault::io(format!("stat {}", path.display()), error);
-        if !disk.exists(&paths.backend).map_err(|error| fault(&paths.backend, error))? {
+        let has_backend = disk.exists(&paths.backend).map_err(|error| cannot_stat(&paths.backend, error))?;
+        if !has_backend {
             return Ok(Self::Missing);
         }
-        let db = SnapDb::of(disk, paths).map_err(|error| fault(&paths.snap.join(SnapDb::NAME), error))?;
+        let db =
+            SnapDb::of(disk, paths).map_err(|error| cannot_stat(&paths.snap.join(SnapDb::NAME), error))?;
         let is_superseded = db == SnapDb::Etcd && wal::is_replaced_by_etcd(disk, paths)?;
         Ok(if is_superseded { Self::Superseded } else { Self::Current })
     }
+}
+
+fn cannot_stat(path: &Path, error: io::Error) -> Fault {
+    Fault::io(format!("stat {}", path.display()), error)
 }
 
 #[cfg(test)]

@@ -22,7 +22,9 @@ use crate::{
 /// Builds the Raft snapshot (index, term, configuration and members) that describes the backend `view`. Its data omit
 /// the v2 keys, because those are stored in the backend.
 pub(crate) fn describe(view: &impl OneMoment) -> Result<Snapshot, Fault> {
-    let data = v2::Store::load_head(view, false)?.to_bare_snapshot(&Roster::load(view)?);
+    let v2_store = v2::Store::load_head(view, false)?;
+    let roster = Roster::load(view)?;
+    let data = v2_store.to_bare_snapshot(&roster);
     Ok(Snapshot { meta: state::position(view)?, data: data.into() })
 }
 
@@ -36,16 +38,19 @@ pub(crate) fn check_free_space(disk: &impl Disk, dir: &Path, bytes: u64) -> Resu
     snapshot_space::require(disk, dir, bytes).map_err(|error| Fault::io("write a snapshot", error))
 }
 
-/// Writes all rows of `view` to `path` as a snapshot body, in frames of about `frame_bytes_max` bytes. Calls `room`
-/// before each frame to check for free disk space, and aborts with its error if it fails.
+/// Writes all rows of `view` to `path` as a snapshot body, in frames of about `frame_bytes_max` bytes. Calls
+/// `check_space` before each frame, and aborts with its error if it fails.
 pub(crate) fn write_body(
     disk: &impl Disk,
     path: &Path,
     view: &impl Tables,
     frame_bytes_max: usize,
-    room: &mut dyn FnMut() -> Result<(), Fault>,
+    check_space: &mut dyn FnMut() -> Result<(), Fault>,
 ) -> Result<(), Fault> {
-    let batches = Rows::new(view, frame_bytes_max).map(|batch| room().and(batch));
+    let batches = Rows::new(view, frame_bytes_max).map(|batch| {
+        check_space()?;
+        batch
+    });
     write_batches(disk, path, batches).map(drop)
 }
 
@@ -57,45 +62,60 @@ pub(crate) fn keep_body(
     batches: impl Iterator<Item = Result<Batch, Fault>>,
 ) -> Result<(), Fault> {
     let staging = body.with_file_name("tmp.snap.kontiki");
-    let kept = write_batches(disk, &staging, batches).and_then(|mut file| {
-        let fault = |error| Fault::io(format!("save {}", body.display()), error);
-        file.sync().and_then(|()| disk.rename(&staging, body)).map_err(fault)?;
-        sync_parent(disk, body).map_err(fault)
-    });
-    if kept.is_err() {
+    let result = write_and_rename(disk, &staging, body, batches);
+    if result.is_err() {
         // If this fails, too, the next start removes the file.
         let _ = disk.remove_file(&staging);
     }
-    kept
+    result
 }
 
+/// Writes `batches` to the file `staging`, syncs it, and durably renames it to `body`.
+fn write_and_rename(
+    disk: &impl Disk,
+    staging: &Path,
+    body: &Path,
+    batches: impl Iterator<Item = Result<Batch, Fault>>,
+) -> Result<(), Fault> {
+    let mut file = write_batches(disk, staging, batches)?;
+    let save_error = |error| Fault::io(format!("save {}", body.display()), error);
+    file.sync().map_err(save_error)?;
+    disk.rename(staging, body).map_err(save_error)?;
+    sync_parent(disk, body).map_err(save_error)
+}
+
+/// Writes `batches` to a new file at `path`, and returns that file, which is not synced yet.
 fn write_batches<D: Disk>(
     disk: &D,
     path: &Path,
     batches: impl Iterator<Item = Result<Batch, Fault>>,
 ) -> Result<D::File, Fault> {
-    let mut file = FramesWriter::create(disk, path, state::SNAPSHOT_MAGIC)?;
+    let mut writer = FramesWriter::create(disk, path, state::SNAPSHOT_MAGIC)?;
     for batch in batches {
         let batch = batch?;
         if !batch.is_empty() {
-            file.frame(|out| state::encode_rows(&batch, out))?;
+            writer.frame(|out| state::encode_rows(&batch, out))?;
         }
     }
-    file.end().map(|(file, _)| file)
+    let (file, _checksum) = writer.end()?;
+    Ok(file)
 }
 
 /// Reads the received body file of the snapshot at `index`, and checks that it is complete and has that applied index.
 /// Call this before relying on the body.
 pub(crate) fn verify(disk: &impl Disk, paths: &Paths, index: Index) -> Result<(), Fault> {
     let path = paths.received(index);
-    let mut found = None;
+    let mut applied = None;
+    // Read on after the index is found, because only the end of the file shows that it is complete.
     for batch in batches(disk, &path)? {
-        found = state::index_in(&batch?).or(found);
+        if let Some(batch_index) = state::index_in(&batch?) {
+            applied = Some(batch_index);
+        }
     }
-    match found {
-        Some(found) if found == index => Ok(()),
-        _ => Err(Fault::corrupt(format!("{} belongs to a different snapshot index", path.display()))),
+    if applied != Some(index) {
+        return Err(Fault::corrupt(format!("{} belongs to a different snapshot index", path.display())));
     }
+    Ok(())
 }
 
 /// Checks the received body of the snapshot at `index`, which the WAL refers to, like [`verify`], but with an error
@@ -161,8 +181,8 @@ fn corrupt_body_error(paths: &Paths, index: Index, fault: Fault) -> Fault {
 /// files.
 pub(crate) fn is_received(disk: &impl Disk, paths: &Paths, index: Index) -> Result<bool, Fault> {
     let path = paths.received(index);
-    let rows = disk.exists(&path).map_err(|e| Fault::io(format!("stat {}", path.display()), e))?;
-    Ok(rows || snapshot_dir::is_received(disk, paths, index)?)
+    let has_rows = disk.exists(&path).map_err(|e| Fault::io(format!("stat {}", path.display()), e))?;
+    Ok(has_rows || snapshot_dir::is_received(disk, paths, index)?)
 }
 
 /// Builds the startup error for a backend that ends before `base`, the index after which the WAL starts. If the

@@ -66,24 +66,32 @@ pub(crate) fn build<B: Backend>(
     let dir = outgoing(&paths.backend, to, Index(0));
     let Some(view) = backend.link_files(&dir)? else { return Ok(None) };
     if let Some(name) = SavedIndexName::load(&view)? {
-        // Without the file, the receiver rebuilds the key index.
-        let saved = paths.index.join(index_file::name_of(name.at));
-        if !snapshot_space::fits(disk, &dir, snapshot_space::bytes_below(disk, &saved)) {
-            return Ok(Some(view));
-        }
-        let copy = dir.join(format!("{KEY_INDEX}{}", index_file::name_of(name.at)));
-        match copy_file(disk, &saved, &copy) {
-            Err(error) if error.kind() == NotFound => {}
-            copied => copied.map_err(|error| Fault::io(format!("write {}", copy.display()), error))?,
-        }
+        copy_key_index(disk, paths, name, &dir)?;
     }
     Ok(Some(view))
+}
+
+/// Copies the saved key index `name` into the snapshot directory `dir`, unless it is missing or does not fit. Without
+/// the file, the receiver rebuilds the key index.
+fn copy_key_index(disk: &impl Disk, paths: &Paths, name: SavedIndexName, dir: &Path) -> Result<(), Fault> {
+    let file_name = index_file::name_of(name.at);
+    let saved = paths.index.join(&file_name);
+    let saved_bytes = snapshot_space::bytes_below(disk, &saved);
+    if !snapshot_space::fits(disk, dir, saved_bytes) {
+        return Ok(());
+    }
+    let copy = dir.join(format!("{KEY_INDEX}{file_name}"));
+    match copy_file(disk, &saved, &copy) {
+        Err(error) if error.kind() == NotFound => Ok(()),
+        copied => copied.map_err(|error| Fault::io(format!("write {}", copy.display()), error)),
+    }
 }
 
 /// Renames the snapshot directory that [`build`] made for the peer `to`, so that its name has the snapshot's `index`
 /// and it can be sent. The view returned by `build` must be dropped first.
 pub(crate) fn name(disk: &impl Disk, paths: &Paths, to: NodeId, index: Index) -> Result<(), Fault> {
-    let [built, named] = [Index(0), index].map(|index| outgoing(&paths.backend, to, index));
+    let built = outgoing(&paths.backend, to, Index(0));
+    let named = outgoing(&paths.backend, to, index);
     disk.rename(&built, &named).map_err(|error| Fault::io(format!("rename {}", built.display()), error))
 }
 
@@ -130,26 +138,26 @@ pub(crate) fn remove_all_outgoing(disk: &impl Disk, paths: &Paths) -> Result<(),
     remove(disk, &paths.backend, |name| name.starts_with(&format!("{PREFIX}to-")))
 }
 
-/// Removes the directories of the received snapshots for whose index `which` returns true.
+/// Removes the directories of the received snapshots for whose index `should_remove` returns true.
 pub(crate) fn remove_received(
     disk: &impl Disk,
     paths: &Paths,
-    which: impl Fn(Index) -> bool,
+    should_remove: impl Fn(Index) -> bool,
 ) -> Result<(), Fault> {
-    remove(disk, &paths.backend, |name| received_index(name).is_some_and(&which))
+    remove(disk, &paths.backend, |name| received_index(name).is_some_and(&should_remove))
 }
 
-fn remove(disk: &impl Disk, home: &Path, which: impl Fn(&str) -> bool) -> Result<(), Fault> {
-    let fault = |error| Fault::io(format!("remove old snapshots from {}", home.display()), error);
+fn remove(disk: &impl Disk, home: &Path, should_remove: impl Fn(&str) -> bool) -> Result<(), Fault> {
+    let remove_error = |error| Fault::io(format!("remove old snapshots from {}", home.display()), error);
     let names = match disk.list(home) {
         // Opening the backend reports a problem with its directory more clearly.
         Err(error) if matches!(error.kind(), NotFound | NotADirectory | PermissionDenied) => return Ok(()),
-        names => names.map_err(fault)?,
+        names => names.map_err(remove_error)?,
     };
-    for name in names.iter().filter(|name| which(name)) {
+    for name in names.iter().filter(|name| should_remove(name)) {
         match disk.remove_dir_all(&home.join(name)) {
             Err(error) if error.kind() == NotFound => {}
-            removed => removed.map_err(fault)?,
+            removed => removed.map_err(remove_error)?,
         }
     }
     Ok(())

@@ -77,14 +77,11 @@ pub(crate) fn write_encoded<D: Disk>(
 ) -> Result<PathBuf, Fault> {
     let name = snapshot_name(last);
     assert!(parse_name(&name) == Some(last), "snapshot file name {name} does not parse back");
-    let write = || {
-        disk.create_dir_all(dir)?;
-        let mut out = StagedFile::create(disk.clone(), dir, &name, 0)?;
-        out.write(file)?;
-        out.sync()?;
-        out.keep()
-    };
-    write().map_err(|error| Fault::io(format!("writing {}", dir.join(&name).display()), error))
+    let path = dir.join(&name);
+    let write_error = |error| Fault::io(format!("writing {}", path.display()), error);
+    disk.create_dir_all(dir).map_err(write_error)?;
+    StagedFile::replace(disk, dir, &name, file).map_err(write_error)?;
+    Ok(path)
 }
 
 /// Reads and decodes the `.snap` file at `path`.
@@ -92,9 +89,9 @@ pub(crate) fn write_encoded<D: Disk>(
 /// # Errors
 /// [`Fault::Corrupt`] if the file is damaged.
 pub fn read_snapshot<D: Disk>(disk: &D, path: &Path) -> Result<Snapshot, Fault> {
-    let fault = |error| Fault::io(format!("reading {}", path.display()), error);
-    let file = disk.open(path, OpenMode::Read).map_err(fault)?;
-    let bytes = read_all(&file).map_err(fault)?;
+    let read_error = |error| Fault::io(format!("reading {}", path.display()), error);
+    let file = disk.open(path, OpenMode::Read).map_err(read_error)?;
+    let bytes = read_all(&file).map_err(read_error)?;
     decode_snapshot(bytes.into())
         .map_err(|what| Fault::corrupt(format!("the snapshot {} is corrupt: {what}", path.display())))
 }
@@ -155,14 +152,13 @@ pub(crate) fn purge_up_to(
     snapshots_max: usize,
     index: Index,
 ) -> Result<(), Fault> {
-    let remove = |name: &str| {
-        let path = dir.join(name);
-        disk.remove_file(&path).map_err(|error| Fault::io(format!("removing {}", path.display()), error))
-    };
-    if snapshots_max > 0 {
-        for id in list_snapshots(disk, dir)?.into_iter().filter(|id| id.index <= index).skip(snapshots_max) {
-            remove(&snapshot_name(id))?;
-        }
+    if snapshots_max == 0 {
+        return Ok(());
+    }
+    let newest_first = list_snapshots(disk, dir)?;
+    for id in newest_first.into_iter().filter(|id| id.index <= index).skip(snapshots_max) {
+        let path = dir.join(snapshot_name(id));
+        disk.remove_file(&path).map_err(|error| Fault::io(format!("removing {}", path.display()), error))?;
     }
     Ok(())
 }
@@ -170,11 +166,14 @@ pub(crate) fn purge_up_to(
 /// Durably removes the `.snap` files and the received snapshot bodies in `dir` whose index is above `index`. Call this
 /// when a new history begins at `index`, because it will use their indices for other entries.
 pub(crate) fn remove_after(disk: &impl Disk, dir: &Path, index: Index) -> Result<(), Fault> {
-    let fault = |error| Fault::io(format!("removing old snapshots from {}", dir.display()), error);
-    for name in disk.list(dir).map_err(fault)? {
-        let found = parse_name(&name).map(|last| last.index).or_else(|| Paths::received_index(&name));
-        if found.is_some_and(|found| found > index) {
-            remove_durably(disk, &dir.join(name)).map_err(fault)?;
+    let remove_error = |error| Fault::io(format!("removing old snapshots from {}", dir.display()), error);
+    for name in disk.list(dir).map_err(remove_error)? {
+        let file_index = match parse_name(&name) {
+            Some(last) => Some(last.index),
+            None => Paths::received_index(&name),
+        };
+        if file_index.is_some_and(|file_index| file_index > index) {
+            remove_durably(disk, &dir.join(name)).map_err(remove_error)?;
         }
     }
     Ok(())

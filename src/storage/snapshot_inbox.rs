@@ -45,20 +45,28 @@ const PARTIAL: &str = "partial";
 /// Returns whether `name` is a valid name for a file in a snapshot: `CURRENT`, a MANIFEST, an SST file or the saved key
 /// index. No such name can escape the snapshot's directory.
 fn is_snapshot_file(name: &str) -> bool {
-    let number = |digits: Option<&str>, radix| {
-        digits.is_some_and(|text| (1..=20).contains(&text.len()) && text.chars().all(|c| c.is_digit(radix)))
-    };
     name == "CURRENT"
-        || number(name.strip_suffix(".sst"), 10)
-        || number(name.strip_prefix("MANIFEST-"), 10)
-        || number(name.strip_prefix(KEY_INDEX), 16)
+        || name.strip_suffix(".sst").is_some_and(|digits| is_number(digits, 10))
+        || name.strip_prefix("MANIFEST-").is_some_and(|digits| is_number(digits, 10))
+        || name.strip_prefix(KEY_INDEX).is_some_and(|digits| is_number(digits, 16))
+}
+
+/// Returns whether `text` consists of 1 to 20 digits in the base `radix`.
+fn is_number(text: &str, radix: u32) -> bool {
+    (1..=20).contains(&text.len()) && text.chars().all(|c| c.is_digit(radix))
 }
 
 /// Returns the names and sizes of the files to send from the outgoing snapshot directory `dir`. Omits RocksDB's options
 /// file, because the receiver has its own options, and RocksDB's log, which is empty.
 pub(crate) fn list(disk: &impl Disk, dir: &Path) -> io::Result<Sizes> {
-    let names = disk.list(dir)?.into_iter().filter(|name| is_snapshot_file(name));
-    names.map(|name| disk.open(&dir.join(&name), OpenMode::Read)?.len().map(|size| (name, size))).collect()
+    let mut sizes = Sizes::new();
+    for name in disk.list(dir)? {
+        if is_snapshot_file(&name) {
+            let size = disk.open(&dir.join(&name), OpenMode::Read)?.len()?;
+            sizes.insert(name, size);
+        }
+    }
+    Ok(sizes)
 }
 
 /// Removes what an interrupted transfer has left inside the backend directory `home`. No transfer may be running.
@@ -120,31 +128,44 @@ impl<D: Disk> Inbox<D> {
         if offered.len() > FILES_MAX {
             return Err(invalid(format!("{} files exceed the limit of {FILES_MAX}", offered.len())));
         }
-        if let Some((name, size)) = offered.iter().find(|(name, size)| !is_snapshot_file(name) || **size == 0)
-        {
-            return Err(invalid(format!("{name:.64?} with {size} bytes is not a file of a snapshot")));
+        for (name, size) in &offered {
+            if !is_snapshot_file(name) || *size == 0 {
+                return Err(invalid(format!("{name:.64?} with {size} bytes is not a file of a snapshot")));
+            }
         }
-        let before = std::mem::take(&mut self.offered);
+
+        // A file that is offered again with the same size need not be read for its checksum.
+        let previous_offer = std::mem::take(&mut self.offered);
         let mut known = std::mem::take(&mut self.complete);
-        known.retain(|name, _| before.get(name) == offered.get(name));
+        known.retain(|name, _| previous_offer.get(name) == offered.get(name));
         self.partial = None;
+
         self.disk.create_dir_all(&self.dir)?;
         self.link_installed(&offered)?;
         let mut complete = Checksums::new();
         for name in self.disk.list(&self.dir)? {
             let path = self.dir.join(&name);
-            let read = || self.checksum(&path, *offered.get(&name)?).ok().flatten();
-            match known.get(&name).copied().or_else(read) {
-                Some(checksum) => _ = complete.insert(name, checksum),
-                None => self.disk.remove_file(&path)?,
+            if let Some(&checksum) = known.get(&name) {
+                complete.insert(name, checksum);
+            } else if let Some(&size) = offered.get(&name)
+                && let Ok(Some(checksum)) = self.checksum(&path, size)
+            {
+                complete.insert(name, checksum);
+            } else {
+                self.disk.remove_file(&path)?;
             }
         }
         self.offered = offered;
         self.complete = complete;
-        let missing = self.offered.iter().filter(|(name, _)| !self.complete.contains_key(*name));
-        let missing_bytes = missing.fold(0, |sum: u64, (_, size)| sum.saturating_add(*size));
-        let checked = snapshot_space::require(&self.disk, &self.home, missing_bytes);
-        self.abort_if_full(checked)?;
+
+        let mut missing_bytes: u64 = 0;
+        for (name, size) in &self.offered {
+            if !self.complete.contains_key(name) {
+                missing_bytes = missing_bytes.saturating_add(*size);
+            }
+        }
+        let space_check = snapshot_space::require(&self.disk, &self.home, missing_bytes);
+        self.abort_if_full(space_check)?;
         Ok(self.complete.clone())
     }
 
@@ -154,19 +175,24 @@ impl<D: Disk> Inbox<D> {
         if !result.as_ref().is_err_and(snapshot_space::is_shortage) {
             return result;
         }
-        let bytes = self.offered.values().fold(0, |sum: u64, size| sum.saturating_add(*size));
+        let offered_bytes = self.offered.values().copied().fold(0, u64::saturating_add);
         self.clear()?;
-        Err(snapshot_space::shortage(&self.disk, &self.home, bytes))
+        Err(snapshot_space::shortage(&self.disk, &self.home, offered_bytes))
     }
 
     /// Hard-links into the inbox any `offered` SST files that this member has from earlier snapshots. If the leader
     /// truncated its log during a long transfer and must send another snapshot, only the newer files are then
     /// transferred.
     fn link_installed(&self, offered: &Sizes) -> io::Result<()> {
-        let bodies = self.disk.list(&self.home)?.into_iter();
-        let bodies = bodies.filter(|name| snapshot_dir::received_index(name).is_some());
-        let in_use = TablesDir::current(&self.disk, &self.home)?.path();
-        for dir in bodies.map(|name| self.home.join(name)).chain([in_use]) {
+        let mut source_dirs = Vec::new();
+        for name in self.disk.list(&self.home)? {
+            if snapshot_dir::received_index(&name).is_some() {
+                source_dirs.push(self.home.join(name));
+            }
+        }
+        source_dirs.push(TablesDir::current(&self.disk, &self.home)?.path());
+
+        for dir in source_dirs {
             // Files may vanish meanwhile, and links may not be supported. Then the files are sent.
             for name in self.disk.list(&dir).unwrap_or_default() {
                 let target = self.dir.join(&name);
@@ -204,10 +230,13 @@ impl<D: Disk> Inbox<D> {
 
     fn try_write(&mut self, name: &str, offset: u64, chunk: &[Bytes]) -> io::Result<()> {
         let length = chunk.iter().map(|bytes| bytes.len() as u64).sum();
-        let size = self.offered.get(name).copied().filter(|size| offset.saturating_add(length) <= *size);
-        let unfit = |why| invalid(format!("{length} bytes at offset {offset} of {name:.64?} {why}"));
-        let size = size.ok_or_else(|| unfit("were not offered"))?;
+        let invalid_chunk = |why| invalid(format!("{length} bytes at offset {offset} of {name:.64?} {why}"));
+        let size = match self.offered.get(name) {
+            Some(&size) if offset.saturating_add(length) <= size => size,
+            _ => return Err(invalid_chunk("were not offered")),
+        };
         snapshot_space::require(&self.disk, &self.home, length)?;
+
         let path = self.dir.join(name);
         let staged = self.dir.join(PARTIAL);
         let mut partial = if offset == 0 {
@@ -217,9 +246,12 @@ impl<D: Disk> Inbox<D> {
             let file = self.disk.open(&staged, OpenMode::Truncate)?;
             Partial { name: name.to_owned(), file, written: 0, synced: 0, hasher: Xxh3::new() }
         } else {
-            let next = self.partial.take_if(|partial| partial.name == name && partial.written == offset);
-            next.ok_or_else(|| unfit("do not follow the last piece"))?
+            self.partial
+                .take_if(|partial| partial.name == name && partial.written == offset)
+                .ok_or_else(|| invalid_chunk("do not follow the last piece"))?
         };
+
+        // After a failed write, the partial file is not put back, so the sender has to restart it.
         partial.append(chunk, size)?;
         if partial.written == size {
             self.disk.rename(&staged, &path)?;
@@ -235,10 +267,12 @@ impl<D: Disk> Inbox<D> {
         if self.offered.is_empty() || !expected.keys().eq(self.offered.keys()) {
             return Err(invalid("the checksums are not those of the offered files".into()));
         }
-        match expected.iter().find(|(name, checksum)| self.complete.get(*name) != Some(checksum)) {
-            Some((name, _)) => Err(invalid(format!("checksum mismatch: {name} is incomplete or damaged"))),
-            None => Ok(()),
+        for (name, checksum) in expected {
+            if self.complete.get(name) != Some(checksum) {
+                return Err(invalid(format!("checksum mismatch: {name} is incomplete or damaged")));
+            }
         }
+        Ok(())
     }
 
     /// Durably renames the inbox's directory of verified files to that of the received snapshot at `index`, and returns
@@ -269,6 +303,7 @@ impl<D: Disk> Inbox<D> {
 }
 
 impl<F: DiskFile> Partial<F> {
+    /// Appends `chunk` to the file, whose full length is `size`. Syncs it when it is complete, and at intervals before.
     fn append(&mut self, chunk: &[Bytes], size: u64) -> io::Result<()> {
         let start = self.written;
         for bytes in chunk {
@@ -276,7 +311,9 @@ impl<F: DiskFile> Partial<F> {
             self.file.write_at(self.written, bytes)?;
             self.written += bytes.len() as u64;
         }
-        if self.written == size || self.written - self.synced >= UNSYNCED_MAX.get() {
+
+        let unsynced_bytes = self.written - self.synced;
+        if self.written == size || unsynced_bytes >= UNSYNCED_MAX.get() {
             self.synced = self.written;
             return self.file.sync();
         }

@@ -26,7 +26,7 @@ pub(crate) fn to_install(body_bytes: u64) -> u64 {
 
 /// Returns whether `bytes` can be written to `dir` without touching the margin.
 pub(crate) fn fits(disk: &impl Disk, dir: &Path, bytes: u64) -> bool {
-    disk.room(dir).is_ok_and(|room| room >= bytes.saturating_add(MARGIN_BYTES))
+    disk.room(dir).is_ok_and(|free_bytes| free_bytes >= bytes.saturating_add(MARGIN_BYTES))
 }
 
 /// Fails with `StorageFull` unless `bytes` of a snapshot can be written to `dir`, which is `member/snap` or

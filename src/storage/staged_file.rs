@@ -19,18 +19,19 @@ pub struct StagedFile<D: Disk> {
     offset: u64,
     /// Whether all bytes written to the temporary file have been synced.
     synced: bool,
-    kept: bool,
+    /// Whether the file has its final name, so that dropping must not remove it.
+    renamed: bool,
 }
 
 impl<D: Disk> StagedFile<D> {
-    /// Creates a temporary file that will be renamed to `name` in `dir`. `by` is part of the temporary name, and
+    /// Creates a temporary file that will be renamed to `name` in `dir`. `writer` is part of the temporary name, and
     /// distinguishes concurrent writers of the same `name`.
-    pub fn create(disk: D, dir: &Path, name: &str, by: u64) -> io::Result<Self> {
-        let staging = dir.join(format!("tmp{by}.{name}"));
+    pub fn create(disk: D, dir: &Path, name: &str, writer: u64) -> io::Result<Self> {
+        let staging = dir.join(format!("tmp{writer}.{name}"));
         let file = disk.open(&staging, OpenMode::Truncate)?;
         let dir = dir.to_owned();
         let name = name.to_owned();
-        Ok(Self { disk, dir, name, staging, file, offset: 0, synced: true, kept: false })
+        Ok(Self { disk, dir, name, staging, file, offset: 0, synced: true, renamed: false })
     }
 
     /// Atomically and durably replaces the contents of the file `name` in `dir` with `bytes`.
@@ -68,7 +69,7 @@ impl<D: Disk> StagedFile<D> {
         assert!(self.synced, "staged file renamed before it was synced");
         let path = self.dir.join(&self.name);
         self.disk.rename(&self.staging, &path)?;
-        self.kept = true;
+        self.renamed = true;
         self.disk.sync_dir(&self.dir)?;
         Ok(path)
     }
@@ -76,7 +77,7 @@ impl<D: Disk> StagedFile<D> {
 
 impl<D: Disk> Drop for StagedFile<D> {
     fn drop(&mut self) {
-        if !self.kept {
+        if !self.renamed {
             // If this fails, the next start removes the file.
             let _ = self.disk.remove_file(&self.staging);
         }

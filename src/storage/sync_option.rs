@@ -81,7 +81,8 @@ impl<F: DiskFile> DiskFile for SyncOptionFile<F> {
     }
 
     fn identity(&self) -> Option<u64> {
-        self.file.identity().filter(|_| self.syncs)
+        // Without syncs, nothing is known to be durable. `DiskFile::identity` must then return `None`.
+        if self.syncs { self.file.identity() } else { None }
     }
 
     fn used_len(&self) -> io::Result<u64> {

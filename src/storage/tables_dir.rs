@@ -45,8 +45,12 @@ impl TablesDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
             names => names?,
         };
-        let whole = names.iter().filter(|name| !name.ends_with(STAGING));
-        let number = whole.filter_map(|name| number_in(name)).max().unwrap_or(0);
+        let number = names
+            .iter()
+            .filter(|name| !name.ends_with(STAGING))
+            .filter_map(|name| number_in(name))
+            .max()
+            .unwrap_or(0);
         Ok(Self { home: home.to_owned(), number })
     }
 
@@ -100,6 +104,7 @@ impl TablesDir {
         if self.number > 0 {
             return ignore_not_found(disk.remove_dir_all(&self.path()));
         }
+        // The initial generation's directory also holds the later generations, so only its files can be removed.
         for name in self.names(disk)?.iter().filter(|name| number_in(name).is_none()) {
             ignore_not_found(disk.remove_file(&self.home.join(name)))?;
         }
@@ -125,6 +130,7 @@ impl TablesDir {
             match number_in(&name) {
                 Some(number) if number == self.number && !name.ends_with(STAGING) => {}
                 Some(_) => ignore_not_found(disk.remove_dir_all(&self.home.join(name)))?,
+                // A name without a number is a file of the initial generation.
                 None if self.number == 0 => {}
                 None => ignore_not_found(disk.remove_file(&self.home.join(name)))?,
             }

@@ -4,10 +4,8 @@
 //! The file describes the WAL's contents and not its path, so the WAL can be moved, and etcd can append to it. The file
 //! is optional: earlier releases don't write it, and a damaged one is written anew.
 
-use std::io;
-
 use super::{
-    Disk, OpenMode, Paths, StagedFile, read_all, remove_durably,
+    Disk, OpenMode, Paths, StagedFile, ignore_not_found, read_all, remove_durably,
     wal::{Identity, Opening},
 };
 use crate::{
@@ -29,8 +27,11 @@ pub(crate) struct WalId {
 
 impl WalId {
     pub fn new(identity: Identity, first_command: Option<&[u8]>) -> Self {
-        let hash = |command| HistoryId::of_first_command(Revision(0), command).origin.0 as u32;
-        Self { identity, first_command: first_command.map_or(0, hash) }
+        let hash = match first_command {
+            Some(command) => HistoryId::of_first_command(Revision(0), command).origin.0 as u32,
+            None => 0,
+        };
+        Self { identity, first_command: hash }
     }
 
     /// Returns the id of the WAL that has these ids and begins with `opening`.
@@ -49,9 +50,13 @@ impl WalId {
     pub fn read(disk: &impl Disk, paths: &Paths) -> Option<Self> {
         let file = disk.open(&paths.member.join(NAME), OpenMode::Read).ok()?;
         let text = String::from_utf8(read_all(&file).ok()?).ok()?;
-        let mut numbers = text.split(' ').map(|hex| u64::from_str_radix(hex, 16).ok());
-        let identity = Identity { node: NodeId(numbers.next()??), cluster: ClusterId(numbers.next()??) };
-        let id = Self { identity, first_command: numbers.next()?? as u32 };
+        let mut fields = text.split(' ');
+        let node = u64::from_str_radix(fields.next()?, 16).ok()?;
+        let cluster = u64::from_str_radix(fields.next()?, 16).ok()?;
+        let first_command = u32::from_str_radix(fields.next()?, 16).ok()?;
+        let id =
+            Self { identity: Identity { node: NodeId(node), cluster: ClusterId(cluster) }, first_command };
+        // Encoding the id again verifies the checksum.
         if id.encode() == text { Some(id) } else { None }
     }
 
@@ -67,11 +72,7 @@ impl WalId {
     /// Durably removes the id of a previous WAL. Call this before creating a new WAL.
     pub fn forget(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
         let path = paths.member.join(NAME);
-        match remove_durably(disk, &path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                Err(Fault::io(format!("remove {}", path.display()), error))
-            }
-            Ok(()) | Err(_) => Ok(()),
-        }
+        ignore_not_found(remove_durably(disk, &path))
+            .map_err(|error| Fault::io(format!("remove {}", path.display()), error))
     }
 }

@@ -25,14 +25,17 @@ fn identity(member_dir: &Path) -> Option<String> {
 /// Returns the directory in which the member in `member_dir` last had a separate WAL. Returns `None` if it has had
 /// none, or if `member_dir` is a copy.
 pub(crate) fn read(member_dir: &Path) -> Option<PathBuf> {
-    let bytes = read_all(&OsDisk.open(&member_dir.join(NAME), OpenMode::Read).ok()?).ok()?;
+    let file = OsDisk.open(&member_dir.join(NAME), OpenMode::Read).ok()?;
+    let bytes = read_all(&file).ok()?;
     let fields: Vec<&OsStr> = bytes.split(|byte| *byte == 0).map(OsStr::from_bytes).collect();
     let [stored_identity, original, wal] = fields[..] else { return None };
+
     let own_identity = identity(member_dir)?;
     // A snapshot of the file system keeps the identity, but unlike a rename it leaves the original in its place.
     let is_elsewhere = OsDisk.resolve(member_dir).ok()? != original;
     let is_snapshot = is_elsewhere && identity(Path::new(original)).as_ref() == Some(&own_identity);
-    if stored_identity != own_identity.as_str() || is_snapshot { None } else { Some(wal.into()) }
+    let is_copy = stored_identity != own_identity.as_str() || is_snapshot;
+    if is_copy { None } else { Some(wal.into()) }
 }
 
 /// Records where the WAL is, unless it is in its usual place.

@@ -25,13 +25,13 @@ impl Capacity {
     }
 
     /// Returns the bytes that the files of `disk` leave free.
-    pub fn room(&self, disk: &Inner) -> u64 {
+    pub fn free_bytes(&self, disk: &Inner) -> u64 {
         self.0.load(Relaxed).saturating_sub(disk.used_bytes())
     }
 
-    /// Fails with `ENOSPC` unless `disk` has room for `bytes` more.
+    /// Fails with `ENOSPC` unless `disk` has space for `bytes` more.
     pub fn check(&self, disk: &Inner, bytes: u64) -> io::Result<()> {
-        if bytes > 0 && self.is_limited() && bytes > self.room(disk) {
+        if bytes > 0 && self.is_limited() && bytes > self.free_bytes(disk) {
             return Err(io::Error::from_raw_os_error(ENOSPC));
         }
         Ok(())
@@ -41,8 +41,8 @@ impl Capacity {
 impl Inner {
     fn used_bytes(&self) -> u64 {
         let mut bytes = 0;
-        for number in self.reachable().keys() {
-            if let Some(Node::File(file)) = self.nodes.get(number) {
+        for number in self.reachable() {
+            if let Some(Node::File(file)) = self.nodes.get(&number) {
                 bytes += file.len;
             }
         }

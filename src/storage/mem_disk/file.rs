@@ -3,7 +3,7 @@
 
 use std::io;
 
-use super::{DiskEvent, FileNode, Gate, Inner, MemDisk, NodeNumber, power_off};
+use super::{DiskEvent, FileNode, InjectedFault, Inner, MemDisk, NodeNumber};
 use crate::storage::DiskFile;
 
 /// A file opened on a [`MemDisk`].
@@ -17,9 +17,10 @@ pub struct MemFile {
 }
 
 impl MemFile {
+    /// Calls `run` with the locked disk. Fails if the power is off, or if this handle is from before a crash.
     fn with<T>(&self, run: impl FnOnce(&mut Inner) -> io::Result<T>) -> io::Result<T> {
         let mut inner = self.disk.inner();
-        inner.on()?;
+        inner.check_power()?;
         if inner.epoch != self.epoch {
             return Err(io::Error::other("stale file handle from before the crash"));
         }
@@ -38,6 +39,24 @@ impl MemFile {
                 inner.file(self.node).map(run)
             })
         })
+    }
+}
+
+impl Inner {
+    /// Syncs the file `node`, as one counted disk operation.
+    fn sync_file(&mut self, node: NodeNumber) -> io::Result<()> {
+        match self.begin_operation() {
+            Ok(()) => {
+                self.file(node)?.sync();
+                Ok(())
+            }
+            Err(fault @ InjectedFault::Errno(_)) => {
+                self.file(node)?.fail_sync();
+                Err(fault.into())
+            }
+            // The changes stay unsynced, so that the crash chooses which of them survive.
+            Err(fault @ (InjectedFault::PowerIsOff | InjectedFault::PowerFails)) => Err(fault.into()),
+        }
     }
 }
 
@@ -77,22 +96,9 @@ impl DiskFile for MemFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        let sync = |inner: &mut Inner| match inner.gate() {
-            Ok(Gate::Go) => {
-                inner.file(self.node)?.sync();
-                Ok(())
-            }
-            Ok(Gate::Last) => Err(power_off()),
-            Err((error, failed)) => {
-                if failed {
-                    inner.file(self.node)?.fail_sync();
-                }
-                Err(error)
-            }
-        };
         self.disk.reporting(DiskEvent::Synced(self.node), || {
             self.disk.announce_sync(self.node);
-            self.with(sync)
+            self.with(|inner| inner.sync_file(self.node))
         })
     }
 
@@ -100,11 +106,11 @@ impl DiskFile for MemFile {
         let handle = self.handle;
         self.with(|inner| {
             let lock = &mut inner.file(self.node)?.lock;
-            let free = lock.is_none_or(|holder| holder == handle);
-            if free {
-                *lock = Some(handle);
+            if lock.is_some_and(|holder| holder != handle) {
+                return Ok(false);
             }
-            Ok(free)
+            *lock = Some(handle);
+            Ok(true)
         })
     }
 }

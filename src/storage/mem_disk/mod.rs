@@ -22,7 +22,7 @@ mod node;
 mod observe;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     io,
     path::{Component, Path},
     sync::Arc,
@@ -60,6 +60,7 @@ struct Inner {
     nodes: BTreeMap<NodeNumber, Node>,
     next_node: NodeNumber,
     next_handle: u64,
+    /// Increases at each crash and each death of the process. Handles from an earlier epoch are invalid.
     epoch: u64,
     power: Power,
     operations: u64,
@@ -89,7 +90,7 @@ impl Default for MemDisk {
 impl MemDisk {
     /// Creates an empty in-memory disk.
     pub fn new() -> Self {
-        Self::holding(Inner {
+        Self::from_inner(Inner {
             nodes: BTreeMap::from([(ROOT, Node::Dir(DirNode::default()))]),
             next_node: ROOT + 1,
             next_handle: 0,
@@ -102,7 +103,7 @@ impl MemDisk {
         })
     }
 
-    fn holding(inner: Inner) -> Self {
+    fn from_inner(inner: Inner) -> Self {
         Self { inner: Arc::new(Mutex::new(inner)), capacity: Capacity::unlimited() }
     }
 
@@ -157,7 +158,8 @@ impl MemDisk {
             }
         }
         let reachable = inner.reachable();
-        inner.nodes.retain(|number, _| reachable.contains_key(number));
+        inner.nodes.retain(|number, _| reachable.contains(number));
+
         inner.epoch += 1;
         inner.power = Power::On;
         inner.operations = 0;
@@ -188,7 +190,7 @@ impl MemDisk {
     /// the same point.
     pub fn fork(&self) -> Self {
         let inner = self.inner();
-        Self::holding(Inner {
+        Self::from_inner(Inner {
             nodes: inner.nodes.clone(),
             fail_at: inner.fail_at.clone(),
             observers: observe::Observers::default(),
@@ -211,14 +213,17 @@ impl MemDisk {
     /// Simulates a misdirected write: durably moves the contents of the sector `from` to the sector `to`, and leaves
     /// zeros in `from`. Each sector is given as (file, sector number within the file).
     pub fn misdirect(&self, from: (&Path, u64), to: (&Path, u64)) -> io::Result<()> {
+        let (source_path, source_sector) = from;
+        let (target_path, target_sector) = to;
         let mut inner = self.inner();
-        let source = inner.find(from.0)?;
-        let victim = inner.find(to.0)?;
+        let source = inner.find(source_path)?;
+        let target = inner.find(target_path)?;
+
         let mut sector = [0; SECTOR as usize];
         let file = inner.file(source)?;
-        file.read(from.1 * SECTOR, &mut sector);
-        file.damage(from.1 * SECTOR, &[0; SECTOR as usize]);
-        inner.file(victim)?.damage(to.1 * SECTOR, &sector);
+        file.read(source_sector * SECTOR, &mut sector);
+        file.damage(source_sector * SECTOR, &[0; SECTOR as usize]);
+        inner.file(target)?.damage(target_sector * SECTOR, &sector);
         Ok(())
     }
 
@@ -276,57 +281,70 @@ fn parts(path: &Path) -> io::Result<Vec<String>> {
     Ok(parts)
 }
 
-/// Whether the simulated power stays on after a disk operation that is allowed to run.
-enum Gate {
-    Go,
-    /// The power fails during this disk operation: a change is still made, but the call returns an error.
-    Last,
+/// A simulated fault that affects one disk operation.
+enum InjectedFault {
+    /// The power was off already, so the operation has no effect.
+    PowerIsOff,
+    /// The power fails during this operation: a change is still made, but the call returns an error.
+    PowerFails,
+    /// The operation fails with this error number.
+    Errno(i32),
+}
+
+impl From<InjectedFault> for io::Error {
+    fn from(fault: InjectedFault) -> Self {
+        match fault {
+            InjectedFault::PowerIsOff | InjectedFault::PowerFails => power_off(),
+            InjectedFault::Errno(errno) => Self::from_raw_os_error(errno),
+        }
+    }
 }
 
 impl Inner {
-    /// Counts one disk operation, and applies any fault scheduled for it. The `bool` in the error is `true` for an
-    /// injected I/O error, and `false` if the power is already off.
-    fn gate(&mut self) -> Result<Gate, (io::Error, bool)> {
+    /// Counts one disk operation, and returns the fault that is scheduled for it, if any.
+    fn begin_operation(&mut self) -> Result<(), InjectedFault> {
         if self.power == Power::Off {
-            return Err((power_off(), false));
+            return Err(InjectedFault::PowerIsOff);
         }
-        let n = self.operations;
+        let number = self.operations;
         self.operations += 1;
-        if self.crash_at == Some(n) {
+        if self.crash_at == Some(number) {
             self.power = Power::Off;
-            return Ok(Gate::Last);
+            return Err(InjectedFault::PowerFails);
         }
-        match self.fail_at.get(&n) {
-            Some(errno) => Err((io::Error::from_raw_os_error(*errno), true)),
-            None => Ok(Gate::Go),
+        match self.fail_at.get(&number) {
+            Some(errno) => Err(InjectedFault::Errno(*errno)),
+            None => Ok(()),
         }
     }
 
     /// Runs `change` as one counted disk operation. If the power fails during this operation, the change is made but
     /// reported as failed.
     fn change<T>(&mut self, change: impl FnOnce(&mut Self) -> io::Result<T>) -> io::Result<T> {
-        let gate = self.gate().map_err(|(error, _)| error)?;
-        let result = change(self);
-        match gate {
-            Gate::Go => result,
-            Gate::Last => Err(power_off()),
+        match self.begin_operation() {
+            Ok(()) => change(self),
+            Err(InjectedFault::PowerFails) => {
+                let _ = change(self);
+                Err(power_off())
+            }
+            Err(fault) => Err(fault.into()),
         }
     }
 
-    fn on(&self) -> io::Result<()> {
+    fn check_power(&self) -> io::Result<()> {
         if self.power == Power::Off { Err(power_off()) } else { Ok(()) }
     }
 
     fn find(&self, path: &Path) -> io::Result<NodeNumber> {
-        let mut at = ROOT;
+        let mut current = ROOT;
         for part in parts(path)? {
-            let next = match self.nodes.get(&at) {
+            let next = match self.nodes.get(&current) {
                 Some(Node::Dir(dir)) => dir.names.get(&part).copied(),
                 Some(Node::File(_)) | None => None,
             };
-            at = next.ok_or_else(|| not_found(path))?;
+            current = next.ok_or_else(|| not_found(path))?;
         }
-        Ok(at)
+        Ok(current)
     }
 
     fn file(&mut self, number: NodeNumber) -> io::Result<&mut FileNode> {
@@ -363,11 +381,12 @@ impl Inner {
         number
     }
 
-    fn reachable(&self) -> BTreeMap<NodeNumber, ()> {
-        let mut seen = BTreeMap::new();
+    /// Returns the nodes that some path leads to.
+    fn reachable(&self) -> BTreeSet<NodeNumber> {
+        let mut seen = BTreeSet::new();
         let mut todo = vec![ROOT];
         while let Some(number) = todo.pop() {
-            if seen.insert(number, ()).is_none()
+            if seen.insert(number)
                 && let Some(Node::Dir(dir)) = self.nodes.get(&number)
             {
                 todo.extend(dir.names.values());
@@ -377,14 +396,14 @@ impl Inner {
     }
 
     fn make_dirs(&mut self, path: &Path) -> io::Result<()> {
-        let mut at = ROOT;
+        let mut current = ROOT;
         for part in parts(path)? {
-            let there = self.dir(at)?.names.get(&part).copied();
-            at = match there {
+            let existing = self.dir(current)?.names.get(&part).copied();
+            current = match existing {
                 Some(number) => number,
                 None => {
                     let number = self.add(Node::Dir(DirNode::default()));
-                    let dir = self.dir(at)?;
+                    let dir = self.dir(current)?;
                     // `Disk::create_dir_all` must make new directories durable at once.
                     dir.names.insert(part.clone(), number);
                     dir.durable.insert(part, number);
@@ -392,7 +411,9 @@ impl Inner {
                 }
             };
         }
-        self.dir(at).map(|_| ())
+        // This fails if the last component is a file.
+        self.dir(current)?;
+        Ok(())
     }
 
     fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
@@ -409,6 +430,7 @@ impl Inner {
                 return Err(io::Error::new(io::ErrorKind::DirectoryNotEmpty, "directory not empty"));
             }
         }
+
         if from_dir == to_dir {
             self.dir(from_dir)?.change(vec![(from_name, None), (to_name, Some(node))]);
         } else {
@@ -416,6 +438,20 @@ impl Inner {
             self.dir(from_dir)?.change(vec![(from_name, None)]);
         }
         Ok(())
+    }
+
+    fn remove_file(&mut self, path: &Path) -> io::Result<()> {
+        let number = self.find(path)?;
+        // This fails for a directory.
+        self.file(number)?;
+        self.unlink(path)
+    }
+
+    fn remove_dir_all(&mut self, path: &Path) -> io::Result<()> {
+        let number = self.find(path)?;
+        // This fails for a file.
+        self.dir(number)?;
+        self.unlink(path)
     }
 
     fn unlink(&mut self, path: &Path) -> io::Result<()> {
@@ -431,7 +467,7 @@ impl Disk for MemDisk {
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         let mut inner = self.inner();
-        inner.on()?;
+        inner.check_power()?;
         if let Ok(number) = inner.find(path) {
             return inner.dir(number).map(|_| ());
         }
@@ -440,14 +476,14 @@ impl Disk for MemDisk {
 
     fn list(&self, path: &Path) -> io::Result<Vec<String>> {
         let mut inner = self.inner();
-        inner.on()?;
+        inner.check_power()?;
         let number = inner.find(path)?;
         Ok(inner.dir(number)?.names.keys().cloned().collect())
     }
 
     fn open(&self, path: &Path, mode: OpenMode) -> io::Result<MemFile> {
         let mut inner = self.inner();
-        inner.on()?;
+        inner.check_power()?;
         let found = inner.find(path);
         let node = match (found, mode) {
             (found, OpenMode::Read | OpenMode::Write) => found?,
@@ -466,7 +502,9 @@ impl Disk for MemDisk {
                 Ok(node)
             })?,
         };
+        // This fails for a directory.
         inner.file(node)?;
+
         let handle = inner.next_handle;
         inner.next_handle += 1;
         let epoch = inner.epoch;
@@ -475,7 +513,7 @@ impl Disk for MemDisk {
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
         let inner = self.inner();
-        inner.on()?;
+        inner.check_power()?;
         Ok(inner.find(path).is_ok())
     }
 
@@ -484,39 +522,32 @@ impl Disk for MemDisk {
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        let remove = |inner: &mut Inner| {
-            let number = inner.find(path)?;
-            inner.file(number)?;
-            inner.unlink(path)
-        };
-        self.reporting(DiskEvent::Removed, || self.inner().change(remove))
+        self.reporting(DiskEvent::Removed, || self.inner().change(|inner| inner.remove_file(path)))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        let remove = |inner: &mut Inner| {
-            let number = inner.find(path)?;
-            inner.dir(number)?;
-            inner.unlink(path)
-        };
-        self.reporting(DiskEvent::Removed, || self.inner().change(remove))
+        self.reporting(DiskEvent::Removed, || self.inner().change(|inner| inner.remove_dir_all(path)))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
         self.reporting(DiskEvent::DirSynced(path), || {
             let mut inner = self.inner();
-            inner.on()?;
+            inner.check_power()?;
             let number = inner.find(path)?;
+            // A call for a file fails without counting as an operation.
             inner.dir(number)?;
-            match inner.gate() {
-                Ok(Gate::Go) => inner.dir(number).map(DirNode::sync),
-                Ok(Gate::Last) => Err(power_off()),
-                Err((error, _)) => Err(error),
-            }
+            inner.begin_operation()?;
+            inner.dir(number)?.sync();
+            Ok(())
         })
     }
 
     /// Reports unlimited free space, unless the simulator has given the disk a capacity.
     fn room(&self, _: &Path) -> io::Result<u64> {
-        Ok(if self.capacity.is_limited() { self.capacity.room(&self.inner()) } else { u64::MAX })
+        // An unlimited disk must not take the lock, at which the simulator may pause the task.
+        if !self.capacity.is_limited() {
+            return Ok(u64::MAX);
+        }
+        Ok(self.capacity.free_bytes(&self.inner()))
     }
 }

@@ -62,8 +62,13 @@ impl FileNode {
     /// Returns the file's length without trailing zeros. It inspects only sectors that were written, which hold zeros
     /// beyond the end of the file.
     pub(super) fn used_len(&self) -> u64 {
-        let mut lens = self.sectors.iter().map(|(number, bytes)| (number * SECTOR, used(&bytes[..])));
-        lens.rfind(|(_, len)| *len > 0).map_or(0, |(start, len)| start + len as u64)
+        for (number, bytes) in self.sectors.iter().rev() {
+            let used_bytes = used(&bytes[..]);
+            if used_bytes > 0 {
+                return number * SECTOR + used_bytes as u64;
+            }
+        }
+        0
     }
 
     /// Returns up to `bytes_max` of the file's durable bytes from `offset`, stopping at the first sector that was never
@@ -77,7 +82,8 @@ impl FileNode {
             }
             bytes.extend_from_slice(&sector[(at % SECTOR) as usize..]);
         }
-        bytes.truncate(bytes_max.min(self.durable_len.saturating_sub(offset) as usize));
+        let remaining = self.durable_len.saturating_sub(offset) as usize;
+        bytes.truncate(bytes_max.min(remaining));
         bytes
     }
 
@@ -97,14 +103,16 @@ impl FileNode {
             self.vouched = self.synced.min(offset);
             self.written = self.written.max(end);
         }
+
         while at < end {
             let sector = at / SECTOR;
             let skip = (at % SECTOR) as usize;
-            let n = ((end - at) as usize).min(SECTOR as usize - skip);
+            let count = ((end - at) as usize).min(SECTOR as usize - skip);
             let mut new = self.sectors.get(&sector).map_or([0; SECTOR as usize], |old| **old);
-            new[skip..skip + n].copy_from_slice(&bytes[(at - offset) as usize..][..n]);
+            let unwritten = &bytes[(at - offset) as usize..];
+            new[skip..skip + count].copy_from_slice(&unwritten[..count]);
             self.put_sector(sector, Arc::new(new));
-            at += n as u64;
+            at += count as u64;
         }
         if end > self.len {
             self.change_len(end);
@@ -123,12 +131,15 @@ impl FileNode {
 
     pub(super) fn set_len(&mut self, len: u64) {
         if len < self.len {
-            for place in [&mut self.written, &mut self.synced, &mut self.vouched, &mut self.vouched_durable] {
-                *place = len.min(*place);
+            for offset in [&mut self.written, &mut self.synced, &mut self.vouched, &mut self.vouched_durable]
+            {
+                *offset = len.min(*offset);
             }
-            let gone: Vec<u64> =
+
+            // Zero the bytes that are cut off, so that they don't reappear when the file grows again.
+            let cut_sectors: Vec<u64> =
                 self.sectors.range(len.div_ceil(SECTOR)..).map(|(number, _)| *number).collect();
-            for number in gone {
+            for number in cut_sectors {
                 self.put_sector(number, Arc::new([0; SECTOR as usize]));
             }
             if !len.is_multiple_of(SECTOR)
@@ -167,12 +178,16 @@ impl FileNode {
     pub(super) fn damage(&mut self, offset: u64, bytes: &[u8]) {
         let written = self.written;
         let synced = self.synced;
-        let vouched = (self.vouched, self.vouched_durable);
+        let vouched = self.vouched;
+        let vouched_durable = self.vouched_durable;
+
         self.write(offset, bytes);
         self.sync();
+
         self.written = written;
         self.synced = synced;
-        (self.vouched, self.vouched_durable) = vouched;
+        self.vouched = vouched;
+        self.vouched_durable = vouched_durable;
     }
 
     /// Simulates a failed sync: forgets which changes are unsynced, so that no later sync makes them durable.
@@ -184,17 +199,19 @@ impl FileNode {
 
     pub(super) fn crash(&mut self, choose: &mut impl FnMut(u64) -> u64) {
         if !self.lens.is_empty() {
-            let n = self.lens.len() as u64 + 1;
-            match choose(n) {
-                0 => {}
-                pick => self.durable_len = self.lens[(pick.min(n - 1) - 1) as usize],
+            // The outcomes: the durable length, or any length since.
+            let outcomes = self.lens.len() as u64 + 1;
+            let pick = choose(outcomes).min(outcomes - 1);
+            if pick > 0 {
+                self.durable_len = self.lens[pick as usize - 1];
             }
         }
+
         for (number, versions) in std::mem::take(&mut self.dirty) {
             let old = self.durable.get(&number).map_or([0; SECTOR as usize], |old| **old);
             // The outcomes: the durable version, a torn mixture of it and the newest, or any version whole.
-            let n = versions.len() as u64 + 2;
-            let new = match choose(n).min(n - 1) {
+            let outcomes = versions.len() as u64 + 2;
+            let new = match choose(outcomes).min(outcomes - 1) {
                 0 => continue,
                 1 => {
                     let newest = versions.last().expect("dirty sector has no version");
@@ -207,6 +224,7 @@ impl FileNode {
             };
             self.durable.insert(number, new);
         }
+
         // Drop the sectors beyond the length that survived.
         let len = self.durable_len;
         self.durable.retain(|number, _| number * SECTOR < len);
@@ -215,6 +233,7 @@ impl FileNode {
         {
             Arc::make_mut(last)[(len % SECTOR) as usize..].fill(0);
         }
+
         self.sectors = self.durable.clone();
         self.len = len;
         self.lens.clear();

@@ -38,7 +38,10 @@ impl fmt::Debug for Observers {
 
 impl Inner {
     fn is_synced(&self, number: NodeNumber) -> bool {
-        !matches!(self.nodes.get(&number), Some(Node::File(file)) if !file.is_synced())
+        match self.nodes.get(&number) {
+            Some(Node::File(file)) => file.is_synced(),
+            Some(Node::Dir(_)) | None => true,
+        }
     }
 }
 
@@ -66,6 +69,7 @@ impl MemDisk {
         let mut inner = self.inner();
         let Some(observer) = inner.observers.before_sync.clone() else { return };
         let sectors = inner.file(file).map_or(0, |file| file.unsynced_sectors());
+        // The observer may use the disk.
         drop(inner);
         observer(sectors);
     }
@@ -83,18 +87,23 @@ impl MemDisk {
         let _one_step = lock(&step);
         operation()?;
         let observer = self.inner().observers.after_event.clone();
-        observer.inspect(|observer| observer(event));
+        if let Some(observer) = observer {
+            observer(event);
+        }
         Ok(())
     }
 
     /// Returns the entries of `dir` that would survive any crash, as (name, node number).
     pub fn durable_names(&self, dir: &Path) -> Vec<(String, u64)> {
         let inner = self.inner();
-        let Some(Node::Dir(dir)) = inner.find(dir).ok().and_then(|number| inner.nodes.get(&number)) else {
-            return Vec::new();
-        };
-        let stays = |(name, _): &(&String, &NodeNumber)| dir.names.contains_key(*name);
-        dir.durable.iter().filter(stays).map(|(name, number)| (name.clone(), *number)).collect()
+        let Ok(number) = inner.find(dir) else { return Vec::new() };
+        let Some(Node::Dir(dir)) = inner.nodes.get(&number) else { return Vec::new() };
+        // A crash may keep an unsynced removal, so the name must also be a current one.
+        dir.durable
+            .iter()
+            .filter(|(name, _)| dir.names.contains_key(*name))
+            .map(|(name, number)| (name.clone(), *number))
+            .collect()
     }
 
     /// Returns the durable bytes of the file with the node number `file`, from `offset` up to the first sector that was
