@@ -32,7 +32,10 @@ pub fn check(payload: &Payload) -> Result<(), Refusal> {
             // Every command that Kontiki encodes can be decoded, except transactions that are nested too deeply.
             command::decode(bytes).map(drop).map_err(|_| Refusal::TooManyOps)
         }
-        Payload::Change(change) => check_size(&raft::encode_change(change).1),
+        Payload::Change(change) => {
+            let (_entry_type, data) = raft::encode_change(change);
+            check_size(&data)
+        }
     }
 }
 
@@ -43,22 +46,34 @@ fn check_size(bytes: &Bytes) -> Result<(), Refusal> {
 /// Returns whether `bytes` are a well-formed put request with no unexpected fields. This is a fast path:
 /// [`command::decode`] accepts all such bytes, but takes ten times as long.
 fn is_put(bytes: &[u8]) -> bool {
-    let mut puts = false;
-    let sound = all_fields(bytes, &mut |tag, value| match (tag, value) {
-        (4, Value::Bytes(put)) => {
-            puts = true;
-            all_fields(put, &mut |tag, value| match value {
-                Value::Bytes(_) => matches!(tag, 1 | 2),
-                Value::Number => matches!(tag, 3..=6),
-            })
+    const PUT_FIELD: u32 = 4;
+    const HEADER_FIELD: u32 = 100;
+    let mut has_put = false;
+    let is_well_formed = all_fields(bytes, &mut |tag, value| match (tag, value) {
+        (PUT_FIELD, Value::Bytes(put)) => {
+            has_put = true;
+            all_fields(put, &mut is_put_field)
         }
-        (100, Value::Bytes(header)) => all_fields(header, &mut |tag, value| match value {
-            Value::Bytes(user) => tag == 2 && std::str::from_utf8(user).is_ok(),
-            Value::Number => matches!(tag, 1 | 3),
-        }),
+        (HEADER_FIELD, Value::Bytes(header)) => all_fields(header, &mut is_header_field),
         _ => false,
     });
-    sound && puts
+    is_well_formed && has_put
+}
+
+/// Returns whether a `PutRequest` can have this field: the key and the value, or the lease and the three flags.
+fn is_put_field(tag: u32, value: Value<'_>) -> bool {
+    match value {
+        Value::Bytes(_) => matches!(tag, 1 | 2),
+        Value::Number => matches!(tag, 3..=6),
+    }
+}
+
+/// Returns whether a `RequestHeader` can have this field: the user name, or the id and the auth revision.
+fn is_header_field(tag: u32, value: Value<'_>) -> bool {
+    match value {
+        Value::Bytes(user) => tag == 2 && std::str::from_utf8(user).is_ok(),
+        Value::Number => matches!(tag, 1 | 3),
+    }
 }
 
 enum Value<'a> {
@@ -71,12 +86,13 @@ enum Value<'a> {
 fn all_fields(mut bytes: &[u8], field: &mut dyn FnMut(u32, Value<'_>) -> bool) -> bool {
     while !bytes.is_empty() {
         let Ok((tag, wire)) = decode_key(&mut bytes) else { return false };
+        // The varint after the key is either the field's value or its length.
         let Ok(number) = decode_varint(&mut bytes) else { return false };
         let value = match wire {
             WireType::Varint => Value::Number,
             WireType::LengthDelimited => {
-                let parts = usize::try_from(number).ok().and_then(|len| bytes.split_at_checked(len));
-                let Some((value, rest)) = parts else { return false };
+                let Ok(len) = usize::try_from(number) else { return false };
+                let Some((value, rest)) = bytes.split_at_checked(len) else { return false };
                 bytes = rest;
                 Value::Bytes(value)
             }

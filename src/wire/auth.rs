@@ -50,7 +50,7 @@ pub(super) fn to_wire(action: &Action, wire: &mut internalpb::InternalRaftReques
 
 /// Extracts the Auth service request from an `InternalRaftRequest`, or returns `None` if it has none.
 pub(super) fn from_wire(wire: internalpb::InternalRaftRequest) -> Option<Action> {
-    Some(if wire.auth_enable.is_some() {
+    let action = if wire.auth_enable.is_some() {
         Action::Enable
     } else if wire.auth_disable.is_some() {
         Action::Disable
@@ -91,7 +91,8 @@ pub(super) fn from_wire(wire: internalpb::InternalRaftRequest) -> Option<Action>
         Action::RoleRevoke { role: request.role, key: request.key, range_end: request.range_end }
     } else {
         return None;
-    })
+    };
+    Some(action)
 }
 
 /// Converts a permission to etcd's message.

@@ -87,6 +87,7 @@ impl<U: Message + Default + 'static> Decoder for Deep<U> {
     type Error = Status;
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
+        // The downcast succeeds only if `U` is `TxnRequest`. It then gives access to `message` as that type.
         let mut message = None::<U>;
         let Some(txn) = (&mut message as &mut dyn Any).downcast_mut::<Option<TxnRequest>>() else {
             return self.0.decode(buffer);

@@ -54,8 +54,8 @@ pub fn encode(request: &Request) -> Bytes {
         }
         Command::LeaseRevoke { id } => wire.lease_revoke = Some(pb::LeaseRevokeRequest { id: id.0 }),
         Command::LeaseCheckpoint(checkpoints) => {
-            let checkpoints = checkpoints.iter();
             let checkpoints = checkpoints
+                .iter()
                 .map(|(id, remaining)| internalpb::LeaseCheckpoint { id: id.0, remaining_ttl: *remaining })
                 .collect();
             wire.lease_checkpoint = Some(internalpb::LeaseCheckpointRequest { checkpoints });
@@ -99,7 +99,9 @@ pub(crate) fn message(payload: &Bytes) -> Bytes {
 
 /// Extracts the request id from a payload that [`encode`] produced, without decoding the operation.
 pub(crate) fn request_id(payload: &[u8]) -> Option<u64> {
-    internalpb::RequestHeader::decode(find_bytes(payload, HEADER_FIELD)?).ok().map(|header| header.id)
+    let header_bytes = find_bytes(payload, HEADER_FIELD)?;
+    let header = internalpb::RequestHeader::decode(header_bytes).ok()?;
+    Some(header.id)
 }
 
 /// Decodes the payload of a log entry. It is a fatal error if no known version of etcd writes such a payload, or if a
@@ -110,23 +112,31 @@ pub fn decode(bytes: &Bytes) -> Result<Request, Fault> {
         if let Some(request) = decode_deep_txn(bytes) {
             return request;
         }
-        let legacy = internalpb::LegacyRequest::decode(bytes.clone());
-        let legacy = legacy.or_else(|error| decode_lossy_v2(bytes).ok_or(error)).map_err(|error| {
-            Fault::corrupt(format!("failed to decode a request of {} bytes: {error}", bytes.len()))
-        })?;
-        return legacy_request(legacy);
+        return legacy_request(decode_bare_v2(bytes)?);
     };
+
     let header = wire.header.clone().unwrap_or_default();
     let id = if wire.id != 0 { wire.id } else { header.id };
     if let Some(legacy) = wire.v2 {
         let request = legacy_request(legacy)?;
         return Ok(Request { user: header.username, auth_revision: header.auth_revision, ..request });
     }
-    let command = match operation(wire) {
-        Some(command) => command,
-        None => return Err(Fault::corrupt(no_operation(bytes))),
+    let Some(command) = operation(wire) else {
+        return Err(Fault::corrupt(no_operation(bytes)));
     };
     Ok(Request { id, user: header.username, auth_revision: header.auth_revision, command })
+}
+
+/// Decodes a v2 request that is not wrapped in an `InternalRaftRequest`.
+fn decode_bare_v2(bytes: &Bytes) -> Result<internalpb::LegacyRequest, Fault> {
+    let error = match internalpb::LegacyRequest::decode(bytes.clone()) {
+        Ok(legacy) => return Ok(legacy),
+        Err(error) => error,
+    };
+    if let Some(legacy) = decode_lossy_v2(bytes) {
+        return Ok(legacy);
+    }
+    Err(Fault::corrupt(format!("failed to decode a request of {} bytes: {error}", bytes.len())))
 }
 
 /// Decodes a v2 request whose key or value is not valid UTF-8, replacing the invalid bytes. Returns `None` if the bytes
@@ -142,7 +152,10 @@ fn decode_lossy_v2(bytes: &Bytes) -> Option<internalpb::LegacyRequest> {
 fn decode_deep_txn(bytes: &Bytes) -> Option<Result<Request, Fault>> {
     let wire = internalpb::DeepRequest::decode(bytes.clone()).ok()?;
     // A bare request of the v2 API has its method in this field.
-    let txn = wire.txn.filter(|_| wire.v2.is_none())?;
+    if wire.v2.is_some() {
+        return None;
+    }
+    let txn = wire.txn?;
     let internalpb::RequestHeader { id, username: user, auth_revision } = wire.header.unwrap_or_default();
     let id = if wire.id != 0 { wire.id } else { id };
     match nested::decode_txn(txn) {
@@ -168,9 +181,13 @@ fn operation(wire: internalpb::InternalRaftRequest) -> Option<Command> {
         Some(Command::LeaseGrant { id: LeaseId(grant.id), ttl: grant.ttl })
     } else if let Some(revoke) = wire.lease_revoke {
         Some(Command::LeaseRevoke { id: LeaseId(revoke.id) })
-    } else if let Some(checkpoint) = wire.lease_checkpoint {
-        let checkpoints = checkpoint.checkpoints.into_iter();
-        Some(Command::LeaseCheckpoint(checkpoints.map(|one| (LeaseId(one.id), one.remaining_ttl)).collect()))
+    } else if let Some(request) = wire.lease_checkpoint {
+        let checkpoints = request
+            .checkpoints
+            .into_iter()
+            .map(|checkpoint| (LeaseId(checkpoint.id), checkpoint.remaining_ttl))
+            .collect();
+        Some(Command::LeaseCheckpoint(checkpoints))
     } else if let Some(alarm) = wire.alarm {
         Some(alarm_from_wire(&alarm).unwrap_or(Command::Nothing))
     } else if let Some(set) = wire.cluster_version_set {
@@ -198,17 +215,19 @@ fn no_operation(bytes: &Bytes) -> String {
         if prost::encoding::skip_field(wire, tag, &mut buf, Default::default()).is_err() {
             break;
         }
-        if tag != 1 && tag != 100 {
+        // These two fields are the request's id and its header.
+        if tag != 1 && u64::from(tag) != HEADER_FIELD {
             fields.push(tag.to_string());
         }
     }
-    match fields.is_empty() {
-        true => "request has no operation".into(),
-        false => format!(
-            "request has an operation (field {}) unknown to this version; run a version that supports it",
-            fields.join(", ")
-        ),
+
+    if fields.is_empty() {
+        return "request has no operation".into();
     }
+    format!(
+        "request has an operation (field {}) unknown to this version; run a version that supports it",
+        fields.join(", ")
+    )
 }
 
 fn alarm_to_wire(action: AlarmAction, alarm: Alarm) -> pb::AlarmRequest {
@@ -269,10 +288,17 @@ fn legacy_request(legacy: internalpb::LegacyRequest) -> Result<Request, Fault> {
     Ok(Request { id: legacy.id, user: String::new(), auth_revision: 0, command })
 }
 
+/// Parses the member id in the v2 path `/0/members/ID/attributes`.
+fn member_in_path(path: &str) -> Option<NodeId> {
+    let id = path.strip_prefix(MEMBERS_PREFIX)?.strip_suffix(ATTRIBUTES_SUFFIX)?;
+    id.parse().ok()
+}
+
+/// Converts the v2 write of a member's attributes, `json`, at `path` to a command.
 fn attributes(path: &str, json: &str) -> Result<Command, Fault> {
-    let id = path.strip_prefix(MEMBERS_PREFIX).and_then(|rest| rest.strip_suffix(ATTRIBUTES_SUFFIX));
-    let id: Option<NodeId> = id.and_then(|id| id.parse().ok());
-    let id = id.ok_or_else(|| Fault::corrupt(format!("v2 path {path:?} has no member ID")))?;
+    let Some(id) = member_in_path(path) else {
+        return Err(Fault::corrupt(format!("v2 path {path:?} has no member ID")));
+    };
     let attributes: AttributesJson = serde_json::from_str(json).map_err(|error| {
         Fault::corrupt(format!("failed to decode the attributes of member {id}: {error}"))
     })?;

@@ -30,7 +30,8 @@ pub(crate) fn split_path(path: &str) -> (&str, &str) {
 
 /// Returns `message` with the five-byte gRPC prefix of an uncompressed message.
 pub(crate) fn framed(message: &[u8]) -> Bytes {
-    [&[0][..], &u32::try_from(message.len()).unwrap_or(u32::MAX).to_be_bytes(), message].concat().into()
+    let length = u32::try_from(message.len()).unwrap_or(u32::MAX);
+    [&[0][..], &length.to_be_bytes(), message].concat().into()
 }
 
 /// Strips the gRPC prefix from a body that contains exactly one uncompressed message of at most `bytes_max` bytes.
@@ -38,7 +39,10 @@ pub(crate) fn framed(message: &[u8]) -> Bytes {
 pub(crate) fn unframed(mut body: Bytes, bytes_max: usize) -> Option<Bytes> {
     let compressed = body.try_get_u8().ok()?;
     let length = body.try_get_u32().ok()? as usize;
-    (compressed == 0 && length == body.len() && length <= bytes_max).then_some(body)
+    if compressed != 0 || length != body.len() || length > bytes_max {
+        return None;
+    }
+    Some(body)
 }
 
 /// Tracks the gRPC message boundaries in an HTTP body that arrives in chunks of any size, without buffering the
@@ -77,24 +81,34 @@ impl Framing {
         while !chunk.is_empty() {
             let was_in_prefix = self.seen < PREFIX_BYTES;
             if was_in_prefix {
-                let (now, rest) = chunk.split_at(chunk.len().min(PREFIX_BYTES - self.seen));
-                self.prefix[self.seen..self.seen + now.len()].copy_from_slice(now);
-                self.seen += now.len();
+                let missing = PREFIX_BYTES - self.seen;
+                let (part, rest) = chunk.split_at(chunk.len().min(missing));
+                self.prefix[self.seen..self.seen + part.len()].copy_from_slice(part);
+                self.seen += part.len();
                 chunk = rest;
                 if self.seen < PREFIX_BYTES {
                     break;
                 }
             }
+
             let [flag, length @ ..] = self.prefix;
             let length = u32::from_be_bytes(length) as usize;
             if was_in_prefix {
                 passed.last_prefix = Some((flag != 0, length));
             }
-            let (now, rest) = chunk.split_at(chunk.len().min(PREFIX_BYTES + length - self.seen));
-            self.seen = (self.seen + now.len()) % (PREFIX_BYTES + length);
+
+            // This also runs if the chunk ends with the prefix, because that completes an empty message.
+            let missing = PREFIX_BYTES + length - self.seen;
+            let (part, rest) = chunk.split_at(chunk.len().min(missing));
             chunk = rest;
-            on_part(now, self.seen == 0);
-            passed.messages += u64::from(self.seen == 0);
+            let is_complete = part.len() == missing;
+            if is_complete {
+                self.seen = 0;
+                passed.messages += 1;
+            } else {
+                self.seen += part.len();
+            }
+            on_part(part, is_complete);
         }
         passed
     }
@@ -102,8 +116,12 @@ impl Framing {
 
 /// Parses a `grpc-timeout` value: at most eight digits and a unit letter, such as `500m` for 500 milliseconds.
 pub(crate) fn parse_timeout(text: &str) -> Option<Duration> {
-    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
-    let number: u32 = number.parse().ok().filter(|_| number.len() <= 8)?;
+    let unit_start = text.len().checked_sub(1)?;
+    let (digits, unit) = text.split_at_checked(unit_start)?;
+    if digits.len() > 8 {
+        return None;
+    }
+    let number: u32 = digits.parse().ok()?;
     let unit = match unit {
         "H" => Duration::from_secs(3600),
         "M" => Duration::from_secs(60),

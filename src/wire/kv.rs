@@ -239,9 +239,8 @@ pub fn watch_request(request: pb::WatchRequest) -> Option<WatchRequest> {
 }
 
 fn watch_create(request: pb::WatchCreateRequest) -> Create {
-    let filtered = |kind| request.filters().any(|filter| filter == kind);
-    let no_put = filtered(watch_create_request::FilterType::Noput);
-    let no_delete = filtered(watch_create_request::FilterType::Nodelete);
+    let no_put = request.filters().any(|filter| filter == watch_create_request::FilterType::Noput);
+    let no_delete = request.filters().any(|filter| filter == watch_create_request::FilterType::Nodelete);
     // An empty key means the smallest key, also when the range's end is compared with it.
     let key = if request.key.is_empty() { bytes::Bytes::from_static(&[0]) } else { request.key };
     Create {
@@ -274,15 +273,15 @@ pub fn watch_response(frame: Frame, header: pb::ResponseHeader) -> pb::WatchResp
 /// Splits a watch response into fragments with less than `limit` bytes of events each. A fragment with a single event
 /// may be larger.
 pub(crate) fn watch_fragments(mut response: pb::WatchResponse, limit: usize) -> Vec<pb::WatchResponse> {
-    let mut parts = crate::watch::runs(
-        std::mem::take(&mut response.events),
-        limit,
-        prost::Message::encoded_len,
-        |_, _| false,
-    );
+    // The events are taken out first, so that the clones of `response` below don't copy them.
+    let events = std::mem::take(&mut response.events);
+    let mut parts = crate::watch::runs(events, limit, prost::Message::encoded_len, |_, _| false);
     let last = pb::WatchResponse { events: parts.pop().unwrap_or_default(), ..response.clone() };
-    let fragment = |events| pb::WatchResponse { events, fragment: true, ..response.clone() };
-    parts.into_iter().map(fragment).chain([last]).collect()
+    parts
+        .into_iter()
+        .map(|events| pb::WatchResponse { events, fragment: true, ..response.clone() })
+        .chain([last])
+        .collect()
 }
 
 fn event(event: WatchEvent) -> mvccpb::Event {

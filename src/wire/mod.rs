@@ -83,10 +83,17 @@ pub(crate) mod kontikipb {
         /// Returns the used fraction of the quota's byte limit or key limit, whichever is higher. A limit of 0 counts
         /// as fully used (1.0), and no limit as 0.0.
         pub fn ratio(&self) -> f64 {
-            let of = |used: u64, max: Option<u64>| {
-                max.map_or(0.0, |max| if max == 0 { 1.0 } else { used as f64 / max as f64 })
-            };
-            of(self.used_bytes, self.max_bytes).max(of(self.used_keys, self.max_keys))
+            let bytes_ratio = used_fraction(self.used_bytes, self.max_bytes);
+            let keys_ratio = used_fraction(self.used_keys, self.max_keys);
+            bytes_ratio.max(keys_ratio)
+        }
+    }
+
+    fn used_fraction(used: u64, limit: Option<u64>) -> f64 {
+        match limit {
+            None => 0.0,
+            Some(0) => 1.0,
+            Some(limit) => used as f64 / limit as f64,
         }
     }
 }

@@ -33,24 +33,28 @@ pub enum TxnError {
 /// recursion limit.
 pub fn decode_txn(bytes: Bytes) -> Result<pb::TxnRequest, TxnError> {
     // Nearly all transactions are within prost's recursion limit.
-    pb::TxnRequest::decode(bytes.clone()).or_else(|_| level(bytes, TXN_LEVELS_MAX))
+    pb::TxnRequest::decode(bytes.clone()).or_else(|_| decode_level(bytes, TXN_LEVELS_MAX))
 }
 
-fn level(bytes: Bytes, levels_left: usize) -> Result<pb::TxnRequest, TxnError> {
+/// Decodes one transaction, and recursively those in it, which may have `levels_left` levels in all.
+fn decode_level(bytes: Bytes, levels_left: usize) -> Result<pb::TxnRequest, TxnError> {
     let levels_left = levels_left.checked_sub(1).ok_or(TxnError::TooDeep)?;
     let TxnLevel { compare, success, failure } = TxnLevel::decode(bytes)?;
-    let ops = |parts: Vec<TxnLevelOp>| {
-        parts.into_iter().map(|part| op(part, levels_left)).collect::<Result<Vec<_>, _>>()
-    };
-    Ok(pb::TxnRequest { compare, success: ops(success)?, failure: ops(failure)? })
+    let success = decode_ops(success, levels_left)?;
+    let failure = decode_ops(failure, levels_left)?;
+    Ok(pb::TxnRequest { compare, success, failure })
 }
 
-fn op(part: TxnLevelOp, levels_left: usize) -> Result<pb::RequestOp, TxnError> {
+fn decode_ops(parts: Vec<TxnLevelOp>, levels_left: usize) -> Result<Vec<pb::RequestOp>, TxnError> {
+    parts.into_iter().map(|part| decode_op(part, levels_left)).collect()
+}
+
+fn decode_op(part: TxnLevelOp, levels_left: usize) -> Result<pb::RequestOp, TxnError> {
     let request = match part.request {
         Some(Part::RequestRange(range)) => Some(Request::RequestRange(range)),
         Some(Part::RequestPut(put)) => Some(Request::RequestPut(put)),
         Some(Part::RequestDeleteRange(delete)) => Some(Request::RequestDeleteRange(delete)),
-        Some(Part::RequestTxn(bytes)) => Some(Request::RequestTxn(level(bytes, levels_left)?)),
+        Some(Part::RequestTxn(bytes)) => Some(Request::RequestTxn(decode_level(bytes, levels_left)?)),
         None => None,
     };
     Ok(pb::RequestOp { request })

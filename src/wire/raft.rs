@@ -93,19 +93,20 @@ fn index(value: u64) -> Result<Index, WireError> {
 
 /// Returns `None` for empty `bytes`, because etcd omits an empty protobuf bytes field.
 fn optional(bytes: &Bytes) -> Option<Bytes> {
-    (!bytes.is_empty()).then(|| bytes.clone())
+    if bytes.is_empty() { None } else { Some(bytes.clone()) }
 }
 
-/// Returns the `type` and `data` fields of the `raftpb.Entry` that encodes `payload`.
-fn payload_to_wire(payload: &Payload) -> (u64, Option<Bytes>) {
-    match payload {
+/// Returns the `raftpb.Entry` that encodes `payload`, with 0 as its term and index.
+fn payload_to_wire(payload: &Payload) -> raftpb::Entry {
+    let (kind, data) = match payload {
         Payload::Empty => (ENTRY_NORMAL, None),
         Payload::Command(data) => (ENTRY_NORMAL, optional(data)),
         Payload::Change(change) => {
             let (kind, data) = encode_change(change);
             (kind, optional(&data))
         }
-    }
+    };
+    raftpb::Entry { r#type: kind, term: 0, index: 0, data }
 }
 
 fn payload_from_wire(kind: u64, data: Option<Bytes>) -> Result<Payload, WireError> {
@@ -185,18 +186,17 @@ pub fn decode_change(entry_type: u64, data: Bytes) -> Result<Change, WireError> 
         2 => Transition::JointExplicit,
         value => return Err(WireError::Unknown { what: "transition", value }),
     };
-    let steps = wire.changes.iter().map(|step| step_from_wire(step.r#type, step.node_id));
-    Ok(Change::Joint {
-        transition,
-        steps: steps.collect::<Result<_, _>>()?,
-        context: wire.context.unwrap_or_default(),
-    })
+    let steps = wire
+        .changes
+        .iter()
+        .map(|step| step_from_wire(step.r#type, step.node_id))
+        .collect::<Result<_, _>>()?;
+    Ok(Change::Joint { transition, steps, context: wire.context.unwrap_or_default() })
 }
 
 impl From<&Entry> for raftpb::Entry {
     fn from(entry: &Entry) -> Self {
-        let (kind, data) = payload_to_wire(&entry.payload);
-        Self { r#type: kind, term: entry.term.0, index: entry.index.0, data }
+        Self { term: entry.term.0, index: entry.index.0, ..payload_to_wire(&entry.payload) }
     }
 }
 
@@ -222,19 +222,26 @@ impl TryFrom<raftpb::HardState> for HardState {
     type Error = WireError;
 
     fn try_from(wire: raftpb::HardState) -> Result<Self, WireError> {
-        let vote = (wire.vote != 0).then_some(NodeId(wire.vote));
+        let vote = if wire.vote == 0 { None } else { Some(NodeId(wire.vote)) };
         Ok(Self { term: term(wire.term)?, vote, commit: index(wire.commit)? })
     }
 }
 
+fn ids_to_wire(members: &BTreeSet<NodeId>) -> Vec<u64> {
+    members.iter().map(|id| id.0).collect()
+}
+
+fn ids_from_wire(members: Vec<u64>) -> BTreeSet<NodeId> {
+    members.into_iter().map(NodeId).collect()
+}
+
 impl From<&Configuration> for raftpb::ConfState {
     fn from(config: &Configuration) -> Self {
-        let ids = |members: &BTreeSet<NodeId>| members.iter().map(|id| id.0).collect();
         Self {
-            voters: ids(config.incoming()),
-            learners: ids(config.learners()),
-            voters_outgoing: ids(config.outgoing()),
-            learners_next: ids(config.learners_next()),
+            voters: ids_to_wire(config.incoming()),
+            learners: ids_to_wire(config.learners()),
+            voters_outgoing: ids_to_wire(config.outgoing()),
+            learners_next: ids_to_wire(config.learners_next()),
             auto_leave: config.auto_leave(),
         }
     }
@@ -244,11 +251,10 @@ impl TryFrom<raftpb::ConfState> for Configuration {
     type Error = WireError;
 
     fn try_from(wire: raftpb::ConfState) -> Result<Self, WireError> {
-        let ids = |members: Vec<u64>| members.into_iter().map(NodeId).collect();
-        let voters = ids(wire.voters);
-        let outgoing = ids(wire.voters_outgoing);
-        let learners = ids(wire.learners);
-        let learners_next = ids(wire.learners_next);
+        let voters = ids_from_wire(wire.voters);
+        let outgoing = ids_from_wire(wire.voters_outgoing);
+        let learners = ids_from_wire(wire.learners);
+        let learners_next = ids_from_wire(wire.learners_next);
         Ok(Self::new(voters, outgoing, learners, learners_next, wire.auto_leave)?)
     }
 }
@@ -285,12 +291,9 @@ impl TryFrom<raftpb::Snapshot> for Snapshot {
 /// Builds the WAL record for a snapshot. As in etcd, the initial record at index 0 has no configuration.
 impl From<&SnapshotMeta> for walpb::Snapshot {
     fn from(meta: &SnapshotMeta) -> Self {
-        let first = meta.last.index.0 == 0;
-        Self {
-            index: meta.last.index.0,
-            term: meta.last.term.0,
-            conf_state: (!first).then(|| (&meta.config).into()),
-        }
+        let is_initial = meta.last.index.0 == 0;
+        let conf_state = if is_initial { None } else { Some(raftpb::ConfState::from(&meta.config)) };
+        Self { index: meta.last.index.0, term: meta.last.term.0, conf_state }
     }
 }
 
@@ -336,63 +339,65 @@ impl From<&Message> for raftpb::Message {
 /// `body`.
 fn body_to_wire(body: &Body, wire: raftpb::Message) -> raftpb::Message {
     use raftpb::MessageType as T;
-    let proposal = if wire.term == 0 { T::MsgProp as u64 } else { MSG_BOUND_PROP };
-    let of = |kind: T| raftpb::Message { r#type: kind as u64, ..wire };
+    let proposal_type = if wire.term == 0 { T::MsgProp as u64 } else { MSG_BOUND_PROP };
+    let with_type = |kind: T| raftpb::Message { r#type: kind as u64, ..wire };
     match body {
         Body::Propose { payloads } => {
-            let entries = payloads.iter().map(|payload| {
-                let (kind, data) = payload_to_wire(payload);
-                raftpb::Entry { r#type: kind, data, ..Default::default() }
-            });
-            raftpb::Message { r#type: proposal, entries: entries.collect(), ..of(T::MsgProp) }
+            let entries = payloads.iter().map(payload_to_wire).collect();
+            raftpb::Message { r#type: proposal_type, entries, ..with_type(T::MsgProp) }
         }
         Body::Append { prev, entries, commit } => raftpb::Message {
             log_term: prev.term.0,
             index: prev.index.0,
             entries: entries.iter().map(Into::into).collect(),
             commit: commit.0,
-            ..of(T::MsgApp)
+            ..with_type(T::MsgApp)
         },
-        Body::AppendAccepted { matched } => raftpb::Message { index: matched.0, ..of(T::MsgAppResp) },
+        Body::AppendAccepted { matched } => raftpb::Message { index: matched.0, ..with_type(T::MsgAppResp) },
         Body::AppendRejected { prev, hint } => raftpb::Message {
             index: prev.0,
             reject: true,
             reject_hint: hint.index.0,
             log_term: hint.term.0,
-            ..of(T::MsgAppResp)
+            ..with_type(T::MsgAppResp)
         },
         Body::Vote { pre, last, transfer } => raftpb::Message {
             log_term: last.term.0,
             index: last.index.0,
             context: transfer.then(|| Bytes::from_static(CONTEXT_TRANSFER)),
-            ..of(if *pre { T::MsgPreVote } else { T::MsgVote })
+            ..with_type(if *pre { T::MsgPreVote } else { T::MsgVote })
         },
-        Body::VoteReply { pre, granted } => {
-            raftpb::Message { reject: !granted, ..of(if *pre { T::MsgPreVoteResp } else { T::MsgVoteResp }) }
+        Body::VoteReply { pre, granted } => raftpb::Message {
+            reject: !granted,
+            ..with_type(if *pre { T::MsgPreVoteResp } else { T::MsgVoteResp })
+        },
+        Body::Snapshot(snapshot) => {
+            raftpb::Message { snapshot: Some(snapshot.into()), ..with_type(T::MsgSnap) }
         }
-        Body::Snapshot(snapshot) => raftpb::Message { snapshot: Some(snapshot.into()), ..of(T::MsgSnap) },
         Body::Heartbeat { commit, context, state } => raftpb::Message {
             commit: commit.0,
             context: optional(context),
             state_index: state.map(|state| state.index.0),
             state_hash: state.map(|state| state.hash),
-            ..of(T::MsgHeartbeat)
+            ..with_type(T::MsgHeartbeat)
         },
         Body::HeartbeatReply { context, state } => raftpb::Message {
             context: optional(context),
             state_index: state.map(|state| state.index.0),
             state_hash: state.map(|state| state.hash),
-            ..of(T::MsgHeartbeatResp)
+            ..with_type(T::MsgHeartbeatResp)
         },
-        Body::TransferLeader { target } => raftpb::Message { from: target.0, ..of(T::MsgTransferLeader) },
-        Body::TimeoutNow => of(T::MsgTimeoutNow),
+        Body::TransferLeader { target } => {
+            raftpb::Message { from: target.0, ..with_type(T::MsgTransferLeader) }
+        }
+        Body::TimeoutNow => with_type(T::MsgTimeoutNow),
         Body::ReadIndex { context } => {
-            raftpb::Message { entries: vec![context_entry(context)], ..of(T::MsgReadIndex) }
+            raftpb::Message { entries: vec![context_entry(context)], ..with_type(T::MsgReadIndex) }
         }
         Body::ReadIndexReply { index, context } => raftpb::Message {
             index: index.0,
             entries: vec![context_entry(context)],
-            ..of(T::MsgReadIndexResp)
+            ..with_type(T::MsgReadIndexResp)
         },
     }
 }
@@ -415,16 +420,26 @@ impl TryFrom<raftpb::Message> for Message {
     }
 }
 
+/// Converts the `type` field of a message. A proposal that is bound to a term counts as a `MsgProp`.
+fn message_type(value: u64) -> Result<raftpb::MessageType, WireError> {
+    // raft 3.6 uses 19 to 22 for messages to and from its storage threads.
+    if (19..=22).contains(&value) {
+        return Err(WireError::Local(value));
+    }
+    if value == MSG_BOUND_PROP {
+        return Ok(raftpb::MessageType::MsgProp);
+    }
+    if let Ok(number) = i32::try_from(value)
+        && let Ok(kind) = raftpb::MessageType::try_from(number)
+    {
+        return Ok(kind);
+    }
+    Err(WireError::Unknown { what: "message type", value })
+}
+
 fn body_from_wire(wire: raftpb::Message) -> Result<Body, WireError> {
     use raftpb::MessageType as T;
-    let unknown = WireError::Unknown { what: "message type", value: wire.r#type };
-    // raft 3.6 uses 19 to 22 for messages to and from its storage threads.
-    if (19..=22).contains(&wire.r#type) {
-        return Err(WireError::Local(wire.r#type));
-    }
-    let number = i32::try_from(wire.r#type).map_err(|_| unknown.clone())?;
-    let kind =
-        if wire.r#type == MSG_BOUND_PROP { T::MsgProp } else { T::try_from(number).map_err(|_| unknown)? };
+    let kind = message_type(wire.r#type)?;
     let at = LogId { term: term(wire.log_term)?, index: index(wire.index)? };
     match kind {
         T::MsgHup | T::MsgBeat | T::MsgUnreachable | T::MsgSnapStatus | T::MsgCheckQuorum => {
@@ -453,6 +468,7 @@ fn body_from_wire(wire: raftpb::Message) -> Result<Body, WireError> {
         }
         T::MsgSnap => {
             let snapshot = wire.snapshot.ok_or(WireError::Missing("the snapshot"))?;
+            // etcd 3.5 writes an empty snapshot in place of a missing one.
             if snapshot.metadata.index == 0 {
                 return Err(WireError::Missing("the snapshot"));
             }
@@ -490,15 +506,15 @@ fn decode_consecutive(prev: Index, entries: Vec<raftpb::Entry>) -> Result<Vec<En
     Ok(out)
 }
 
+/// Unwraps the context of a read-index request or response from its entry; see [`context_entry`].
 fn context_of(entries: Vec<raftpb::Entry>) -> Bytes {
     entries.into_iter().next().and_then(|entry| entry.data).unwrap_or_default()
 }
 
 fn state_hash(wire: &raftpb::Message) -> Result<Option<StateHash>, WireError> {
-    match (wire.state_index, wire.state_hash) {
-        (Some(at), Some(hash)) => Ok(Some(StateHash { index: index(at)?, hash })),
-        (None, _) | (_, None) => Ok(None),
-    }
+    let Some(state_index) = wire.state_index else { return Ok(None) };
+    let Some(hash) = wire.state_hash else { return Ok(None) };
+    Ok(Some(StateHash { index: index(state_index)?, hash }))
 }
 
 #[cfg(test)]
