@@ -15,19 +15,28 @@ use super::kv::types::{Kv, show};
 pub fn stale(seen: &pb::ResponseHeader, restored: &pb::RangeResponse) -> Option<String> {
     crate::judged!("backup/stale");
     let revision = restored.header.as_ref().map_or(0, |header| header.revision);
-    (revision < seen.revision).then(|| {
-        let seen = seen.revision;
-        format!("backup/stale: a backup is of revision {revision}, and its member had shown {seen} before")
-    })
+    let seen = seen.revision;
+    if revision < seen {
+        return Some(format!(
+            "backup/stale: a backup is of revision {revision}, and its member had shown {seen} before"
+        ));
+    }
+    None
 }
 
 /// Returns a violation if a key of a restored cluster is attached to a lease that the cluster lacks. `leases` must have
 /// been listed before the keys in `restored` were read.
 pub fn leaseless(leases: &pb::LeaseLeasesResponse, restored: &pb::RangeResponse) -> Option<String> {
-    let there: BTreeSet<i64> = leases.leases.iter().map(|lease| lease.id).collect();
-    let keys = restored.kvs.iter().filter_map(Kv::from_raw);
-    let mut leased = keys.filter(|kv| kv.lease != 0).inspect(|_| crate::judged!("backup/lease"));
-    let lost = leased.find(|kv| !there.contains(&kv.lease))?;
-    let key = show(&lost.key);
-    Some(format!("backup/lease: {key} was restored on lease {}, which was not", lost.lease))
+    let lease_ids: BTreeSet<i64> = leases.leases.iter().map(|lease| lease.id).collect();
+    for kv in restored.kvs.iter().filter_map(Kv::from_raw) {
+        if kv.lease == 0 {
+            continue;
+        }
+        crate::judged!("backup/lease");
+        if !lease_ids.contains(&kv.lease) {
+            let key = show(&kv.key);
+            return Some(format!("backup/lease: {key} was restored on lease {}, which was not", kv.lease));
+        }
+    }
+    None
 }

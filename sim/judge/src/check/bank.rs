@@ -33,16 +33,21 @@ pub fn accounts(response: &pb::RangeResponse) -> Option<[(i64, i64); KEYS.len()]
 /// Returns a violation for each read of all bank accounts whose balances do not sum to zero, which means that it saw
 /// only part of a transfer.
 pub fn check(history: &History) -> Vec<Violation> {
-    let judge = |op: &Op| {
-        let (Call::Range(request), Some(Reply::Range(response))) = (&op.call, op.outcome.reply()) else {
-            return None;
-        };
-        if *request != read_all(request.serializable) {
-            return None;
-        }
-        crate::judged!("bank/total");
-        let total = accounts(response).map(|all| all.iter().map(|(_, balance)| balance).sum::<i64>());
-        (total != Some(0)).then(|| violation("bank/total", format!("the balances sum to {total:?}"), &[op]))
-    };
-    history.ops.iter().filter_map(judge).collect()
+    history.ops.iter().filter_map(wrong_total).collect()
+}
+
+/// Returns a violation if `op` read all accounts, and their balances do not sum to zero.
+fn wrong_total(op: &Op) -> Option<Violation> {
+    let Call::Range(request) = &op.call else { return None };
+    let Some(Reply::Range(response)) = op.outcome.reply() else { return None };
+    if *request != read_all(request.serializable) {
+        return None;
+    }
+
+    crate::judged!("bank/total");
+    let total = accounts(response).map(|all| all.iter().map(|(_, balance)| balance).sum::<i64>());
+    if total == Some(0) {
+        return None;
+    }
+    Some(violation("bank/total", format!("the balances sum to {total:?}"), &[op]))
 }

@@ -60,12 +60,31 @@ impl<'a> LeaseLog<'a> {
     /// Returns the grants that may have created the lease that `op` saw. Each comes with its granted TTL, or `None` if
     /// the grant's outcome is unknown.
     fn grants_for(&self, op: &Op) -> Vec<(&'a Op, Option<Micros>)> {
-        let answered = self.grants.iter().map(|(grant, ttl)| (*grant, Some(*ttl)));
-        let replaced = |grant: &Op| {
-            self.grants.iter().any(|(next, _)| precedes(grant, next.start) && precedes(next, op.start))
-        };
-        let all = answered.chain(self.open_grants.iter().map(|grant| (*grant, None)));
-        all.filter(|(grant, _)| !precedes(op, grant.start) && !replaced(grant)).collect()
+        let acknowledged = self.grants.iter().map(|(grant, ttl)| (*grant, Some(*ttl)));
+        let open = self.open_grants.iter().map(|grant| (*grant, None));
+        acknowledged
+            .chain(open)
+            .filter(|(grant, _)| !precedes(op, grant.start) && !self.is_replaced(grant, op))
+            .collect()
+    }
+
+    /// Returns true if another grant of the same id succeeded between `grant` and `op`.
+    fn is_replaced(&self, grant: &Op, op: &Op) -> bool {
+        self.grants.iter().any(|(next, _)| precedes(grant, next.start) && precedes(next, op.start))
+    }
+
+    /// Returns the earliest time by which the lease that `op` saw had certainly ended, if that was before `op` started.
+    /// `ends` are the (from, to) intervals within which a lease with this id ended.
+    fn ended_before(&self, op: &Op, ends: &[(Micros, Micros)]) -> Option<Micros> {
+        let is_reused = self.grants.len() + self.open_grants.len() > 1;
+        ends.iter()
+            .filter(|(_, to)| *to < op.start)
+            // An end does not count if the id may have been granted again after it.
+            .filter(|(from, _)| {
+                !is_reused || self.grants_for(op).iter().all(|(grant, _)| precedes(grant, *from))
+            })
+            .map(|(_, to)| *to)
+            .min()
     }
 
     /// Returns true if the lease that `op` saw may have been granted with `ttl`. A member may grant a longer TTL than
@@ -97,14 +116,14 @@ fn leads(fact: &Fact) -> bool {
 /// the phase's start and the last leader's first message. Without recorded messages, that is the end of the grace
 /// period. `None` if the run has no liveness phase.
 pub(crate) fn led_since(history: &History) -> Option<Micros> {
-    let calm = history.settings.calm_from?;
+    let liveness_from = history.settings.calm_from?;
     let leading = history.messages.iter().filter(|message| leads(&message.fact));
     match leading.clone().map(|message| message.term).max() {
         Some(term) => {
             let first = leading.filter(|message| message.term == term).map(|message| message.at).min()?;
-            Some(first.max(calm))
+            Some(first.max(liveness_from))
         }
-        None => Some(calm.after(history.settings.settle_max)),
+        None => Some(liveness_from.after(history.settings.settle_max)),
     }
 }
 
@@ -139,28 +158,33 @@ pub(crate) const fn seconds(ttl: i64) -> Micros {
 fn is_stale_list(history: &History, op: &Op, then: Micros) -> bool {
     let Some(Reply::LeaseLeases(list)) = op.outcome.reply() else { return false };
     let node = list.header.as_ref().map_or(0, |header| header.member_id);
-    let until = |at: Micros| history.applied.iter().filter(move |batch| batch.at <= at && !batch.snapshot);
-    let own = until(op.start).rfind(|batch| batch.node == node).map(|batch| batch.index);
-    own < until(then).map(|batch| batch.index).max()
+    let batches = history.applied.iter().filter(|batch| !batch.snapshot);
+    let own =
+        batches.clone().rfind(|batch| batch.at <= op.start && batch.node == node).map(|batch| batch.index);
+    let newest = batches.filter(|batch| batch.at <= then).map(|batch| batch.index).max();
+    own < newest
+}
+
+/// Returns true if `op` is a successful `LeaseLeases` call whose response has `lease`.
+fn lists_lease(op: &Op, lease: i64) -> bool {
+    let Some(Reply::LeaseLeases(reply)) = op.outcome.reply() else { return false };
+    reply.leases.iter().any(|listed| listed.id == lease)
 }
 
 impl<'a> Leases<'a> {
     fn of(history: &'a History, timeline: &'a Timeline) -> Self {
-        let (logs, attached, open_deletions, lists, latest, found) = Default::default();
-        let unknown_id = false;
-        let led_since = led_since(history);
         let mut leases = Self {
             history,
             timeline,
-            logs,
-            attached,
-            open_deletions,
+            logs: BTreeMap::new(),
+            attached: BTreeMap::new(),
+            open_deletions: Vec::new(),
             other_causes: Matching::default(),
-            lists,
-            latest,
-            unknown_id,
-            led_since,
-            found,
+            lists: Vec::new(),
+            latest: None,
+            unknown_id: false,
+            led_since: led_since(history),
+            found: Vec::new(),
         };
         for op in &history.ops {
             leases.take(op);
@@ -268,23 +292,25 @@ impl<'a> Leases<'a> {
     }
 
     /// Returns a grant or renewal, with its TTL, which proves that the lease should still have existed at the time
-    /// `gone`. Only calls that ended before `asked`, and that no revocation may have followed, count.
-    fn alive(&self, log: &LeaseLog<'a>, asked: Micros, gone: Micros) -> Option<(&'a Op, Micros)> {
-        let revoked = |op: &Op| {
-            log.revocations.iter().any(|revoke| revoke.start <= gone && !precedes(revoke, op.start))
-        };
-        let shown = log.grants.iter().chain(&log.renewals).copied();
-        let shown =
-            shown.filter(|(op, ttl)| precedes(op, asked) && self.certain(op, *ttl) > gone && !revoked(op));
-        shown.max_by_key(|(op, ttl)| self.certain(op, *ttl))
+    /// `gone`. Only calls that ended before `requested_at`, and that no revocation may have followed, count.
+    fn alive(&self, log: &LeaseLog<'a>, requested_at: Micros, gone: Micros) -> Option<(&'a Op, Micros)> {
+        log.grants
+            .iter()
+            .chain(&log.renewals)
+            .copied()
+            .filter(|(op, ttl)| precedes(op, requested_at) && self.certain(op, *ttl) > gone)
+            .filter(|(op, _)| {
+                !log.revocations.iter().any(|revoke| revoke.start <= gone && !precedes(revoke, op.start))
+            })
+            .max_by_key(|(op, ttl)| self.certain(op, *ttl))
     }
 
     fn never_early(&mut self, lease: i64, log: &LeaseLog<'a>) {
         for revision in log.ends.iter().filter(|revision| **revision <= self.timeline.sound_until) {
             let Some(gone) = self.timeline.seen.first(*revision) else { continue };
             // If the id is reused, a response between the expiry and its observation may belong to the next lease.
-            let again = log.grants.len() + log.open_grants.len() > 1;
-            let before = if again { self.not_before(*revision) } else { gone };
+            let is_reused = log.grants.len() + log.open_grants.len() > 1;
+            let before = if is_reused { self.not_before(*revision) } else { gone };
             if let Some((shown, ttl)) = self.alive(log, before, gone)
                 && !self.other_causes.take(self.deletions(lease, *revision, gone))
             {
@@ -333,53 +359,63 @@ impl<'a> Leases<'a> {
             .filter(|attached| attached.until == revision)
             .map(|attached| attached.key)
             .collect();
-        let deletes =
-            |spans: &[Span]| gone_keys.iter().all(|key| spans.iter().any(|span| span.contains(key)));
-        let fitting = self.open_deletions.iter().filter(|(op, spans)| op.start <= gone && deletes(spans));
-        fitting.map(|(op, _)| op.id).collect()
+
+        let mut ids = Vec::new();
+        for (op, spans) in &self.open_deletions {
+            if op.start <= gone && gone_keys.iter().all(|key| spans.iter().any(|span| span.contains(key))) {
+                ids.push(op.id);
+            }
+        }
+        ids
     }
 
     /// Returns a time at which `revision` did not exist yet: the start of the newest successful write of an earlier
     /// revision, or 0.
     fn not_before(&self, revision: i64) -> Micros {
-        let mut earlier = (self.history.settings.first_revision..revision).rev();
-        let start = |revision| match self.timeline.owner(self.history, revision)? {
-            Owner::Op(op) => {
-                Some(&self.history.ops[op]).filter(|op| !op.outcome.is_unknown()).map(|op| op.start)
+        for earlier in (self.history.settings.first_revision..revision).rev() {
+            let Some(Owner::Op(op)) = self.timeline.owner(self.history, earlier) else { continue };
+            let op = &self.history.ops[op];
+            if !op.outcome.is_unknown() {
+                return op.start;
             }
-            Owner::LeaseEnd(_) | Owner::Unexplained => None,
-        };
-        earlier.find_map(start).unwrap_or_default()
+        }
+        Micros(0)
     }
 
     /// Returns the (from, to) intervals within which the lease certainly expired or was revoked: the deletion of its
     /// keys was seen, or a revocation succeeded.
     fn gone(&self, lease: i64, log: &LeaseLog<'a>) -> Vec<(Micros, Micros)> {
-        let sound = log.ends.iter().filter(|revision| **revision <= self.timeline.sound_until);
-        let seen = sound.filter_map(|revision| Some((*revision, self.timeline.seen.first(*revision)?)));
-        let ends = seen.filter(|(revision, gone)| self.deletions(lease, *revision, *gone).is_empty());
-        let ends = ends.map(|(revision, gone)| (self.not_before(revision), gone));
-        let revoked = log.revocations.iter().filter(|op| op.outcome.reply().is_some());
-        ends.chain(revoked.filter_map(|op| Some((op.start, op.end?)))).collect()
+        let mut intervals = Vec::new();
+        for &revision in log.ends.iter().filter(|revision| **revision <= self.timeline.sound_until) {
+            let Some(gone) = self.timeline.seen.first(revision) else { continue };
+            if self.deletions(lease, revision, gone).is_empty() {
+                intervals.push((self.not_before(revision), gone));
+            }
+        }
+        for op in &log.revocations {
+            if op.outcome.reply().is_some()
+                && let Some(end) = op.end
+            {
+                intervals.push((op.start, end));
+            }
+        }
+        intervals
     }
 
     fn stays_gone(&mut self, lease: i64, log: &LeaseLog<'a>) {
         let spans = self.gone(lease, log);
-        let once = log.grants.len() + log.open_grants.len() <= 1;
-        let gone = |op: &Op| {
-            let again = |from| !once && log.grants_for(op).iter().any(|(grant, _)| !precedes(grant, from));
-            spans.iter().filter(|(from, to)| *to < op.start && !again(*from)).map(|(_, to)| *to).min()
-        };
-        for (op, gone) in log.renewals.iter().filter_map(|(op, _)| Some((op, gone(op)?))) {
+        for (op, _) in &log.renewals {
+            let Some(gone) = log.ended_before(op, &spans) else { continue };
             let text = format!("{} was answered with a TTL, and the lease had ended by {gone}", describe(op));
             self.report("lease/renewed-after-end", text, &[op]);
         }
-        for (op, gone) in log.puts.iter().filter_map(|(_, op)| Some((op, gone(op)?))) {
+        for (_, op) in &log.puts {
+            let Some(gone) = log.ended_before(op, &spans) else { continue };
             let text = format!("{} was taken on lease {lease:x}, which had ended by {gone}", describe(op));
             self.report("lease/phantom", text, &[op]);
         }
-        let never = log.grants.is_empty() && log.open_grants.is_empty() && !self.unknown_id;
-        if let (Some((_, op)), true) = (log.puts.first(), never) {
+        let is_never_granted = log.grants.is_empty() && log.open_grants.is_empty() && !self.unknown_id;
+        if is_never_granted && let Some((_, op)) = log.puts.first() {
             let text = format!("{} was taken on lease {lease:x}, which was never granted", describe(op));
             self.report("lease/phantom", text, &[op]);
         }
@@ -388,7 +424,7 @@ impl<'a> Leases<'a> {
     /// Checks that in the liveness phase a lease expires in time once it is no longer renewed.
     fn ends(&mut self, lease: i64, log: &LeaseLog<'a>) {
         let settings = &self.history.settings;
-        let Some(calm) = self.led_since else { return };
+        let Some(liveness_from) = self.led_since else { return };
         let Some(ttl) = log.grants.iter().chain(&log.renewals).map(|(_, ttl)| *ttl).max() else { return };
         if !log.open_grants.is_empty() || !log.ends.is_empty() {
             return;
@@ -396,17 +432,21 @@ impl<'a> Leases<'a> {
         let grants = log.grants.iter().map(|(op, _)| *op);
         let renewals = log.renewals.iter().map(|(op, _)| *op).chain(log.open_renewals.iter().copied());
         // A call without a response may still be in flight when its client gives up.
-        let latest = |op: &Op| op.end.map_or(settings.ended, |end| end);
-        let Some(last) = grants.chain(renewals).map(latest).max() else { return };
+        let Some(last) = grants.chain(renewals).map(|op| op.end.unwrap_or(settings.ended)).max() else {
+            return;
+        };
         let drift = Micros(ttl.0 / 1_000_000 * settings.clock_drift_ppm);
-        let due = last.max(calm).after(ttl).after(drift).after(settings.lease_late_max);
-        let left =
-            |op: &&&Op| matches!(op.outcome.reply(), Some(Reply::LeaseTimeToLive(reply)) if reply.ttl > 0);
-        let lists = |op: &&&Op| matches!(op.outcome.reply(), Some(Reply::LeaseLeases(reply)) if reply.leases.iter().any(|l| l.id == lease));
-        let asked = log.ttl_calls.iter().filter(left).chain(self.lists.iter().filter(lists)).copied();
-        let keys = self.latest.filter(|_| self.holds_keys(lease));
-        if let Some(op) = asked.chain(keys).find(|op| op.start > due && !is_stale_list(self.history, op, due))
-        {
+        let due = last.max(liveness_from).after(ttl).after(drift).after(settings.lease_late_max);
+
+        // The calls that show that the lease still existed.
+        let with_ttl = log
+            .ttl_calls
+            .iter()
+            .filter(|op| matches!(op.outcome.reply(), Some(Reply::LeaseTimeToLive(reply)) if reply.ttl > 0));
+        let listing = self.lists.iter().filter(|op| lists_lease(op, lease));
+        let with_keys = if self.holds_keys(lease) { self.latest } else { None };
+        let mut witnesses = with_ttl.chain(listing).copied().chain(with_keys);
+        if let Some(op) = witnesses.find(|op| op.start > due && !is_stale_list(self.history, op, due)) {
             let text = format!("{} finds lease {lease:x}, which should have ended by {due}", describe(op));
             self.report("lease/immortal", text, &[op]);
         }
@@ -421,38 +461,39 @@ impl<'a> Leases<'a> {
     /// since the last lease checkpoint.
     fn never_restarts(&mut self, lease: i64, log: &LeaseLog<'a>) {
         let settings = &self.history.settings;
-        let (Some(calm), Some(interval)) = (settings.calm_from, settings.lease_checkpoint) else { return };
-        let ([(grant, ttl)], true) = (&log.grants[..], log.renewals.is_empty()) else { return };
-        let Some(granted) = grant.end.filter(|_| grant.start >= calm.after(settings.settle_max)) else {
+        let Some(liveness_from) = settings.calm_from else { return };
+        let Some(interval) = settings.lease_checkpoint else { return };
+        let [(grant, ttl)] = &log.grants[..] else { return };
+        let Some(granted) = grant.end else { return };
+        if grant.start < liveness_from.after(settings.settle_max) {
             return;
-        };
-        if !log.open_renewals.is_empty() || !log.open_grants.is_empty() {
+        }
+        if !log.renewals.is_empty() || !log.open_renewals.is_empty() || !log.open_grants.is_empty() {
             return;
         }
         let drift = |span: Micros| span.0 / 1_000_000 * settings.clock_drift_ppm;
-        let more = (interval.0 + drift(interval)) as i64 / 1_000_000 + EXTENDED_MAX + CHECKPOINT_LATE_MAX;
+        let added_per_term =
+            (interval.0 + drift(interval)) as i64 / 1_000_000 + EXTENDED_MAX + CHECKPOINT_LATE_MAX;
         for op in &log.ttl_calls {
-            let (Some(Reply::LeaseTimeToLive(reply)), Some(end)) = (op.outcome.reply(), op.end) else {
-                continue;
-            };
-            let led = |at: Micros| grant.start <= at && at <= end;
+            let Some(Reply::LeaseTimeToLive(reply)) = op.outcome.reply() else { continue };
+            let Some(end) = op.end else { continue };
             let terms: BTreeSet<u64> = self
                 .history
                 .messages
                 .iter()
-                .filter(|message| led(message.at) && leads(&message.fact))
+                .filter(|message| (grant.start..=end).contains(&message.at) && leads(&message.fact))
                 .map(|message| message.term)
                 .collect();
             let passed = op.start.since(granted);
             let passed = Micros(passed.0.saturating_sub(drift(passed)));
-            let left = ((ttl.0 - passed.0.min(ttl.0)) / 1_000_000) as i64 + 1;
-            let most = left + more * (terms.len() as i64 - 1).max(0);
+            let remaining = ((ttl.0 - passed.0.min(ttl.0)) / 1_000_000) as i64 + 1;
+            let ttl_max = remaining + added_per_term * (terms.len() as i64 - 1).max(0);
             if terms.len() > 1 {
                 crate::judged!("lease/starts-anew");
             }
-            if reply.ttl > most {
+            if reply.ttl > ttl_max {
                 let text = format!(
-                    "{} at {} was answered with {}, at most {most} s are left of lease {lease:x}, granted at {granted}",
+                    "{} at {} was answered with {}, at most {ttl_max} s are left of lease {lease:x}, granted at {granted}",
                     describe(op),
                     op.start,
                     reply.ttl
@@ -473,7 +514,9 @@ impl<'a> Leases<'a> {
                 self.report("lease/grant", text, &[grant]);
             }
         }
-        let longest = log.grants.iter().map(|(_, ttl)| *ttl).max().filter(|_| log.open_grants.is_empty());
+        // A grant with an unknown outcome may have given any TTL.
+        let longest =
+            if log.open_grants.is_empty() { log.grants.iter().map(|(_, ttl)| *ttl).max() } else { None };
         for (op, renewed) in &log.renewals {
             if !log.may_have(op, *renewed) {
                 let text =
@@ -483,9 +526,9 @@ impl<'a> Leases<'a> {
         }
         for op in &log.ttl_calls {
             let Some(Reply::LeaseTimeToLive(reply)) = op.outcome.reply() else { continue };
-            let there = reply.ttl >= 0;
+            let exists = reply.ttl >= 0;
             let too_long = longest.is_some_and(|longest| seconds(reply.ttl - EXTENDED_MAX) > longest);
-            if there && (!log.may_have(op, seconds(reply.granted_ttl)) || too_long) {
+            if exists && (!log.may_have(op, seconds(reply.granted_ttl)) || too_long) {
                 let text = format!(
                     "{} was answered with {} of {} s, and it was granted for {ttl}",
                     describe(op),
@@ -512,14 +555,13 @@ fn listed(history: &History, leases: &Leases<'_>) -> Vec<Violation> {
         return violations;
     }
     for op in &history.ops {
-        let (Call::LeaseTimeToLive(request), Some(Reply::LeaseTimeToLive(reply))) =
-            (&op.call, op.outcome.reply())
-        else {
-            continue;
-        };
+        let Call::LeaseTimeToLive(request) = &op.call else { continue };
+        let Some(Reply::LeaseTimeToLive(reply)) = op.outcome.reply() else { continue };
         let attached = leases.attached.get(&request.id);
-        let was = |key: &Bytes| attached.into_iter().flatten().any(|attached| attached.key == key);
-        let stray = reply.keys.iter().find(|key| !was(key));
+        let stray = reply
+            .keys
+            .iter()
+            .find(|key| !attached.into_iter().flatten().any(|attached| attached.key == *key));
         // etcd lists them in any order.
         let twice = reply.keys.iter().collect::<BTreeSet<_>>().len() < reply.keys.len();
         if stray.is_some() || twice {

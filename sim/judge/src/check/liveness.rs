@@ -29,17 +29,21 @@ const CONVERGES_WITHIN: Micros = Micros::from_secs(1);
 /// must be in a livelock.
 pub fn rest(messages: usize) -> Option<String> {
     crate::judged!("liveness/rest");
-    (messages > MESSAGES_MAX)
-        .then(|| format!("liveness/rest: members have sent {messages} messages and go on"))
+    if messages > MESSAGES_MAX {
+        return Some(format!("liveness/rest: members have sent {messages} messages and go on"));
+    }
+    None
 }
 
 /// Returns a violation unless `outcome` is a success. It is the outcome of a probing read or write at `member`, which
 /// should be serving `since` after the last fault.
 pub fn serves(member: u32, outcome: &Outcome, since: Micros) -> Option<String> {
     crate::judged!("liveness");
+    if matches!(outcome, Outcome::Ok(_)) {
+        return None;
+    }
     let seconds = since.0 / 1_000_000;
-    (!matches!(outcome, Outcome::Ok(_)))
-        .then(|| format!("liveness: {seconds} s after the last fault member {member} answers {outcome:?}"))
+    Some(format!("liveness: {seconds} s after the last fault member {member} answers {outcome:?}"))
 }
 
 /// Returns the text of the violation that no write has succeeded although a quorum has been healthy for the duration
@@ -52,18 +56,30 @@ pub fn writes_soon(since: Micros, last: Option<&Outcome>) -> String {
 /// of the leader at its start and end; `now` is `None` if there is no leader.
 pub fn leads_on(before: (u32, u64), now: Option<(u32, u64)>) -> Option<String> {
     crate::judged!("liveness/leader");
+    if now == Some(before) {
+        return None;
+    }
     let (member, term) = before;
-    (now != Some(before)).then(|| {
-        format!("liveness/leader: member {member} led in term {term} and was deposed without a fault: now it is {now:?}")
-    })
+    Some(format!(
+        "liveness/leader: member {member} led in term {term} and was deposed without a fault: now it is {now:?}"
+    ))
 }
 
 /// Checks that reads are scheduled fairly. Returns a violation if a short read that competed with long reads `took`
 /// more time than `long_read`, the duration of one long read alone.
 pub fn takes_turns(took: Micros, long_read: Micros) -> Option<String> {
     crate::judged!("liveness/fair");
-    (took > long_read)
-        .then(|| format!("liveness/fair: a short read took {took}, and a long one alone takes {long_read}"))
+    if took > long_read {
+        return Some(format!(
+            "liveness/fair: a short read took {took}, and a long one alone takes {long_read}"
+        ));
+    }
+    None
+}
+
+/// Returns true if a process of `member` has had the Raft node id `node`.
+fn is_node_of(history: &History, node: u64, member: u32) -> bool {
+    history.ups.iter().any(|up| up.node == node && up.member == member)
 }
 
 fn sent_between(history: &History, from: Micros, to: Micros) -> impl Iterator<Item = &MessageFact> {
@@ -74,12 +90,13 @@ fn sent_between(history: &History, from: Micros, to: Micros) -> impl Iterator<It
 /// Returns true if `member` was sent a snapshot between `from` and `to` that may cover an entry proposed in that
 /// period. As in etcd, a member does not respond to a proposal whose entry arrives in a snapshot.
 pub fn gets_snapshot(history: &History, member: u32, from: Micros, to: Micros) -> bool {
-    let at = |node: u64| history.ups.iter().any(|up| (up.node, up.member) == (node, member));
-    // Such an entry comes after every index that any member had applied before `from`.
-    let is_new = |index: u64| history.applied.iter().all(|batch| batch.at >= from || batch.index < index);
-    let covers = |sent: &MessageFact| matches!(sent.fact, Fact::Snapshot { last, .. } if is_new(last.index));
-    Exemption::EntryInSnapshot
-        .applies(sent_between(history, from, to).any(|sent| covers(sent) && at(sent.to)))
+    let is_sent = sent_between(history, from, to).any(|sent| {
+        let Fact::Snapshot { last, .. } = sent.fact else { return false };
+        // Such an entry comes after every index that any member had applied before `from`.
+        let is_new = history.applied.iter().all(|batch| batch.at >= from || batch.index < last.index);
+        is_new && is_node_of(history, sent.to, member)
+    });
+    Exemption::EntryInSnapshot.applies(is_sent)
 }
 
 /// Returns true if `member` may have got the entry that wrote `revision` in a snapshot. As in etcd, a lock or campaign
@@ -87,20 +104,19 @@ pub fn gets_snapshot(history: &History, member: u32, from: Micros, to: Micros) -
 #[doc(hidden)]
 pub fn skips_revision(history: &History, member: u32, revision: i64) -> bool {
     let Some(up) = history.ups.iter().rfind(|up| up.member == member) else { return false };
-    let reaches = |batch: &&Applied| batch.revision.is_some_and(|reached| reached >= revision);
-    let Some(first) = history.applied.iter().find(reaches) else { return false };
+    let reaches_revision = |batch: &&Applied| batch.revision.is_some_and(|reached| reached >= revision);
+    let Some(first) = history.applied.iter().find(reaches_revision) else { return false };
     // The entry is in the first batch that any member has applied with it, so only a snapshot after that can have it.
     let own = history.applied.iter().filter(|batch| batch.node == up.node && batch.at >= first.at);
-    let arrival = own.take_while(|batch| !reaches(batch)).any(|batch| batch.snapshot);
+    let arrival = own.take_while(|batch| !reaches_revision(batch)).any(|batch| batch.snapshot);
     Exemption::EntryInSnapshot.applies(arrival)
 }
 
 /// Returns true if `op` is a `MoveLeader` call that timed out while its transferee had to catch up with the log.
 fn has_lagging_target(history: &History, op: &Op) -> bool {
-    let (Call::MoveLeader(transfer), Outcome::Unknown(text), Some(end)) = (&op.call, &op.outcome, op.end)
-    else {
-        return false;
-    };
+    let Call::MoveLeader(transfer) = &op.call else { return false };
+    let Outcome::Unknown(text) = &op.outcome else { return false };
+    let Some(end) = op.end else { return false };
     let lags = sent_between(history, op.start, end).any(|sent| match sent.fact {
         Fact::AppendRejected { .. } => sent.from == transfer.target_id,
         Fact::Snapshot { .. } => sent.to == transfer.target_id,
@@ -117,23 +133,29 @@ fn gave_up(outcome: &Outcome) -> bool {
     matches!(outcome, Outcome::Unknown(text) if text == Outcome::NO_ANSWER)
 }
 
+/// Returns true if the member of `op` crashed during the call. The simulator restarts one member during the liveness
+/// phase.
+fn is_interrupted(history: &History, op: &Op) -> bool {
+    history.crashes.iter().any(|crash| {
+        let is_during_call = op.start <= crash.at && op.end.is_none_or(|end| crash.at <= end);
+        is_during_call && is_node_of(history, crash.node, op.member)
+    })
+}
+
 fn calls(history: &History) -> Vec<Violation> {
     let settings = &history.settings;
-    let Some(calm) = settings.calm_from else { return Vec::new() };
-    let from = calm.after(settings.settle_max);
-    let due = |op: &&Op| {
-        let lives = settings.calm_members.is_empty() || settings.calm_members.contains(&op.member);
-        lives && !op.is_note() && op.start >= from && op.start.after(settings.calm_op_max) <= settings.ended
-    };
-    // The simulator restarts one member during the liveness phase.
-    let ended = |op: &Op| {
-        let at = |node: u64| history.ups.iter().any(|up| (up.node, up.member) == (node, op.member));
-        let during = |at: Micros| op.start <= at && op.end.is_none_or(|end| at <= end);
-        history.crashes.iter().any(|crash| during(crash.at) && at(crash.node))
-    };
-    let skipped = |op: &Op| gets_snapshot(history, op.member, op.start, op.end.unwrap_or(settings.ended));
+    let Some(calm_from) = settings.calm_from else { return Vec::new() };
+    let from = calm_from.after(settings.settle_max);
+
     let mut violations = Vec::new();
-    for op in history.ops.iter().filter(due) {
+    for op in &history.ops {
+        let is_member_up = settings.calm_members.is_empty() || settings.calm_members.contains(&op.member);
+        let is_in_phase = op.start >= from && op.start.after(settings.calm_op_max) <= settings.ended;
+        if !is_member_up || !is_in_phase || op.is_note() {
+            continue;
+        }
+
+        let end = op.end.unwrap_or(settings.ended);
         let took = op.end.map(|end| end.since(op.start));
         let text = match took {
             // A learner rightly rejects most calls, and a client that gives up early gets no response.
@@ -146,7 +168,8 @@ fn calls(history: &History) -> Vec<Violation> {
             }
             Some(_)
                 if op.outcome.is_unknown()
-                    && (Exemption::RestartedInCall.applies(ended(op)) || skipped(op)) =>
+                    && (Exemption::RestartedInCall.applies(is_interrupted(history, op))
+                        || gets_snapshot(history, op.member, op.start, end)) =>
             {
                 continue;
             }
@@ -160,7 +183,7 @@ fn calls(history: &History) -> Vec<Violation> {
             None => "was never answered".to_owned(),
         };
         crate::judged!("liveness/calls");
-        let text = format!("{} {text}, though the cluster was healthy since {calm}", describe(op));
+        let text = format!("{} {text}, though the cluster was healthy since {calm_from}", describe(op));
         violations.push(violation("liveness/calls", text, &[op]));
     }
     violations
@@ -168,7 +191,7 @@ fn calls(history: &History) -> Vec<Violation> {
 
 fn convergence(history: &History) -> Vec<Violation> {
     let settings = &history.settings;
-    if settings.calm_from.is_none_or(|calm| calm.after(settings.settle_max) > settings.ended) {
+    if settings.calm_from.is_none_or(|calm_from| calm_from.after(settings.settle_max) > settings.ended) {
         return Vec::new();
     }
     let mut last: BTreeMap<u64, u64> = BTreeMap::new();
@@ -189,16 +212,23 @@ fn convergence(history: &History) -> Vec<Violation> {
     if last.len() > 1 && newest > 0 {
         crate::judged!("liveness/converge");
     }
-    // A member without any recorded batch was not being observed.
-    let behind = |node: &&u64| last.get(node).is_some_and(|index| index + settings.lag_max < newest);
-    let tell = |node: &u64| {
-        let index = last.get(node).copied().unwrap_or(0);
-        let text = format!("{node:x} has applied up to {index} at the end, and others up to {newest}");
-        let ops = Vec::new();
-        let watches = Vec::new();
-        Violation { rule: "liveness/converge", text, ops, watches, at: settings.ended }
-    };
-    settings.calm_nodes.iter().filter(behind).map(tell).collect()
+
+    let mut violations = Vec::new();
+    for node in &settings.calm_nodes {
+        // A member without any recorded batch was not being observed.
+        let Some(index) = last.get(node) else { continue };
+        if index + settings.lag_max < newest {
+            let text = format!("{node:x} has applied up to {index} at the end, and others up to {newest}");
+            violations.push(Violation {
+                rule: "liveness/converge",
+                text,
+                ops: Vec::new(),
+                watches: Vec::new(),
+                at: settings.ended,
+            });
+        }
+    }
+    violations
 }
 
 /// Checks that in the liveness phase a member which keeps responding to snapshots eventually installs one. This also
@@ -210,7 +240,8 @@ fn catching_up(history: &History) -> Option<Violation> {
     for message in history.messages.iter().filter(|message| message.at >= from) {
         if let Fact::Snapshot { last, .. } = &message.fact {
             crate::judged!("liveness/snapshots");
-            sent.entry(message.to).or_default().0 = Some(last.index);
+            let (awaited, _) = sent.entry(message.to).or_default();
+            *awaited = Some(last.index);
         } else if let Fact::AppendAccepted { matched } = message.fact
             && let Some((awaited, passed)) = sent.get_mut(&message.from)
             && awaited.take().is_some_and(|index| matched < index)

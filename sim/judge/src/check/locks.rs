@@ -59,14 +59,13 @@ fn until(
 ) -> Micros {
     let settings = &history.settings;
     let mut until = held.until.unwrap_or(settings.ended);
-    let mut lives = Micros(0);
+    let mut lease_valid_until = Micros(0);
     // The holder's key did not exist before `queued`. If the lease id is reused, later calls may concern another lease.
-    let queued = match timeline.owner(history, held.created).filter(|_| held.created <= timeline.sound_until)
-    {
-        Some(Owner::Op(op)) => history.ops[op].start,
-        Some(Owner::LeaseEnd(_) | Owner::Unexplained) | None => Micros(0),
+    let queued = match timeline.owner(history, held.created) {
+        Some(Owner::Op(op)) if held.created <= timeline.sound_until => history.ops[op].start,
+        _ => Micros(0),
     };
-    let again = calls.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count() > 1;
+    let is_reused = calls.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count() > 1;
     for op in calls {
         let ttl = match (&op.call, &op.outcome) {
             (_, Outcome::Ok(Reply::LeaseGrant(reply))) => reply.ttl,
@@ -80,25 +79,28 @@ fn until(
             }
             _ => continue,
         };
-        let revoked = |other: &&Op| {
-            matches!(other.call, Call::LeaseRevoke(_))
-                && precedes(other, queued)
-                && !precedes(other, op.start)
-        };
-        if again && (!precedes(op, lives.max(queued.after(Micros(1)))) || calls.iter().any(revoked)) {
-            continue;
+        if is_reused {
+            let is_in_time = precedes(op, lease_valid_until.max(queued.after(Micros(1))));
+            let may_be_revoked = calls.iter().any(|other| {
+                matches!(other.call, Call::LeaseRevoke(_))
+                    && precedes(other, queued)
+                    && !precedes(other, op.start)
+            });
+            if !is_in_time || may_be_revoked {
+                continue;
+            }
         }
         let ttl = u64::try_from(ttl).unwrap_or(0);
-        let less = ttl * settings.clock_drift_ppm;
-        lives = lives.max(Micros((op.start.0 + ttl * 1_000_000).saturating_sub(less)));
+        let drift = ttl * settings.clock_drift_ppm;
+        lease_valid_until =
+            lease_valid_until.max(Micros((op.start.0 + ttl * 1_000_000).saturating_sub(drift)));
     }
     if held.lease != 0 {
-        until = until.min(lives);
+        until = until.min(lease_valid_until);
     }
     // A call that deletes the holder's key ends its hold.
-    let deleted = timeline.model.versions(held.key.as_bytes()).iter();
-    let deleted = deleted.filter(|kv| kv.is_deletion() && kv.mod_revision > held.created);
-    for kv in deleted {
+    let versions = timeline.model.versions(held.key.as_bytes());
+    for kv in versions.iter().filter(|kv| kv.is_deletion() && kv.mod_revision > held.created) {
         if let Some(Owner::Op(op)) = timeline.owner(history, kv.mod_revision) {
             until = until.min(history.ops[op].start);
         }
@@ -117,34 +119,41 @@ fn until(
 /// These are deletions with an unknown outcome or beyond the certain part of the replay, and puts that move a holder's
 /// key to another lease.
 fn open_deletions<'a>(history: &'a History, timeline: &Timeline) -> Vec<(&'a Op, Vec<Span>)> {
-    let behind = |op: &Op| {
-        let header = op.outcome.reply().and_then(Reply::header);
-        header.is_some_and(|header| header.revision > timeline.sound_until)
-    };
     // With the backend rows, the timeline has every deletion and its cause.
     let is_known = timeline.whole && timeline.seen.written().is_some();
-    let open = history.ops.iter().filter(|op| op.outcome.is_unknown() && !is_known || behind(op));
-    let puts = history.ops.iter().filter_map(|op| match (&op.call, &op.outcome) {
-        (Call::Put(put), Outcome::Ok(_) | Outcome::Unknown(_)) => {
-            let mut held = history.held.iter().filter(|held| put.key == held.key.as_bytes());
-            held.any(|held| held.lease != put.lease).then(|| (op, vec![Span::one(&put.key)]))
+    let mut removals = Vec::new();
+    for op in &history.ops {
+        let header = op.outcome.reply().and_then(Reply::header);
+        let is_beyond_replay = header.is_some_and(|header| header.revision > timeline.sound_until);
+        if (op.outcome.is_unknown() && !is_known) || is_beyond_replay {
+            let spans = Writes::of(&op.call).deletes;
+            if !spans.is_empty() {
+                removals.push((op, spans));
+            }
         }
-        _ => None,
-    });
-    let deletions = open.map(|op| (op, Writes::of(&op.call).deletes)).filter(|(_, spans)| !spans.is_empty());
-    deletions.chain(puts).collect()
+    }
+
+    for op in &history.ops {
+        if let Call::Put(put) = &op.call
+            && matches!(op.outcome, Outcome::Ok(_) | Outcome::Unknown(_))
+            && history.held.iter().any(|held| put.key == held.key.as_bytes() && held.lease != put.lease)
+        {
+            removals.push((op, vec![Span::one(&put.key)]));
+        }
+    }
+    removals
 }
 
 /// Returns the newest revision that may have existed at the time `at`: the call that created the next revision had not
 /// started yet.
 fn newest(history: &History, timeline: &Timeline, at: Micros) -> i64 {
     let first = history.settings.first_revision;
-    let started = |owner: &Owner| match owner {
-        Owner::Op(op) => history.ops[*op].start <= at,
-        Owner::LeaseEnd(_) | Owner::Unexplained => true,
-    };
-    match timeline.owners.iter().position(|owner| !started(owner)) {
-        Some(behind) => first + behind as i64,
+    let first_unstarted = timeline
+        .owners
+        .iter()
+        .position(|owner| matches!(owner, Owner::Op(op) if history.ops[*op].start > at));
+    match first_unstarted {
+        Some(position) => first + position as i64,
         None if timeline.whole => first + timeline.owners.len() as i64,
         // There may be more revisions than the replay found.
         None => i64::MAX,
@@ -170,17 +179,18 @@ fn turns(history: &History, timeline: &Timeline) -> Vec<Violation> {
             continue;
         }
         let from = timeline.seen.floor(op.start);
-        let line = queue(&key[..slash]);
+        let waiters = queue(&key[..slash]);
         // Each lifetime of the key, as (create revision, delete revision).
-        let lives = lives(timeline, key).into_iter();
-        let mut lives = lives.filter(|(created, _)| made.is_none_or(|made| made == *created));
+        let mut own = lifetimes(timeline, key)
+            .into_iter()
+            .filter(|(created, _)| made.is_none_or(|made| made == *created));
         let others: Vec<(i64, i64)> = timeline
             .model
             .histories()
-            .filter(|(other, _)| *other != key && line.contains(other))
-            .flat_map(|(other, _)| self::lives(timeline, other))
+            .filter(|(other, _)| *other != key && waiters.contains(other))
+            .flat_map(|(other, _)| lifetimes(timeline, other))
             .collect();
-        let was_first = lives.any(|(created, ended)| {
+        let was_first = own.any(|(created, ended)| {
             let older = others.iter().filter(|(other, _)| *other < created).map(|(_, end)| *end).max();
             // The revision from which no older key is ahead of it.
             let first = older.unwrap_or(0).max(created);
@@ -200,35 +210,39 @@ fn turns(history: &History, timeline: &Timeline) -> Vec<Violation> {
 
 /// Returns each lifetime of `key` as (create revision, delete revision). The latter is `i64::MAX` if the key was never
 /// deleted.
-fn lives(timeline: &Timeline, key: &[u8]) -> Vec<(i64, i64)> {
-    let mut lives = Vec::new();
+fn lifetimes(timeline: &Timeline, key: &[u8]) -> Vec<(i64, i64)> {
+    let mut lifetimes = Vec::new();
     for kv in timeline.model.versions(key) {
-        match lives.last_mut() {
+        match lifetimes.last_mut() {
             Some((_, end)) if kv.is_deletion() => *end = kv.mod_revision,
-            _ if kv.version == 1 => lives.push((kv.mod_revision, i64::MAX)),
+            _ if kv.version == 1 => lifetimes.push((kv.mod_revision, i64::MAX)),
             _ => {}
         }
     }
-    lives
+    lifetimes
+}
+
+/// Builds a violation about holders, which names no call and no watch.
+fn holder_violation(rule: &'static str, at: Micros, text: String) -> Violation {
+    Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at }
 }
 
 /// Checks that each `Leader` response returns the oldest key of the election at the response's revision.
 fn leaders(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
-        let (Call::Leader(request), Some(Reply::Leader(reply))) = (&op.call, op.outcome.reply()) else {
-            continue;
-        };
+        let Call::Leader(request) = &op.call else { continue };
+        let Some(Reply::Leader(reply)) = op.outcome.reply() else { continue };
         let at = reply.header.as_ref().map_or(0, |header| header.revision);
         if at > timeline.sound_until {
             continue;
         }
-        let line = queue(&request.name);
-        let oldest = timeline.model.scan(&line, at).min_by_key(|kv| kv.create_revision);
-        let told = reply.kv.as_ref().and_then(Kv::from_raw);
-        if oldest != told.as_ref() {
-            let told = told.as_ref().map_or("nobody".to_owned(), show_kv);
-            let text = format!("{} returned {told}, who did not lead at revision {at}", describe(op));
+        let waiters = queue(&request.name);
+        let oldest = timeline.model.scan(&waiters, at).min_by_key(|kv| kv.create_revision);
+        let reported = reply.kv.as_ref().and_then(Kv::from_raw);
+        if oldest != reported.as_ref() {
+            let reported = reported.as_ref().map_or("nobody".to_owned(), show_kv);
+            let text = format!("{} returned {reported}, who did not lead at revision {at}", describe(op));
             violations.push(violation("locks/leader", text, &[op]));
         }
     }
@@ -240,18 +254,17 @@ fn leaders(history: &History, timeline: &Timeline) -> Vec<Violation> {
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = turns(history, timeline);
     violations.extend(leaders(history, timeline));
-    let tell = |rule, at, text| Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at };
+
     let calls = by_lease(history);
     let open = open_deletions(history, timeline);
-    let until = |held: &Held| {
+    let mut spans: Vec<(&Held, Micros)> = Vec::with_capacity(history.held.len());
+    for held in &history.held {
         let calls = calls.get(&held.lease).map_or(&[] as &[&Op], Vec::as_slice);
-        until(held, calls, &open, history, timeline)
-    };
-    let mut spans: Vec<(&Held, Micros)> = history.held.iter().map(|held| (held, until(held))).collect();
+        spans.push((held, until(held, calls, &open, history, timeline)));
+    }
     spans.sort_by_key(|(held, _)| held.from);
     for (number, (held, until)) in spans.iter().enumerate() {
-        let is_rival = |other: &Held| other.name == held.name && other.key != held.key;
-        let has_rival = history.held.iter().any(is_rival);
+        let has_rival = history.held.iter().any(|other| other.name == held.name && other.key != held.key);
         if has_rival && held.from < *until {
             crate::judged!("locks/exclusive");
         }
@@ -267,7 +280,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
                     other.client,
                     other.from
                 );
-                violations.push(tell("locks/exclusive", other.from, text));
+                violations.push(holder_violation("locks/exclusive", other.from, text));
             }
         }
         let now = newest(history, timeline, held.from);
@@ -293,7 +306,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
                 show(&kv.key),
                 kv.create_revision
             );
-            violations.push(tell("locks/in-turn", held.from, text));
+            violations.push(holder_violation("locks/in-turn", held.from, text));
         }
     }
     violations.truncate(LISTED_MAX);

@@ -16,13 +16,17 @@ impl Matching {
     }
 
     fn augment(&mut self, causes: Vec<u64>, tried: &mut BTreeSet<u64>) -> bool {
-        let unused = causes.iter().copied().find(|cause| !self.0.contains_key(cause));
-        let free = unused.or_else(|| {
-            let mut moves = |cause: &u64| tried.insert(*cause) && self.augment(self.0[cause].clone(), tried);
-            causes.iter().copied().find(&mut moves)
-        });
-        self.0.extend(free.map(|cause| (cause, causes)));
-        free.is_some()
+        let mut free = causes.iter().copied().find(|cause| !self.0.contains_key(cause));
+        if free.is_none() {
+            // Free a cause by assigning another one to the effect that has it.
+            free = causes
+                .iter()
+                .copied()
+                .find(|cause| tried.insert(*cause) && self.augment(self.0[cause].clone(), tried));
+        }
+        let Some(cause) = free else { return false };
+        self.0.insert(cause, causes);
+        true
     }
 }
 

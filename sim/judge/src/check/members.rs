@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use kontiki::wire::etcdserverpb as pb;
 
 use super::violation::{LISTED_MAX, Violation, violation};
-use crate::history::{Applied, Call, History, Op, Outcome, Reply};
+use crate::history::{Call, History, Op, Outcome, Reply};
 
 /// Returns the member list in the response to `op`, if it is a successful call of the cluster service.
 pub(super) fn listed(op: &Op) -> Option<&[pb::Member]> {
@@ -22,27 +22,30 @@ pub(super) fn listed(op: &Op) -> Option<&[pb::Member]> {
 
 /// Returns a violation if a successful `MemberAdd` added a voter when a learner was requested, or the reverse.
 fn added(op: &Op) -> Option<Violation> {
-    let (Call::MemberAdd(asked), Outcome::Ok(Reply::MemberAdd(reply))) = (&op.call, &op.outcome) else {
-        return None;
-    };
+    let Call::MemberAdd(request) = &op.call else { return None };
+    let Outcome::Ok(Reply::MemberAdd(reply)) = &op.outcome else { return None };
     let member = reply.member.as_ref()?;
     crate::judged!("members/added");
-    let kind = |learner| if learner { "learner" } else { "voter" };
-    (member.is_learner != asked.is_learner).then(|| {
-        let text = format!(
-            "a {} was asked for, and {:x} was added as a {}",
-            kind(asked.is_learner),
-            member.id,
-            kind(member.is_learner)
-        );
-        violation("members/added", text, &[op])
-    })
+    if member.is_learner == request.is_learner {
+        return None;
+    }
+    let text = format!(
+        "a {} was asked for, and {:x} was added as a {}",
+        kind(request.is_learner),
+        member.id,
+        kind(member.is_learner)
+    );
+    Some(violation("members/added", text, &[op]))
+}
+
+fn kind(is_learner: bool) -> &'static str {
+    if is_learner { "learner" } else { "voter" }
 }
 
 /// Returns the member id of each `MemberRemove` call in `history`, whatever its outcome.
 pub fn asked_to_leave(history: &History) -> impl Iterator<Item = u64> {
     history.ops.iter().filter_map(|op| match &op.call {
-        Call::MemberRemove(asked) => Some(asked.id),
+        Call::MemberRemove(request) => Some(request.id),
         _ => None,
     })
 }
@@ -50,9 +53,10 @@ pub fn asked_to_leave(history: &History) -> impl Iterator<Item = u64> {
 /// Checks a member that exited because it believes that it was removed. Returns a violation if no call requested the
 /// removal of its `id`.
 pub fn removed(history: &History, member: u32, id: u64) -> Option<String> {
-    asked_to_leave(history)
-        .all(|asked| asked != id)
-        .then(|| format!("member {member} stopped as removed, and nobody had removed it"))
+    if asked_to_leave(history).any(|removed| removed == id) {
+        return None;
+    }
+    Some(format!("member {member} stopped as removed, and nobody had removed it"))
 }
 
 /// Returns true if the member that served `op` may have applied nothing since its start, and so may list no members.
@@ -60,12 +64,14 @@ pub fn removed(history: &History, member: u32, id: u64) -> Option<String> {
 /// member that early, and only the simulator records `ups`.
 fn may_list_no_members(history: &History, op: &Op) -> bool {
     let end = op.end.unwrap_or(op.start);
-    history.ups.iter().rfind(|up| up.member == op.member && up.at <= end).is_some_and(|up| {
-        let before = |batch: &&Applied| {
-            batch.node == up.node && !batch.snapshot && (up.at..op.start).contains(&batch.at)
-        };
-        history.applied.iter().filter(before).nth(1).is_none()
-    })
+    let Some(up) = history.ups.iter().rfind(|up| up.member == op.member && up.at <= end) else {
+        return false;
+    };
+    let mut earlier = history
+        .applied
+        .iter()
+        .filter(|batch| batch.node == up.node && !batch.snapshot && (up.at..op.start).contains(&batch.at));
+    earlier.nth(1).is_none()
 }
 
 /// Checks that `MemberAdd` responses match their requests, and that each member list in `history` matches a Raft
@@ -77,28 +83,31 @@ pub fn check(history: &History) -> Vec<Violation> {
 /// Runs the membership oracle like [`check`]. With `has_ledger`, empty member lists are left to the ledger oracle,
 /// which knows exactly when they are correct.
 pub(super) fn check_knowing(history: &History, has_ledger: bool) -> Vec<Violation> {
-    let ids = |ids: &[u64]| ids.iter().copied().collect::<BTreeSet<u64>>();
-    let known: BTreeSet<_> =
-        history.configs.iter().map(|fact| (ids(&fact.config.voters), ids(&fact.config.learners))).collect();
+    let mut known = BTreeSet::new();
+    for fact in &history.configs {
+        let voters: BTreeSet<u64> = fact.config.voters.iter().copied().collect();
+        let learners: BTreeSet<u64> = fact.config.learners.iter().copied().collect();
+        known.insert((voters, learners));
+    }
+
     let mut violations: Vec<Violation> = history.ops.iter().filter_map(added).collect();
     for op in &history.ops {
         let Some(members) = listed(op) else { continue };
-        let of = |learner| {
-            let some = members.iter().filter(|member| member.is_learner == learner);
-            some.map(|member| member.id).collect::<BTreeSet<u64>>()
-        };
-        let said = (of(false), of(true));
+        let voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
+        let learners = members.iter().filter(|member| member.is_learner).map(|member| member.id).collect();
+        let reported: (BTreeSet<u64>, BTreeSet<u64>) = (voters, learners);
         if !members.is_empty() && !known.is_empty() {
             crate::judged!("members/listed");
         }
         let is_right = match members {
             [] => has_ledger || may_list_no_members(history, op),
-            _ => known.is_empty() || known.contains(&said),
+            _ => known.is_empty() || known.contains(&reported),
         };
         if !is_right {
+            let (voters, learners) = reported;
             let text = format!(
-                "member {} lists the voters {:x?} and the learners {:x?}, by which raft has never counted",
-                op.member, said.0, said.1
+                "member {} lists the voters {voters:x?} and the learners {learners:x?}, by which raft has never counted",
+                op.member
             );
             violations.push(violation("members/listed", text, &[op]));
         }

@@ -127,8 +127,10 @@ fn all_knowing(history: &History, written: Option<kv::order::Written>) -> Report
     violations.extend(liveness::check(history));
     let first = history.settings.first_revision;
     let all = timeline.owners.len() as u64;
-    let judged = (((timeline.sound_until - first).max(0) as u64).min(all), all);
-    (judged.0..all).for_each(|_| Exemption::UncertainRevision.count());
+    let certain = ((timeline.sound_until - first).max(0) as u64).min(all);
+    for _ in certain..all {
+        Exemption::UncertainRevision.count();
+    }
     for owner in &timeline.owners {
         if let kv::claims::Owner::Op(op) = *owner
             && let op = &history.ops[op]
@@ -138,7 +140,7 @@ fn all_knowing(history: &History, written: Option<kv::order::Written>) -> Report
             Exemption::UnansweredCause.count();
         }
     }
-    Report { violations, undecided: timeline.undecided, judged, looked_at }
+    Report { violations, undecided: timeline.undecided, judged: (certain, all), looked_at }
 }
 
 /// Loads a recorded history from a file in the format of `history::jsonl`, and runs the oracles on it.

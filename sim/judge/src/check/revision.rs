@@ -4,21 +4,28 @@
 
 use std::collections::BTreeMap;
 
+use kontiki::wire::etcdserverpb as pb;
+
 use super::{
     kv::request::describe,
     violation::{LISTED_MAX, Violation, violation},
 };
-use crate::history::{Call, History, Micros, Op};
+use crate::history::{Call, History, Op};
 
 /// Returns a number that identifies the process of `node` that responded to `op`. `None` if starts were not recorded,
 /// or the member restarted during the call.
 fn incarnation(history: &History, node: u64, op: &Op) -> Option<usize> {
     let end = op.end?;
-    let boots = |at: Micros| history.boots.iter().filter(|boot| boot.node == node && boot.at <= at).count();
+    let boots = history.boots.iter().filter(|boot| boot.node == node);
+    let boots_before = boots.clone().filter(|boot| boot.at <= op.start).count();
+    let boots_by_end = boots.filter(|boot| boot.at <= end).count();
+    if boots_before == 0 || boots_before != boots_by_end {
+        return None;
+    }
+
     // A start from a damaged WAL may not be recorded, but the crash before it is.
-    let crashes =
-        |at: Micros| history.crashes.iter().filter(|crash| crash.node == node && crash.at < at).count();
-    (boots(op.start) > 0 && boots(op.start) == boots(end)).then(|| boots(end) + crashes(op.start))
+    let crashes = history.crashes.iter().filter(|crash| crash.node == node && crash.at < op.start).count();
+    Some(boots_before + crashes)
 }
 
 /// Returns true if the header of the response to `call` is exempt from the header checks. The cluster service's headers
@@ -75,10 +82,9 @@ pub fn check(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Returns the revision and Raft term in the header of the response to `op`, or zeros if there is none.
-fn numbers(op: &Op) -> (i64, u64) {
-    let header = op.outcome.reply().and_then(|reply| reply.header());
-    header.map_or((0, 0), |header| (header.revision, header.raft_term))
+/// Returns the header of the response to `op`, or one of zeros if there is none.
+fn header_of(op: &Op) -> pb::ResponseHeader {
+    op.outcome.reply().and_then(|reply| reply.header()).copied().unwrap_or_default()
 }
 
 /// Checks that no response in `ops` has a lower revision or term than one that arrived before its call started. All
@@ -93,15 +99,20 @@ fn backwards(member: u64, mut ops: Vec<&Op>) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in ops {
         while let Some(before) = ended.next_if(|before| before.end < Some(op.start)) {
-            revision = revision.filter(|newest| numbers(newest).0 >= numbers(before).0).or(Some(before));
-            term = term.filter(|newest| numbers(newest).1 >= numbers(before).1).or(Some(before));
+            let header = header_of(before);
+            if revision.is_none_or(|newest| header_of(newest).revision < header.revision) {
+                revision = Some(before);
+            }
+            if term.is_none_or(|newest| header_of(newest).raft_term < header.raft_term) {
+                term = Some(before);
+            }
         }
         for (what, newest) in [("revision", revision), ("term", term)] {
             let Some(newest) = newest else { continue };
             crate::judged!("header/monotonic");
             let (was, is) = match what {
-                "revision" => (numbers(newest).0, numbers(op).0),
-                _ => (numbers(newest).1 as i64, numbers(op).1 as i64),
+                "revision" => (header_of(newest).revision, header_of(op).revision),
+                _ => (header_of(newest).raft_term as i64, header_of(op).raft_term as i64),
             };
             if is < was {
                 let text =

@@ -4,11 +4,11 @@
 /// Returns the name of the rule in a violation's text: the words before its time or first colon, without numbers. For a
 /// panic, the name includes the source location, since a member can panic in many places.
 pub fn of(violation: &str) -> String {
-    if let Some(place) = violation.split("panicked at ").nth(1)
+    if let Some(location) = violation.split("panicked at ").nth(1)
         && violation.starts_with("panic")
     {
-        let place = place.split_whitespace().next().unwrap_or(place);
-        return format!("panic {}", place.trim_end_matches(':'));
+        let location = location.split_whitespace().next().unwrap_or(location);
+        return format!("panic {}", location.trim_end_matches(':'));
     }
     let end = [" at ", ":"].iter().filter_map(|mark| violation.find(mark)).min();
     let words = violation[..end.unwrap_or(violation.len())].split_whitespace();
@@ -23,11 +23,12 @@ pub fn is_broken(rule: &str, violations: &[String]) -> bool {
 /// Returns a sentence or two that explain the guarantee behind `rule` to a user. An unknown rule gets the text of a
 /// matching prefix, or a generic one.
 pub fn in_plain_words(rule: &str) -> &'static str {
-    let known = WORDS.iter().find(|(name, _)| rule == *name);
-    known.or_else(|| WORDS.iter().find(|(name, _)| rule.starts_with(name))).map_or(
-        "The history has something that no correct cluster would produce; see the violation below.",
-        |(_, words)| words,
-    )
+    let exact = WORDS.iter().find(|(name, _)| rule == *name);
+    let by_prefix = WORDS.iter().find(|(name, _)| rule.starts_with(name));
+    match exact.or(by_prefix) {
+        Some((_, words)) => words,
+        None => "The history has something that no correct cluster would produce; see the violation below.",
+    }
 }
 
 /// The explanation of each rule or rule prefix, as (name, text). The first matching prefix wins, so a name must come

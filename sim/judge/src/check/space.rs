@@ -45,15 +45,13 @@ fn judge(op: &Op) -> Option<Violation> {
     if is_refusal(&op.outcome) && !may_be_refused(&op.call) {
         return Some(violation("space/refusal", format!("{:?} got NOSPACE", op.call), &[op]));
     }
-    if matches!(op.outcome.reply(), Some(Reply::Alarm(_))) {
-        crate::judged!("space/alarm");
+
+    let Some(Reply::Alarm(listed)) = op.outcome.reply() else { return None };
+    crate::judged!("space/alarm");
+    if listed.alarms.is_empty() {
+        return None;
     }
-    match op.outcome.reply() {
-        Some(Reply::Alarm(listed)) if !listed.alarms.is_empty() => {
-            Some(violation("space/alarm", format!("the alarms are {:?}", listed.alarms), &[op]))
-        }
-        _ => None,
-    }
+    Some(violation("space/alarm", format!("the alarms are {:?}", listed.alarms), &[op]))
 }
 
 /// Checks which calls in `history` got NOSPACE, and that no alarm was listed.
@@ -61,38 +59,51 @@ pub fn check(history: &History) -> Vec<Violation> {
     history.ops.iter().filter_map(judge).take(LISTED_MAX).collect()
 }
 
-/// Returns a violation if `member`, whose disk only clients fill, is full. It has `room` free bytes, and `unflushed`
+/// Returns a violation if `member`, whose disk only clients fill, is full. It has `free_bytes` left, and `unflushed`
 /// bytes still to flush.
-pub fn stays_above_full(member: u32, room: u64, unflushed: u64) -> Option<String> {
+pub fn stays_above_full(member: u32, free_bytes: u64, unflushed: u64) -> Option<String> {
     crate::judged!("space/full");
-    (room < FULL_BYTES + unflushed).then(|| {
-        format!("space/full: clients have left member {member} {room} free bytes, with {unflushed} to flush")
-    })
+    if free_bytes >= FULL_BYTES + unflushed {
+        return None;
+    }
+    Some(format!(
+        "space/full: clients have left member {member} {free_bytes} free bytes, with {unflushed} to flush"
+    ))
 }
 
 /// Returns a violation if `outcome`, that of a write at `member` of a quorum with room, is NOSPACE.
 pub fn quorum_admits(member: u32, outcome: &Outcome) -> Option<String> {
     crate::judged!("space/quorum");
-    is_refusal(outcome)
-        .then(|| format!("space/quorum: member {member} refuses a write, and a quorum has room"))
+    if is_refusal(outcome) {
+        return Some(format!("space/quorum: member {member} refuses a write, and a quorum has room"));
+    }
+    None
 }
 
-/// Returns a violation unless the `leader` is one of the members `with_room`, of which a quorum is above the low mark.
-pub fn leader_has_room(leader: Option<u32>, with_room: &[u32]) -> Option<String> {
+/// Returns a violation unless the `leader` is one of the members `with_space`, of which a quorum is above the low mark.
+pub fn leader_has_room(leader: Option<u32>, with_space: &[u32]) -> Option<String> {
     crate::judged!("space/leader");
-    (!leader.is_some_and(|leader| with_room.contains(&leader)))
-        .then(|| format!("space/leader: the leader is {leader:?}, and the members {with_room:?} have room"))
+    if leader.is_some_and(|leader| with_space.contains(&leader)) {
+        return None;
+    }
+    Some(format!("space/leader: the leader is {leader:?}, and the members {with_space:?} have room"))
 }
 
 /// Returns a violation unless `member`, which has the space or the reserve for a start, `is_serving`.
 pub fn has_started(member: u32, is_serving: bool) -> Option<String> {
     crate::judged!("space/start");
-    (!is_serving).then(|| format!("space/start: member {member} does not start on its filled disk"))
+    if is_serving {
+        return None;
+    }
+    Some(format!("space/start: member {member} does not start on its filled disk"))
 }
 
 /// Returns a violation if `count` restarts after a failed write are too many. The last was that of `member`, for the
 /// reason `why`.
 pub fn restarts(member: u32, count: u32, why: &str) -> Option<String> {
     crate::judged!("space/restarts");
-    (count > RESTARTS_MAX).then(|| format!("space/restarts: member {member} makes restart {count}: {why}"))
+    if count > RESTARTS_MAX {
+        return Some(format!("space/restarts: member {member} makes restart {count}: {why}"));
+    }
+    None
 }

@@ -33,7 +33,7 @@ fn state_hashes(history: &History) -> Vec<StateHash> {
     state_hashes
 }
 
-fn seen(rule: &'static str, at: Micros, text: String) -> Violation {
+fn state_violation(rule: &'static str, at: Micros, text: String) -> Violation {
     Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at }
 }
 
@@ -50,7 +50,7 @@ fn states(history: &History) -> Vec<Violation> {
                 "at index {} the state of {:x} has the hash {:016x}, and that of {node:x} has {hash:016x}",
                 state_hash.index, state_hash.node, state_hash.hash
             );
-            violations.push(seen("state/hash", state_hash.at, text));
+            violations.push(state_violation("state/hash", state_hash.at, text));
         }
     }
     violations
@@ -67,7 +67,7 @@ fn revisions(history: &History) -> Vec<Violation> {
                 "at index {} the store of {:x} is at revision {revision}, and that of {node:x} at {known}",
                 applied.index, applied.node
             );
-            violations.push(seen("state/revision", applied.at, text));
+            violations.push(state_violation("state/revision", applied.at, text));
         }
     }
     let mut before = 0;
@@ -76,7 +76,7 @@ fn revisions(history: &History) -> Vec<Violation> {
         if revision < before {
             let text =
                 format!("at index {index} the store of {node:x} is at revision {revision}, after {before}");
-            violations.push(seen("state/revision", Micros(0), text));
+            violations.push(state_violation("state/revision", Micros(0), text));
         }
         before = before.max(revision);
     }
@@ -87,9 +87,8 @@ fn hash_kv(history: &History) -> Vec<Violation> {
     let mut first: BTreeMap<(i64, i64), (u32, &Op)> = BTreeMap::new();
     let mut violations = Vec::new();
     for op in &history.ops {
-        let (Call::HashKv(request), Some(Reply::HashKv(reply))) = (&op.call, op.outcome.reply()) else {
-            continue;
-        };
+        let Call::HashKv(request) = &op.call else { continue };
+        let Some(Reply::HashKv(reply)) = op.outcome.reply() else { continue };
         // etcd 3.5 does not report the revision that it hashed.
         let at = if reply.hash_revision > 0 { reply.hash_revision } else { request.revision };
         if at <= 0 {
@@ -110,28 +109,31 @@ fn hash_kv(history: &History) -> Vec<Violation> {
     violations
 }
 
-/// Checks that the cluster blamed the right member when only the member with the id `apart` had diverged. `accused` has
-/// the ids of the members that CORRUPT alarms name, or that repaired themselves. Returns a violation unless that is
-/// exactly `apart`.
-pub fn blame(apart: u64, accused: &[u64]) -> Option<String> {
+/// Checks that the cluster blamed the right member when only the member with the id `diverged` had another state.
+/// `blamed` has the ids of the members that CORRUPT alarms name, or that repaired themselves. Returns a violation
+/// unless that is exactly `diverged`.
+pub fn blame(diverged: u64, blamed: &[u64]) -> Option<String> {
     crate::judged!("state/blame");
-    (accused != [apart]).then(|| {
-        format!(
-            "state/blame: member {apart:x} has another state than the others, and those accused are {accused:x?}"
-        )
-    })
+    if blamed == [diverged] {
+        return None;
+    }
+    Some(format!(
+        "state/blame: member {diverged:x} has another state than the others, and those accused are {blamed:x?}"
+    ))
 }
 
-/// Returns a violation if any member exited after a peer forwarded an operation that this version does not know. `run`
-/// says for each member whether it is still running. The leader must keep such an operation out of the log, where it
-/// would stop all members.
-pub fn stopped_by_the_unknown(run: &[bool]) -> Option<String> {
+/// Returns a violation if any member exited after a peer forwarded an operation that this version does not know.
+/// `running` says for each member whether it is still running. The leader must keep such an operation out of the log,
+/// where it would stop all members.
+pub fn stopped_by_the_unknown(running: &[bool]) -> Option<String> {
     crate::judged!("state/unknown-operation");
-    let any = run.iter().any(|runs| !runs);
-    any.then(|| {
+    if running.iter().all(|runs| *runs) {
+        return None;
+    }
+    Some(
         "state/unknown-operation: a peer forwarded an unknown operation to the members, and one stopped"
-            .to_owned()
-    })
+            .to_owned(),
+    )
 }
 
 /// Checks that the members in `history` agree on the state hash and revision at each applied index, and on `HashKV` at

@@ -25,7 +25,7 @@ pub struct Violation {
 impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} at {}: {}", self.rule, self.at, self.text)?;
-        let list = |ids: &[u64]| ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ");
+
         if !self.ops.is_empty() {
             write!(f, " [calls {}]", list(&self.ops))?;
         }
@@ -34,6 +34,10 @@ impl fmt::Display for Violation {
         }
         Ok(())
     }
+}
+
+fn list(ids: &[u64]) -> String {
+    ids.iter().map(u64::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// Creates a violation of `rule` that involves the calls `ops`, dated at the end of the last of them.

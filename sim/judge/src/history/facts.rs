@@ -223,11 +223,16 @@ pub struct Configuration {
 
 impl From<&membership::Configuration> for Configuration {
     fn from(config: &membership::Configuration) -> Self {
-        let ids = |members: &BTreeSet<NodeId>| members.iter().map(|id| id.0).collect();
-        let voters = ids(config.incoming());
-        let outgoing = ids(config.outgoing());
-        Self { voters, outgoing, learners: ids(config.learners()) }
+        Self {
+            voters: ids(config.incoming()),
+            outgoing: ids(config.outgoing()),
+            learners: ids(config.learners()),
+        }
     }
+}
+
+fn ids(members: &BTreeSet<NodeId>) -> Vec<u64> {
+    members.iter().map(|id| id.0).collect()
 }
 
 /// The record of a member adopting a Raft configuration. As in etcd, that happens when the member applies the

@@ -273,20 +273,20 @@ fn watch_lines(watch: &WatchLog) -> Vec<Line> {
 
 /// Writes `history` as JSON Lines.
 pub fn write(history: &History, mut to: impl Write) -> Result<()> {
-    let mut line = |line: Line| -> Result<()> {
+    let mut write_line = |line: Line| -> Result<()> {
         serde_json::to_writer(&mut to, &line)?;
         Ok(to.write_all(b"\n")?)
     };
-    line(Line::Settings(history.settings.clone()))?;
-    history.ops.iter().map(|op| Line::Op(OpLine::of(op))).try_for_each(&mut line)?;
-    history.watches.iter().flat_map(watch_lines).try_for_each(&mut line)?;
-    history.held.iter().cloned().map(Line::Held).try_for_each(&mut line)?;
-    history.configs.iter().cloned().map(Line::Config).try_for_each(&mut line)?;
-    history.boots.iter().cloned().map(Line::Boot).try_for_each(&mut line)?;
-    history.ups.iter().cloned().map(Line::Up).try_for_each(&mut line)?;
-    history.crashes.iter().cloned().map(Line::Crash).try_for_each(&mut line)?;
-    history.applied.iter().cloned().map(Line::Applied).try_for_each(&mut line)?;
-    history.messages.iter().cloned().map(Line::Message).try_for_each(&mut line)?;
+    write_line(Line::Settings(history.settings.clone()))?;
+    history.ops.iter().map(|op| Line::Op(OpLine::of(op))).try_for_each(&mut write_line)?;
+    history.watches.iter().flat_map(watch_lines).try_for_each(&mut write_line)?;
+    history.held.iter().cloned().map(Line::Held).try_for_each(&mut write_line)?;
+    history.configs.iter().cloned().map(Line::Config).try_for_each(&mut write_line)?;
+    history.boots.iter().cloned().map(Line::Boot).try_for_each(&mut write_line)?;
+    history.ups.iter().cloned().map(Line::Up).try_for_each(&mut write_line)?;
+    history.crashes.iter().cloned().map(Line::Crash).try_for_each(&mut write_line)?;
+    history.applied.iter().cloned().map(Line::Applied).try_for_each(&mut write_line)?;
+    history.messages.iter().cloned().map(Line::Message).try_for_each(&mut write_line)?;
     Ok(to.flush()?)
 }
 

@@ -27,14 +27,19 @@ pub(crate) fn text(member: u64, kind: AlarmType) -> String {
 /// Returns a violation if an `Alarm` response lists an alarm that `request` does not refer to. This check does not
 /// depend on which alarms are active.
 pub(super) fn unrelated(request: &pb::AlarmRequest, listed: &[pb::AlarmMember]) -> Option<String> {
-    let related = |alarm: &pb::AlarmMember| match request.action() {
-        _ if alarm.alarm() == AlarmType::None => false,
-        AlarmAction::Get => request.alarm() == AlarmType::None || request.alarm == alarm.alarm,
-        AlarmAction::Activate | AlarmAction::Deactivate => {
-            (request.member_id, request.alarm) == (alarm.member_id, alarm.alarm)
+    for alarm in listed {
+        let is_related = match request.action() {
+            _ if alarm.alarm() == AlarmType::None => false,
+            AlarmAction::Get => request.alarm() == AlarmType::None || request.alarm == alarm.alarm,
+            AlarmAction::Activate | AlarmAction::Deactivate => {
+                request.member_id == alarm.member_id && request.alarm == alarm.alarm
+            }
+        };
+        if !is_related {
+            return Some(format!("it lists {alarm:?} for {request:?}"));
         }
-    };
-    listed.iter().find(|alarm| !related(alarm)).map(|alarm| format!("it lists {alarm:?} for {request:?}"))
+    }
+    None
 }
 
 /// A model of the cluster's active alarms, as a set of (member id, alarm type).
@@ -50,16 +55,16 @@ impl Alarms {
             crate::judged!("api/alarm");
         }
         let wrong = match (call, outcome) {
-            (Call::Alarm(request), Outcome::Ok(Reply::Alarm(told))) => {
+            (Call::Alarm(request), Outcome::Ok(Reply::Alarm(response))) => {
                 let mut listed: Vec<_> =
-                    told.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
+                    response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
                 listed.sort_unstable();
                 listed != self.act(request)
             }
             (_, Outcome::Ok(Reply::Status(status))) => {
                 let listed = status.errors.iter().filter(|error| error.contains("alarm:")).cloned();
-                listed.collect::<BTreeSet<_>>()
-                    != self.0.iter().map(|(member, kind)| text(*member, *kind)).collect()
+                let active: BTreeSet<_> = self.0.iter().map(|(member, kind)| text(*member, *kind)).collect();
+                listed.collect::<BTreeSet<_>>() != active
             }
             (_, Outcome::Ok(_)) => self.blocks(call).is_some(),
             (_, Outcome::Refused { message, .. }) if [CORRUPT, NO_SPACE].contains(&message.as_str()) => {
@@ -67,7 +72,13 @@ impl Alarms {
             }
             (_, Outcome::Refused { .. } | Outcome::Unknown(_)) => false,
         };
-        wrong.then(|| format!("api/alarm: the alarms are {:x?}, and {call:?} ends with {outcome:?}", self.0))
+        if wrong {
+            return Some(format!(
+                "api/alarm: the alarms are {:x?}, and {call:?} ends with {outcome:?}",
+                self.0
+            ));
+        }
+        None
     }
 
     /// Applies an `Alarm` request to the model, and returns the (member id, alarm type) pairs that the response must
@@ -92,11 +103,18 @@ impl Alarms {
         let writes = Writes::of(call);
         let grows = !writes.puts.is_empty() || matches!(call, Call::LeaseGrant(_));
         let changes = grows || !writes.is_empty() || matches!(call, Call::Compact(_) | Call::LeaseRevoke(_));
-        let raised = |wanted| self.0.iter().any(|(_, kind)| *kind == wanted);
-        if changes && raised(AlarmType::Corrupt) {
+        if changes && self.is_active(AlarmType::Corrupt) {
             return Some(CORRUPT);
         }
-        (grows && raised(AlarmType::Nospace)).then_some(NO_SPACE)
+        if grows && self.is_active(AlarmType::Nospace) {
+            return Some(NO_SPACE);
+        }
+        None
+    }
+
+    /// Returns true if any member has an alarm of the type `wanted`.
+    fn is_active(&self, wanted: AlarmType) -> bool {
+        self.0.iter().any(|(_, kind)| *kind == wanted)
     }
 
     /// Returns one deactivation request for each active alarm.

@@ -104,13 +104,23 @@ impl Served {
         }
         if status.is_some_and(|status| is(status, NO_LEADER)) {
             let why = if self.wants_leader { "its member had one" } else { "it had not asked for one" };
-            return (!self.wants_leader || steady && self.before.leader.is_some())
-                .then(|| format!("it failed for want of a leader, and {why}"));
+            let had_leader = steady && self.before.leader.is_some();
+            if !self.wants_leader || had_leader {
+                return Some(format!("it failed for want of a leader, and {why}"));
+            }
+            return None;
         }
-        let later = |refusal| !AT_ADMISSION.contains(&refusal);
-        let admitted = status.is_none_or(|status| Refusal::of_text(status.message()).is_some_and(later));
-        (admitted && self.wants_leader && steady && self.before.leader.is_none())
-            .then(|| "it asked for a leader, and was admitted without one".to_owned())
+
+        let admitted = match status {
+            Some(status) => {
+                Refusal::of_text(status.message()).is_some_and(|refusal| !AT_ADMISSION.contains(&refusal))
+            }
+            None => true,
+        };
+        if admitted && self.wants_leader && steady && self.before.leader.is_none() {
+            return Some("it asked for a leader, and was admitted without one".to_owned());
+        }
+        None
     }
 
     /// Checks a request that needs a role but came from a user without roles. Returns a violation if auth was enabled
@@ -119,12 +129,18 @@ impl Served {
         let enforced = !self.may_be_relayed
             && self.before.auth_revision.is_some()
             && self.before.auth_revision == self.after.auth_revision;
-        if enforced {
-            crate::judged!("api/forbidden");
+        if !enforced {
+            return None;
         }
-        (enforced && !status.is_some_and(is_circumstantial)).then(|| {
-            format!("a user without roles was not denied it; its error is {:?}", status.map(Status::message))
-        })
+
+        crate::judged!("api/forbidden");
+        if status.is_some_and(is_circumstantial) {
+            return None;
+        }
+        Some(format!(
+            "a user without roles was not denied it; its error is {:?}",
+            status.map(Status::message)
+        ))
     }
 
     /// Checks a `RangeStream` that failed with the "compacted" error, and returns a violation if no member had
@@ -133,8 +149,12 @@ impl Served {
         let read = if revision > 0 { revision } else { self.before.header.revision.0 };
         let compacted = self.compacted;
         crate::judged!("api/revision");
-        (read >= compacted)
-            .then(|| format!("it failed as compacted at revision {read}, which is kept from {compacted} on"))
+        if read >= compacted {
+            return Some(format!(
+                "it failed as compacted at revision {read}, which is kept from {compacted} on"
+            ));
+        }
+        None
     }
 
     /// Returns a violation unless the response header names the serving member and a revision that this member had
@@ -144,37 +164,57 @@ impl Served {
         let before = self.before.header;
         let after = self.after.header;
         let Some(header) = header else { return Some("it has no header".to_owned()) };
+        if let Some(wrong) = self.ids(header) {
+            return Some(wrong);
+        }
+
+        let oldest = before.revision.0.max(self.committed);
         let newest = if self.may_be_relayed { i64::MAX } else { after.revision.0 };
-        let revisions = before.revision.0.max(self.committed)..=newest;
-        self.ids(header).or_else(|| {
-            (!revisions.contains(&header.revision)).then(|| {
-                format!("its header has revision {}, which is not in {revisions:?}", header.revision)
-            })
-        })
+        let revisions = oldest..=newest;
+        if !revisions.contains(&header.revision) {
+            return Some(format!(
+                "its header has revision {}, which is not in {revisions:?}",
+                header.revision
+            ));
+        }
+        None
     }
 
     fn ids(&self, header: &pb::ResponseHeader) -> Option<String> {
         let own = (self.before.header.cluster.0, self.before.header.member.0);
         let named = (header.cluster_id, header.member_id);
-        (named != own).then(|| format!("its header names the cluster and member {named:x?}, not {own:x?}"))
+        if named != own {
+            return Some(format!("its header names the cluster and member {named:x?}, not {own:x?}"));
+        }
+        None
     }
 
     /// Checks the response or error of a unary call against the member's state. Returns the name of the first violated
     /// rule and a description.
-    pub fn call(&self, call: &Call, answer: Result<&Reply, &Status>) -> Option<(&'static str, String)> {
-        let rule = |rule, wrong: Option<String>| wrong.map(|wrong| (rule, wrong));
+    pub fn call(&self, call: &Call, result: Result<&Reply, &Status>) -> Option<(&'static str, String)> {
         // These wait for a leader even without `hasleader`, and fail with "no leader" if none is elected.
         let forwarded =
             matches!(call, Call::LeaseKeepAlive(_) | Call::LeaseTimeToLive(_) | Call::MemberPromote(_));
-        let leader = (!forwarded || answer.is_ok()).then(|| self.leader(answer.err())).flatten();
-        rule("api/has-leader", leader)
-            .or_else(|| rule("api/learner", self.learner(call, answer.err())))
-            .or_else(|| match answer {
-                Ok(reply) => rule("api/header", self.header_of(reply))
-                    .or_else(|| rule("api/maintenance", self.maintenance(call, reply)))
-                    .or_else(|| rule("api/members", self.members(call, reply))),
-                Err(status) => rule("api/revision", self.revision(call, status)),
-            })
+        if (!forwarded || result.is_ok())
+            && let Some(wrong) = self.leader(result.err())
+        {
+            return Some(("api/has-leader", wrong));
+        }
+        if let Some(wrong) = self.learner(call, result.err()) {
+            return Some(("api/learner", wrong));
+        }
+
+        let reply = match result {
+            Ok(reply) => reply,
+            Err(status) => return self.revision(call, status).map(|wrong| ("api/revision", wrong)),
+        };
+        if let Some(wrong) = self.header_of(reply) {
+            return Some(("api/header", wrong));
+        }
+        if let Some(wrong) = self.maintenance(call, reply) {
+            return Some(("api/maintenance", wrong));
+        }
+        self.members(call, reply).map(|wrong| ("api/members", wrong))
     }
 
     fn header_of(&self, reply: &Reply) -> Option<String> {
@@ -188,13 +228,19 @@ impl Served {
                 | Reply::MemberPromote(_)
                 | Reply::MemberList(_),
                 Some(header),
-            ) => self.ids(header).or_else(|| {
+            ) => {
+                if let Some(wrong) = self.ids(header) {
+                    return Some(wrong);
+                }
                 let applied = self.after.header.revision.0;
                 let committed = self.committed;
-                (applied < committed && !self.may_be_relayed).then(|| {
-                    format!("it is linearizable, and was served at revision {applied} of {committed}")
-                })
-            }),
+                if applied < committed && !self.may_be_relayed {
+                    return Some(format!(
+                        "it is linearizable, and was served at revision {applied} of {committed}"
+                    ));
+                }
+                None
+            }
             (_, header) => self.header(header),
         }
     }
@@ -213,28 +259,35 @@ impl Served {
             }
             None => !allowed && self.before.learner && self.after.learner,
         };
-        wrong.then(|| format!("a learner must {} it", if allowed { "serve" } else { "refuse" }))
+        if wrong {
+            return Some(format!("a learner must {} it", if allowed { "serve" } else { "refuse" }));
+        }
+        None
     }
 
     /// Returns a violation if a read wrongly failed as "compacted" or "future revision". The current revision is never
     /// compacted, and a revision that the member already has is not in the future.
     fn revision(&self, call: &Call, status: &Status) -> Option<String> {
-        let asked = match call {
+        let requested = match call {
             Call::Range(range) => range.revision,
             Call::HashKv(hash) => hash.revision,
             Call::Txn(txn) if !any_range(txn, |range| range.revision != 0) => 0,
             _ => return None,
         };
-        let had = self.before.header.revision.0;
+        let current = self.before.header.revision.0;
         let compacted = self.compacted;
         if is(status, FUTURE) || is(status, COMPACTED) {
             crate::judged!("api/revision");
         }
-        let wrong =
-            is(status, FUTURE) && asked <= had || is(status, COMPACTED) && (asked <= 0 || asked >= compacted);
-        wrong.then(|| {
-            format!("it asks for revision {asked} of {compacted} to {had}, and got {:?}", status.message())
-        })
+        let wrongly_future = is(status, FUTURE) && requested <= current;
+        let wrongly_compacted = is(status, COMPACTED) && (requested <= 0 || requested >= compacted);
+        if wrongly_future || wrongly_compacted {
+            return Some(format!(
+                "it asks for revision {requested} of {compacted} to {current}, and got {:?}",
+                status.message()
+            ));
+        }
+        None
     }
 
     fn maintenance(&self, call: &Call, reply: &Reply) -> Option<String> {
@@ -248,15 +301,28 @@ impl Served {
             (Call::HashKv(request), Reply::HashKv(hash)) => {
                 let now = hash.header.as_ref()?.revision;
                 crate::judged!("api/maintenance");
-                let asked = if request.revision == 0 { now } else { request.revision };
-                let compacted = -1..=self.compacted.min(if asked < 0 { now } else { asked }).max(0);
-                (hash.hash_revision != asked || asked > now || !compacted.contains(&hash.compact_revision))
-                    .then(|| format!("revision {} was asked for, and it says {hash:?}", request.revision))
+                let requested = if request.revision == 0 { now } else { request.revision };
+                let hashed = if requested < 0 { now } else { requested };
+                let compacted = -1..=self.compacted.min(hashed).max(0);
+                if hash.hash_revision != requested
+                    || requested > now
+                    || !compacted.contains(&hash.compact_revision)
+                {
+                    return Some(format!(
+                        "revision {} was asked for, and it says {hash:?}",
+                        request.revision
+                    ));
+                }
+                None
             }
-            (Call::Alarm(request), Reply::Alarm(told)) => alarms::unrelated(request, &told.alarms),
+            (Call::Alarm(request), Reply::Alarm(response)) => alarms::unrelated(request, &response.alarms),
             (Call::Compact(request), _) => {
-                (request.physical && !self.may_be_relayed && !self.after.has_compacted)
-                    .then(|| "it is physical, and was answered before the revisions were removed".to_owned())
+                if request.physical && !self.may_be_relayed && !self.after.has_compacted {
+                    return Some(
+                        "it is physical, and was answered before the revisions were removed".to_owned(),
+                    );
+                }
+                None
             }
             (Call::MoveLeader(request), _) => self.moved(NodeId(request.target_id)),
             _ => None,
@@ -268,31 +334,34 @@ impl Served {
     fn moved(&self, target: NodeId) -> Option<String> {
         let terms = self.after.header.term.0.saturating_sub(self.before.header.term.0);
         let needed = u64::from(target != self.before.header.member);
-        let other = self.after.leader.filter(|leader| *leader != target && terms <= needed)?;
-        Some(format!("the leadership was to go to {target}, and {other} has it"))
+        let leader = self.after.leader?;
+        if leader != target && terms <= needed {
+            return Some(format!("the leadership was to go to {target}, and {leader} has it"));
+        }
+        None
     }
 
     /// Returns a violation if the member list in a cluster service response does not reflect the call's change or, for
     /// `MemberList`, differs from the serving member's own list.
     fn members(&self, call: &Call, reply: &Reply) -> Option<String> {
-        let find = |members: &[pb::Member], id: u64| members.iter().find(|member| member.id == id).cloned();
-        let has = |member: &pb::Member, urls: &[String]| {
-            member.peer_ur_ls.len() == urls.len() && urls.iter().all(|url| member.peer_ur_ls.contains(url))
-        };
         let right = match (call, reply) {
-            (Call::MemberAdd(add), Reply::MemberAdd(told)) => told.member.as_ref().is_some_and(|added| {
-                has(added, &add.peer_ur_ls) && find(&told.members, added.id).as_ref() == Some(added)
-            }),
-            (Call::MemberRemove(remove), Reply::MemberRemove(told)) => {
-                find(&told.members, remove.id).is_none()
+            (Call::MemberAdd(add), Reply::MemberAdd(response)) => {
+                response.member.as_ref().is_some_and(|added| {
+                    has_peer_urls(added, &add.peer_ur_ls)
+                        && find_member(&response.members, added.id) == Some(added)
+                })
             }
-            (Call::MemberUpdate(update), Reply::MemberUpdate(told)) => {
-                find(&told.members, update.id).is_some_and(|member| has(&member, &update.peer_ur_ls))
+            (Call::MemberRemove(remove), Reply::MemberRemove(response)) => {
+                find_member(&response.members, remove.id).is_none()
             }
-            (Call::MemberPromote(promote), Reply::MemberPromote(told)) => {
-                find(&told.members, promote.id).is_some_and(|member| !member.is_learner)
+            (Call::MemberUpdate(update), Reply::MemberUpdate(response)) => {
+                find_member(&response.members, update.id)
+                    .is_some_and(|member| has_peer_urls(member, &update.peer_ur_ls))
             }
-            (_, Reply::MemberList(told))
+            (Call::MemberPromote(promote), Reply::MemberPromote(response)) => {
+                find_member(&response.members, promote.id).is_some_and(|member| !member.is_learner)
+            }
+            (_, Reply::MemberList(response))
                 if self.before.members == self.after.members && !self.may_be_relayed =>
             {
                 crate::judged!("api/members");
@@ -301,10 +370,11 @@ impl Served {
                     .members
                     .iter()
                     .map(|m| (m.id.0, &m.name, &m.peer_urls, &m.client_urls, m.learner));
-                known.eq(told
+                let listed = response
                     .members
                     .iter()
-                    .map(|m| (m.id, &m.name, &m.peer_ur_ls, &m.client_ur_ls, m.is_learner)))
+                    .map(|m| (m.id, &m.name, &m.peer_ur_ls, &m.client_ur_ls, m.is_learner));
+                known.eq(listed)
             }
             _ => true,
         };
@@ -314,48 +384,67 @@ impl Served {
         ) {
             crate::judged!("api/members");
         }
-        (!right).then(|| format!("{call:?} was answered with {reply:?}"))
+        if !right {
+            return Some(format!("{call:?} was answered with {reply:?}"));
+        }
+        None
     }
 
-    /// Returns the name of the first field of the `Status` response `told` that contradicts the member's status
+    /// Returns the name of the first field of the `Status` `response` that contradicts the member's status
     /// `before` and `after` the call.
     fn status(
         &self,
-        told: &pb::StatusResponse,
+        response: &pb::StatusResponse,
         before: &api::Status,
         after: &api::Status,
     ) -> Option<&'static str> {
         let same_state = before.applied == after.applied && before.alarms == after.alarms;
-        let sizes = |status: &api::Status| (status.db_size as i64, status.db_size_in_use as i64);
-        let same_size = same_state && sizes(before) == sizes(after);
+        let same_size =
+            same_state && before.db_size == after.db_size && before.db_size_in_use == after.db_size_in_use;
         Exemption::ChangingStatus.applies(!same_size);
-        let no_leader = (told.leader == 0).then(|| NO_LEADER.1.to_owned());
-        let alarms = before.alarms.iter().map(|alarm| {
+
+        let mut errors = Vec::new();
+        if response.leader == 0 {
+            let (_, message) = NO_LEADER;
+            errors.push(message.to_owned());
+        }
+        for alarm in &before.alarms {
             let kind = if alarm.kind == AlarmKind::Corrupt {
                 pb::AlarmType::Corrupt
             } else {
                 pb::AlarmType::Nospace
             };
-            alarms::text(alarm.member.0, kind)
-        });
-        let errors: Vec<String> = no_leader.into_iter().chain(alarms).collect();
+            errors.push(alarms::text(alarm.member.0, kind));
+        }
+
         let fields = [
-            ("version", told.version == ReportedVersion::default().as_str()),
-            ("storageVersion", told.storage_version == "3.5.0"),
-            ("raftTerm", (before.term.0..=after.term.0).contains(&told.raft_term)),
-            ("raftIndex", (before.committed.0..=after.committed.0).contains(&told.raft_index)),
-            ("raftAppliedIndex", (before.applied.0..=after.applied.0).contains(&told.raft_applied_index)),
-            ("leader", self.leader_changed || told.leader == before.leader.unwrap_or_default().0),
-            ("isLearner", !same_state || [before.learner, after.learner].contains(&told.is_learner)),
-            ("errors", !same_state || told.errors == errors),
-            ("dbSize", !same_size || told.db_size == sizes(before).0),
+            ("version", response.version == ReportedVersion::default().as_str()),
+            ("storageVersion", response.storage_version == "3.5.0"),
+            ("raftTerm", (before.term.0..=after.term.0).contains(&response.raft_term)),
+            ("raftIndex", (before.committed.0..=after.committed.0).contains(&response.raft_index)),
+            ("raftAppliedIndex", (before.applied.0..=after.applied.0).contains(&response.raft_applied_index)),
+            ("leader", self.leader_changed || response.leader == before.leader.unwrap_or_default().0),
+            ("isLearner", !same_state || [before.learner, after.learner].contains(&response.is_learner)),
+            ("errors", !same_state || response.errors == errors),
+            ("dbSize", !same_size || response.db_size == before.db_size as i64),
             (
                 "dbSizeInUse",
-                told.db_size_in_use <= told.db_size && (!same_size || told.db_size_in_use == sizes(before).1),
+                response.db_size_in_use <= response.db_size
+                    && (!same_size || response.db_size_in_use == before.db_size_in_use as i64),
             ),
-            ("dbSizeQuota", told.db_size_quota == i64::try_from(self.quota_bytes).unwrap_or(-1)),
-            ("downgradeInfo", told.downgrade_info == Some(pb::DowngradeInfo::default())),
+            ("dbSizeQuota", response.db_size_quota == i64::try_from(self.quota_bytes).unwrap_or(-1)),
+            ("downgradeInfo", response.downgrade_info == Some(pb::DowngradeInfo::default())),
         ];
         fields.into_iter().find(|(_, right)| !right).map(|(field, _)| field)
     }
+}
+
+/// Returns the first of `members` that has this `id`.
+fn find_member(members: &[pb::Member], id: u64) -> Option<&pb::Member> {
+    members.iter().find(|member| member.id == id)
+}
+
+/// Returns true if the peer URLs of `member` are `urls`, in any order.
+fn has_peer_urls(member: &pb::Member, urls: &[String]) -> bool {
+    member.peer_ur_ls.len() == urls.len() && urls.iter().all(|url| member.peer_ur_ls.contains(url))
 }

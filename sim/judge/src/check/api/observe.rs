@@ -26,40 +26,38 @@ pub fn wrong(
     responses: &[LeaderResponse],
     compacted: i64,
 ) -> Option<String> {
-    let end = |last: &[u8]| Bytes::from([name, last].concat());
     let model = &timeline.model;
-    let line = Span::new(&end(b"/"), &end(b"0"));
+    let first_key = Bytes::from([name, b"/"].concat());
+    let range_end = Bytes::from([name, b"0"].concat());
+    let candidates = Span::new(&first_key, &range_end);
+
     let mut previous: Option<Kv> = None;
     for response in responses {
-        let (Some(header), Some(kv)) = (&response.header, response.kv.as_ref().and_then(Kv::from_raw)) else {
-            return Some(format!("a response lacks its header or its key: {response:?}"));
-        };
+        let Some(header) = &response.header else { return Some(incomplete(response)) };
+        let Some(kv) = response.kv.as_ref().and_then(Kv::from_raw) else { return Some(incomplete(response)) };
         let now = header.revision;
         if now > timeline.sound_until {
             return None;
         }
-        let leads = |at: i64| {
-            let oldest = model.scan(&line, at).map(|other| other.create_revision).min();
-            line.contains(&kv.key)
-                && model.get(&kv.key, at) == Some(&kv)
-                && oldest == Some(kv.create_revision)
-        };
+
+        let oldest = model.scan(&candidates, now).map(|other| other.create_revision).min();
+        let leads = candidates.contains(&kv.key)
+            && model.get(&kv.key, now) == Some(&kv)
+            && oldest == Some(kv.create_revision);
         let follows = match &previous {
-            None => leads(now) && now >= timeline.seen.floor(start),
+            None => leads && now >= timeline.seen.floor(start),
             Some(last) => {
                 let next =
                     model.versions(&last.key).iter().find(|next| next.mod_revision > last.mod_revision);
                 let skips = compacted > last.mod_revision && now >= last.mod_revision;
                 match next.filter(|next| next.mod_revision <= now) {
                     Some(next) if *next == kv => true,
-                    next => {
-                        leads(now)
-                            && (next.is_some_and(Kv::is_deletion)
-                                || Exemption::CompactedLeader.applies(skips))
-                    }
+                    Some(next) if next.is_deletion() => leads,
+                    _ => leads && Exemption::CompactedLeader.applies(skips),
                 }
             }
         };
+
         crate::judged!("api/observe");
         if !follows {
             let after = previous.map_or("first".to_owned(), |last| format!("after {}", show_kv(&last)));
@@ -68,4 +66,8 @@ pub fn wrong(
         previous = Some(kv);
     }
     None
+}
+
+fn incomplete(response: &LeaderResponse) -> String {
+    format!("a response lacks its header or its key: {response:?}")
 }

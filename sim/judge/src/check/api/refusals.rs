@@ -88,18 +88,18 @@ fn has_unknown_sort(range: &pb::RangeRequest) -> bool {
     SortOrder::try_from(range.sort_order).is_err() || SortTarget::try_from(range.sort_target).is_err()
 }
 
-/// Returns true if any range operation in `txn` or its nested transactions satisfies the predicate `such`.
-pub(super) fn any_range(txn: &pb::TxnRequest, such: fn(&pb::RangeRequest) -> bool) -> bool {
+/// Returns true if any range operation in `txn` or its nested transactions satisfies `predicate`.
+pub(super) fn any_range(txn: &pb::TxnRequest, predicate: fn(&pb::RangeRequest) -> bool) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
-        Some(Request::RequestRange(range)) => such(range),
-        Some(Request::RequestTxn(nested)) => any_range(nested, such),
+        Some(Request::RequestRange(range)) => predicate(range),
+        Some(Request::RequestTxn(nested)) => any_range(nested, predicate),
         Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
     })
 }
 
 /// Returns the error that a `Downgrade` request must get. All such requests fail, because Kontiki keeps the cluster
 /// version at 3.5 and does not go below it.
-fn of_downgrade(request: &pb::DowngradeRequest) -> Error {
+fn downgrade_error(request: &pb::DowngradeRequest) -> Error {
     let numbers: Result<Vec<u8>, _> = request.version.split('.').map(str::parse).collect();
     match (DowngradeAction::try_from(request.action), numbers.as_deref()) {
         (Err(_), _) => UNKNOWN_METHOD,
@@ -114,22 +114,31 @@ fn of_downgrade(request: &pb::DowngradeRequest) -> Error {
     }
 }
 
+/// Returns true if [`validity`] finds `call` malformed, under the default limit for a transaction's operations.
+fn is_malformed(call: &Call) -> bool {
+    matches!(validity(call, Settings::default().txn_ops_max), Validity::Wrong(_))
+}
+
+/// Returns true if `call` is certainly valid, and may write.
+fn is_valid_write(call: &Call) -> bool {
+    validity(call, Settings::default().txn_ops_max) == Validity::Fine && !Writes::of(call).is_empty()
+}
+
+/// Returns true if `leader` is present, and its key is empty.
+fn lacks_key(leader: Option<&LeaderKey>) -> bool {
+    leader.is_some_and(|leader| leader.key.is_empty())
+}
+
 /// Returns the error that `call` must get, or `None` if this module requires none. Malformed requests that [`validity`]
 /// detects are left to the linearizability oracle.
 pub fn required(call: &Call, request_bytes_max: usize) -> Option<Error> {
-    let validity = || validity(call, Settings::default().txn_ops_max);
-    let formed = || !matches!(validity(), Validity::Wrong(_));
-    let large = |bytes: usize| {
-        bytes > request_bytes_max && validity() == Validity::Fine && !Writes::of(call).is_empty()
-    };
-    let keyless = |leader: &Option<LeaderKey>| leader.as_ref().is_some_and(|leader| leader.key.is_empty());
-    let long = |password: &str| password.len() > PASSWORD_BYTES_MAX;
+    let is_too_large = |bytes: usize| bytes > request_bytes_max && is_valid_write(call);
     Some(match call {
-        Call::Range(range) if has_unknown_sort(range) && formed() => INVALID_SORT,
-        Call::Txn(txn) if any_range(txn, has_unknown_sort) && formed() => INVALID_SORT,
-        Call::Txn(txn) if large(txn.encoded_len()) => TOO_LARGE,
-        Call::Put(put) if large(put.encoded_len()) => TOO_LARGE,
-        Call::DeleteRange(delete) if large(delete.encoded_len()) => TOO_LARGE,
+        Call::Range(range) if has_unknown_sort(range) && !is_malformed(call) => INVALID_SORT,
+        Call::Txn(txn) if any_range(txn, has_unknown_sort) && !is_malformed(call) => INVALID_SORT,
+        Call::Txn(txn) if is_too_large(txn.encoded_len()) => TOO_LARGE,
+        Call::Put(put) if is_too_large(put.encoded_len()) => TOO_LARGE,
+        Call::DeleteRange(delete) if is_too_large(delete.encoded_len()) => TOO_LARGE,
         Call::Compact(compact) if compact.revision < 0 => {
             (Code::OutOfRange, "etcdserver: mvcc: required revision has been compacted")
         }
@@ -153,11 +162,11 @@ pub fn required(call: &Call, request_bytes_max: usize) -> Option<Error> {
         {
             UNKNOWN_METHOD
         }
-        Call::Downgrade(downgrade) => of_downgrade(downgrade),
+        Call::Downgrade(downgrade) => downgrade_error(downgrade),
         Call::Proclaim(proclaim) if proclaim.leader.is_none() => NO_LEADER_KEY,
         Call::Resign(resign) if resign.leader.is_none() => NO_LEADER_KEY,
-        Call::Proclaim(proclaim) if keyless(&proclaim.leader) => NO_KEY,
-        Call::Resign(resign) if keyless(&resign.leader) => NO_KEY,
+        Call::Proclaim(proclaim) if lacks_key(proclaim.leader.as_ref()) => NO_KEY,
+        Call::Resign(resign) if lacks_key(resign.leader.as_ref()) => NO_KEY,
         Call::Unlock(unlock) if unlock.key.is_empty() => NO_KEY,
         Call::UserAdd(add) if add.name.is_empty() => {
             (Code::InvalidArgument, "etcdserver: user name is empty")
@@ -168,7 +177,7 @@ pub fn required(call: &Call, request_bytes_max: usize) -> Option<Error> {
         Call::RoleGrantPermission(grant) if grant.perm.as_ref().is_some_and(has_no_key) => {
             (Code::InvalidArgument, "etcdserver: invalid auth management")
         }
-        Call::UserChangePassword(change) if long(&change.password) => {
+        Call::UserChangePassword(change) if change.password.len() > PASSWORD_BYTES_MAX => {
             (Code::Unknown, "bcrypt: password length exceeds 72 bytes")
         }
         _ => return None,
@@ -190,8 +199,10 @@ pub fn required_of_stream(range: &pb::RangeRequest) -> Option<Error> {
         Some(INVALID_SORT)
     } else if range.sort_order() != SortOrder::None && !by_key {
         Some((Code::Unimplemented, "RangeStream does not support custom sort orders"))
+    } else if filters != [0; 4] {
+        Some((Code::Unimplemented, "RangeStream does not support revision filters"))
     } else {
-        (filters != [0; 4]).then_some((Code::Unimplemented, "RangeStream does not support revision filters"))
+        None
     }
 }
 
@@ -204,8 +215,11 @@ pub fn unmet(required: Error, status: Option<&Status>) -> Option<String> {
     if status.is_none_or(|status| is(status, required) || !is_circumstantial(status)) {
         crate::judged!("api/refusal");
     }
+    if met {
+        return None;
+    }
     let got = status.map(|status| (status.code(), status.message()));
-    (!met).then(|| format!("it must be refused with {required:?}, and its error is {got:?}"))
+    Some(format!("it must be refused with {required:?}, and its error is {got:?}"))
 }
 
 /// Checks the outcome of a call against its request alone. Returns a violation if an invalid request did not get its
@@ -224,5 +238,8 @@ pub fn wrong(call: &Call, request_bytes_max: usize, status: Option<&Status>) -> 
         Call::Alarm(_) | Call::Status(_) | Call::Hash(_) | Call::MemberList(_) => !is_circumstantial(status),
         _ => false,
     };
-    baseless.then(|| format!("nothing in it is wrong, and it was refused with {:?}", status.message()))
+    if baseless {
+        return Some(format!("nothing in it is wrong, and it was refused with {:?}", status.message()));
+    }
+    None
 }

@@ -25,27 +25,29 @@ pub fn join_range(
     let mut joined = pb::RangeResponse::default();
     for (part, number) in parts.into_iter().zip(1..) {
         let part = part.range_response.unwrap_or_default();
+        // The last key may reach the limit, so it does not count.
         let bytes: usize = part.kvs.iter().rev().skip(1).map(|kv| kv.0.len()).sum();
         let closes = part.header.is_some() || part.more || part.count != 0;
-        let wrong = match number < count {
-            true if closes => "has a header, `more` or `count`",
-            true if part.kvs.is_empty() => "is empty",
-            _ if part.kvs.len() > keys_max || bytes >= bytes_max => "is too large",
-            _ => {
-                joined.kvs.extend(part.kvs);
-                joined.header = part.header;
-                joined.more = part.more;
-                joined.count = part.count;
-                continue;
-            }
-        };
-        return Err(format!("part {number} of {count} {wrong}"));
+        let is_last = number == count;
+        if !is_last && closes {
+            return Err(format!("part {number} of {count} has a header, `more` or `count`"));
+        }
+        if !is_last && part.kvs.is_empty() {
+            return Err(format!("part {number} of {count} is empty"));
+        }
+        if part.kvs.len() > keys_max || bytes >= bytes_max {
+            return Err(format!("part {number} of {count} is too large"));
+        }
+
+        joined.kvs.extend(part.kvs);
+        joined.header = part.header;
+        joined.more = part.more;
+        joined.count = part.count;
     }
-    joined
-        .header
-        .is_some()
-        .then_some(joined)
-        .ok_or_else(|| format!("it ends after {count} parts without a header"))
+    if joined.header.is_none() {
+        return Err(format!("it ends after {count} parts without a header"));
+    }
+    Ok(joined)
 }
 
 /// Joins the parts of a successful `Snapshot` stream into the backup file.
@@ -55,20 +57,23 @@ pub fn join_range(
 pub fn join_backup(parts: &[pb::SnapshotResponse]) -> Result<Vec<u8>, String> {
     let (checksum, blobs) = parts.split_last().ok_or("it has no parts")?;
     let file = blobs.iter().map(|part| &part.blob[..]).collect::<Vec<_>>().concat();
-    let mut left = file.len();
+    let mut bytes_left = file.len();
     for (part, number) in blobs.iter().zip(1..) {
-        let due = left.min(BLOB_BYTES);
-        left -= part.blob.len();
-        if (part.blob.len(), part.remaining_bytes) != (due, left as u64) {
+        let expected_bytes = bytes_left.min(BLOB_BYTES);
+        bytes_left -= part.blob.len();
+        if part.blob.len() != expected_bytes || part.remaining_bytes != bytes_left as u64 {
             let bytes = part.blob.len();
             let remaining = part.remaining_bytes;
             return Err(format!(
-                "part {number} has {bytes} bytes and {remaining} remaining, not {due} and {left}"
+                "part {number} has {bytes} bytes and {remaining} remaining, not {expected_bytes} and {bytes_left}"
             ));
         }
     }
-    let summed = checksum.remaining_bytes == 0 && checksum.blob[..] == Sha256::digest(&file)[..];
-    summed.then_some(file).ok_or_else(|| "it does not end with its SHA-256".to_owned())
+    let has_checksum = checksum.remaining_bytes == 0 && checksum.blob[..] == Sha256::digest(&file)[..];
+    if !has_checksum {
+        return Err("it does not end with its SHA-256".to_owned());
+    }
+    Ok(file)
 }
 
 /// Returns a violation unless a stream with `hasleader: true` closed exactly when its member had been without a leader
@@ -82,18 +87,34 @@ pub fn cut(
     leaderless_max: Micros,
     slack: Micros,
 ) -> Option<String> {
-    let due = |from: Micros| from.after(leaderless_max);
-    let long = outages.iter().find(|(from, to)| due(*from).after(slack).after(slack) <= *to);
-    let late =
-        long.is_some_and(|(from, _)| ended.is_none_or(|ended| ended > due(*from).after(slack).after(slack)));
-    (late || is_early(outages, ended, leaderless_max, slack)).then(|| {
-        let ended = ended.map_or("did not end".to_owned(), |at| format!("ended at {at}"));
-        let outages: Vec<String> = outages.iter().map(|(from, to)| format!("from {from} to {to}")).collect();
-        format!(
-            "it may go {leaderless_max} without a leader, had none {}, and {ended}",
-            outages.join(" and ")
-        )
-    })
+    let late = is_late(outages, ended, leaderless_max, slack);
+    if !late && !is_early(outages, ended, leaderless_max, slack) {
+        return None;
+    }
+
+    let ended = ended.map_or("did not end".to_owned(), |at| format!("ended at {at}"));
+    let outages: Vec<String> = outages.iter().map(|(from, to)| format!("from {from} to {to}")).collect();
+    Some(format!(
+        "it may go {leaderless_max} without a leader, had none {}, and {ended}",
+        outages.join(" and ")
+    ))
+}
+
+/// Returns true if the stream stayed open past the deadline of the first outage that was long enough to close it. The
+/// arguments are the same as for [`cut`].
+fn is_late(
+    outages: &[(Micros, Micros)],
+    ended: Option<Micros>,
+    leaderless_max: Micros,
+    slack: Micros,
+) -> bool {
+    for &(from, to) in outages {
+        let deadline = from.after(leaderless_max).after(slack).after(slack);
+        if deadline <= to {
+            return ended.is_none_or(|ended| ended > deadline);
+        }
+    }
+    false
 }
 
 /// Returns true if a stream with `hasleader: true` closed (at `ended`) before any of the leaderless periods in
@@ -110,7 +131,7 @@ pub fn is_early(
     let mut merged: Vec<(Micros, Micros)> = Vec::new();
     for &(from, to) in outages {
         match merged.last_mut() {
-            Some(last) if from.since(last.1) <= slack => last.1 = to,
+            Some((_, last_end)) if from.since(*last_end) <= slack => *last_end = to,
             _ => merged.push((from, to)),
         }
     }

@@ -50,7 +50,10 @@ struct Token<'a> {
 /// Returns the log index in a simple token, which has the form `<16 letters>.<index>`. `None` for any other token.
 pub(crate) fn index_of(token: &str) -> Option<u64> {
     let (letters, index) = token.split_once('.')?;
-    (letters.len() == 16 && letters.bytes().all(|b| b.is_ascii_alphabetic())).then(|| index.parse().ok())?
+    if letters.len() != 16 || !letters.bytes().all(|b| b.is_ascii_alphabetic()) {
+        return None;
+    }
+    index.parse().ok()
 }
 
 /// A key that was attached to a lease from revision `from` up to, but not including, revision `until`.
@@ -96,19 +99,19 @@ fn batches(history: &History) -> impl Iterator<Item = &Applied> {
 fn progress(history: &History) -> (Progress, BTreeMap<u64, Progress>) {
     let mut applied: BTreeMap<u64, Progress> = BTreeMap::new();
     let mut newest = Progress::new();
-    for one in batches(history) {
-        applied.entry(one.node).or_default().push((one.at, one.index));
-        newest.push((one.at, one.index));
+    for batch in batches(history) {
+        applied.entry(batch.node).or_default().push((batch.at, batch.index));
+        newest.push((batch.at, batch.index));
     }
     for boot in &history.boots {
         applied.entry(boot.node).or_default().push((boot.at, 0));
     }
-    applied.values_mut().for_each(|of| of.sort_unstable());
+    applied.values_mut().for_each(|progress| progress.sort_unstable());
     newest.sort_unstable();
-    let mut most = 0;
+    let mut highest = 0;
     newest.retain(|(_, index)| {
-        let more = *index > most;
-        most = most.max(*index);
+        let more = *index > highest;
+        highest = highest.max(*index);
         more
     });
     (newest, applied)
@@ -146,13 +149,14 @@ impl<'a> Judge<'a> {
             }
         }
         let mut latest = Micros(0);
-        let started = timeline.owners.iter().map(|owner| {
+        let mut started = Vec::with_capacity(timeline.owners.len());
+        for owner in &timeline.owners {
             if let Owner::Op(op) = owner {
                 latest = latest.max(history.ops[*op].start);
             }
-            latest
-        });
-        let started = started.collect();
+            started.push(latest);
+        }
+
         let facts = Facts::of(history);
         let found = Vec::new();
         let (newest_applied, applied) = progress(history);
@@ -219,7 +223,7 @@ impl<'a> Judge<'a> {
             return Micros(0);
         }
         let index = before.min(last);
-        let first = self.newest_applied.partition_point(|(_, most)| most <= index);
+        let first = self.newest_applied.partition_point(|(_, highest)| highest <= index);
         self.newest_applied.get(first).map_or(at, |(then, _)| (*then).min(at))
     }
 
@@ -255,18 +259,28 @@ impl<'a> Judge<'a> {
         if from > self.timeline.sound_until || to > self.timeline.sound_until {
             return Vec::new();
         }
-        let ends = |until: i64| {
-            until > to || self.timeline.owner(self.history, until) == Some(Owner::LeaseEnd(lease))
-        };
-        let all = self.attached.get(&lease).into_iter().flatten();
+
         // The lease may have expired before the call, and so may an earlier lease with the same id.
-        let grants = |other: &&Op| matches!(&other.call, Call::LeaseGrant(grant) if grant.id == lease);
-        let revoked =
-            matches!(op.call, Call::LeaseRevoke(_)) && self.history.ops.iter().filter(grants).count() <= 1;
-        let stays = |a: &&Attached<'_>| {
-            a.from <= from && (a.until > to || revoked && a.until > from && ends(a.until))
-        };
-        all.filter(stays).map(|a| a.key).collect()
+        let grants = self
+            .history
+            .ops
+            .iter()
+            .filter(|other| matches!(&other.call, Call::LeaseGrant(grant) if grant.id == lease));
+        let revoked = matches!(op.call, Call::LeaseRevoke(_)) && grants.count() <= 1;
+
+        let mut keys = Vec::new();
+        for attached in self.attached.get(&lease).into_iter().flatten() {
+            if attached.from > from {
+                continue;
+            }
+            let ends_with_lease = revoked
+                && attached.until > from
+                && self.timeline.owner(self.history, attached.until) == Some(Owner::LeaseEnd(lease));
+            if attached.until > to || ends_with_lease {
+                keys.push(attached.key);
+            }
+        }
+        keys
     }
 
     /// Describes a permission in `needs` that the caller of the successful call `op` certainly lacked. `None` if the
@@ -338,42 +352,51 @@ impl<'a> Judge<'a> {
     /// Returns true if the member that served `op` may have forgotten `token` or never known it, which justifies an
     /// "invalid auth token" error.
     fn may_be_unknown(&self, token: Token<'_>, op: &Op) -> bool {
-        let given = token.op.start;
+        let issued_at = token.op.start;
         let end = op.end.unwrap_or(op.start);
-        let Some(_) = token.index else { return true };
-        if end.since(given) > self.history.settings.token_life_min
-            || self.facts.may_end_tokens(op.user.as_deref().unwrap_or_default(), given, end)
+        if token.index.is_none() {
+            return true;
+        }
+        if end.since(issued_at) > self.history.settings.token_life_min
+            || self.facts.may_end_tokens(op.user.as_deref().unwrap_or_default(), issued_at, end)
         {
             return true;
         }
         let Some(nodes) = self.nodes.get(&op.member) else { return true };
         // A relaying member leaves the token to its relay target if users have changed, or if it lacks the login.
-        let target_may_decide = self.facts.may_change(given, end) || !self.has_applied(token, op);
+        let target_may_decide = self.facts.may_change(issued_at, end) || !self.has_applied(token, op);
         let may_decide = |node: &u64| nodes.contains(node) || target_may_decide;
         // A member forgets the token when it restarts, and never learns it if its entry arrives in a snapshot.
-        let restarted = self.history.boots.iter().any(|boot| boot.at >= given && may_decide(&boot.node));
+        let restarted = self.history.boots.iter().any(|boot| boot.at >= issued_at && may_decide(&boot.node));
         // A replacement member at the same address does not know the token either.
-        let ups = self.history.ups.iter().filter(|up| up.member == op.member);
-        let restarted = restarted || ups.map(|up| up.at).any(|at| at >= given && at <= end);
-        let messages = self.history.messages.iter();
-        let replaced = messages
+        let came_up =
+            self.history.ups.iter().any(|up| up.member == op.member && up.at >= issued_at && up.at <= end);
+        let got_snapshot = self
+            .history
+            .messages
+            .iter()
             .filter(|message| matches!(message.fact, Fact::Snapshot { .. }))
-            .any(|message| message.at >= given && message.at <= end && may_decide(&message.to));
-        restarted || replaced || self.history.applied.is_empty()
+            .any(|message| message.at >= issued_at && message.at <= end && may_decide(&message.to));
+        restarted || came_up || got_snapshot || self.history.applied.is_empty()
     }
 
     /// Returns true if the member that served `op` had certainly applied the entry that issued `token` before the call
     /// started.
     fn has_applied(&self, token: Token<'_>, op: &Op) -> bool {
-        let (Some(index), Some(nodes)) = (token.index, self.nodes.get(&op.member)) else { return false };
+        let Some(index) = token.index else { return false };
+        let Some(nodes) = self.nodes.get(&op.member) else { return false };
         if nodes.len() != 1 {
             return false;
         }
         let applied = batches(self.history)
             .filter(|a| nodes.contains(&a.node) && a.at < op.start)
             .map(|a| (a.at, a.index));
-        let boots = self.history.boots.iter();
-        let boots = boots.filter(|b| nodes.contains(&b.node) && b.at < op.start).map(|b| (b.at, b.applied));
+        let boots = self
+            .history
+            .boots
+            .iter()
+            .filter(|b| nodes.contains(&b.node) && b.at < op.start)
+            .map(|b| (b.at, b.applied));
         let last = applied.chain(boots).max_by_key(|(at, _)| *at);
         // A restart during the call may take the member back to an earlier index.
         let restarted = self
@@ -381,7 +404,7 @@ impl<'a> Judge<'a> {
             .boots
             .iter()
             .any(|b| nodes.contains(&b.node) && b.at >= op.start && Some(b.at) <= op.end);
-        !restarted && last.is_some_and(|(_, at)| at >= index)
+        !restarted && last.is_some_and(|(_, applied)| applied >= index)
     }
 
     /// Returns whether `op` was served with a token that its member had no reason to reject.
@@ -409,13 +432,13 @@ impl<'a> Judge<'a> {
     fn denial(&mut self, op: &'a Op, by: By, needs: &[Need], message: &str) {
         let token = self.token(op.client, op.user.as_deref(), op.start);
         let who = op.user.as_deref().unwrap_or("nobody");
-        let is = |refusal: Refusal| *message == refusal.to_string();
+        let is_refusal = |refusal: Refusal| *message == refusal.to_string();
         let end = op.end.unwrap_or(op.start);
-        if is(Refusal::PermissionDenied) && !self.may_be_denied(op, by, needs) {
+        if is_refusal(Refusal::PermissionDenied) && !self.may_be_denied(op, by, needs) {
             let text = format!("{} was denied, and {who} was permitted all of it all the time", describe(op));
             self.report("authz/denied", text, op);
         }
-        if is(Refusal::UserEmpty) && !adds_unnamed_user(&op.call) {
+        if is_refusal(Refusal::UserEmpty) && !adds_unnamed_user(&op.call) {
             crate::judged!("authz/nobody");
             let wrong = match (op.user.is_some(), token) {
                 (false, _) => !self.facts.may_be_on(Micros(0), end),
@@ -434,7 +457,8 @@ impl<'a> Judge<'a> {
                 self.report("authz/nobody", text, op);
             }
         }
-        if let (true, Some(token)) = (is(Refusal::InvalidAuthToken), token)
+        if is_refusal(Refusal::InvalidAuthToken)
+            && let Some(token) = token
             && !Exemption::ForgottenToken
                 .applies(self.tokens_of(op).any(|token| self.may_be_unknown(token, op)))
         {
@@ -445,7 +469,7 @@ impl<'a> Judge<'a> {
             );
             self.report("authz/token", text, op);
         }
-        if is(Refusal::AuthOldRevision) && !self.facts.may_have_changed(end) {
+        if is_refusal(Refusal::AuthOldRevision) && !self.facts.may_have_changed(end) {
             let text = format!("{} was refused for an old auth revision, and there was none", describe(op));
             self.report("authz/denied", text, op);
         }
@@ -527,7 +551,10 @@ pub fn token_life(idle: bool, outcome: &Outcome) -> Option<String> {
     crate::judged!("authz/token-life");
     let ended = matches!(outcome, Outcome::Refused { message, .. } if *message == Refusal::InvalidAuthToken.to_string());
     let what = if idle { "was idle for longer than it lasts" } else { "was used all the time" };
-    (ended != idle).then(|| format!("authz/token-life: a token {what}, and the answer is {outcome:?}"))
+    if ended != idle {
+        return Some(format!("authz/token-life: a token {what}, and the answer is {outcome:?}"));
+    }
+    None
 }
 
 /// Checks that exactly the permitted calls and watches in `history` were served, and that responses about users and
@@ -553,7 +580,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     for log in &history.watches {
         judge.watch(log, opened[&log.stream]);
     }
-    let mut found = judge.facts.answers(history);
+    let mut found = judge.facts.check_responses(history);
     found.append(&mut judge.found);
     found.truncate(LISTED_MAX);
     found

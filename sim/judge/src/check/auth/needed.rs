@@ -78,8 +78,8 @@ pub(crate) fn judged_by(call: &Call) -> Option<(By, Vec<Need>)> {
         | Call::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id }) => {
             (By::Applied, vec![Need::User, Need::WriteLeased(*id)])
         }
-        Call::LeaseTimeToLive(asked) if asked.keys => {
-            (By::Applied, vec![Need::User, Need::ReadLeased(asked.id)])
+        Call::LeaseTimeToLive(request) if request.keys => {
+            (By::Applied, vec![Need::User, Need::ReadLeased(request.id)])
         }
         Call::UserGet(request) => (By::Newest, vec![Need::SameUser(request.name.clone())]),
         Call::RoleGet(request) => (By::Newest, vec![Need::OwnRole(request.role.clone())]),

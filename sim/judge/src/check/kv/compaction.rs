@@ -45,9 +45,11 @@ impl<'a> Compactions<'a> {
 
     /// Returns a successful compaction to a revision above `revision` that ended before `op` started, if there is one.
     fn certain(&self, op: &Op, revision: i64) -> Option<&'a Op> {
-        let before =
-            |(to, other): &&(i64, &Op)| *to > revision && other.end.is_some_and(|end| end < op.start);
-        self.done.iter().find(before).map(|(_, op)| *op)
+        let (_, compaction) = self
+            .done
+            .iter()
+            .find(|(to, other)| *to > revision && other.end.is_some_and(|end| end < op.start))?;
+        Some(compaction)
     }
 
     /// Returns true if a call other than `op` may have compacted to `revision` or higher before `op` ended.
@@ -58,20 +60,31 @@ impl<'a> Compactions<'a> {
     }
 }
 
-/// Returns the explicit revisions that `call` reads at, and whether the call may be served from a stale state.
-fn asked(call: &Call) -> (Vec<i64>, bool) {
+/// The explicit revisions that a call reads at.
+struct Requested {
+    revisions: Vec<i64>,
+    /// Whether the call may be served from a stale state.
+    serializable: bool,
+}
+
+fn requested(call: &Call) -> Requested {
+    let mut revisions = Vec::new();
+    let mut serializable = true;
     match call {
         Call::Range(request) => {
-            (Vec::from_iter(Some(request.revision).filter(|r| *r > 0)), request.serializable)
+            if request.revision > 0 {
+                revisions.push(request.revision);
+            }
+            serializable = request.serializable;
         }
-        Call::HashKv(request) => (Vec::from_iter(Some(request.revision).filter(|r| *r > 0)), true),
+        Call::HashKv(request) if request.revision > 0 => revisions.push(request.revision),
         Call::Txn(request) => {
-            let mut revisions = Vec::new();
             txn(request, &mut revisions);
-            (revisions, txn_is_serializable(request))
+            serializable = txn_is_serializable(request);
         }
-        _ => (Vec::new(), true),
+        _ => {}
     }
+    Requested { revisions, serializable }
 }
 
 fn txn(request: &pb::TxnRequest, revisions: &mut Vec<i64>) {
@@ -87,7 +100,7 @@ fn txn(request: &pb::TxnRequest, revisions: &mut Vec<i64>) {
 }
 
 fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<Violation> {
-    let (revisions, serializable) = asked(&op.call);
+    let Requested { revisions, serializable } = requested(&op.call);
     let oldest = *revisions.iter().min()?;
     let newest = *revisions.iter().max()?;
 
@@ -107,27 +120,40 @@ fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<
             Some(violation("compaction/gone", text, &[op, gone]))
         }
         Outcome::Refused { message, .. } if *message == Refusal::Compacted.to_string() => {
-            if oldest >= -1 {
-                crate::judged!("compaction/refused");
+            // A new store counts as compacted to -1.
+            if oldest < -1 {
+                return None;
+            }
+            crate::judged!("compaction/refused");
+
+            // etcd 3.5.1 also rejects `HashKV` at exactly the compaction revision.
+            let needed = if matches!(op.call, Call::HashKv(_)) { oldest } else { oldest + 1 };
+            if compactions.may_be(op, needed) {
+                return None;
             }
             let text = format!("{} was refused as compacted, and nobody had asked for that", describe(op));
-            // etcd 3.5.1 also rejects `HashKV` at exactly the compaction revision.
-            let kept = if matches!(op.call, Call::HashKv(_)) { oldest } else { oldest + 1 };
-            // A new store counts as compacted to -1.
-            (oldest >= -1 && !compactions.may_be(op, kept))
-                .then(|| violation("compaction/refused", text, &[op]))
+            Some(violation("compaction/refused", text, &[op]))
         }
         Outcome::Refused { message, .. } if *message == Refusal::FutureRevision.to_string() => {
-            if !serializable {
-                crate::judged!("compaction/future");
+            if serializable {
+                return None;
             }
-            let floor = timeline.seen.floor(op.start);
-            let text =
-                format!("{} was refused as of the future, and revision {floor} had been seen", describe(op));
-            (!serializable && newest <= floor).then(|| violation("compaction/future", text, &[op]))
+            wrongly_future(op, newest, timeline)
         }
         Outcome::Ok(_) | Outcome::Refused { .. } | Outcome::Unknown(_) => None,
     }
+}
+
+/// Checks a call that was refused because `revision` is in the future. Returns a violation if a client had seen that
+/// revision before the call started.
+fn wrongly_future(op: &Op, revision: i64, timeline: &Timeline) -> Option<Violation> {
+    crate::judged!("compaction/future");
+    let floor = timeline.seen.floor(op.start);
+    if revision > floor {
+        return None;
+    }
+    let text = format!("{} was refused as of the future, and revision {floor} had been seen", describe(op));
+    Some(violation("compaction/future", text, &[op]))
 }
 
 fn compact(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<Violation> {
@@ -143,26 +169,26 @@ fn compact(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Optio
                 let text = format!("{} was accepted at revision {revision}", describe(op));
                 return Some(violation("compaction/future", text, &[op]));
             }
-            let twice = compactions.done.iter().find(|(other_to, other)| {
+            let (_, duplicate) = compactions.done.iter().find(|(other_to, other)| {
                 let before = *other_to >= to && other.end.is_some_and(|end| end < op.start);
                 other.id != op.id && (before || *other_to == to)
             })?;
-            let text = format!("{} was accepted, and so was {}", describe(op), describe(twice.1));
-            Some(violation("compaction/twice", text, &[op, twice.1]))
+            let text = format!("{} was accepted, and so was {}", describe(op), describe(duplicate));
+            Some(violation("compaction/twice", text, &[op, duplicate]))
         }
         Outcome::Refused { message, .. } if *message == Refusal::Compacted.to_string() => {
-            if to >= 0 {
-                crate::judged!("compaction/refused");
+            if to < 0 {
+                return None;
+            }
+            crate::judged!("compaction/refused");
+            if compactions.may_be(op, to) {
+                return None;
             }
             let text = format!("{} was refused as done, and nobody had done it", describe(op));
-            (to >= 0 && !compactions.may_be(op, to)).then(|| violation("compaction/refused", text, &[op]))
+            Some(violation("compaction/refused", text, &[op]))
         }
         Outcome::Refused { message, .. } if *message == Refusal::FutureRevision.to_string() => {
-            crate::judged!("compaction/future");
-            let floor = timeline.seen.floor(op.start);
-            let text =
-                format!("{} was refused as of the future, and revision {floor} had been seen", describe(op));
-            (to <= floor).then(|| violation("compaction/future", text, &[op]))
+            wrongly_future(op, to, timeline)
         }
         Outcome::Refused { .. } | Outcome::Unknown(_) => None,
     }
@@ -172,39 +198,54 @@ fn compact(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Optio
 /// (`Settings::retention`) earlier.
 fn young(history: &History) -> Option<Violation> {
     let settings = &history.settings;
-    let kept = settings.retention?.0;
-    let kept = Micros(kept - kept * settings.clock_drift_ppm.min(1_000_000) / 1_000_000);
-    // A compaction is not automatic if a client requested the same revision and was not rejected.
-    let asked = |to: i64| {
-        let same = |op: &&Op| matches!(&op.call, Call::Compact(asked) if asked.revision == to);
-        let clients = history.ops.iter().filter(|op| op.client != Op::NOBODY);
-        clients.filter(same).any(|op| !matches!(op.outcome, Outcome::Refused { .. }))
-    };
-    let own = history.ops.iter().filter(|op| op.client == Op::NOBODY);
-    own.filter_map(|op| if let Call::Compact(asked) = &op.call { Some((op, asked.revision)) } else { None })
-        .filter(|(_, to)| !asked(*to))
-        .find_map(|(op, to)| {
-            crate::judged!("compaction/young");
-            let young = |other: &&Op| {
-                let claims = claim(other.id as usize, other);
-                let wrote = claims.filter(|claim| claim.wrote).map_or(i64::MAX, |claim| claim.revision);
-                wrote <= to && other.start.after(kept) > op.start
+    let retention = settings.retention?.0;
+    let retention = Micros(retention - retention * settings.clock_drift_ppm.min(1_000_000) / 1_000_000);
+
+    for op in history.ops.iter().filter(|op| op.client == Op::NOBODY) {
+        let Call::Compact(request) = &op.call else { continue };
+        let to = request.revision;
+        // A compaction is not automatic if a client requested the same revision and was not rejected.
+        if client_may_have_compacted(history, to) {
+            continue;
+        }
+
+        crate::judged!("compaction/young");
+        for other in &history.ops {
+            let written = match claim(other.id as usize, other) {
+                Some(claim) if claim.wrote => claim.revision,
+                _ => i64::MAX,
             };
-            let other = history.ops.iter().find(young)?;
-            let text = format!(
-                "a member compacted to {to} by itself, and {} had begun less than {kept} before",
-                describe(other)
-            );
-            Some(violation("compaction/young", text, &[op, other]))
-        })
+            if written <= to && other.start.after(retention) > op.start {
+                let text = format!(
+                    "a member compacted to {to} by itself, and {} had begun less than {retention} before",
+                    describe(other)
+                );
+                return Some(violation("compaction/young", text, &[op, other]));
+            }
+        }
+    }
+    None
+}
+
+/// Returns true if a client requested a compaction to exactly `revision`, and was not rejected.
+fn client_may_have_compacted(history: &History, revision: i64) -> bool {
+    history
+        .ops
+        .iter()
+        .filter(|op| op.client != Op::NOBODY)
+        .filter(|op| matches!(&op.call, Call::Compact(request) if request.revision == revision))
+        .any(|op| !matches!(op.outcome, Outcome::Refused { .. }))
 }
 
 /// Checks the `Compact` calls in `history`, and its reads at past revisions. `timeline` is the history's key-value
 /// replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let compactions = Compactions::of(history);
-    let one = |op: &Op| reads(op, timeline, &compactions).or_else(|| compact(op, timeline, &compactions));
-    young(history).into_iter().chain(history.ops.iter().filter_map(one)).take(LISTED_MAX).collect()
+    let of_calls = history
+        .ops
+        .iter()
+        .filter_map(|op| reads(op, timeline, &compactions).or_else(|| compact(op, timeline, &compactions)));
+    young(history).into_iter().chain(of_calls).take(LISTED_MAX).collect()
 }
 
 /// Runs the compaction oracle on `history`: like [`check_with`], but computes the key-value replay itself.

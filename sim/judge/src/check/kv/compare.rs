@@ -16,7 +16,7 @@ use kontiki::wire::{
 
 use super::types::{Kv, show_kv};
 
-fn numbers(result: i32, ordering: Ordering) -> bool {
+fn satisfies(result: i32, ordering: Ordering) -> bool {
     match CompareResult::try_from(result) {
         Ok(CompareResult::Equal) => ordering == Ordering::Equal,
         Ok(CompareResult::NotEqual) => ordering != Ordering::Equal,
@@ -32,18 +32,22 @@ fn numbers(result: i32, ordering: Ordering) -> bool {
 pub fn holds(compare: &pb::Compare, kv: &Kv) -> bool {
     let union = compare.target_union.as_ref();
     let ordering = match CompareTarget::try_from(compare.target) {
-        Ok(CompareTarget::Version) => {
-            kv.version.cmp(&union.map_or(0, |u| if let TargetUnion::Version(n) = u { *n } else { 0 }))
-        }
-        Ok(CompareTarget::Create) => kv
-            .create_revision
-            .cmp(&union.map_or(0, |u| if let TargetUnion::CreateRevision(n) = u { *n } else { 0 })),
-        Ok(CompareTarget::Mod) => kv
-            .mod_revision
-            .cmp(&union.map_or(0, |u| if let TargetUnion::ModRevision(n) = u { *n } else { 0 })),
-        Ok(CompareTarget::Lease) => {
-            kv.lease.cmp(&union.map_or(0, |u| if let TargetUnion::Lease(n) = u { *n } else { 0 }))
-        }
+        Ok(CompareTarget::Version) => match union {
+            Some(TargetUnion::Version(version)) => kv.version.cmp(version),
+            _ => kv.version.cmp(&0),
+        },
+        Ok(CompareTarget::Create) => match union {
+            Some(TargetUnion::CreateRevision(revision)) => kv.create_revision.cmp(revision),
+            _ => kv.create_revision.cmp(&0),
+        },
+        Ok(CompareTarget::Mod) => match union {
+            Some(TargetUnion::ModRevision(revision)) => kv.mod_revision.cmp(revision),
+            _ => kv.mod_revision.cmp(&0),
+        },
+        Ok(CompareTarget::Lease) => match union {
+            Some(TargetUnion::Lease(lease)) => kv.lease.cmp(lease),
+            _ => kv.lease.cmp(&0),
+        },
         Ok(CompareTarget::Value) => match union {
             Some(TargetUnion::Value(value)) => kv.value.cmp(value),
             _ => kv.value.as_ref().cmp(b"".as_slice()),
@@ -51,7 +55,7 @@ pub fn holds(compare: &pb::Compare, kv: &Kv) -> bool {
         // An unknown target compares as equal.
         Err(_) => Ordering::Equal,
     };
-    numbers(compare.result, ordering)
+    satisfies(compare.result, ordering)
 }
 
 /// Returns true if a transaction's `compare` holds for an absent key. The key's version, revisions and lease count as
@@ -75,7 +79,7 @@ fn sorting(request: &pb::RangeRequest) -> Option<(SortTarget, bool)> {
     }
 }
 
-fn by(target: SortTarget, a: &Kv, b: &Kv) -> Ordering {
+fn order_by(target: SortTarget, a: &Kv, b: &Kv) -> Ordering {
     match target {
         SortTarget::Key => a.key.cmp(&b.key),
         SortTarget::Version => a.version.cmp(&b.version),
@@ -88,14 +92,20 @@ fn by(target: SortTarget, a: &Kv, b: &Kv) -> Ordering {
 /// Sorts `kvs`, which must be in key order, by the request's sort target and order. Ties stay in key order.
 pub fn sort(kvs: &mut [&Kv], request: &pb::RangeRequest) {
     if let Some((target, descend)) = sorting(request) {
-        kvs.sort_by(|a, b| if descend { by(target, b, a) } else { by(target, a, b) });
+        kvs.sort_by(|a, b| if descend { order_by(target, b, a) } else { order_by(target, a, b) });
+    }
+}
+
+fn show_raw(raw: &RawKeyValue) -> String {
+    match Kv::from_raw(raw) {
+        Some(kv) => show_kv(&kv),
+        None => "(broken bytes)".to_owned(),
     }
 }
 
 fn list(kvs: &[RawKeyValue]) -> String {
     const SHOWN: usize = 4;
-    let show = |raw: &RawKeyValue| Kv::from_raw(raw).map_or("(broken bytes)".to_owned(), |kv| show_kv(&kv));
-    let mut text = kvs.iter().take(SHOWN).map(show).collect::<Vec<_>>().join(", ");
+    let mut text = kvs.iter().take(SHOWN).map(show_raw).collect::<Vec<_>>().join(", ");
     if kvs.len() > SHOWN {
         text += &format!(", … {} in all", kvs.len());
     }
@@ -112,8 +122,8 @@ fn lists(what: &str, expected: &[RawKeyValue], seen: &[RawKeyValue]) -> Option<S
         return None;
     }
     let at = expected.iter().zip(seen).take_while(|(a, b)| Kv::from_raw(a) == Kv::from_raw(b)).count();
-    let place = if at > 0 { format!(" from number {at} on") } else { String::new() };
-    Some(format!("{what}{place} is {}, not {}", list(&seen[at..]), list(&expected[at..])))
+    let position = if at > 0 { format!(" from number {at} on") } else { String::new() };
+    Some(format!("{what}{position} is {}, not {}", list(&seen[at..]), list(&expected[at..])))
 }
 
 /// Returns true if `seen` equals `expected` except for the order of key-values with equal sort values, which etcd
@@ -124,25 +134,28 @@ fn same_but_for_ties(
     seen: &[RawKeyValue],
     more: bool,
 ) -> bool {
-    let (Some((target, _)), Some(expected), Some(seen)) =
-        (sorting(request), decoded(expected), decoded(seen))
-    else {
-        return false;
-    };
-    // With `keys_only`, the response lacks the values, so a sort by value can't be verified.
-    let hidden = request.keys_only && target == SortTarget::Value;
-    let equal = |a: &Kv, b: &Kv| by(target, a, b) == Ordering::Equal;
-    if expected.len() != seen.len() || (!hidden && !expected.iter().zip(&seen).all(|(a, b)| equal(a, b))) {
+    let Some((target, _)) = sorting(request) else { return false };
+    let Some(expected) = decoded(expected) else { return false };
+    let Some(seen) = decoded(seen) else { return false };
+    if expected.len() != seen.len() {
         return false;
     }
-    let cut = |kvs: &[Kv]| -> Vec<Kv> {
-        let last = kvs.last().filter(|_| more);
-        let mut kept: Vec<Kv> =
-            kvs.iter().filter(|kv| last.is_none_or(|last| !equal(kv, last))).cloned().collect();
-        kept.sort_by(|a, b| a.key.cmp(&b.key));
-        kept
-    };
-    cut(&expected) == cut(&seen)
+
+    // With `keys_only`, the response lacks the values, so a sort by value can't be verified.
+    let hidden = request.keys_only && target == SortTarget::Value;
+    if !hidden && expected.iter().zip(&seen).any(|(a, b)| order_by(target, a, b).is_ne()) {
+        return false;
+    }
+    settled_by_key(expected, target, more) == settled_by_key(seen, target, more)
+}
+
+/// Sorts `kvs` by key. If a limit cut the result (`more`), first drops those that tie with the last one in `target`.
+fn settled_by_key(mut kvs: Vec<Kv>, target: SortTarget, more: bool) -> Vec<Kv> {
+    if more && let Some(last) = kvs.pop() {
+        kvs.retain(|kv| order_by(target, kv, &last).is_ne());
+    }
+    kvs.sort_by(|a, b| a.key.cmp(&b.key));
+    kvs
 }
 
 /// Describes how the range response `seen` differs from `expected`, ignoring the header; `None` if they match. With
@@ -167,8 +180,7 @@ pub fn range(
 
 /// Describes how the `prev_kv` of the put response `seen` differs from that of `expected`. `None` if they match.
 pub fn put(expected: &pb::PutResponse, seen: &pb::PutResponse) -> Option<String> {
-    let one = |kv: &Option<RawKeyValue>| kv.iter().cloned().collect::<Vec<_>>();
-    lists("what was there before", &one(&expected.prev_kv), &one(&seen.prev_kv))
+    lists("what was there before", expected.prev_kv.as_slice(), seen.prev_kv.as_slice())
 }
 
 /// Describes how the delete response `seen` differs from `expected`, ignoring the header. `None` if they match.
@@ -198,9 +210,8 @@ pub fn txn(
         return Some(format!("it has {} answers, not {}", seen.responses.len(), expected.responses.len()));
     }
     let ops = if expected.succeeded { &request.success } else { &request.failure };
-    for (number, (op, (expected, seen))) in
-        ops.iter().zip(expected.responses.iter().zip(&seen.responses)).enumerate()
-    {
+    let responses = expected.responses.iter().zip(&seen.responses);
+    for (number, (op, (expected, seen))) in ops.iter().zip(responses).enumerate() {
         if let Some(text) = operation(op, expected, seen, exact) {
             return Some(format!("in its operation {number}, {text}"));
         }
@@ -231,8 +242,11 @@ fn operation(
         }
         _ => (0, 0, Some("the answer is of another kind than the request".to_owned())),
     };
-    differs.or_else(|| {
-        (expected_at != seen_at)
-            .then(|| format!("the revision in its header is {seen_at}, not {expected_at}"))
-    })
+    if differs.is_some() {
+        return differs;
+    }
+    if expected_at != seen_at {
+        return Some(format!("the revision in its header is {seen_at}, not {expected_at}"));
+    }
+    None
 }

@@ -49,19 +49,21 @@ pub struct Evidence {
 /// Returns the inclusive range of revisions for which `watch` has delivered all its events. `None` if the watch was not
 /// created, or has a negative start revision.
 pub fn covered(watch: &WatchLog) -> Option<(i64, i64)> {
-    let created = watch.responses.iter().find(|(_, response)| response.created)?;
+    let (_, created) = watch.responses.iter().find(|(_, response)| response.created)?;
     let start = watch.create.start_revision;
-    if created.1.canceled || start < 0 {
+    if created.canceled || start < 0 {
         return None;
     }
-    let from = if start > 0 { start } else { created.1.header.as_ref()?.revision + 1 };
+    let from = if start > 0 { start } else { created.header.as_ref()?.revision + 1 };
     let mut to = from - 1;
     for (_, response) in &watch.responses {
         if response.canceled {
             break;
         }
         let last = response.events.last().and_then(|event| Kv::from_raw(event.kv.as_ref()?));
-        if let (Some(kv), false) = (&last, response.fragment) {
+        if let Some(kv) = &last
+            && !response.fragment
+        {
             to = to.max(kv.mod_revision);
         } else if last.is_none() && !response.created {
             to = to.max(response.header.as_ref().map_or(0, |header| header.revision));
@@ -82,7 +84,7 @@ impl Evidence {
                 evidence.compacted.insert(request.revision);
             }
             if let Outcome::Ok(reply) = &op.outcome {
-                evidence.answer(&op.call, reply, revisions);
+                evidence.reply(&op.call, reply, revisions);
             }
         }
         for watch in &history.watches {
@@ -136,7 +138,7 @@ impl Evidence {
         }
     }
 
-    fn answer(&mut self, call: &Call, reply: &Reply, revisions: &[i64]) {
+    fn reply(&mut self, call: &Call, reply: &Reply, revisions: &[i64]) {
         match (call, reply) {
             (Call::Range(request), Reply::Range(response)) => self.range(request, response, revisions),
             (_, Reply::Put(response)) => {
@@ -182,7 +184,9 @@ impl Evidence {
             self.watches.entry(revision).or_default().insert(watch.id);
             self.changed(event.r#type == EventType::Delete as i32, kv, &mut events);
         }
-        if let (Some((from, to)), true) = (covered(watch), watch.create.filters.is_empty()) {
+        if let Some((from, to)) = covered(watch)
+            && watch.create.filters.is_empty()
+        {
             let span = Span::of_watch(&watch.create.key, &watch.create.range_end);
             self.witnesses.push(Witness { watch: watch.id, span, from, to, events });
         }
@@ -218,9 +222,8 @@ impl Evidence {
 
     /// Describes an observation that contradicts `revision` having made exactly `changes`. `None` if all evidence fits.
     pub fn against(&self, revision: i64, changes: &[Change]) -> Option<String> {
-        let made = |wanted: &Kv| changes.iter().any(|change| change.kv == *wanted);
         for kv in self.known(revision) {
-            if !made(&kv) {
+            if !changes.iter().any(|change| change.kv == kv) {
                 return Some(format!("{} was seen", show_kv(&kv)));
             }
         }

@@ -44,9 +44,8 @@ fn real_time(history: &History, seen: &Seen) -> Vec<Violation> {
             op.outcome.reply(),
             Some(Reply::LeaseGrant(_) | Reply::LeaseRevoke(_) | Reply::Compact(_))
         );
-        let Some(revision) = op.outcome.reply().and_then(Reply::header).map(|header| header.revision) else {
-            continue;
-        };
+        let Some(header) = op.outcome.reply().and_then(Reply::header) else { continue };
+        let revision = header.revision;
         let (wrote, serializable) = match claim(at, op) {
             Some(claim) => (claim.wrote, claim.serializable),
             None if through_log => (false, false),
@@ -142,9 +141,8 @@ fn well_formed(history: &History) -> Vec<Violation> {
 fn absent_keys(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
-        let (Call::Put(request), Outcome::Refused { message, .. }) = (&op.call, &op.outcome) else {
-            continue;
-        };
+        let Call::Put(request) = &op.call else { continue };
+        let Outcome::Refused { message, .. } = &op.outcome else { continue };
         if *message != kontiki::error::Refusal::KeyNotFound.to_string() {
             continue;
         }
@@ -186,15 +184,19 @@ fn started_before(history: &History, timeline: &Timeline, revision: i64, at: cra
 /// changes. This also catches wrong writes that no client read.
 fn other_rows(timeline: &Timeline) -> Option<Violation> {
     let written = timeline.seen.written()?;
-    let mut sound = written.revisions.iter().take_while(|(revision, _)| *revision <= timeline.sound_until);
-    sound.find_map(|&(revision, at)| {
+    for &(revision, at) in &written.revisions {
+        if revision > timeline.sound_until {
+            break;
+        }
         crate::judged!("linear/rows");
         let found = written.keys.changes(revision);
-        let due = timeline.model.changes(revision);
-        let text =
-            (found != due).then(|| format!("revision {revision} has the rows {found:?}, not {due:?}"))?;
-        Some(Violation { rule: "linear/rows", text, ops: Vec::new(), watches: Vec::new(), at })
-    })
+        let expected = timeline.model.changes(revision);
+        if found != expected {
+            let text = format!("revision {revision} has the rows {found:?}, not {expected:?}");
+            return Some(Violation { rule: "linear/rows", text, ops: Vec::new(), watches: Vec::new(), at });
+        }
+    }
+    None
 }
 
 /// Counts the judgements of the replay. The replay can't count them itself, because it repeats its comparisons when it

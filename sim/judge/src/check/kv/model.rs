@@ -63,11 +63,22 @@ fn header(revision: i64) -> Option<pb::ResponseHeader> {
     Some(pb::ResponseHeader { revision, ..Default::default() })
 }
 
+/// Returns true if `revision` passes a range request's revision filters `min` and `max`. A filter of 0 is off.
+fn is_within(revision: i64, min: i64, max: i64) -> bool {
+    (min == 0 || revision >= min) && (max == 0 || revision <= max)
+}
+
 impl Model {
     /// Creates an empty store at revision `first`.
     pub fn new(first: i64) -> Self {
-        let (keys, changes, leased, open) = Default::default();
-        Self { first, revision: first, keys, changes, leased, open }
+        Self {
+            first,
+            revision: first,
+            keys: BTreeMap::new(),
+            changes: Vec::new(),
+            leased: BTreeMap::new(),
+            open: Vec::new(),
+        }
     }
 
     /// Returns the store's current revision.
@@ -102,11 +113,12 @@ impl Model {
     /// Returns the changes that `revision` made, in the order of the request's operations.
     pub fn changes(&self, revision: i64) -> Vec<Change> {
         let changed = self.changes.get((revision - self.first - 1) as usize).into_iter().flatten();
-        let change = |(key, at): &(Bytes, usize)| {
-            let (kv, prev) = Self::pair(&self.keys[key], *at);
-            Change { kv: kv.clone(), prev: prev.cloned() }
-        };
-        changed.map(change).collect()
+        changed
+            .map(|(key, at)| {
+                let (kv, prev) = Self::pair(&self.keys[key], *at);
+                Change { kv: kv.clone(), prev: prev.cloned() }
+            })
+            .collect()
     }
 
     /// Returns the version `versions[at]` of a key, and the key-value that the key had before that version's revision,
@@ -281,18 +293,18 @@ impl Model {
             }
         }
         self.push(kv);
-        let prev_kv = before.filter(|_| request.prev_kv).map(|kv| kv.to_raw());
+        let prev_kv = if request.prev_kv { before.as_ref().map(Kv::to_raw) } else { None };
         Ok(pb::PutResponse { header: header(revision), prev_kv })
     }
 
     fn do_delete(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
         let span = Span::new(&request.key, &request.range_end);
-        let gone: Vec<Kv> = self.scan(&span, i64::MAX).cloned().collect();
-        for kv in &gone {
+        let removed: Vec<Kv> = self.scan(&span, i64::MAX).cloned().collect();
+        for kv in &removed {
             self.push(Kv { key: kv.key.clone(), mod_revision: self.revision + 1, ..Kv::default() });
         }
-        let deleted = gone.len() as i64;
-        let prev_kvs = if request.prev_kv { gone.iter().map(Kv::to_raw).collect() } else { Vec::new() };
+        let deleted = removed.len() as i64;
+        let prev_kvs = if request.prev_kv { removed.iter().map(Kv::to_raw).collect() } else { Vec::new() };
         pb::DeleteRangeResponse { header: header(self.seen()), deleted, prev_kvs }
     }
 
@@ -313,13 +325,11 @@ impl Model {
         }
         let mut kvs: Vec<&Kv> = self.scan(&span, at).collect();
         let count = kvs.len() as i64;
-        let off_or = |limit: i64, fine: bool| limit == 0 || fine;
         kvs.retain(|kv| {
-            off_or(request.min_mod_revision, kv.mod_revision >= request.min_mod_revision)
-                && off_or(request.max_mod_revision, kv.mod_revision <= request.max_mod_revision)
-                && off_or(request.min_create_revision, kv.create_revision >= request.min_create_revision)
-                && off_or(request.max_create_revision, kv.create_revision <= request.max_create_revision)
+            is_within(kv.mod_revision, request.min_mod_revision, request.max_mod_revision)
+                && is_within(kv.create_revision, request.min_create_revision, request.max_create_revision)
         });
+
         let limit = if request.limit > 0 { request.limit as usize } else { usize::MAX };
         let bounds = [
             request.min_mod_revision,
@@ -335,10 +345,18 @@ impl Model {
         compare::sort(&mut kvs, request);
         let more = kvs.len() > limit;
         kvs.truncate(limit);
-        let raw = |kv: &&Kv| {
-            if request.keys_only { Kv { value: Bytes::new(), ..(*kv).clone() }.to_raw() } else { kv.to_raw() }
-        };
-        pb::RangeResponse { header: None, kvs: kvs.iter().map(raw).collect(), more, count }
+
+        let kvs = kvs
+            .into_iter()
+            .map(|kv| {
+                if request.keys_only {
+                    Kv { value: Bytes::new(), ..kv.clone() }.to_raw()
+                } else {
+                    kv.to_raw()
+                }
+            })
+            .collect();
+        pb::RangeResponse { header: None, kvs, more, count }
     }
 
     /// Returns true if a transaction's `compare` holds for all keys in its range at revision `at`.
@@ -378,9 +396,9 @@ impl Model {
                     Response::ResponseDeleteRange(self.do_delete(request))
                 }
                 Some(Request::RequestTxn(request)) => {
-                    let done = self.do_txn(request, taken)?;
+                    let response = self.do_txn(request, taken)?;
                     // A nested transaction's header is there, but empty.
-                    Response::ResponseTxn(pb::TxnResponse { header: header(0), ..done })
+                    Response::ResponseTxn(pb::TxnResponse { header: header(0), ..response })
                 }
                 None => return Err(Refused::NoRequest),
             };
@@ -399,16 +417,16 @@ impl Model {
     /// Executes a put, which creates the next revision.
     pub fn put(&mut self, request: &pb::PutRequest) -> Result<pb::PutResponse, Refused> {
         self.keeps(request)?;
-        let done = self.do_put(request)?;
+        let response = self.do_put(request)?;
         self.close();
-        Ok(done)
+        Ok(response)
     }
 
     /// Executes a range deletion, which creates the next revision if it deletes any key.
     pub fn delete(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
-        let done = self.do_delete(request);
+        let response = self.do_delete(request);
         self.close();
-        done
+        response
     }
 
     /// Executes a transaction, which creates the next revision if it changes anything.
@@ -417,9 +435,9 @@ impl Model {
         self.decide(request, &mut taken);
         self.all_keep(request, &mut taken.iter())?;
         match self.do_txn(request, &mut taken.into_iter()) {
-            Ok(done) => {
+            Ok(response) => {
                 self.close();
-                Ok(done)
+                Ok(response)
             }
             Err(refused) => {
                 self.abandon();

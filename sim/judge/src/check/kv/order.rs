@@ -22,9 +22,17 @@ pub(crate) struct Written {
 /// call that starts later may see an older one.
 #[derive(Clone, Debug, Default)]
 pub struct Seen {
-    /// Each increase of the newest revision seen, as (time, revision, call or watch that saw it), in time order.
-    steps: Vec<(Micros, i64, By)>,
+    /// Each increase of the newest revision seen, in time order.
+    steps: Vec<Sighting>,
     written: Option<Arc<Written>>,
+}
+
+/// A response in which a client saw a revision.
+#[derive(Clone, Copy, Debug)]
+struct Sighting {
+    at: Micros,
+    revision: i64,
+    by: By,
 }
 
 /// The call or watch that saw a revision.
@@ -39,23 +47,26 @@ pub enum By {
 impl Seen {
     /// Collects the revisions in the headers of all call responses and watch responses in `history`.
     pub fn of(history: &History) -> Self {
-        let mut all: Vec<(Micros, i64, By)> = Vec::with_capacity(history.ops.len());
+        let mut all = Vec::with_capacity(history.ops.len());
         for op in &history.ops {
-            if let (Some(end), Some(revision)) = (op.end, revision_of(op)) {
-                all.push((end, revision, By::Op(op.id)));
+            if let Some(end) = op.end
+                && let Some(revision) = revision_of(op)
+            {
+                all.push(Sighting { at: end, revision, by: By::Op(op.id) });
             }
         }
         for watch in &history.watches {
             for (at, response) in &watch.responses {
                 if let Some(header) = &response.header {
-                    all.push((*at, header.revision, By::Watch(watch.id)));
+                    all.push(Sighting { at: *at, revision: header.revision, by: By::Watch(watch.id) });
                 }
             }
         }
-        all.sort_by_key(|(at, revision, _)| (*at, *revision));
-        let mut steps: Vec<(Micros, i64, By)> = Vec::new();
+        all.sort_by_key(|sighting| (sighting.at, sighting.revision));
+
+        let mut steps: Vec<Sighting> = Vec::new();
         for step in all {
-            if steps.last().is_none_or(|last| last.1 < step.1) {
+            if steps.last().is_none_or(|last| last.revision < step.revision) {
                 steps.push(step);
             }
         }
@@ -74,33 +85,34 @@ impl Seen {
     /// Returns the newest revision that any client saw before the time `at`, and the call or watch that saw it. `None`
     /// if no revision had been seen.
     pub fn before(&self, at: Micros) -> Option<(i64, By)> {
-        let end = self.steps.partition_point(|step| step.0 < at);
-        self.steps[..end].last().map(|(_, revision, by)| (*revision, *by))
+        let end = self.steps.partition_point(|step| step.at < at);
+        self.steps[..end].last().map(|step| (step.revision, step.by))
     }
 
     /// Returns the newest revision that any client saw, or any member is known to have written, before the time `at`; 0
     /// if there is none.
     pub fn floor(&self, at: Micros) -> i64 {
-        let all = self.written().map_or(&[] as &[_], |written| &written.revisions);
-        let written =
-            all[..all.partition_point(|(_, then)| *then < at)].last().map_or(0, |(revision, _)| *revision);
-        self.before(at).map_or(0, |(revision, _)| revision).max(written)
+        let revisions = self.written().map_or(&[] as &[_], |written| &written.revisions);
+        let earlier = &revisions[..revisions.partition_point(|(_, written_at)| *written_at < at)];
+        let written = earlier.last().map_or(0, |(revision, _)| *revision);
+        let seen = self.before(at).map_or(0, |(revision, _)| revision);
+        seen.max(written)
     }
 
     /// Returns when a client first saw `revision` or a later one, or `None` if that never happened.
     pub fn first(&self, revision: i64) -> Option<Micros> {
-        let at = self.steps.partition_point(|step| step.1 < revision);
-        self.steps.get(at).map(|step| step.0)
+        let at = self.steps.partition_point(|step| step.revision < revision);
+        self.steps.get(at).map(|step| step.at)
     }
 
     /// Returns the newest revision that any client saw in the whole history, or 0 if there is none.
     pub fn last(&self) -> i64 {
-        self.steps.last().map_or(0, |step| step.1)
+        self.steps.last().map_or(0, |step| step.revision)
     }
 }
 
 /// Returns the revision in the header of the response to `op`. `None` if there is no response, or it has no revision.
 pub fn revision_of(op: &Op) -> Option<i64> {
     let header = op.outcome.reply()?.header()?;
-    (header.revision > 0).then_some(header.revision)
+    if header.revision > 0 { Some(header.revision) } else { None }
 }

@@ -53,9 +53,9 @@ fn put(request: &pb::PutRequest) -> Validity {
     key(&request.key)
 }
 
-fn operations(request: &pb::TxnRequest, left: usize) -> Vec<Validity> {
-    let most = request.compare.len().max(request.success.len()).max(request.failure.len());
-    if most > left {
+fn operations(request: &pb::TxnRequest, ops_max: usize) -> Vec<Validity> {
+    let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
+    if longest > ops_max {
         return vec![Validity::Wrong(Refusal::TooManyOps)];
     }
     let mut all: Vec<Validity> = request.compare.iter().map(|compare| key(&compare.key)).collect();
@@ -64,16 +64,25 @@ fn operations(request: &pb::TxnRequest, left: usize) -> Vec<Validity> {
             Some(Request::RequestRange(request)) => all.push(range(request)),
             Some(Request::RequestPut(request)) => all.push(put(request)),
             Some(Request::RequestDeleteRange(request)) => all.push(key(&request.key)),
-            Some(Request::RequestTxn(request)) => all.extend(operations(request, left - most)),
+            Some(Request::RequestTxn(request)) => all.extend(operations(request, ops_max - longest)),
             None => all.push(Validity::Wrong(Refusal::KeyNotFound)),
         }
     }
     all
 }
 
-/// Returns the keys that a transaction branch may put and the ranges that it may delete, including nested transactions.
-/// `None` if it may write a key twice, which etcd rejects.
-fn written(ops: &[pb::RequestOp]) -> Option<(BTreeSet<Bytes>, Vec<Span>)> {
+/// The keys that a transaction branch may put and the ranges that it may delete, including nested transactions.
+struct BranchWrites {
+    puts: BTreeSet<Bytes>,
+    deletes: Vec<Span>,
+}
+
+fn any_contains(spans: &[Span], key: &Bytes) -> bool {
+    spans.iter().any(|span| span.contains(key))
+}
+
+/// Returns the writes of the transaction branch `ops`. `None` if it may write a key twice, which etcd rejects.
+fn written(ops: &[pb::RequestOp]) -> Option<BranchWrites> {
     let mut puts = BTreeSet::new();
     let mut deletes = Vec::new();
     for op in ops {
@@ -81,25 +90,26 @@ fn written(ops: &[pb::RequestOp]) -> Option<(BTreeSet<Bytes>, Vec<Span>)> {
             deletes.push(Span::new(&request.key, &request.range_end));
         }
     }
-    let deleted = |deletes: &[Span], key: &Bytes| deletes.iter().any(|span| span.contains(key));
+
     for op in ops {
         let Some(Request::RequestTxn(nested)) = &op.request else { continue };
         let success = written(&nested.success)?;
         let failure = written(&nested.failure)?;
-        let both: BTreeSet<Bytes> = success.0.union(&failure.0).cloned().collect();
-        if both.iter().any(|key| puts.contains(key) || deleted(&deletes, key)) {
+        let both: BTreeSet<Bytes> = success.puts.union(&failure.puts).cloned().collect();
+        if both.iter().any(|key| puts.contains(key) || any_contains(&deletes, key)) {
             return None;
         }
         puts.extend(both);
-        deletes.extend(success.1.into_iter().chain(failure.1));
+        deletes.extend(success.deletes);
+        deletes.extend(failure.deletes);
     }
     for op in ops {
         let Some(Request::RequestPut(request)) = &op.request else { continue };
-        if deleted(&deletes, &request.key) || !puts.insert(request.key.clone()) {
+        if any_contains(&deletes, &request.key) || !puts.insert(request.key.clone()) {
             return None;
         }
     }
-    Some((puts, deletes))
+    Some(BranchWrites { puts, deletes })
 }
 
 /// Returns true if the transaction has a deletion with an unbounded or inverted range. Such transactions are not
@@ -167,7 +177,8 @@ impl Writes {
     }
 
     fn put(&mut self, request: &pb::PutRequest) {
-        self.puts.push((request.key.clone(), (!request.ignore_value).then(|| request.value.clone())));
+        let value = if request.ignore_value { None } else { Some(request.value.clone()) };
+        self.puts.push((request.key.clone(), value));
     }
 
     fn txn(&mut self, request: &pb::TxnRequest) {
@@ -206,8 +217,8 @@ pub(crate) fn is_rewrite(op: &Op) -> bool {
 pub fn txn_wrote(response: &pb::TxnResponse) -> bool {
     response.responses.iter().any(|op| match &op.response {
         Some(Response::ResponsePut(_)) => true,
-        Some(Response::ResponseDeleteRange(done)) => done.deleted > 0,
-        Some(Response::ResponseTxn(done)) => txn_wrote(done),
+        Some(Response::ResponseDeleteRange(response)) => response.deleted > 0,
+        Some(Response::ResponseTxn(response)) => txn_wrote(response),
         Some(Response::ResponseRange(_)) | None => false,
     })
 }
@@ -231,12 +242,14 @@ fn span(key: &Bytes, range_end: &Bytes) -> String {
     }
 }
 
-/// Formats the first three items of `all` with `words`, joined by `between`, and adds how many more there are.
-fn some<T>(all: &[T], between: &str, words: impl Fn(&T) -> String) -> String {
+/// Formats the first three items of `all` with `format_item`, joined by `separator`, and adds how many more there are.
+fn abridged<T>(all: &[T], separator: &str, format_item: impl Fn(&T) -> String) -> String {
     const SOME_MAX: usize = 3;
-    let mut text: Vec<String> = all.iter().take(SOME_MAX).map(words).collect();
-    text.extend((all.len() > SOME_MAX).then(|| format!("{} more", all.len() - SOME_MAX)));
-    text.join(between)
+    let mut text: Vec<String> = all.iter().take(SOME_MAX).map(format_item).collect();
+    if all.len() > SOME_MAX {
+        text.push(format!("{} more", all.len() - SOME_MAX));
+    }
+    text.join(separator)
 }
 
 fn guard(compare: &pb::Compare) -> String {
@@ -261,7 +274,7 @@ fn branch(ops: &[pb::RequestOp]) -> String {
     if ops.is_empty() {
         return "nothing".to_owned();
     }
-    some(ops, ", ", |op| match &op.request {
+    abridged(ops, ", ", |op| match &op.request {
         Some(Request::RequestRange(request)) => format!("range {}", span(&request.key, &request.range_end)),
         Some(Request::RequestPut(request)) => format!("put {}", show(&request.key)),
         Some(Request::RequestDeleteRange(request)) => {
@@ -277,7 +290,7 @@ fn transaction(request: &pb::TxnRequest) -> String {
     if request.compare.is_empty() {
         return format!("transaction [{then}]");
     }
-    let guards = some(&request.compare, " and ", guard);
+    let guards = abridged(&request.compare, " and ", guard);
     format!("transaction [if {guards}: {then}; else: {}]", branch(&request.failure))
 }
 

@@ -93,8 +93,8 @@ impl Span {
 
     /// Creates the range of a watch request, in which an empty `key` stands for the smallest key, `\0`.
     pub fn of_watch(key: &Bytes, range_end: &Bytes) -> Self {
-        let least = || Bytes::from_static(&[0]);
-        Self { key: if key.is_empty() { least() } else { key.clone() }, end: range_end.clone() }
+        let key = if key.is_empty() { Bytes::from_static(&[0]) } else { key.clone() };
+        Self { key, end: range_end.clone() }
     }
 
     /// Returns true if the range has no upper bound.
@@ -129,7 +129,11 @@ impl Span {
         if other.is_one() {
             return self.contains(&other.key);
         }
-        let below = |a: &Self, b: &Self| !a.is_open() && a.end <= b.key;
-        !below(self, other) && !below(other, self)
+        !self.ends_before(other) && !other.ends_before(self)
+    }
+
+    /// Returns true if this range, which must not be a single key, ends at or before the start of `other`.
+    fn ends_before(&self, other: &Self) -> bool {
+        !self.is_open() && self.end <= other.key
     }
 }

@@ -39,9 +39,17 @@ struct Event {
 
 fn event(event: &kontiki::wire::mvccpb::Event) -> Option<Event> {
     let kv = Kv::from_raw(event.kv.as_ref()?)?;
-    let prev = event.prev_kv.as_ref().map_or(Some(None), |raw| Kv::from_raw(raw).map(Some))?;
+    let prev = match &event.prev_kv {
+        Some(raw) => Some(Kv::from_raw(raw)?),
+        None => None,
+    };
     let deletes = event.r#type == EventType::Delete as i32;
     Some(Event { kv, deletes, prev })
+}
+
+/// Formats the first four of `kvs` for a violation's text.
+fn show_first<'a>(kvs: impl Iterator<Item = &'a Kv>) -> String {
+    kvs.take(4).map(show_kv).collect::<Vec<_>>().join(", ")
 }
 
 /// Returns the compactions that may have taken effect, as (target revision, earliest possible time).
@@ -49,10 +57,16 @@ fn compactions(history: &History, seen: &Seen) -> Vec<(i64, Micros)> {
     if let Some(written) = seen.written() {
         return written.compactions.clone();
     }
-    let done = |outcome: &Outcome| !matches!(outcome, Outcome::Refused { .. });
-    let ops = history.ops.iter().filter(|op| done(&op.outcome));
-    ops.filter_map(|op| if let Call::Compact(c) = &op.call { Some((c.revision, op.start)) } else { None })
-        .collect()
+
+    let mut compactions = Vec::new();
+    for op in &history.ops {
+        if let Call::Compact(request) = &op.call
+            && !matches!(op.outcome, Outcome::Refused { .. })
+        {
+            compactions.push((request.revision, op.start));
+        }
+    }
+    compactions
 }
 
 /// The state of the watch oracle as it steps through the responses of one watch.
@@ -99,17 +113,21 @@ impl WatchChecker<'_> {
             if response.canceled && self.log.cancel.is_some() && std::mem::take(&mut self.keeps_id) {
                 return;
             }
-            return self.report("watch/after-cancel", "was answered after it had been canceled".to_owned());
+            self.report("watch/after-cancel", "was answered after it had been canceled".to_owned());
+            return;
         }
         let stream_wide = response.watch_id == -1 && !response.created;
         if self.next.is_none() && !response.created && !stream_wide {
-            return self.report("watch/created-first", "was answered before it was created".to_owned());
+            self.report("watch/created-first", "was answered before it was created".to_owned());
+            return;
         }
         if response.created {
-            return self.created(response);
+            self.created(response);
+            return;
         }
         if response.canceled {
-            return self.cancel(response);
+            self.cancel(response);
+            return;
         }
         let Some(next) = self.next else { return };
         if response.fragment {
@@ -128,7 +146,8 @@ impl WatchChecker<'_> {
     fn created(&mut self, response: &pb::WatchResponse) {
         crate::judged!("watch/created-first");
         if self.next.is_some() {
-            return self.report("watch/created-first", "was created twice".to_owned());
+            self.report("watch/created-first", "was created twice".to_owned());
+            return;
         }
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let start = self.log.create.start_revision;
@@ -167,18 +186,28 @@ impl WatchChecker<'_> {
     }
 
     /// Reports a violation if the revisions `from..=to`, which the watch skipped, have a change that it should have
-    /// delivered. `said` starts the violation's text.
-    fn nothing_between(&mut self, from: i64, to: i64, said: &str) {
+    /// delivered. `prefix` starts the violation's text.
+    fn nothing_between(&mut self, from: i64, to: i64, prefix: &str) {
         if from <= self.timeline.sound_until {
             crate::judged!("watch/reliable");
         }
         let to_sound = to.min(self.timeline.sound_until);
-        let due = |kv: &Kv| wanted(&self.log.create, kv) && !self.may_be_gone(kv);
-        let missed = self.timeline.model.within(&self.span, from, to_sound).find(|(kv, _)| due(kv));
-        if let Some((kv, _)) = missed {
-            let text = format!("{said} {to}, but never of {}", show_kv(kv));
+        if let Some(kv) = self.first_owed(from, to_sound) {
+            let text = format!("{prefix} {to}, but never of {}", show_kv(kv));
             self.report("watch/reliable", text);
         }
+    }
+
+    /// Returns the first change in the revisions `from..=to` that the watch must deliver.
+    fn first_owed(&self, from: i64, to: i64) -> Option<&Kv> {
+        let mut changes = self.timeline.model.within(&self.span, from, to);
+        let (kv, _) = changes.find(|(kv, _)| wanted(&self.log.create, kv) && !self.may_be_gone(kv))?;
+        Some(kv)
+    }
+
+    /// Returns true if a compaction to `revision` or later may have taken effect by the time of the current response.
+    fn may_be_compacted(&self, revision: i64) -> bool {
+        self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at)
     }
 
     /// Returns true if a compaction may have removed `change` before the watch delivered it. At the compaction
@@ -189,8 +218,7 @@ impl WatchChecker<'_> {
         let versions = self.timeline.model.versions(&change.key).iter();
         let last = versions.rev().find(|kv| kv.mod_revision == revision);
         last.is_some_and(|last| !std::ptr::eq(last, change))
-            && Exemption::CompactedEvent
-                .applies(self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at))
+            && Exemption::CompactedEvent.applies(self.may_be_compacted(revision))
     }
 
     fn delivered(&mut self, response: &pb::WatchResponse) {
@@ -200,7 +228,7 @@ impl WatchChecker<'_> {
                 self.report("watch/event", "got an event that does not decode".to_owned());
                 continue;
             };
-            self.one(event, number == 0 && !self.fragment);
+            self.check_event(event, number == 0 && !self.fragment);
         }
         let header = response.header.as_ref().map_or(0, |header| header.revision);
         crate::judged!("watch/header");
@@ -216,7 +244,7 @@ impl WatchChecker<'_> {
 
     /// Checks one watch event for order, uniqueness and atomicity. `fresh` is true if it is the first event of a
     /// response that does not continue a fragment.
-    fn one(&mut self, event: Event, fresh: bool) {
+    fn check_event(&mut self, event: Event, fresh: bool) {
         let revision = event.kv.mod_revision;
         if self.bookmark > 0 {
             crate::judged!("watch/bookmark");
@@ -225,42 +253,50 @@ impl WatchChecker<'_> {
             let text = format!("got {} after its bookmark {}", show_kv(&event.kv), self.bookmark);
             self.report("watch/bookmark", text);
         }
-        // A transaction may delete, put and delete a key, which gives one event each time. If the revision's changes
-        // are unknown, puts and deletions of a key must alternate.
-        let same = |kv: &Kv, deletes| (&kv.key, deletes) == (&event.kv.key, event.deletes);
-        let again = |events: &[Event]| {
-            if revision > self.timeline.sound_until {
-                let before = events.iter().rfind(|before| before.kv.key == event.kv.key);
-                let all = self.log.create.filters.is_empty();
-                return all && before.is_some_and(|before| before.deletes == event.deletes);
-            }
-            let came = events.iter().filter(|other| same(&other.kv, other.deletes)).count();
-            let model = &self.timeline.model;
-            let did = model.within(&self.span, revision, revision);
-            came > 0 && came >= did.filter(|(kv, _)| same(kv, kv.is_deletion())).count()
-        };
+
         crate::judged!("watch/unique");
         if self.revision > 0 {
             crate::judged!("watch/ordered");
         }
         if revision < self.revision {
             let text = format!("got {} after revision {}", show_kv(&event.kv), self.revision);
-            return self.report("watch/ordered", text);
+            self.report("watch/ordered", text);
+            return;
         }
         if revision == self.revision {
-            if again(&self.events) {
-                return self.report("watch/unique", format!("got {} twice", show_kv(&event.kv)));
+            if self.is_duplicate(&event) {
+                self.report("watch/unique", format!("got {} twice", show_kv(&event.kv)));
+                return;
             }
             if fresh {
                 let text = format!("got revision {revision} in two responses without the fragment flag");
                 self.report("watch/atomic", text);
             }
-            return self.events.push(event);
+            self.events.push(event);
+            return;
         }
         self.close();
         self.revision = revision;
         self.events = vec![event];
         self.closed = false;
+    }
+
+    /// Returns true if `event`, which is of the current revision, repeats one that the watch has already delivered.
+    fn is_duplicate(&self, event: &Event) -> bool {
+        // A transaction may delete, put and delete a key, which gives one event each time. If the revision's changes
+        // are unknown, puts and deletions of a key must alternate.
+        let Kv { key, mod_revision: revision, .. } = &event.kv;
+        if *revision > self.timeline.sound_until {
+            let previous = self.events.iter().rfind(|other| other.kv.key == *key);
+            let is_unfiltered = self.log.create.filters.is_empty();
+            return is_unfiltered && previous.is_some_and(|previous| previous.deletes == event.deletes);
+        }
+
+        let received =
+            self.events.iter().filter(|other| other.kv.key == *key && other.deletes == event.deletes).count();
+        let changes = self.timeline.model.within(&self.span, *revision, *revision);
+        let made = changes.filter(|(kv, _)| kv.key == *key && kv.is_deletion() == event.deletes).count();
+        received > 0 && received >= made
     }
 
     /// Marks the events of the current revision as complete. Checks that the watch skipped no earlier change, and that
@@ -295,7 +331,7 @@ impl WatchChecker<'_> {
             crate::judged!("watch/atomic");
         }
         let seen = &self.events;
-        let compacted = self.compactions.iter().any(|(to, start)| *to >= revision && *start <= self.at);
+        let compacted = self.may_be_compacted(revision);
         // Changes that a compaction may have removed need not be delivered. It keeps the last of equal changes, so
         // events are matched from the end.
         let mut delivered: Vec<(Kv, Option<Kv>)> = Vec::new();
@@ -313,11 +349,10 @@ impl WatchChecker<'_> {
                 .zip(seen)
                 .any(|((kv, _), seen)| *kv != seen.kv || kv.is_deletion() != seen.deletes);
         if differs {
-            let list = |kvs: Vec<&Kv>| kvs.into_iter().take(4).map(show_kv).collect::<Vec<_>>().join(", ");
-            let saw = list(seen.iter().map(|event| &event.kv).collect());
-            let did = list(expected.iter().map(|(kv, _)| *kv).collect());
-            return self
-                .report("watch/events", format!("got [{saw}] at revision {revision}, which did [{did}]"));
+            let saw = show_first(seen.iter().map(|event| &event.kv));
+            let did = show_first(expected.iter().map(|(kv, _)| *kv));
+            self.report("watch/events", format!("got [{saw}] at revision {revision}, which did [{did}]"));
+            return;
         }
         for (number, (kv, prev)) in delivered.iter().enumerate() {
             let seen = self.events[number].prev.clone();
@@ -328,10 +363,9 @@ impl WatchChecker<'_> {
                 crate::judged!("watch/prev-kv");
             }
             if seen != due && !Exemption::CompactedEvent.applies(seen.is_none() && compacted) {
-                let or_nothing = |kv: &Option<Kv>| kv.as_ref().map_or("nothing".to_owned(), show_kv);
                 let key = show(&kv.key);
-                let seen = or_nothing(&seen);
-                let due = or_nothing(&due);
+                let seen = seen.as_ref().map_or("nothing".to_owned(), show_kv);
+                let due = due.as_ref().map_or("nothing".to_owned(), show_kv);
                 let text = format!("got {seen} as what {key} was before revision {revision}, not {due}");
                 self.report("watch/prev-kv", text);
             }
@@ -367,13 +401,17 @@ impl WatchChecker<'_> {
     }
 
     /// Reports a progress or cancel request of the watch that got no response in the liveness phase, whose checks begin
-    /// at `calm`. `ahead` has the ids of the streams that are exempt from the progress check.
-    fn unanswered(&mut self, settings: &Settings, calm: Micros, ahead: &BTreeSet<u64>) {
-        let due = |asked: Micros| asked.max(calm).after(settings.calm_op_max) < settings.ended;
+    /// at `checks_from`. `ahead` has the ids of the streams that are exempt from the progress check.
+    fn check_pending_requests(&mut self, settings: &Settings, checks_from: Micros, ahead: &BTreeSet<u64>) {
+        let is_overdue =
+            |requested_at: Micros| requested_at.max(checks_from).after(settings.calm_op_max) < settings.ended;
         self.at = settings.ended;
-        if let Some(asked) = self.log.cancel.filter(|asked| due(*asked)) {
-            let text = format!("was to be canceled at {asked}, and was never told that it is");
-            return self.report("watch/canceled", text);
+        if let Some(requested_at) = self.log.cancel
+            && is_overdue(requested_at)
+        {
+            let text = format!("was to be canceled at {requested_at}, and was never told that it is");
+            self.report("watch/canceled", text);
+            return;
         }
         let last = self
             .log
@@ -382,12 +420,14 @@ impl WatchChecker<'_> {
             .rev()
             .find(|(_, response)| response.events.is_empty() && !response.created && !response.canceled);
         let last = last.map_or(self.log.start, |(at, _)| *at);
-        // A request from before `calm` may have been dropped because another watch of the stream was behind.
-        let asked = self.log.asked.iter().find(|asked| **asked >= calm && **asked > last && due(**asked));
-        if let Some(asked) = asked
+        // A request from before `checks_from` may have been dropped because another watch of the stream was behind.
+        let requested_at = self.log.asked.iter().find(|requested_at| {
+            **requested_at >= checks_from && **requested_at > last && is_overdue(**requested_at)
+        });
+        if let Some(requested_at) = requested_at
             && !Exemption::WatchAhead.applies(ahead.contains(&self.log.stream))
         {
-            let text = format!("asked for its progress at {asked}, and got none to the end");
+            let text = format!("asked for its progress at {requested_at}, and got none to the end");
             self.report("watch/progress", text);
         }
     }
@@ -396,44 +436,48 @@ impl WatchChecker<'_> {
     /// notifications and responses. `ahead` has the ids of the streams with a watch that waits for a future revision.
     fn late(&mut self, history: &History, ahead: &BTreeSet<u64>) {
         let settings = &history.settings;
-        let (Some(calm), Some(next)) = (settings.calm_from, self.next) else { return };
+        let Some(calm_from) = settings.calm_from else { return };
+        let Some(next) = self.next else { return };
         let member =
             self.log.responses.iter().find_map(|(_, response)| response.header.as_ref()).map(|h| h.member_id);
-        let lives =
+        let is_member_up =
             settings.calm_nodes.is_empty() || member.is_some_and(|id| settings.calm_nodes.contains(&id));
         // The recording may continue after `ended` with more faults, so liveness is checked as of `ended`.
         let is_open = self.log.responses.first().is_none_or(|(created, _)| *created <= settings.ended)
             && self.log.ended.is_none_or(|closed| closed > settings.ended);
-        if self.canceled || !is_open || !lives {
+        if self.canceled || !is_open || !is_member_up {
             return;
         }
-        self.unanswered(settings, calm.after(settings.settle_max), ahead);
+
+        let checks_from = calm_from.after(settings.settle_max);
+        self.check_pending_requests(settings, checks_from, ahead);
         if self.log.cancel.is_some() || next == i64::MAX {
             return;
         }
         let Some(due) = due(&self.timeline.seen, settings.ended, settings.calm_op_max) else { return };
-        if settings.ended < calm.after(settings.settle_max).after(settings.calm_op_max) {
+        if settings.ended < checks_from.after(settings.calm_op_max) {
             return;
         }
         self.at = settings.ended;
         let to = due.min(self.timeline.sound_until);
         crate::judged!("watch/late");
-        let is_owed = |kv: &Kv| wanted(&self.log.create, kv) && !self.may_be_gone(kv);
-        let late = self.timeline.model.within(&self.span, next, to).find(|(kv, _)| is_owed(kv));
-        if let Some((kv, _)) = late {
+        if let Some(kv) = self.first_owed(next, to) {
             let text = format!("is open to the end and was never told of {}", show_kv(kv));
             self.report("watch/late", text);
         }
-        let Some(progress) = settings.progress_max.filter(|_| self.log.create.progress_notify) else {
+
+        let Some(progress) = settings.progress_max else { return };
+        if !self.log.create.progress_notify {
             return;
-        };
+        }
         if self.log.create.start_revision > self.timeline.seen.floor(settings.ended) {
             // A watch that waits for a future revision gets no progress notifications.
             return;
         }
-        let calm = calm.after(settings.settle_max).max(self.log.start);
-        let last = self.log.responses.iter().map(|(at, _)| *at).max().unwrap_or(self.log.start).max(calm);
-        if settings.ended.since(calm) > progress {
+        let checks_from = checks_from.max(self.log.start);
+        let last =
+            self.log.responses.iter().map(|(at, _)| *at).max().unwrap_or(self.log.start).max(checks_from);
+        if settings.ended.since(checks_from) > progress {
             crate::judged!("watch/progress");
         }
         if settings.ended.since(last) > progress {
@@ -447,14 +491,21 @@ impl WatchChecker<'_> {
 /// recording ended.
 fn ahead(history: &History, seen: &Seen) -> BTreeSet<u64> {
     let newest = seen.floor(history.settings.ended);
-    let waits = |log: &&WatchLog| log.create.start_revision < 0 || log.create.start_revision > newest;
-    history.watches.iter().filter(waits).map(|log| log.stream).collect()
+    history
+        .watches
+        .iter()
+        .filter(|log| log.create.start_revision < 0 || log.create.start_revision > newest)
+        .map(|log| log.stream)
+        .collect()
 }
 
 /// Returns the newest revision that was known to exist `span` before the time `ended`. `None` if the recording is not
 /// longer than `span`.
 fn due(seen: &Seen, ended: Micros, span: Micros) -> Option<i64> {
-    (ended.0 > span.0).then(|| seen.floor(ended.since(span)))
+    if ended <= span {
+        return None;
+    }
+    Some(seen.floor(ended.since(span)))
 }
 
 /// Returns true if the change `kv` passes the `NOPUT` and `NODELETE` filters of the watch.
@@ -470,7 +521,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let ahead = ahead(history, &timeline.seen);
     let mut violations = super::watch_frames::check(history);
     for log in &history.watches {
-        let mut walk = WatchChecker {
+        let mut checker = WatchChecker {
             log,
             timeline,
             compactions: &compactions,
@@ -487,11 +538,11 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
             violations: Vec::new(),
         };
         for (at, response) in &log.responses {
-            walk.at = *at;
-            walk.response(response);
+            checker.at = *at;
+            checker.response(response);
         }
-        walk.late(history, &ahead);
-        violations.append(&mut walk.violations);
+        checker.late(history, &ahead);
+        violations.append(&mut checker.violations);
     }
     violations
 }

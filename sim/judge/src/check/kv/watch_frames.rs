@@ -28,20 +28,21 @@ pub(in crate::check) fn is_revocation(response: &pb::WatchResponse) -> bool {
 /// Returns the `watch_id` that the member assigned to the watch, or `None` if the watch was not created.
 fn id_of(log: &WatchLog) -> Option<i64> {
     let (_, created) = log.responses.iter().find(|(_, response)| response.created)?;
-    (!created.canceled).then_some(created.watch_id)
+    if created.canceled { None } else { Some(created.watch_id) }
 }
 
 /// Checks the `response` to a watch's create request, received at `at`: a created watch needs an unused id and a
 /// non-empty range, and a rejection needs a true reason. `earlier` are the previous watches of the same stream.
 fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
     let empty = Span::of_watch(&log.create.key, &log.create.range_end).is_empty();
-    let with = |id: i64| earlier.iter().filter(move |other| id_of(other) == Some(id));
+    let earlier_with_id = |id: i64| earlier.iter().filter(move |other| id_of(other) == Some(id));
     if !response.canceled {
         if !earlier.is_empty() {
             crate::judged!("watch/id");
         }
-        let over = |other: &WatchLog| other.responses.iter().any(|(end, ended)| ended.canceled && *end <= at);
-        if let Some(other) = with(response.watch_id).find(|other| !over(other)) {
+        let open_with_same_id = earlier_with_id(response.watch_id)
+            .find(|other| !other.responses.iter().any(|(end, ended)| ended.canceled && *end <= at));
+        if let Some(other) = open_with_same_id {
             let other = other.id;
             let own = log.id;
             let id = response.watch_id;
@@ -50,7 +51,10 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
                 format!("was created: watches {other} and {own} of one stream both have the id {id}"),
             ));
         }
-        return empty.then(|| ("watch/refused", "was created for a range that can hold no key".to_owned()));
+        if empty {
+            return Some(("watch/refused", "was created for a range that can hold no key".to_owned()));
+        }
+        return None;
     }
     crate::judged!("watch/refused");
     let right = match response.cancel_reason.as_str() {
@@ -58,12 +62,15 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
         // compaction.
         DUPLICATE_ID => {
             let id = log.create.watch_id;
-            id != 0 && with(id).any(|other| other.cancel.is_none_or(|cancel| cancel >= log.start))
+            id != 0 && earlier_with_id(id).any(|other| other.cancel.is_none_or(|cancel| cancel >= log.start))
         }
         EMPTY_RANGE => empty,
         reason => reason != Refusal::Compacted.to_string() || log.create.start_revision < 0,
     };
-    (!right).then(|| ("watch/refused", format!("was refused ({}), which is not so", response.cancel_reason)))
+    if right {
+        return None;
+    }
+    Some(("watch/refused", format!("was refused ({}), which is not so", response.cancel_reason)))
 }
 
 /// Returns a violation if the fields of a watch response contradict each other, or if it is a cancellation or progress
@@ -71,10 +78,10 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
 fn fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
     crate::judged!("watch/fields");
     let pb::WatchResponse { created, canceled, compact_revision, fragment, .. } = *response;
-    let events = !response.events.is_empty();
+    let has_events = !response.events.is_empty();
     let reason = !response.cancel_reason.is_empty();
-    if (created || canceled) && events
-        || fragment && !events
+    if (created || canceled) && has_events
+        || fragment && !has_events
         || !canceled && (reason || compact_revision != 0)
     {
         return Some((
@@ -84,15 +91,17 @@ fn fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wr
     }
     // The ledger oracle checks cancellations for a revoked permission.
     let needs_request = canceled && !created && compact_revision == 0 && reason && !is_revocation(response);
-    if needs_request && log.cancel.is_none_or(|asked| asked > at) {
+    if needs_request && log.cancel.is_none_or(|requested_at| requested_at > at) {
         return Some(("watch/canceled", format!("was canceled ({}) unasked", response.cancel_reason)));
     }
-    let notifies = !created && !canceled && !events && response.watch_id != -1;
+    let notifies = !created && !canceled && !has_events && response.watch_id != -1;
     if notifies {
         crate::judged!("watch/progress");
     }
-    (notifies && !log.create.progress_notify && log.asked.is_empty())
-        .then(|| ("watch/progress", "got a progress notification that it did not ask for".to_owned()))
+    if notifies && !log.create.progress_notify && log.asked.is_empty() {
+        return Some(("watch/progress", "got a progress notification that it did not ask for".to_owned()));
+    }
+    None
 }
 
 pub(super) fn check(history: &History) -> Vec<Violation> {
@@ -101,8 +110,8 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
     for log in &history.watches {
         let earlier = streams.entry(log.stream).or_default();
         for (at, response) in &log.responses {
-            let answer = if response.created { created(log, earlier, *at, response) } else { None };
-            if let Some((rule, text)) = answer.or_else(|| fields(log, *at, response)) {
+            let wrong_creation = if response.created { created(log, earlier, *at, response) } else { None };
+            if let Some((rule, text)) = wrong_creation.or_else(|| fields(log, *at, response)) {
                 let text = format!("client {}'s watch {} (member {}) {text}", log.client, log.id, log.member);
                 violations.push(Violation { rule, text, ops: Vec::new(), watches: vec![log.id], at: *at });
             }

@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use bytes::Bytes;
 use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 
 use super::{
@@ -39,7 +38,7 @@ use crate::{
 /// An issued auth token, with the auth change that invalidates it. Expiry by TTL is not modelled.
 #[derive(Clone, Copy, Debug)]
 struct Token {
-    given: Micros,
+    received_at: Micros,
     /// The index in `States::stores` of the first auth state in which the token is invalid. A signed token becomes
     /// invalid only for access to keys.
     void_from: usize,
@@ -63,34 +62,44 @@ struct Judge<'a> {
 /// Returns the permissions that a lock or election call needs, or `None` for any other call. Such a call has several
 /// steps and may wait between them, so any auth state during the call may decide it.
 fn queue_needs(call: &Call) -> Option<Vec<Need>> {
-    let guarded = |key: &Bytes| vec![Need::Read(Span::one(key)), Need::Write(Span::one(key))];
-    let leased = |lease: i64| if lease == 0 { Need::User } else { Need::WriteLeased(lease) };
-    Some(match call {
+    let needs = match call {
         Call::Unlock(request) => vec![Need::Write(Span::one(&request.key))],
         Call::Leader(request) => vec![Need::Read(queue(&request.name))],
-        Call::Resign(request) => guarded(&request.leader.as_ref()?.key),
+        Call::Resign(request) => {
+            let key = Span::one(&request.leader.as_ref()?.key);
+            vec![Need::Read(key.clone()), Need::Write(key)]
+        }
         Call::Proclaim(request) => {
             let leader = request.leader.as_ref()?;
-            [guarded(&leader.key), vec![leased(leader.lease)]].concat()
+            let key = Span::one(&leader.key);
+            vec![Need::Read(key.clone()), Need::Write(key), lease_need(leader.lease)]
         }
         call => {
             let (name, lease) = queued_for(call)?;
-            let own = (lease != 0).then(|| Need::Write(Span::one(&key_of(name, lease))));
-            [Need::Read(queue(name)), leased(lease)].into_iter().chain(own).collect()
+            let mut needs = vec![Need::Read(queue(name)), lease_need(lease)];
+            if lease != 0 {
+                needs.push(Need::Write(Span::one(&key_of(name, lease))));
+            }
+            needs
         }
-    })
+    };
+    Some(needs)
+}
+
+/// Returns what a lock or election call needs in order to use `lease`. With 0, the member grants a lease itself.
+fn lease_need(lease: i64) -> Need {
+    if lease == 0 { Need::User } else { Need::WriteLeased(lease) }
 }
 
 impl<'a> Judge<'a> {
     fn accepts(&self, store: &Store, request: &pb::AuthenticateRequest) -> Option<bool> {
-        match store.users.get(&request.name).filter(|user| store.enabled && !user.no_password) {
-            Some(user) => {
-                let is_right = is_hash_of(self.states, &user.hash, &request.password);
-                Exemption::UnknownPassword.applies(is_right.is_none());
-                is_right
-            }
-            None => Some(false),
+        let Some(user) = store.users.get(&request.name) else { return Some(false) };
+        if !store.enabled || user.no_password {
+            return Some(false);
         }
+        let is_right = is_hash_of(self.states, &user.hash, &request.password);
+        Exemption::UnknownPassword.applies(is_right.is_none());
+        is_right
     }
 
     /// Records the `token` that an `Authenticate` call returned, or reports a violation if the password was wrong. A
@@ -100,33 +109,38 @@ impl<'a> Judge<'a> {
         let window = self.states.window(op);
         let index = index_of(token);
         let numbers = states.all[*window.start()].store..=states.all[*window.end()].store;
-        let at_index = |index| states.stores.partition_point(|(state, _)| states.all[*state].index < index);
+        // The number of auth states that began before the token's own log entry.
+        let stores_before =
+            index.map(|index| states.stores.partition_point(|(state, _)| states.all[*state].index < index));
         // The simulator's signed tokens are plain text: the user, the auth revision, the expiry.
         let revision = token.rsplit(' ').nth(1).and_then(|revision| revision.parse::<u64>().ok());
-        let fits = |number: &usize| {
-            revision.is_none_or(|revision| states.stores[*number].1.revision == revision)
-                && index.is_none_or(|index| at_index(index) == number + 1)
-                && self.accepts(&states.stores[*number].1, request) != Some(false)
-        };
+
         crate::judged!("authz/password");
-        let Some(issued) = numbers.rev().find(fits) else {
+        let issued = numbers.rev().find(|number| {
+            let (_, store) = &states.stores[*number];
+            revision.is_none_or(|revision| store.revision == revision)
+                && stores_before.is_none_or(|count| count == number + 1)
+                && self.accepts(store, request) != Some(false)
+        });
+        let Some(issued) = issued else {
             let text = format!("{} gave {} a token where the password was wrong", describe(op), request.name);
-            return self.found.push(violation("authz/password", text, &[op]));
+            self.found.push(violation("authz/password", text, &[op]));
+            return;
         };
-        let then = &states.stores[issued].1;
-        let voids = |(_, store): &(usize, Store)| match index {
+
+        let (_, at_login) = &states.stores[issued];
+        let hash_at_login = at_login.users.get(&request.name).map(|user| &user.hash);
+        let voided_after = states.stores[issued..].iter().position(|(_, store)| match index {
             // Each hash has its own salt, so setting the same password again also changes the hash.
             Some(_) => {
-                let hash = |store: &Store| store.users.get(&request.name).map(|user| user.hash.clone());
-                !store.enabled || hash(store) != hash(then)
+                !store.enabled || store.users.get(&request.name).map(|user| &user.hash) != hash_at_login
             }
-            None => store.revision > then.revision,
-        };
-        let void_from =
-            states.stores[issued..].iter().position(voids).map_or(usize::MAX, |later| issued + later);
-        let token = Token { given: end_of(op), void_from, signed: index.is_none() };
+            None => store.revision > at_login.revision,
+        });
+        let void_from = voided_after.map_or(usize::MAX, |later| issued + later);
+        let token = Token { received_at: end_of(op), void_from, signed: index.is_none() };
         let tokens = self.tokens.entry((op.client, &request.name)).or_default();
-        tokens.insert(tokens.partition_point(|other| other.given <= token.given), token);
+        tokens.insert(tokens.partition_point(|other| other.received_at <= token.received_at), token);
     }
 
     fn failed_login(&mut self, op: &Op, request: &pb::AuthenticateRequest) {
@@ -147,19 +161,22 @@ impl<'a> Judge<'a> {
     /// then, or one received at that very instant.
     fn caller(&self, client: u32, user: Option<&'a str>, at: Micros) -> Caller<'a> {
         let all = user.and_then(|user| self.tokens.get(&(client, user))).map_or(&[] as &[_], Vec::as_slice);
-        let last = all.iter().map(|token| token.given).rfind(|given| *given < at).unwrap_or(at);
+        let last =
+            all.iter().map(|token| token.received_at).rfind(|received_at| *received_at < at).unwrap_or(at);
         Caller {
             user,
-            tokens: all.iter().filter(|token| (last..=at).contains(&token.given)).copied().collect(),
+            tokens: all.iter().filter(|token| (last..=at).contains(&token.received_at)).copied().collect(),
         }
     }
 
     /// Returns true if a member in `state` accepts the caller's credentials, or has auth disabled. With `for_keys`, a
     /// signed token must also have the current auth revision.
     fn knows(&self, caller: &Caller<'_>, state: usize, for_keys: bool) -> bool {
-        let valid =
-            |token: &Token| token.signed && !for_keys || self.states.all[state].store < token.void_from;
-        !self.states.store(state).enabled || caller.tokens.is_empty() || caller.tokens.iter().any(valid)
+        if !self.states.store(state).enabled || caller.tokens.is_empty() {
+            return true;
+        }
+        let store = self.states.all[state].store;
+        caller.tokens.iter().any(|token| (token.signed && !for_keys) || store < token.void_from)
     }
 
     /// Returns true if the users and roles in `state` grant `need` to `user`. The keys attached to leases are taken
@@ -167,14 +184,14 @@ impl<'a> Judge<'a> {
     fn permits(&self, user: Option<&str>, need: &Need, state: usize, leases: usize) -> bool {
         let states = self.states;
         let store = self.states.store(state);
-        let each = |lease: i64, need: fn(Span) -> Need| {
+        let permits_all_keys = |lease: i64, need: fn(Span) -> Need| {
             states.keys_of(lease, leases).all(|key| store.permits(user, &need(Span::one(key))))
         };
         store.permits(user, &Need::Root)
             || match need {
-                Need::WriteLeased(lease) => each(*lease, Need::Write),
-                Need::ReadLeased(lease) => each(*lease, Need::Read),
-                Need::ReadAllLeased => states.leases.keys().all(|lease| each(*lease, Need::Read)),
+                Need::WriteLeased(lease) => permits_all_keys(*lease, Need::Write),
+                Need::ReadLeased(lease) => permits_all_keys(*lease, Need::Read),
+                Need::ReadAllLeased => states.leases.keys().all(|lease| permits_all_keys(*lease, Need::Read)),
                 need => store.permits(user, need),
             }
     }
@@ -182,18 +199,21 @@ impl<'a> Judge<'a> {
     /// Returns true if a request of `caller` that has these `needs` may rightly have been served. Its token must be
     /// accepted in one of the member's own states `shown`, and one of the states `deciding` must grant the permissions.
     fn may_serve(&self, caller: &Caller<'_>, needs: &[Need], shown: &Window, deciding: &[usize]) -> bool {
-        let admits = |state: usize| {
+        let needs_user = needs.contains(&Need::User);
+        let is_admitted = shown.clone().rev().any(|state| {
             self.knows(caller, state, false)
-                && (!needs.contains(&Need::User)
-                    || self.states.store(state).permits(caller.user, &Need::User))
-        };
+                && (!needs_user || self.states.store(state).permits(caller.user, &Need::User))
+        });
+        if !is_admitted {
+            return false;
+        }
+
         let for_keys = needs.iter().any(|need| matches!(need, Need::Read(_) | Need::Write(_)));
-        let permits = |&state: &usize| {
+        deciding.iter().rev().any(|&state| {
             let mut needs = needs.iter().filter(|need| **need != Need::User);
             (!for_keys || self.knows(caller, state, true))
                 && needs.all(|need| self.permits(caller.user, need, state, state))
-        };
-        shown.clone().rev().any(admits) && deciding.iter().rev().any(permits)
+        })
     }
 
     /// Returns true if `user` may have lacked one of `needs` in some state of `window`. A lease's keys may be those of
@@ -217,12 +237,10 @@ impl<'a> Judge<'a> {
     fn deciding(&self, op: &Op, window: &Window) -> Vec<usize> {
         let states = self.states;
         match (claim(0, op), &op.call) {
-            (Some(claim), _) if claim.wrote => states
-                .all
-                .partition_point(|state| state.revision < claim.revision)
-                .checked_sub(1)
-                .into_iter()
-                .collect(),
+            (Some(claim), _) if claim.wrote => {
+                let written = states.all.partition_point(|state| state.revision < claim.revision);
+                if written == 0 { Vec::new() } else { vec![written - 1] }
+            }
             (Some(claim), _) => states.at_revision(window, claim.revision).collect(),
             (None, Call::LeaseRevoke(request)) => {
                 let ends = states.generations(request.id).iter().filter_map(|lease| lease.ended);
@@ -233,8 +251,13 @@ impl<'a> Judge<'a> {
     }
 
     fn call(&mut self, op: &'a Op) {
-        let queued = || Some((By::Newest, queue_needs(&op.call)?));
-        let Some((by, mut needs)) = judged_by(&op.call).or_else(queued) else { return };
+        let (by, mut needs) = match judged_by(&op.call) {
+            Some(judged) => judged,
+            None => {
+                let Some(needs) = queue_needs(&op.call) else { return };
+                (By::Newest, needs)
+            }
+        };
         let caller = self.caller(op.client, op.user.as_deref(), op.start);
         let shown = match op.call {
             Call::LeaseKeepAlive(_) => self.states.shown_to_renewal(op.member, op.start, end_of(op)),
@@ -263,34 +286,33 @@ impl<'a> Judge<'a> {
                 self.found.push(violation("authz/permitted", text, &[op]));
             } else if by == By::Applied && self.states.stores_in(&shown).nth(1).is_some() {
                 let current = self.states.window(op);
+                let current_states = Vec::from_iter(current.clone());
                 Exemption::StalePermission.applies(!self.may_serve(
                     &caller,
                     &needs,
                     &current,
-                    &Vec::from_iter(current.clone()),
+                    &current_states,
                 ));
             }
         } else if failed_with(op, Refusal::AuthOldRevision) {
             let newest = self.states.all[*shown.end()].store;
-            let outdated = |token: &Token| token.signed && token.void_from <= newest;
-            if self.states.stores_in(&shown).count() == 1 && !caller.tokens.iter().any(outdated) {
+            let has_outdated_token =
+                caller.tokens.iter().any(|token| token.signed && token.void_from <= newest);
+            if self.states.stores_in(&shown).count() == 1 && !has_outdated_token {
                 let text =
                     format!("{} was refused for an old auth revision, and had the newest", describe(op));
                 self.found.push(violation("authz/denied", text, &[op]));
             }
         } else if failed_with(op, Refusal::PermissionDenied) {
             // These calls are also authorized before they are proposed, by the member's applied state.
-            let twice = matches!(op.call, Call::UserAdd(_) | Call::UserChangePassword(_));
+            let is_checked_twice = matches!(op.call, Call::UserAdd(_) | Call::UserChangePassword(_));
             // If the member granted the lease itself, the call's key is unknown, so require the whole queue.
-            needs.extend(
-                queued_for(&op.call)
-                    .filter(|(_, lease)| *lease == 0)
-                    .map(|(name, _)| Need::Write(queue(name))),
-            );
+            if let Some((name, 0)) = queued_for(&op.call) {
+                needs.push(Need::Write(queue(name)));
+            }
             crate::judged!("authz/denied");
-            if !self.may_deny(caller.user, &needs, if twice { &shown } else { &window })
-                && !self.waited(op, &caller)
-            {
+            let deciding = if is_checked_twice { &shown } else { &window };
+            if !self.may_deny(caller.user, &needs, deciding) && !self.waited(op, &caller) {
                 let text =
                     format!("{} was denied, and {who} was permitted all of it all the time", describe(op));
                 self.found.push(violation("authz/denied", text, &[op]));
@@ -340,32 +362,40 @@ impl<'a> Judge<'a> {
     /// user could read the range at that revision or later. A user who may read a range may also read its past
     /// revisions.
     fn revocation(&mut self, log: &WatchLog) {
-        let states = self.states;
-        let user = log.user.as_deref();
-        let needs = [Need::Read(Span::of_watch(&log.create.key, &log.create.range_end))];
-        let wrong = log.responses.iter().find_map(|(at, response)| {
-            let shown = || states.shown(log.member, log.start, *at);
-            if is_revocation(response) {
-                crate::judged!("authz/revoked");
-                let did = "was canceled, and was permitted all the time";
-                return (!self.may_deny(user, &needs, &shown())).then(|| (*at, did.to_owned()));
-            }
-            let revision = Kv::from_raw(response.events.last()?.kv.as_ref()?)?.mod_revision;
-            let since = states.all.partition_point(|state| state.revision < revision)..=*shown().end();
-            let may_read =
-                since.is_empty() || states.stores_in(&since).any(|store| store.permits(user, &needs[0]));
-            (!may_read).then(|| (*at, format!("got revision {revision} after it had lost its permission")))
-        });
-        if let Some((at, did)) = wrong {
+        for (at, response) in &log.responses {
+            let Some(did) = self.wrong_revocation(log, *at, response) else { continue };
             let text = format!("client {}'s watch {} (member {}) {did}", log.client, log.id, log.member);
             self.found.push(Violation {
                 rule: "authz/revoked",
                 text,
                 ops: Vec::new(),
                 watches: vec![log.id],
-                at,
+                at: *at,
             });
+            return;
         }
+    }
+
+    /// Describes how the `response`, received at `at`, contradicts the permissions of the watch's user, if it does.
+    fn wrong_revocation(&self, log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<String> {
+        let states = self.states;
+        let user = log.user.as_deref();
+        let need = Need::Read(Span::of_watch(&log.create.key, &log.create.range_end));
+        if is_revocation(response) {
+            crate::judged!("authz/revoked");
+            if self.may_deny(user, &[need], &states.shown(log.member, log.start, at)) {
+                return None;
+            }
+            return Some("was canceled, and was permitted all the time".to_owned());
+        }
+
+        let revision = Kv::from_raw(response.events.last()?.kv.as_ref()?)?.mod_revision;
+        let first = states.all.partition_point(|state| state.revision < revision);
+        let since = first..=*states.shown(log.member, log.start, at).end();
+        if since.is_empty() || states.stores_in(&since).any(|store| store.permits(user, &need)) {
+            return None;
+        }
+        Some(format!("got revision {revision} after it had lost its permission"))
     }
 }
 
@@ -382,16 +412,23 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
         }
     }
     // If the auth state never changed, everything is permitted, and only a denial can be wrong.
-    let any = states.stores.len() > 1;
-    history.ops.iter().filter(|op| any || op.outcome.reply().is_none()).for_each(|op| judge.call(op));
+    let has_auth_changed = states.stores.len() > 1;
+    for op in &history.ops {
+        if has_auth_changed || op.outcome.reply().is_none() {
+            judge.call(op);
+        }
+    }
     let mut opened: BTreeMap<u64, Micros> = BTreeMap::new();
-    if any {
+    if has_auth_changed {
         for log in history.watches.iter() {
             let first = *opened.entry(log.stream).or_insert(log.start);
             judge.watch(log, first);
         }
     }
-    let is_revoked = |log: &WatchLog| log.responses.iter().any(|(_, response)| is_revocation(response));
-    history.watches.iter().filter(|log| any || is_revoked(log)).for_each(|log| judge.revocation(log));
+    for log in &history.watches {
+        if has_auth_changed || log.responses.iter().any(|(_, response)| is_revocation(response)) {
+            judge.revocation(log);
+        }
+    }
     judge.found
 }

@@ -36,8 +36,10 @@ fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, Strin
     // With a retention period, members compact automatically; the rule `compaction/young` checks that.
     if compacted != previous.compacted && states.history.settings.retention.is_none() {
         crate::judged!("compaction/cause");
-        let is_asked = calls.any(|call| matches!(call, Call::Compact(asked) if asked.revision == compacted));
-        return (!is_asked).then(|| ("compaction/cause", format!("the compaction to {compacted}")));
+        if calls.any(|call| matches!(call, Call::Compact(request) if request.revision == compacted)) {
+            return None;
+        }
+        return Some(("compaction/cause", format!("the compaction to {compacted}")));
     }
     if states.all[state].cluster == previous.cluster {
         return None;
@@ -47,30 +49,40 @@ fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, Strin
     if let Some(&(member_id, kind @ AlarmType::Nospace)) = before.alarms.difference(&after.alarms).next() {
         crate::judged!("api/alarm");
         let disarm = Call::Alarm(disarm_request(member_id, kind));
-        return calls
-            .all(|call| *call != disarm)
-            .then(|| ("api/alarm", format!("the end of NOSPACE of {member_id:x}")));
+        if calls.any(|call| *call == disarm) {
+            return None;
+        }
+        return Some(("api/alarm", format!("the end of NOSPACE of {member_id:x}")));
     }
-    // Members publish their names and client URLs by themselves.
-    let place =
-        |member: Option<&pb::Member>| member.map(|member| (member.is_learner, member.peer_ur_ls.clone()));
+
     let ids = before.members.keys().chain(after.members.keys());
     let (old, new) = ids
         .map(|id| (before.members.get(id), after.members.get(id)))
-        .find(|(old, new)| place(*old) != place(*new))?;
+        .find(|(old, new)| configuration(*old) != configuration(*new))?;
     // The log begins with the initial members.
-    let is_initial = after.members.len() == state;
-    if !is_initial {
-        crate::judged!("members/cause");
+    if after.members.len() == state {
+        return None;
     }
-    (!is_initial && !calls.any(|call| asks_for(call, old, new)))
-        .then(|| ("members/cause", format!("the change from {old:?} to {new:?}")))
+
+    crate::judged!("members/cause");
+    if calls.any(|call| asks_for(call, old, new)) {
+        return None;
+    }
+    Some(("members/cause", format!("the change from {old:?} to {new:?}")))
+}
+
+/// Returns the fields of `member` that only a call can change, as (is learner, peer URLs). Members publish their names
+/// and client URLs by themselves.
+fn configuration(member: Option<&pb::Member>) -> Option<(bool, &[String])> {
+    member.map(|member| (member.is_learner, member.peer_ur_ls.as_slice()))
 }
 
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
-    let judge = |state| {
-        let (rule, change) = unrequested(states, state)?;
-        Some(states.violation(rule, state, format!("no call explains {change}"), &[]))
-    };
-    (1..states.all.len()).filter_map(judge).collect()
+    let mut found = Vec::new();
+    for state in 1..states.all.len() {
+        if let Some((rule, change)) = unrequested(states, state) {
+            found.push(states.violation(rule, state, format!("no call explains {change}"), &[]));
+        }
+    }
+    found
 }

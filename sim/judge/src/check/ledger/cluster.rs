@@ -39,8 +39,11 @@ impl Cluster {
         if row.table == Table::Alarm {
             let alarm = pb::AlarmMember::decode(&row.key[..]).ok()?;
             let alarm = (alarm.member_id, alarm.alarm());
-            next.alarms.remove(&alarm);
-            next.alarms.extend(row.value.is_some().then_some(alarm));
+            if row.value.is_some() {
+                next.alarms.insert(alarm);
+            } else {
+                next.alarms.remove(&alarm);
+            }
             return Some(next);
         }
         let id = u64::from_str_radix(std::str::from_utf8(&row.key).ok()?, 16).ok()?;

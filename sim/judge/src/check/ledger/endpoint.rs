@@ -104,7 +104,7 @@ fn local_reads(states: &States<'_>) -> Vec<LocalRead> {
         let Some((at, created)) = log.responses.iter().find(|(_, response)| response.created) else {
             continue;
         };
-        let revision = created.header.filter(|_| !created.canceled).map(|header| header.revision);
+        let revision = if created.canceled { None } else { created.header.map(|header| header.revision) };
         let description = format!("the new watch {}", log.id);
         reads.push(LocalRead { member: log.member, start: log.start, end: *at, revision, description });
     }
@@ -187,8 +187,9 @@ fn rule_against_overtaking(
             return None;
         }
     }
-    let is_proposed_here = |write: &LabeledWrite<'_>| write.proposal.map(|proposal| proposal.by == up.node);
-    if is_same_endpoint && is_proposed_here(older) == Some(true) && is_proposed_here(newer) == Some(false) {
+    let is_older_proposed_here = older.proposal.is_some_and(|proposal| proposal.by == up.node);
+    let is_newer_proposed_elsewhere = newer.proposal.is_some_and(|proposal| proposal.by != up.node);
+    if is_same_endpoint && is_older_proposed_here && is_newer_proposed_elsewhere {
         judged!("endpoint/write-order");
         return Some("endpoint/write-order");
     }
@@ -201,19 +202,19 @@ fn rule_against_overtaking(
     judged!("endpoint/abandoned-write");
     // The network may delay a write that was proposed in time.
     let is_proposed_late = older.proposal?.last_at > end_of(newer.op);
-    is_proposed_late.then_some("endpoint/abandoned-write")
+    if is_proposed_late { Some("endpoint/abandoned-write") } else { None }
 }
 
 fn order(states: &States<'_>) -> Vec<Violation> {
     let writes: Vec<_> = states.history.ops.iter().filter_map(|op| LabeledWrite::of(states, op)).collect();
     let mut found = Vec::new();
     for older in writes.iter().filter(|write| write.op.outcome.may_take_effect()) {
-        let follows = |write: &&LabeledWrite<'_>| {
+        let newer = writes.iter().find(|write| {
             write.op.client == older.op.client
                 && write.op.id > older.op.id
                 && write.op.outcome.reply().is_some()
-        };
-        let Some(newer) = writes.iter().find(follows) else { continue };
+        });
+        let Some(newer) = newer else { continue };
         let rule = rule_against_overtaking(states, older, newer);
         let acknowledged = newer.op.outcome.reply().and_then(Reply::header).map(|header| header.revision);
         if let Some(rule) = rule

@@ -28,7 +28,7 @@ const ROUNDED_MAX: Micros = Micros::from_millis(1_250);
 const PAUSE_UNNOTICED_MAX: Micros = Micros::from_millis(500);
 
 /// A guarantee to a client: the time until which a lease must last, and the grant or renewal that was told so.
-type Promise<'a> = (Micros, &'a Op);
+type Guarantee<'a> = (Micros, &'a Op);
 
 /// The grant, revoke and keep-alive calls for one lease id, except those that were rejected.
 #[derive(Default)]
@@ -43,7 +43,7 @@ struct Judge<'a> {
     /// The calls for each lease id. Id 0 has the calls that let the member choose an id, and may not have learned it.
     calls: BTreeMap<i64, Calls<'a>>,
     /// The lifetimes guaranteed to clients for each lease, by the number of the state in which it was granted.
-    promises: BTreeMap<usize, Vec<Promise<'a>>>,
+    guarantees: BTreeMap<usize, Vec<Guarantee<'a>>>,
     found: Vec<Violation>,
 }
 
@@ -55,6 +55,15 @@ fn gets_a_session(call: &Call) -> bool {
         Call::Proclaim(request) => request.leader.as_ref().is_some_and(|leader| leader.lease == 0),
         _ => false,
     }
+}
+
+fn is_successful_grant(op: &Op) -> bool {
+    op.outcome.reply().is_some() && matches!(op.call, Call::LeaseGrant(_))
+}
+
+/// Returns the Raft term in the header of the response to `op`.
+fn term_of(op: &Op) -> Option<u64> {
+    Some(op.outcome.reply()?.header()?.raft_term)
 }
 
 impl<'a> Judge<'a> {
@@ -73,7 +82,7 @@ impl<'a> Judge<'a> {
                 _ => {}
             }
         }
-        Self { states, calls, promises: BTreeMap::new(), found: Vec::new() }
+        Self { states, calls, guarantees: BTreeMap::new(), found: Vec::new() }
     }
 
     fn report(&mut self, rule: &'static str, op: &Op, text: &str) {
@@ -132,18 +141,19 @@ impl<'a> Judge<'a> {
         let mut used = Matching::default();
         for (id, generations) in &self.states.leases {
             for generation in generations {
-                let calls = [*id, 0].into_iter().filter_map(|id| self.calls.get(&id));
-                let calls = calls.flat_map(|calls| calls.grants.iter().copied());
-                let mut calls: Vec<&Op> = calls.filter(|op| self.grants(op, generation)).collect();
-                let names_it =
-                    |op: &&Op| op.outcome.reply().is_some() && matches!(op.call, Call::LeaseGrant(_));
+                let mut calls: Vec<&Op> = [*id, 0]
+                    .into_iter()
+                    .filter_map(|id| self.calls.get(&id))
+                    .flat_map(|calls| calls.grants.iter().copied())
+                    .filter(|op| self.grants(op, generation))
+                    .collect();
                 // If a successful grant can only mean this generation, calls without a response did not create it.
-                if generations.len() == 1 && calls.iter().any(names_it) {
-                    calls.retain(names_it);
+                if generations.len() == 1 && calls.iter().any(|op| is_successful_grant(op)) {
+                    calls.retain(|op| is_successful_grant(op));
                 }
                 let first = calls.iter().min_by_key(|op| op.start);
-                let promise = first.map(|op| (self.after(op.start, generation.ttl), *op));
-                self.promises.entry(generation.granted).or_default().extend(promise);
+                let guarantee = first.map(|op| (self.after(op.start, generation.ttl), *op));
+                self.guarantees.entry(generation.granted).or_default().extend(guarantee);
                 crate::judged!("lease/grant");
                 if !used.take(calls.iter().map(|op| op.id).collect()) {
                     let text =
@@ -192,54 +202,61 @@ impl<'a> Judge<'a> {
         }
         let mut present = self.present(reply.id, &window);
         if present.is_empty() {
-            return self.report("lease/renewed-after-end", op, "got a TTL, and the lease did not exist");
+            self.report("lease/renewed-after-end", op, "got a TTL, and the lease did not exist");
+            return;
         }
         crate::judged!("lease/ttl");
         present.retain(|generation| generation.ttl == reply.ttl);
         let until = self.after(op.start, reply.ttl);
-        let lasts = |generation: &&Generation| {
-            generation.ended.is_none_or(|ended| self.states.all[ended].at >= until)
-                || !self.revocations(reply.id, generation).is_empty()
-        };
+
         match present[..] {
             [] => self.report("lease/ttl", op, &format!("got {} s, which the lease did not have", reply.ttl)),
-            [only] => self.promises.entry(only.granted).or_default().push((until, op)),
-            _ if Exemption::RenewalOfEither.applies(present.iter().any(lasts)) => {}
+            [only] => self.guarantees.entry(only.granted).or_default().push((until, op)),
+            _ if Exemption::RenewalOfEither
+                .applies(present.iter().any(|generation| self.lasts(reply.id, generation, until))) => {}
             _ => {
                 self.report("lease/early", op, &format!("gave it time until {until}, and it expired before"))
             }
         }
     }
 
+    /// Returns true if this `generation` of the lease `id` did not expire before the time `until`. It may have been
+    /// revoked.
+    fn lasts(&self, id: i64, generation: &Generation, until: Micros) -> bool {
+        generation.ended.is_none_or(|ended| self.states.all[ended].at >= until)
+            || !self.revocations(id, generation).is_empty()
+    }
+
     /// Returns the longest lifetime guaranteed for `generation` by its grant, or by a renewal that ended before the
     /// time `before`.
-    fn promised(&self, generation: &Generation, before: Micros) -> Option<Promise<'a>> {
-        let all = self.promises.get(&generation.granted).into_iter().flatten().copied();
-        let binds = |op: &Op| !matches!(op.call, Call::LeaseKeepAlive(_)) || end_of(op) < before;
-        all.filter(|(_, op)| binds(op)).max_by_key(|(until, _)| *until)
+    fn guaranteed(&self, generation: &Generation, before: Micros) -> Option<Guarantee<'a>> {
+        let all = self.guarantees.get(&generation.granted).into_iter().flatten().copied();
+        all.filter(|(_, op)| !matches!(op.call, Call::LeaseKeepAlive(_)) || end_of(op) < before)
+            .max_by_key(|(until, _)| *until)
     }
 
     fn time_to_live(
         &mut self,
         op: &Op,
-        asked: &pb::LeaseTimeToLiveRequest,
+        request: &pb::LeaseTimeToLiveRequest,
         reply: &pb::LeaseTimeToLiveResponse,
     ) {
         let states = self.states;
         let window = self.states.window(op);
-        let said = format!("got {} of {} s and {} keys", reply.ttl, reply.granted_ttl, reply.keys.len());
-        if reply.id != asked.id || !asked.keys && !reply.keys.is_empty() {
-            return self.report("lease/keys", op, &format!("{said} of lease {:x}, unasked", reply.id));
+        let got = format!("got {} of {} s and {} keys", reply.ttl, reply.granted_ttl, reply.keys.len());
+        if reply.id != request.id || !request.keys && !reply.keys.is_empty() {
+            self.report("lease/keys", op, &format!("{got} of lease {:x}, unasked", reply.id));
+            return;
         }
         if reply.ttl < 0 {
             crate::judged!("lease/absent");
             let plain = reply.ttl == -1 && reply.granted_ttl == 0 && reply.keys.is_empty();
-            if !plain || !self.may_be_absent(asked.id, &window) {
-                self.report("lease/absent", op, &format!("{said}, and the lease existed"));
+            if !plain || !self.may_be_absent(request.id, &window) {
+                self.report("lease/absent", op, &format!("{got}, and the lease existed"));
             }
             return;
         }
-        let present = self.present(asked.id, &window);
+        let present = self.present(request.id, &window);
         if let [only] = present[..] {
             self.keeps_counting(op, reply, only);
         }
@@ -248,24 +265,27 @@ impl<'a> Judge<'a> {
 
         let listed: BTreeSet<_> = reply.keys.iter().collect();
 
-        let fits = |generation: &&Generation| {
-            let left = self.after(end_of(op), reply.ttl).after(ROUNDED_MAX);
-            generation.ttl == reply.granted_ttl
-                && reply.ttl <= generation.ttl + EXTENDED_MAX
-                && self.promised(generation, op.start).is_none_or(|(until, _)| until <= left)
-        };
-        let mut moments =
-            present.into_iter().filter(fits).flat_map(|generation| generation.within(&window)).peekable();
+        let expires_by = self.after(end_of(op), reply.ttl).after(ROUNDED_MAX);
+        let mut moments = present
+            .into_iter()
+            .filter(|generation| {
+                generation.ttl == reply.granted_ttl && reply.ttl <= generation.ttl + EXTENDED_MAX
+            })
+            .filter(|generation| {
+                self.guaranteed(generation, op.start).is_none_or(|(until, _)| until <= expires_by)
+            })
+            .flat_map(|generation| generation.within(&window))
+            .peekable();
         crate::judged!("lease/ttl");
-        if asked.keys {
+        if request.keys {
             crate::judged!("lease/keys");
         }
         if moments.peek().is_none() {
-            self.report("lease/ttl", op, &format!("{said}, which the lease did not have"));
-        } else if asked.keys
-            && !moments.any(|state| states.keys_of(asked.id, state).eq(listed.iter().copied()))
+            self.report("lease/ttl", op, &format!("{got}, which the lease did not have"));
+        } else if request.keys
+            && !moments.any(|state| states.keys_of(request.id, state).eq(listed.iter().copied()))
         {
-            self.report("lease/keys", op, &format!("{said}, which were not the lease's keys at any moment"));
+            self.report("lease/keys", op, &format!("{got}, which were not the lease's keys at any moment"));
         }
     }
 
@@ -280,17 +300,18 @@ impl<'a> Judge<'a> {
         let before_call = checkpoints.partition_point(|(state, _)| state <= window.start());
         let Some(newest) = before_call.checked_sub(1) else { return };
         let during_call = checkpoints[newest..].iter().take_while(|(state, _)| state <= window.end());
-        let lefts = during_call.map(|(_, left)| if *left == 0 { generation.ttl } else { *left });
-        let most = lefts.max().unwrap_or(generation.ttl) + EXTENDED_MAX;
+        let remaining_ttls =
+            during_call.map(|(_, remaining)| if *remaining == 0 { generation.ttl } else { *remaining });
+        let ttl_max = remaining_ttls.max().unwrap_or(generation.ttl) + EXTENDED_MAX;
 
-        let term_of = |op: &Op| Some(op.outcome.reply()?.header()?.raft_term);
         let grants = self.calls.get(&reply.id).into_iter().flat_map(|calls| &calls.grants);
         let has_new_leader = grants.filter_map(|grant| term_of(grant)).any(|term| Some(term) < term_of(op));
-        if has_new_leader && most < generation.ttl {
+        if has_new_leader && ttl_max < generation.ttl {
             crate::judged!("lease/starts-anew");
         }
-        if reply.ttl > most {
-            let text = format!("got {} s, and the lease's checkpoints leave it at most {most} s", reply.ttl);
+        if reply.ttl > ttl_max {
+            let text =
+                format!("got {} s, and the lease's checkpoints leave it at most {ttl_max} s", reply.ttl);
             self.report("lease/starts-anew", op, &text);
         }
     }
@@ -299,15 +320,15 @@ impl<'a> Judge<'a> {
     /// header's revision or later.
     fn list(&mut self, op: &Op, reply: &pb::LeaseLeasesResponse) {
         let listed: BTreeSet<i64> = reply.leases.iter().map(|lease| lease.id).collect();
-        let fits = |state: usize| {
+        let has_listed_leases = |state: usize| {
             self.states.all[state].leases == reply.leases.len()
                 && Some(self.states.all[state].revision) >= revision_of(op)
                 && listed.iter().all(|id| self.states.has_lease(*id, state))
         };
-        Exemption::StaleLeaseList.applies(!self.states.window(op).any(fits));
+        Exemption::StaleLeaseList.applies(!self.states.window(op).any(has_listed_leases));
         let shown = self.states.shown(op.member, op.start, end_of(op));
         crate::judged!("lease/list");
-        if listed.len() < reply.leases.len() || !shown.rev().any(fits) {
+        if listed.len() < reply.leases.len() || !shown.rev().any(has_listed_leases) {
             self.report(
                 "lease/list",
                 op,
@@ -343,7 +364,7 @@ impl<'a> Judge<'a> {
         for (id, generations) in &self.states.leases {
             for generation in generations {
                 let Some(ended) = generation.ended else { continue };
-                let Some((until, op)) = self.promised(generation, Micros(u64::MAX)) else { continue };
+                let Some((until, op)) = self.guaranteed(generation, Micros(u64::MAX)) else { continue };
                 crate::judged!("lease/early");
                 if self.states.all[ended].at < until && !used.take(self.revocations(*id, generation)) {
                     let text =
@@ -358,7 +379,7 @@ impl<'a> Judge<'a> {
 
     /// Checks that the lease `id`, which expired in the state `ended`, did not count down while all members were paused.
     /// Its client had no chance to renew it then.
-    fn outlasts_pauses(&mut self, id: i64, ended: usize, (until, op): Promise<'_>) {
+    fn outlasts_pauses(&mut self, id: i64, ended: usize, (until, op): Guarantee<'_>) {
         let mut extended = until;
         for pause in &self.states.ledger.circumstances.pauses_of_all {
             if end_of(op) <= pause.start && pause.start < extended {
@@ -376,19 +397,21 @@ impl<'a> Judge<'a> {
     /// Checks that no lease checkpoint of `generation` leaves it less time than a client was told while that checkpoint
     /// was the newest. A new leader would go by the checkpoint, and expire the lease early.
     fn checkpoints(&mut self, id: i64, generation: &Generation) {
-        for (number, &(state, left)) in
-            generation.checkpoints.iter().enumerate().filter(|(_, (_, left))| *left > 0)
-        {
+        for (number, &(state, remaining)) in generation.checkpoints.iter().enumerate() {
+            if remaining <= 0 {
+                continue;
+            }
             let next = generation.checkpoints.get(number + 1).map(|(next, _)| *next).or(generation.ended);
             let replaced = next.map_or(Micros(u64::MAX), |next| self.states.all[next].at);
-            let Some((until, op)) = self.promised(generation, replaced) else { continue };
+            let Some((until, op)) = self.guaranteed(generation, replaced) else { continue };
             crate::judged!("lease/checkpoint");
-            if self.states.all[state].at.after(seconds(left)) < until {
+            if self.states.all[state].at.after(seconds(remaining)) < until {
                 let text = format!(
-                    "a checkpoint leaves lease {id:x} {left} s, and {} gave it time until {until} while that stood",
+                    "a checkpoint leaves lease {id:x} {remaining} s, and {} gave it time until {until} while that stood",
                     describe(op)
                 );
-                return self.found.push(self.states.violation("lease/checkpoint", state, text, &[op]));
+                self.found.push(self.states.violation("lease/checkpoint", state, text, &[op]));
+                return;
             }
         }
     }
@@ -415,10 +438,10 @@ impl<'a> Judge<'a> {
             return;
         }
         crate::judged!("lease/no-checkpoint");
-        let is_in_time = |(state, left): &(usize, i64)| {
-            *left > 0 && (counted_from..=due).contains(&self.states.all[*state].at)
-        };
-        if !generation.checkpoints.iter().any(is_in_time) {
+        let has_checkpoint = generation.checkpoints.iter().any(|(state, remaining)| {
+            *remaining > 0 && (counted_from..=due).contains(&self.states.all[*state].at)
+        });
+        if !has_checkpoint {
             let text =
                 format!("lease {id:x} was granted then, and got no checkpoint from {counted_from} to {due}");
             self.found.push(self.states.violation("lease/no-checkpoint", generation.granted, text, &[]));
@@ -460,8 +483,8 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     judge.ends();
     for op in &states.history.ops {
         match (&op.call, op.outcome.reply()) {
-            (Call::LeaseTimeToLive(asked), Some(Reply::LeaseTimeToLive(reply))) => {
-                judge.time_to_live(op, asked, reply);
+            (Call::LeaseTimeToLive(request), Some(Reply::LeaseTimeToLive(reply))) => {
+                judge.time_to_live(op, request, reply);
             }
             (_, Some(Reply::LeaseLeases(reply))) => judge.list(op, reply),
             (_, Some(_)) => {}
@@ -472,7 +495,9 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     for (id, generations) in &states.leases {
         for generation in generations {
             judge.checkpoints(*id, generation);
-            led_since.inspect(|since| judge.expires(*id, generation, *since));
+            if let Some(since) = led_since {
+                judge.expires(*id, generation, since);
+            }
         }
     }
     judge.found

@@ -69,7 +69,14 @@ pub(super) fn judge(history: &History, ledger: &Ledger, report: &mut Report) -> 
         report.undecided.push(format!("the ledger has a gap: {why}"));
         return None;
     }
-    let states = States::of(history, ledger).map_err(|violation| report.violations.push(violation)).ok()?;
+    let states = match States::of(history, ledger) {
+        Ok(states) => states,
+        Err(violation) => {
+            report.violations.push(violation);
+            return None;
+        }
+    };
+
     let oracles = [
         leases::check,
         queues::check,
@@ -91,5 +98,9 @@ pub(super) fn judge(history: &History, ledger: &Ledger, report: &mut Report) -> 
 /// Extracts the key-value changes from `ledger`, as [`judge`] does, but without checking the history. `None` if the
 /// rows are incomplete or contradict each other.
 pub(super) fn written(history: &History, ledger: &Ledger) -> Option<Written> {
-    ledger.gap.is_none().then(|| States::of(history, ledger).ok())?.map(States::into_written)
+    if ledger.gap.is_some() {
+        return None;
+    }
+    let states = States::of(history, ledger).ok()?;
+    Some(states.into_written())
 }

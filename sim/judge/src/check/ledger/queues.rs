@@ -69,21 +69,32 @@ impl Judge<'_> {
     /// Returns true if `leader`, from a `Campaign` response, matches the request and was the oldest key of the election
     /// during the call. `taken` is the header's revision: that of the transaction that created or found the key.
     fn is_elected(&self, request: &CampaignRequest, leader: &LeaderKey, taken: i64) -> bool {
-        let value = |at| self.states.keys.get(&leader.key, at).is_some_and(|kv| kv.value == request.value);
         leader.name == request.name
             && (request.lease == 0 || leader.lease == request.lease)
             && leader.key == key_of(&leader.name, leader.lease)
             && self.created(&leader.key, taken) == leader.rev
-            && self.ever(|at| at >= taken && value(at))
+            && self.ever(|at| {
+                let kv = self.states.keys.get(&leader.key, at);
+                at >= taken && kv.is_some_and(|kv| kv.value == request.value)
+            })
             && self.ever(|at| {
                 self.first(&leader.name, at)
                     .is_some_and(|kv| kv.key == leader.key && kv.create_revision == leader.rev)
             })
     }
 
+    /// Returns true if `revision` put `value` into the key of `leader`, which had been created at `leader.rev`.
+    fn is_proclaimed(&self, leader: &LeaderKey, value: &Bytes, revision: i64) -> bool {
+        let Some(kv) = self.states.keys.get(&leader.key, revision) else { return false };
+        kv.mod_revision == revision
+            && kv.value == *value
+            && (kv.lease == leader.lease || leader.lease == 0)
+            && self.created(&leader.key, revision - 1) == leader.rev
+    }
+
     /// Checks the successful response to a lock or election call, and returns the name of the rule that it violates, if
     /// any.
-    fn answer(&self, reply: &Reply) -> Option<&'static str> {
+    fn success(&self, reply: &Reply) -> Option<&'static str> {
         let at = reply.header().map_or(0, |header| header.revision);
         let (rule, right) = match (&self.op.call, reply) {
             (Call::Lock(request), Reply::Lock(reply)) => {
@@ -96,53 +107,53 @@ impl Judge<'_> {
             ),
             (Call::Unlock(request), _) => ("locks/release", self.created(&request.key, at) == 0),
             (Call::Resign(request), _) => {
-                let is_gone =
-                    |leader: &LeaderKey| leader.rev == 0 || self.created(&leader.key, at) != leader.rev;
-                ("locks/release", request.leader.as_ref().is_some_and(is_gone))
+                let is_gone = request
+                    .leader
+                    .as_ref()
+                    .is_some_and(|leader| leader.rev == 0 || self.created(&leader.key, at) != leader.rev);
+                ("locks/release", is_gone)
             }
             (Call::Proclaim(request), _) => {
-                let is_put = |leader: &LeaderKey| {
-                    let kv = self.states.keys.get(&leader.key, at);
-                    let kv = kv.filter(|kv| kv.mod_revision == at && kv.value == request.value);
-                    self.created(&leader.key, at - 1) == leader.rev
-                        && kv.is_some_and(|kv| kv.lease == leader.lease || leader.lease == 0)
-                };
-                ("locks/proclaim", request.leader.as_ref().is_some_and(is_put))
+                let is_put = request
+                    .leader
+                    .as_ref()
+                    .is_some_and(|leader| self.is_proclaimed(leader, &request.value, at));
+                ("locks/proclaim", is_put)
             }
             (Call::Leader(request), Reply::Leader(reply)) => {
-                let told = reply.kv.as_ref().and_then(Kv::from_raw);
-                ("locks/leader", told.is_some() && told == self.first(&request.name, at))
+                let reported = reply.kv.as_ref().and_then(Kv::from_raw);
+                ("locks/leader", reported.is_some() && reported == self.first(&request.name, at))
             }
             _ => return None,
         };
         crate::check::judged::count_by_name(rule);
-        (!right || !self.revisions.contains(&at)).then_some(rule)
+        if right && self.revisions.contains(&at) { None } else { Some(rule) }
     }
 
     /// Checks the error of a failed lock or election call, and returns the name of the rule that it violates, if any.
     fn failure(&self) -> Option<&'static str> {
-        let said = |refusal| failed_with(self.op, refusal);
         let (rule, right) = match &self.op.call {
-            Call::Leader(request) if said(Refusal::NobodyElected) => {
+            Call::Leader(request) if failed_with(self.op, Refusal::NobodyElected) => {
                 ("locks/leader", self.ever(|at| self.first(&request.name, at).is_none()))
             }
-            Call::Proclaim(request) if said(Refusal::NotElected) => {
+            Call::Proclaim(request) if failed_with(self.op, Refusal::NotElected) => {
                 let leader = request.leader.as_ref()?;
                 ("locks/proclaim", self.ever(|at| self.created(&leader.key, at) != leader.rev))
             }
             call @ (Call::Lock(_) | Call::Campaign(_))
-                if said(Refusal::SessionExpired) || said(Refusal::NotElected) =>
+                if failed_with(self.op, Refusal::SessionExpired)
+                    || failed_with(self.op, Refusal::NotElected) =>
             {
-                let lost = |kv: &Kv| kv.is_deletion() && is_key_of(call, &kv.key);
-                (
-                    "locks/lost",
-                    self.ever(|at| self.states.keys.changes(at).iter().any(|change| lost(&change.kv))),
-                )
+                let has_lost_key = self.ever(|at| {
+                    let changes = self.states.keys.changes(at);
+                    changes.iter().any(|change| change.kv.is_deletion() && is_key_of(call, &change.kv.key))
+                });
+                ("locks/lost", has_lost_key)
             }
             _ => return None,
         };
         crate::check::judged::count_by_name(rule);
-        (!right).then_some(rule)
+        if right { None } else { Some(rule) }
     }
 }
 
@@ -178,8 +189,13 @@ fn relies_on(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
     }
     let lost = failed_with(op, Refusal::SessionExpired) || failed_with(op, Refusal::NotElected);
     let window = states.window(op);
-    let deletions = states.keys.versions(&kv.key).iter().filter(|kv| kv.is_deletion());
-    let deletions = deletions.map(|kv| states.first_with(kv.mod_revision)).filter(|at| window.contains(at));
+    let deletions = states
+        .keys
+        .versions(&kv.key)
+        .iter()
+        .filter(|kv| kv.is_deletion())
+        .map(|kv| states.first_with(kv.mod_revision))
+        .filter(|at| window.contains(at));
     // Above version 2, both the call that created the key and the one that released it have written it.
     let written = states.all[states.first_with(kv.mod_revision)].at;
     let unclaimed = kv.version > 2 && written.after(CLAIM_WITHIN) <= states.all[state].at;
@@ -233,7 +249,11 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
         let from = states.all[*window.start()].revision;
         let to = states.all[*window.end()].revision;
         let judge = Judge { states, op, revisions: from..=to };
-        if let Some(rule) = op.outcome.reply().map_or_else(|| judge.failure(), |reply| judge.answer(reply)) {
+        let broken = match op.outcome.reply() {
+            Some(reply) => judge.success(reply),
+            None => judge.failure(),
+        };
+        if let Some(rule) = broken {
             let text =
                 format!("{} got {:?}, which fits no revision from {from} to {to}", describe(op), op.outcome);
             found.push(violation(rule, text, &[op]));

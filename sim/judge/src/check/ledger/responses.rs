@@ -57,6 +57,18 @@ fn removes_itself(op: &Op) -> bool {
     matches!(op.call, Call::MemberRemove(remove) if Some(remove.id) == responder)
 }
 
+/// Returns true if `call` may put a key or grant a lease, so that a NOSPACE alarm blocks it.
+fn grows_backend(call: &Call) -> bool {
+    matches!(call, Call::LeaseGrant(_)) || !Writes::of(call).puts.is_empty()
+}
+
+/// Returns true if `call` may change keys or leases, so that a CORRUPT alarm blocks it.
+fn changes_data(call: &Call) -> bool {
+    grows_backend(call)
+        || matches!(call, Call::Compact(_) | Call::LeaseRevoke(_))
+        || !Writes::of(call).is_empty()
+}
+
 /// One cluster state in which a call may have taken effect, against which its response is checked.
 struct Point<'a> {
     states: &'a States<'a>,
@@ -71,10 +83,7 @@ impl Point<'_> {
     fn refuses(&self, call: &Call, refusal: Refusal) -> Option<bool> {
         let now = self.states.all[self.state];
         let cluster = self.states.cluster(self.state);
-        let grows = || matches!(call, Call::LeaseGrant(_)) || !Writes::of(call).puts.is_empty();
-        let changes = || {
-            grows() || matches!(call, Call::Compact(_) | Call::LeaseRevoke(_)) || !Writes::of(call).is_empty()
-        };
+
         Some(match (call, refusal) {
             (
                 Call::Lock(_)
@@ -86,8 +95,8 @@ impl Point<'_> {
                 | Call::MemberPromote(_),
                 _,
             ) => return None,
-            (_, Refusal::Corrupt) => cluster.has_alarm(AlarmType::Corrupt) && changes(),
-            (_, Refusal::NoSpace) => cluster.has_alarm(AlarmType::Nospace) && grows(),
+            (_, Refusal::Corrupt) => cluster.has_alarm(AlarmType::Corrupt) && changes_data(call),
+            (_, Refusal::NoSpace) => cluster.has_alarm(AlarmType::Nospace) && grows_backend(call),
             (
                 Call::Range(pb::RangeRequest { revision, .. }) | Call::HashKv(pb::HashKvRequest { revision }),
                 _,
@@ -127,9 +136,11 @@ impl Point<'_> {
     }
 
     fn refuses_put(&self, put: &pb::PutRequest, refusal: Refusal) -> bool {
-        let is_absent = || self.states.keys.get(&put.key, self.states.all[self.state].revision).is_none();
+        let revision = self.states.all[self.state].revision;
         match refusal {
-            Refusal::KeyNotFound => (put.ignore_value || put.ignore_lease) && is_absent(),
+            Refusal::KeyNotFound => {
+                (put.ignore_value || put.ignore_lease) && self.states.keys.get(&put.key, revision).is_none()
+            }
             Refusal::LeaseNotFound => put.lease != 0 && !self.states.has_lease(put.lease, self.state),
             _ => false,
         }
@@ -169,11 +180,14 @@ impl Point<'_> {
     /// have yet.
     fn lacks_only_published(&self, listed: &[pb::Member]) -> bool {
         let members = &self.states.cluster(self.state).members;
-        let fits = |(own, told): (&pb::Member, &pb::Member)| {
-            own == told
-                || *own == pb::Member { name: own.name.clone(), client_ur_ls: Vec::new(), ..told.clone() }
-        };
-        members.len() == listed.len() && members.values().zip(listed).all(fits)
+        if members.len() != listed.len() {
+            return false;
+        }
+        members.values().zip(listed).all(|(own, reported)| {
+            let unpublished =
+                pb::Member { name: own.name.clone(), client_ur_ls: Vec::new(), ..reported.clone() };
+            own == reported || *own == unpublished
+        })
     }
 
     /// Returns true if `op`, executed in this state, gets the response `reply`. If the call changes something, its
@@ -192,7 +206,7 @@ impl Point<'_> {
         }
         let fits = match (claim(0, op), &op.call, reply) {
             (Some(claim), ..) if claim.wrote => {
-                (now.revision + 1, then.revision) == (claim.revision, claim.revision)
+                now.revision + 1 == claim.revision && then.revision == claim.revision
             }
             (Some(claim), ..) => now.revision == claim.revision,
             (_, Call::Compact(compact), _) => then.compacted == compact.revision,
@@ -245,15 +259,17 @@ fn broken(states: &States<'_>, op: &Op, window: &Window) -> Option<&'static str>
     let mut points = window.clone().rev().map(|state| Point { states, state, window });
     if let Some(reply) = op.outcome.reply() {
         // The headers of the cluster service have no revision.
-        let header = reply.header().filter(|_| listed(op).is_none());
-        if header.is_some() {
+        if listed(op).is_none()
+            && let Some(header) = reply.header()
+        {
             crate::judged!("ledger/header");
-        }
-        if header.is_some_and(|header| states.at_revision(window, header.revision).is_empty()) {
-            return Some("ledger/header");
+            if states.at_revision(window, header.revision).is_empty() {
+                return Some("ledger/header");
+            }
         }
         crate::judged!("ledger/response");
-        return (!points.any(|point| point.gives(op, reply))).then_some("ledger/response");
+        let is_right = points.any(|point| point.gives(op, reply));
+        return if is_right { None } else { Some("ledger/response") };
     }
     let refusal = REFUSALS.into_iter().find(|refusal| failed_with(op, *refusal))?;
     if refusal != Refusal::NoSpace {
@@ -262,23 +278,25 @@ fn broken(states: &States<'_>, op: &Op, window: &Window) -> Option<&'static str>
     let is_right = validity(&op.call, states.history.settings.txn_ops_max) == Validity::Wrong(refusal)
         || points.any(|point| point.explains(&op.call, refusal))
         || Exemption::NoSpace.applies(refusal == Refusal::NoSpace);
-    (!is_right).then_some("ledger/refusal")
+    if is_right { None } else { Some("ledger/refusal") }
 }
 
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
-    let judge = |op: &Op| {
+    let mut found = Vec::new();
+    for op in &states.history.ops {
         let window = match op.call {
             // A status reports the member's own condition, and a renewal must not wait for the member to catch up.
             Call::Status(_) | Call::LeaseKeepAlive(_) => states.held(op.member, op.start, end_of(op)),
             _ if is_local(op) => states.shown(op.member, op.start, end_of(op)),
             _ => states.window(op),
         };
-        let rule = broken(states, op, &window)?;
+        let Some(rule) = broken(states, op, &window) else { continue };
+
         let first = states.all[*window.start()];
         let last = states.all[*window.end()];
         let text =
             format!("{} got {:?}, which fits no state from {first:?} to {last:?}", describe(op), op.outcome);
-        Some(violation(rule, text, &[op]))
-    };
-    states.history.ops.iter().filter_map(judge).collect()
+        found.push(violation(rule, text, &[op]));
+    }
+    found
 }

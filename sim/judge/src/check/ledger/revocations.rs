@@ -19,23 +19,25 @@ fn loss_of_permission(states: &States<'_>, log: &WatchLog, created: Micros) -> O
     let need = Need::Read(Span::of_watch(&log.create.key, &log.create.range_end));
     let admitted = states.all[*states.shown(log.member, log.start, created).end()].store;
     let later = &states.stores[admitted + 1..];
-    let permits = |position: usize| later[position].1.permits(log.user.as_deref(), &need);
-    let lost = (0..later.len()).find(|position| !permits(*position))?;
-    let is_regained = (lost..later.len()).any(permits);
+    let user = log.user.as_deref();
+    let lost = later.iter().position(|(_, store)| !store.permits(user, &need))?;
+    let is_regained = later[lost..].iter().any(|(_, store)| store.permits(user, &need));
     if Exemption::BriefLoss.applies(is_regained && may_skip_states(states, log)) {
         return None;
     }
-    Some(states.all[later[lost].0])
+    let (state, _) = later[lost];
+    Some(states.all[state])
 }
 
 /// Returns whether the member of `log` may have installed a snapshot or mirrored the watch, and so missed some states.
 fn may_skip_states(states: &States<'_>, log: &WatchLog) -> bool {
     let history = states.history;
-    let is_its_node = |node| history.ups.iter().any(|up| (up.node, up.member) == (node, log.member));
-    let installs = history
-        .applied
-        .iter()
-        .any(|batch| batch.snapshot && batch.at >= log.start && is_its_node(batch.node));
+
+    let installs = history.applied.iter().any(|batch| {
+        batch.snapshot
+            && batch.at >= log.start
+            && history.ups.iter().any(|up| up.node == batch.node && up.member == log.member)
+    });
     installs || states.ledger.circumstances.has_relayed(log.member, log.start)
 }
 
@@ -60,7 +62,7 @@ fn judge(states: &States<'_>, log: &WatchLog) -> Option<Violation> {
     judged!("authz/unrevoked");
     let later_event = log.responses.iter().find_map(|(at, response)| {
         let revision = Kv::from_raw(response.events.last()?.kv.as_ref()?)?.mod_revision;
-        (revision > loss.revision).then_some((*at, revision))
+        if revision > loss.revision { Some((*at, revision)) } else { None }
     });
     let (at, what) = match later_event {
         Some((at, revision)) => (at, format!("got revision {revision}")),

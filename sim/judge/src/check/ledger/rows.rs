@@ -60,7 +60,7 @@ impl Ledger {
         };
         self.batches.entry(member).or_default().push((at, first));
         let mut count = first;
-        for (table, key, value) in writes.iter().filter_map(kept) {
+        for (table, key, value) in writes.iter().filter_map(ledger_row) {
             if count < self.rows.len() {
                 crate::judged!("state/rows");
             }
@@ -77,11 +77,11 @@ impl Ledger {
             }
             count += 1;
         }
-        let due = *self.counts.entry(index).or_insert(count);
-        if count != due {
+        let expected = *self.counts.entry(index).or_insert(count);
+        if count != expected {
             self.note_conflict(
                 at,
-                format!("member {member} has {count} rows at index {index}, and another {due}"),
+                format!("member {member} has {count} rows at index {index}, and another {expected}"),
             );
         }
     }
@@ -115,16 +115,20 @@ impl Ledger {
 
 /// Returns the table, key and value (`None` for a deletion) of a backend write that belongs in the ledger. Skips the
 /// rows that no oracle reads, and the deletions that compactions make.
-fn kept(write: &Write) -> Option<(Table, &Bytes, Option<&Bytes>)> {
-    let wanted = |table| !matches!(table, Table::Rev | Table::Meta | Table::Cluster | Table::MembersRemoved);
+fn ledger_row(write: &Write) -> Option<(Table, &Bytes, Option<&Bytes>)> {
     match write {
-        Write::Put(table, key, value) if wanted(*table) || *table == Table::Rev => {
+        Write::Put(table, key, value) if is_recorded_in_full(*table) || *table == Table::Rev => {
             Some((*table, key, Some(value)))
         }
         Write::Put(Table::Meta, key, value) if key == "scheduledCompactRev" => {
             Some((Table::Meta, key, Some(value)))
         }
-        Write::Delete(table, key) if wanted(*table) => Some((*table, key, None)),
+        Write::Delete(table, key) if is_recorded_in_full(*table) => Some((*table, key, None)),
         Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => None,
     }
+}
+
+/// Returns true if the ledger records each put and each deletion of a row of `table`.
+fn is_recorded_in_full(table: Table) -> bool {
+    !matches!(table, Table::Rev | Table::Meta | Table::Cluster | Table::MembersRemoved)
 }

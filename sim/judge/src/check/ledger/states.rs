@@ -70,8 +70,8 @@ pub(super) struct Generation {
 impl Generation {
     /// Returns the part of `window` in which this lease exists, which may be empty.
     pub fn within(&self, window: &Window) -> Window {
-        self.granted.max(*window.start())
-            ..=self.ended.map_or(usize::MAX, |ended| ended - 1).min(*window.end())
+        let last = self.ended.map_or(usize::MAX, |ended| ended - 1);
+        self.granted.max(*window.start())..=last.min(*window.end())
     }
 }
 
@@ -146,12 +146,18 @@ impl<'a> States<'a> {
             compacted: -1,
             cluster: 0,
         };
-        let (leases, leased, barriers) = Default::default();
-        let all = vec![first];
-        let keys = Model::new(revision);
-        let stores = vec![(0, Store::default())];
-        let clusters = vec![Cluster::default()];
-        let mut states = Self { history, ledger, clusters, all, keys, leases, stores, leased, barriers };
+        let mut states = Self {
+            history,
+            ledger,
+            clusters: vec![Cluster::default()],
+            all: vec![first],
+            keys: Model::new(revision),
+            leases: BTreeMap::new(),
+            stores: vec![(0, Store::default())],
+            leased: BTreeMap::new(),
+            barriers: BTreeMap::new(),
+        };
+
         let mut state = first;
         while let Some(row) = ledger.rows.get(state.rows) {
             state.at = row.at;
@@ -184,8 +190,11 @@ impl<'a> States<'a> {
         // The excluded calls also succeed without a change, if the state is already as requested.
         let changes = is_change(&op.call)
             && !matches!(op.call, Call::AuthEnable(_) | Call::AuthDisable(_) | Call::UserGrantRole(_));
-        let next = self.stores.get(self.all[before].store + 1).filter(|_| changes);
-        before.max(shown).max(next.map_or(0, |(state, _)| *state)).min(*self.window(op).end())
+        let changed = match self.stores.get(self.all[before].store + 1) {
+            Some((state, _)) if changes => *state,
+            _ => 0,
+        };
+        before.max(shown).max(changed).min(*self.window(op).end())
     }
 
     fn read_revision(&mut self, state: &mut State) -> Result<(), Wrong> {
@@ -235,8 +244,9 @@ impl<'a> States<'a> {
                 crate::judged!("lease/revoked");
                 let read = self.read_revision(state).is_ok();
                 let changes = self.keys.changes(state.revision);
-                let deleted = changes.iter().map(|change| change.kv.is_deletion().then_some(&change.kv.key));
-                if !read || !deleted.eq(keys.iter().map(Some)) {
+                let deletes_its_keys = changes.iter().all(|change| change.kv.is_deletion())
+                    && changes.iter().map(|change| &change.kv.key).eq(&keys);
+                if !read || !deletes_its_keys {
                     let text = format!("lease {id:x} ended, and its keys were not deleted in one revision");
                     return Err(("lease/revoked", text));
                 }
@@ -249,7 +259,8 @@ impl<'a> States<'a> {
     /// Reads the ledger rows of one change of users or roles, and advances `state`. Such a change ends with the row of
     /// the new auth revision, or with the row that enables auth, which does not bump the revision.
     fn read_store(&mut self, state: &mut State) -> Result<(), Wrong> {
-        let mut store = self.stores[state.store].1.clone();
+        let (_, previous) = &self.stores[state.store];
+        let mut store = previous.clone();
         for row in &self.ledger.rows[state.rows..] {
             let name = String::from_utf8_lossy(&row.key).into_owned();
             let value = row.value.as_deref().unwrap_or_default();
@@ -257,24 +268,26 @@ impl<'a> States<'a> {
             match row.table {
                 Table::AuthUsers => {
                     store.users.remove(&name);
-                    store.users.extend(decoded::<authpb::User>(row)?.map(|user| {
+                    if let Some(user) = decoded::<authpb::User>(row)? {
                         let no_password = user.options.is_some_and(|options| options.no_password);
-                        (
-                            name,
-                            User {
-                                hash: user.password,
-                                no_password,
-                                roles: user.roles.into_iter().collect(),
-                            },
-                        )
-                    }));
+                        let roles = user.roles.into_iter().collect();
+                        store.users.insert(name, User { hash: user.password, no_password, roles });
+                    }
                 }
                 Table::AuthRoles => {
                     store.roles.remove(&name);
-                    store.roles.extend(decoded::<authpb::Role>(row)?.map(|role| (name, role.key_permission)));
+                    if let Some(role) = decoded::<authpb::Role>(row)? {
+                        store.roles.insert(name, role.key_permission);
+                    }
                 }
-                Table::Auth if name == "authEnabled" => (store.enabled, last) = (value == [1], value == [1]),
-                Table::Auth => (store.revision, last) = (number(row, value)? as u64, true),
+                Table::Auth if name == "authEnabled" => {
+                    store.enabled = value == [1];
+                    last = store.enabled;
+                }
+                Table::Auth => {
+                    store.revision = number(row, value)? as u64;
+                    last = true;
+                }
                 _ => break,
             }
             state.rows += 1;
@@ -294,7 +307,8 @@ impl<'a> States<'a> {
         if row.table == Table::Meta {
             state.compacted = number(row, row.value.as_deref().unwrap_or_default())?;
         } else {
-            self.clusters.push(self.clusters[state.cluster].after(row).ok_or_else(|| unreadable(row))?);
+            let next = self.clusters[state.cluster].after(row).ok_or_else(|| unreadable(row))?;
+            self.clusters.push(next);
             state.cluster += 1;
         }
         Ok(())
@@ -303,19 +317,24 @@ impl<'a> States<'a> {
     /// Extracts what the key-value and watch oracles need: all keys, the times of revisions and compactions, and the
     /// revisions that leases caused.
     pub fn into_written(self) -> Written {
-        let steps = |of: fn(&State) -> i64| {
-            let changes = self.all.windows(2).filter(|pair| of(&pair[0]) != of(&pair[1]));
-            changes.map(|pair| (of(&pair[1]), pair[1].at)).collect()
-        };
         let mut lease_ends = BTreeMap::new();
         for (id, generations) in &self.leases {
             let ends = generations.iter().filter_map(|generation| generation.ended);
             let with_keys = ends.filter(|ended| self.all[ended - 1].revision < self.all[*ended].revision);
             lease_ends.extend(with_keys.map(|ended| (self.all[ended].revision, *id)));
         }
-        let revisions = steps(|state| state.revision);
-        let compactions = steps(|state| state.compacted);
+        let revisions = self.steps(|state| state.revision);
+        let compactions = self.steps(|state| state.compacted);
         Written { keys: self.keys, revisions, compactions, lease_ends }
+    }
+
+    /// Returns each new value of the states' `field`, with the time when the first member reached it.
+    fn steps(&self, field: fn(&State) -> i64) -> Vec<(i64, Micros)> {
+        self.all
+            .windows(2)
+            .filter(|pair| field(&pair[0]) != field(&pair[1]))
+            .map(|pair| (field(&pair[1]), pair[1].at))
+            .collect()
     }
 
     pub fn cluster(&self, state: usize) -> &Cluster {
@@ -338,7 +357,8 @@ impl<'a> States<'a> {
     }
 
     pub fn store(&self, state: usize) -> &Store {
-        &self.stores[self.all[state].store].1
+        let (_, store) = &self.stores[self.all[state].store];
+        store
     }
 
     /// Returns each version of the users and roles that existed in the states of `window`.
@@ -368,7 +388,7 @@ impl<'a> States<'a> {
     /// Returns the start of the process of `member` that ran throughout the time from `from` to `to`, if there is one.
     pub fn process_during(&self, member: u32, from: Micros, to: Micros) -> Option<&'a Up> {
         let newest = self.history.ups.iter().rfind(|up| up.member == member && up.at <= to)?;
-        (newest.at < from).then_some(newest)
+        if newest.at < from { Some(newest) } else { None }
     }
 
     /// Returns the states that the backend of `member` may have been in between the times `from` and `to`.
@@ -378,7 +398,9 @@ impl<'a> States<'a> {
         // The member's last batch may not be visible to readers yet.
         let batch = batches[..batches.partition_point(|(at, _)| *at < from)].last();
         let rows = batch.filter(|(at, _)| *at > up).map_or(0, |(_, rows)| *rows);
-        self.all.partition_point(|state| state.rows <= rows) - 1..=self.before(to.after(Micros(1)))
+        let oldest = self.all.partition_point(|state| state.rows <= rows) - 1;
+        let newest = self.before(to.after(Micros(1)));
+        oldest..=newest
     }
 
     /// Returns the states from which `member` may have served a request between the times `from` and `to`. None is

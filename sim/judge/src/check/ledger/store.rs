@@ -57,7 +57,7 @@ pub(super) const fn is_change(call: &Call) -> bool {
     )
 }
 
-fn unless(wrong: bool, refusal: Refusal) -> Result<(), Refusal> {
+fn refuse_if(wrong: bool, refusal: Refusal) -> Result<(), Refusal> {
     if wrong { Err(refusal) } else { Ok(()) }
 }
 
@@ -66,17 +66,17 @@ impl Store {
     /// `hash` is stored as its hash.
     pub fn after(&self, call: &Call, hash: &Bytes) -> Result<Self, Refusal> {
         let mut next = self.clone();
-        let counts = match call {
+        let bumps_revision = match call {
             Call::AuthEnable(_) => {
-                unless(!self.users.contains_key(ROOT), Refusal::RootUserMissing)?;
-                unless(!self.has(ROOT, ROOT), Refusal::RootRoleMissing)?;
+                refuse_if(!self.users.contains_key(ROOT), Refusal::RootUserMissing)?;
+                refuse_if(!self.has(ROOT, ROOT), Refusal::RootRoleMissing)?;
                 next.enabled = true;
                 false
             }
             Call::AuthDisable(_) => std::mem::take(&mut next.enabled),
             _ => next.change_user(call, hash)? || next.change_role(call)?,
         };
-        next.revision += u64::from(counts);
+        next.revision += u64::from(bumps_revision);
         Ok(next)
     }
 
@@ -86,32 +86,32 @@ impl Store {
 
     /// Applies `call` if it is a request to change a user, and returns whether it changed one.
     fn change_user(&mut self, call: &Call, hash: &Bytes) -> Result<bool, Refusal> {
-        let stored = |no_password| if no_password { Bytes::new() } else { hash.clone() };
+        let stored_hash = |no_password| if no_password { Bytes::new() } else { hash.clone() };
         match call {
             Call::UserAdd(request) => {
-                unless(request.name.is_empty(), Refusal::UserEmpty)?;
+                refuse_if(request.name.is_empty(), Refusal::UserEmpty)?;
                 let no_password = request.options.as_ref().is_some_and(|options| options.no_password);
-                let user = User { hash: stored(no_password), no_password, roles: BTreeSet::new() };
-                unless(self.users.insert(request.name.clone(), user).is_some(), Refusal::UserExists)?;
+                let user = User { hash: stored_hash(no_password), no_password, roles: BTreeSet::new() };
+                refuse_if(self.users.insert(request.name.clone(), user).is_some(), Refusal::UserExists)?;
             }
             Call::UserDelete(request) => {
-                unless(self.enabled && request.name == ROOT, Refusal::InvalidAuthManagement)?;
+                refuse_if(self.enabled && request.name == ROOT, Refusal::InvalidAuthManagement)?;
                 self.users.remove(&request.name).ok_or(Refusal::UserNotFound)?;
             }
             Call::UserChangePassword(request) => {
                 let user = self.user(&request.name)?;
-                user.hash = stored(user.no_password);
+                user.hash = stored_hash(user.no_password);
             }
             Call::UserGrantRole(request) => {
                 let exists = request.role == ROOT || self.roles.contains_key(&request.role);
                 let user = self.user(&request.user)?;
-                unless(!exists, Refusal::RoleNotFound)?;
+                refuse_if(!exists, Refusal::RoleNotFound)?;
                 return Ok(user.roles.insert(request.role.clone()));
             }
             Call::UserRevokeRole(request) => {
                 let of_root = request.name == ROOT && request.role == ROOT;
-                unless(self.enabled && of_root, Refusal::InvalidAuthManagement)?;
-                unless(!self.user(&request.name)?.roles.remove(&request.role), Refusal::RoleNotGranted)?;
+                refuse_if(self.enabled && of_root, Refusal::InvalidAuthManagement)?;
+                refuse_if(!self.user(&request.name)?.roles.remove(&request.role), Refusal::RoleNotGranted)?;
             }
             _ => return Ok(false),
         }
@@ -122,18 +122,23 @@ impl Store {
     fn change_role(&mut self, call: &Call) -> Result<bool, Refusal> {
         match call {
             Call::RoleAdd(request) => {
-                unless(request.name.is_empty(), Refusal::RoleEmpty)?;
-                unless(self.roles.insert(request.name.clone(), Vec::new()).is_some(), Refusal::RoleExists)?;
+                refuse_if(request.name.is_empty(), Refusal::RoleEmpty)?;
+                refuse_if(
+                    self.roles.insert(request.name.clone(), Vec::new()).is_some(),
+                    Refusal::RoleExists,
+                )?;
             }
             Call::RoleDelete(request) => {
-                unless(self.enabled && request.role == ROOT, Refusal::InvalidAuthManagement)?;
+                refuse_if(self.enabled && request.role == ROOT, Refusal::InvalidAuthManagement)?;
                 self.roles.remove(&request.role).ok_or(Refusal::RoleNotFound)?;
-                self.users.values_mut().for_each(|user| _ = user.roles.remove(&request.role));
+                for user in self.users.values_mut() {
+                    user.roles.remove(&request.role);
+                }
             }
             Call::RoleGrantPermission(request) => {
                 let new = request.perm.clone().ok_or(Refusal::PermissionNotGiven)?;
                 let holds_nothing = new.key.is_empty() || is_empty(&Span::new(&new.key, &new.range_end));
-                unless(holds_nothing, Refusal::InvalidAuthManagement)?;
+                refuse_if(holds_nothing, Refusal::InvalidAuthManagement)?;
                 let all = self.roles.get_mut(&request.name).ok_or(Refusal::RoleNotFound)?;
                 // etcd compares only the first permission that has this key.
                 match all.iter_mut().find(|old| old.key == new.key) {
@@ -145,7 +150,7 @@ impl Store {
                 let all = self.roles.get_mut(&request.role).ok_or(Refusal::RoleNotFound)?;
                 let before = all.len();
                 all.retain(|old| old.key != request.key || old.range_end != request.range_end);
-                unless(all.len() == before, Refusal::PermissionNotGranted)?;
+                refuse_if(all.len() == before, Refusal::PermissionNotGranted)?;
             }
             _ => return Ok(false),
         }
@@ -159,22 +164,34 @@ impl Store {
     /// Returns true if `user` (`None` if unauthenticated) has the permission `need`, or auth is disabled. Any user
     /// passes a requirement on a lease here, so the caller must check the lease's keys itself.
     pub fn permits(&self, user: Option<&str>, need: &Need) -> bool {
-        let Some(user) = user.filter(|_| self.enabled) else { return !self.enabled };
-        let covers = |span: &Span, wanted: [i32; 2]| {
-            let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
-            let all = roles.filter_map(|role| self.roles.get(role)).flatten();
-            let fitting = all.filter(|perm| wanted.contains(&perm.perm_type));
-            cover(fitting.map(|perm| bounds(&Span::new(&perm.key, &perm.range_end))).collect(), bounds(span))
-        };
-        self.has(user, ROOT)
-            || match need {
-                Need::User | Need::ReadLeased(_) | Need::ReadAllLeased | Need::WriteLeased(_) => true,
-                Need::Root => false,
-                Need::SameUser(name) => name == user,
-                Need::OwnRole(role) => self.has(user, role),
-                Need::Read(span) => covers(span, [0, 2]),
-                Need::Write(span) => covers(span, [1, 2]),
-            }
+        if !self.enabled {
+            return true;
+        }
+        let Some(user) = user else { return false };
+        if self.has(user, ROOT) {
+            return true;
+        }
+        match need {
+            Need::User | Need::ReadLeased(_) | Need::ReadAllLeased | Need::WriteLeased(_) => true,
+            Need::Root => false,
+            Need::SameUser(name) => name == user,
+            Need::OwnRole(role) => self.has(user, role),
+            Need::Read(span) => self.covers(user, span, [0, 2]),
+            Need::Write(span) => self.covers(user, span, [1, 2]),
+        }
+    }
+
+    /// Returns true if the roles of `user` grant one of the `wanted` permission types on all of `span`. The types are 0
+    /// for read, 1 for write, and 2 for both.
+    fn covers(&self, user: &str, span: &Span, wanted: [i32; 2]) -> bool {
+        let roles = self.users.get(user).into_iter().flat_map(|user| &user.roles);
+        let ranges = roles
+            .filter_map(|role| self.roles.get(role))
+            .flatten()
+            .filter(|perm| wanted.contains(&perm.perm_type))
+            .map(|perm| bounds(&Span::new(&perm.key, &perm.range_end)))
+            .collect();
+        cover(ranges, bounds(span))
     }
 }
 

@@ -107,19 +107,27 @@ impl Token<'_> {
 fn has_joined_queue(states: &States<'_>, op: &Op) -> bool {
     let Some((name, lease)) = claim(&op.call) else { return false };
     let key = key_of(name, lease);
-    let may_write_key = |other: &Op| {
-        is_key_of(&other.call, &key)
-            || matches!(other.call, Call::Proclaim(_))
-            || !other.is_note() && Writes::of(&other.call).puts.iter().any(|(written, _)| *written == key)
-    };
+
     let window = states.window(op);
     let puts = states.keys.versions(&key).iter().filter(|kv| !kv.is_deletion());
-    let mut states_of_puts = puts.map(|kv| states.first_with(kv.mod_revision));
-    states_of_puts.any(|state| {
-        let is_other_cause =
-            |other: &Op| other.id != op.id && states.may_make(other, state) && may_write_key(other);
-        state > *window.start() && window.contains(&state) && !states.history.ops.iter().any(is_other_cause)
-    })
+    for put in puts {
+        let state = states.first_with(put.mod_revision);
+        if state <= *window.start() || state > *window.end() {
+            continue;
+        }
+        let mut others = states.history.ops.iter().filter(|other| other.id != op.id);
+        if !others.any(|other| states.may_make(other, state) && may_write_key(other, &key)) {
+            return true;
+        }
+    }
+    false
+}
+
+/// Returns whether `op` may put the queue key `key`.
+fn may_write_key(op: &Op, key: &[u8]) -> bool {
+    is_key_of(&op.call, key)
+        || matches!(op.call, Call::Proclaim(_))
+        || !op.is_note() && Writes::of(&op.call).puts.iter().any(|(written, _)| *written == key)
 }
 
 /// Returns whether the tokens of the user of `op` may have been revoked during the call: by a new password, the user's
@@ -127,7 +135,10 @@ fn has_joined_queue(states: &States<'_>, op: &Op) -> bool {
 fn may_be_revoked(states: &States<'_>, op: &Op) -> bool {
     let shown = states.shown(op.member, op.start, end_of(op));
     let mut hashes = states.stores_in(&shown).map(|store| {
-        let user = store.users.get(op.user.as_ref()?).filter(|_| store.enabled)?;
+        if !store.enabled {
+            return None;
+        }
+        let user = store.users.get(op.user.as_ref()?)?;
         Some(&user.hash)
     });
     let first = hashes.next().flatten();

@@ -101,7 +101,10 @@ fn rule_against(states: &States<'_>, op: &Op) -> Option<&'static str> {
     if clusters.clone().all(|cluster| reason_to_refuse(states.history, cluster, &op.call).is_some()) {
         return Some("unsafe/refused");
     }
-    clusters.all(|cluster| endangers_quorum(states, cluster, op)).then_some("unsafe/quorum")
+    if clusters.all(|cluster| endangers_quorum(states, cluster, op)) {
+        return Some("unsafe/quorum");
+    }
+    None
 }
 
 /// Returns whether `op` failed for a reason that did not hold in any state up to its end. The request may have been
@@ -115,15 +118,17 @@ fn has_wrong_reason(states: &States<'_>, op: &Op) -> bool {
 /// Returns whether `op` is the only call that can explain a change of the members during the call.
 fn took_effect(states: &States<'_>, op: &Op) -> bool {
     states.window(op).skip(1).any(|state| {
-        let before = &states.cluster(state - 1).members;
-        let after = &states.cluster(state).members;
-        let explains = |candidate: &Op| {
-            let mut changed = before.keys().chain(after.keys()).filter(|id| before.get(id) != after.get(id));
-            states.may_make(candidate, state)
-                && changed.any(|id| asks_for(&candidate.call, before.get(id), after.get(id)))
-        };
-        explains(op) && states.history.ops.iter().filter(|other| explains(other)).count() == 1
+        explains(states, op, state)
+            && states.history.ops.iter().filter(|other| explains(states, other, state)).count() == 1
     })
+}
+
+/// Returns whether `op` may have caused a change of the members that led to the state numbered `state`.
+fn explains(states: &States<'_>, op: &Op, state: usize) -> bool {
+    let before = &states.cluster(state - 1).members;
+    let after = &states.cluster(state).members;
+    let mut changed = before.keys().chain(after.keys()).filter(|id| before.get(id) != after.get(id));
+    states.may_make(op, state) && changed.any(|id| asks_for(&op.call, before.get(id), after.get(id)))
 }
 
 fn judge(states: &States<'_>, op: &Op) -> Option<Violation> {
@@ -139,20 +144,29 @@ fn judge(states: &States<'_>, op: &Op) -> Option<Violation> {
         return None;
     }
     judged!("unsafe/refused");
-    has_wrong_reason(states, op)
-        .then(|| violation(rule, format!("{} got {:?}", describe(op), op.outcome), &[op]))
+    if has_wrong_reason(states, op) {
+        return Some(violation(rule, format!("{} got {:?}", describe(op), op.outcome), &[op]));
+    }
+    None
+}
+
+fn changes_members_or_leader(call: &Call) -> bool {
+    matches!(
+        call,
+        Call::MemberAdd(_)
+            | Call::MemberRemove(_)
+            | Call::MemberUpdate(_)
+            | Call::MemberPromote(_)
+            | Call::MoveLeader(_)
+    )
 }
 
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
-    let is_change = |op: &&Op| {
-        matches!(
-            op.call,
-            Call::MemberAdd(_)
-                | Call::MemberRemove(_)
-                | Call::MemberUpdate(_)
-                | Call::MemberPromote(_)
-                | Call::MoveLeader(_)
-        )
-    };
-    states.history.ops.iter().filter(is_change).filter_map(|op| judge(states, op)).collect()
+    states
+        .history
+        .ops
+        .iter()
+        .filter(|op| changes_members_or_leader(&op.call))
+        .filter_map(|op| judge(states, op))
+        .collect()
 }

@@ -45,15 +45,17 @@ pub(super) fn makes(states: &States<'_>, op: &Op, number: usize) -> bool {
     if !states.may_make(op, *state) || !before.permits(op.user.as_deref(), &Need::Root) {
         return false;
     }
-    let set = match &op.call {
+    let credentials = match &op.call {
         Call::UserAdd(request) => Some((&request.name, &request.password)),
         Call::UserChangePassword(request) => Some((&request.name, &request.password)),
         _ => None,
     };
-    let hash =
-        set.and_then(|(name, _)| after.users.get(name)).map(|user| user.hash.clone()).unwrap_or_default();
+    let hash = credentials
+        .and_then(|(name, _)| after.users.get(name))
+        .map(|user| user.hash.clone())
+        .unwrap_or_default();
     // A request without a plain password may carry a hash instead.
-    let plain = set.map(|(_, password)| password).filter(|password| !password.is_empty());
+    let plain = credentials.map(|(_, password)| password).filter(|password| !password.is_empty());
     plain.is_none_or(|password| is_hash_of(states, &hash, password) != Some(false))
         && before.after(&op.call, &hash).is_ok_and(|made| made == *after)
 }
@@ -80,8 +82,9 @@ fn describes(store: &Store, call: &Call, reply: &Reply) -> Option<bool> {
 /// Returns the error that the auth call `call` gets in the auth state `store`, if any.
 fn refusal(store: &Store, call: &Call) -> Option<Refusal> {
     match call {
-        Call::UserGet(request) => (!store.users.contains_key(&request.name)).then_some(Refusal::UserNotFound),
-        Call::RoleGet(request) => (!store.roles.contains_key(&request.role)).then_some(Refusal::RoleNotFound),
+        Call::UserGet(request) if !store.users.contains_key(&request.name) => Some(Refusal::UserNotFound),
+        Call::RoleGet(request) if !store.roles.contains_key(&request.role) => Some(Refusal::RoleNotFound),
+        Call::UserGet(_) | Call::RoleGet(_) => None,
         call => store.after(call, &Bytes::new()).err(),
     }
 }
@@ -94,8 +97,9 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let mut changes_used = Matching::default();
     for (number, (state, store)) in states.stores.iter().enumerate().skip(1) {
         crate::judged!("authz/change");
-        if !calls_used.take(changes.iter().filter(|op| makes(states, op, number)).map(|op| op.id).collect()) {
-            let before = &states.stores[number - 1].1;
+        let causes = changes.iter().filter(|op| makes(states, op, number)).map(|op| op.id).collect();
+        if !calls_used.take(causes) {
+            let (_, before) = &states.stores[number - 1];
             let text =
                 format!("no permitted call explains that users and roles went from {before:?} to {store:?}");
             found.push(states.violation("authz/change", *state, text, &[]));
@@ -113,11 +117,11 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
             }
             Some(reply) => stores.any(|store| describes(store, &op.call, reply) != Some(false)),
             None if is_change(&op.call) || matches!(op.call, Call::UserGet(_) | Call::RoleGet(_)) => {
-                let said = REFUSALS.into_iter().find(|said| failed_with(op, *said));
-                if said.is_some() {
+                let reported = REFUSALS.into_iter().find(|reported| failed_with(op, *reported));
+                if reported.is_some() {
                     crate::judged!("authz/answer");
                 }
-                said.is_none() || stores.any(|store| refusal(store, &op.call) == said)
+                reported.is_none() || stores.any(|store| refusal(store, &op.call) == reported)
             }
             None => true,
         };

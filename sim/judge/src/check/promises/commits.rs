@@ -9,7 +9,7 @@ use kontiki::{
     wire,
 };
 
-use super::{Broken, DurableLog, Kept, Member, Promises, Record, is_quorum};
+use super::{Broken, DurableLog, Kept, Promises, Record, is_quorum};
 use crate::history::{Configuration, LogFact, Micros};
 
 /// The key in `Committed::kinds` for all entries that carry an auth command, such as a change of users or roles.
@@ -84,8 +84,10 @@ impl Committed {
     }
 
     fn config_at(&self, index: u64) -> Result<&Configuration, Broken> {
-        let text = || format!("no member has shown a configuration for index {index}");
-        self.configs(index, index).next().ok_or_else(|| Broken { rule: "oracle/blind", text: text() })
+        self.configs(index, index).next().ok_or_else(|| Broken {
+            rule: "oracle/blind",
+            text: format!("no member has shown a configuration for index {index}"),
+        })
     }
 
     /// Returns the index of the first committed membership change after the index `after`, up to and including `to`.
@@ -130,13 +132,12 @@ impl Promises {
     fn quorum_behind(&self, node: u64, index: u64) -> Result<u64, Broken> {
         let config = self.committed.config_at(index)?;
         let member = &self.members[&node];
-        let durable = |term: u64| {
-            let holds = |voter: &Member| voter.forgets || voter.log.term_at(index) == Some(term);
-            is_quorum(config, |voter| self.members.get(&voter).is_some_and(holds))
-        };
+
         let held = self.members.iter().filter_map(|(id, member)| Some((member.log.term_at(index)?, *id)));
         crate::judged!("raft/quorum");
-        let Some((_, holder)) = held.filter(|(term, _)| durable(*term)).max() else {
+        let Some((_, holder)) =
+            held.filter(|(term, _)| self.is_durable(config, LogFact { term: *term, index })).max()
+        else {
             let text = format!(
                 "{node:x} takes index {index} for committed, and no quorum of {:x?} has that entry on disk",
                 config.voters
@@ -146,16 +147,28 @@ impl Promises {
         if let Some(term) = member.leads.filter(|term| *term == member.log.term()) {
             let leadership = &self.leaderships[&term];
             let needed = index.max(leadership.first_own());
-            let reached =
-                |voter| if voter == node { member.log.last().index } else { leadership.acked(voter) };
+            let is_acknowledged = is_quorum(config, |voter| {
+                let reached = if voter == node { member.log.last().index } else { leadership.acked(voter) };
+                reached >= needed
+            });
             demand!(
-                is_quorum(config, |voter| reached(voter) >= needed),
+                is_acknowledged,
                 "raft/counted",
                 "{node:x} commits index {index} in term {term}, and no quorum of {:x?} has acknowledged {needed} to it",
                 config.voters
             );
         }
         Ok(holder)
+    }
+
+    /// Returns true if a quorum of `config` has `entry` on disk. A member that may have lost entries to injected damage
+    /// counts as having it.
+    fn is_durable(&self, config: &Configuration, entry: LogFact) -> bool {
+        is_quorum(config, |voter| {
+            self.members
+                .get(&voter)
+                .is_some_and(|member| member.forgets || member.log.term_at(entry.index) == Some(entry.term))
+        })
     }
 
     /// Records the command of a newly committed entry. Checks that it decodes, that its request id is unique, and that
@@ -191,7 +204,9 @@ impl Promises {
             "{node:x} relies on entry {index}, and its log on disk ends at {}",
             log.last().index
         );
-        if let (Some(own), Some(term)) = (log.term_at(index), self.committed.log.term_at(index)) {
+        if let Some(own) = log.term_at(index)
+            && let Some(term) = self.committed.log.term_at(index)
+        {
             demand!(
                 own == term,
                 "raft/committed",
@@ -238,11 +253,11 @@ impl Promises {
             last.index,
             last.term
         );
-        let due = self.committed.config_at(last.index)?;
+        let expected = self.committed.config_at(last.index)?;
         demand!(
-            config == *due,
+            config == *expected,
             "raft/config",
-            "{node:x} has a snapshot up to {} with the configuration {config:x?}, and there it is {due:x?}",
+            "{node:x} has a snapshot up to {} with the configuration {config:x?}, and there it is {expected:x?}",
             last.index
         );
         Ok(())
@@ -255,7 +270,9 @@ impl Promises {
         let term = log.term();
         let vote = log.vote();
         let snapshot = log.snapshot().last;
-        records.into_iter().for_each(|record| log.take(record));
+        for record in records {
+            log.take(record);
+        }
         demand!(
             log.term() > term || log.term() == term && (vote.is_none() || log.vote() == vote),
             "raft/durable",

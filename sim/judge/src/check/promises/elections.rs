@@ -15,7 +15,7 @@ pub(super) struct Voter {
     /// The earliest time at which the member's election timer may last have been reset.
     reset: u64,
     /// When the member last requested pre-votes.
-    asked: Option<u64>,
+    pre_vote_at: Option<u64>,
     /// The term and time of the member's last response to a heartbeat. For one election timeout after that, it must not
     /// vote against that leader.
     lease: Option<(u64, u64)>,
@@ -25,8 +25,8 @@ pub(super) struct Voter {
     /// The term whose leader the member has found to be gone, which lets it campaign without a timeout. Cleared when it
     /// hears from the leader of a later term.
     leader_gone: Option<u64>,
-    /// The (term, node id) of the newest leader that has sent the member a message.
-    leader: (u64, u64),
+    /// The newest leader that has sent the member a message.
+    leader: Leader,
     /// A lower bound on the last entry of the member's in-memory log, which may be ahead of its disk.
     holds: LogFact,
     /// The terms whose leaders have sent the member a `TimeoutNow`, telling it to campaign.
@@ -35,6 +35,13 @@ pub(super) struct Voter {
     /// it has received, by (term, is pre-vote, voter).
     requests: BTreeMap<(u64, bool, u64), Candidacy>,
     granted: BTreeSet<(u64, bool, u64)>,
+}
+
+/// The leader of one term.
+#[derive(Debug, Default)]
+struct Leader {
+    term: u64,
+    node: u64,
 }
 
 /// A vote request that a member has received, with the time and the member's `counts_from` when its first copy arrived.
@@ -60,14 +67,14 @@ impl Voter {
     /// Records that the member's log matches that of the leader of `term` up to the entry `last`. Only a later leader
     /// can replace these entries.
     pub fn agrees(&mut self, term: u64, last: LogFact) {
-        if term == self.leader.0 {
+        if term == self.leader.term {
             self.holds = self.holds.max(last);
         }
     }
 
     fn note_leader(&mut self, term: u64, leader: u64) {
-        if term > self.leader.0 {
-            self.leader = (term, leader);
+        if term > self.leader.term {
+            self.leader = Leader { term, node: leader };
             self.holds = LogFact::default();
         }
     }
@@ -81,7 +88,7 @@ impl Voter {
                 let first = Candidacy { at: clock, counts_from, is_behind: true };
                 let is_behind = LogFact::from(last) < self.holds;
                 self.requests.entry((term, pre, from)).or_insert(first).is_behind &= is_behind;
-                if !transfer && from != self.leader.1 {
+                if !transfer && from != self.leader.node {
                     return;
                 }
             }
@@ -129,8 +136,8 @@ impl Promises {
     pub fn finds_gone(&mut self, node: u64, peer: u64) {
         let Member { voter, leaders, options, .. } = self.member(node);
         if options.pre_vote && leaders.contains_key(&peer) {
-            voter.leader_gone = Some(voter.leader.0);
-            voter.supports_from = voter.supports_from.max(voter.leader.0 + 1);
+            voter.leader_gone = Some(voter.leader.term);
+            voter.supports_from = voter.supports_from.max(voter.leader.term + 1);
         }
     }
 
@@ -181,7 +188,7 @@ impl Promises {
                 "raft/campaign",
                 "{node:x} campaigns in term {term} without a quorum of pre-votes"
             );
-        } else if voter.asked != Some(clock) && voter.leader_gone.is_none() {
+        } else if voter.pre_vote_at != Some(clock) && voter.leader_gone.is_none() {
             let waited = clock.saturating_sub(voter.reset);
             demand!(
                 waited >= member.timeout_min(),
@@ -192,7 +199,7 @@ impl Promises {
         if pre {
             let voter = &mut self.member(node).voter;
             voter.reset = clock;
-            voter.asked = Some(clock);
+            voter.pre_vote_at = Some(clock);
         }
         Ok(())
     }
@@ -206,17 +213,16 @@ impl Promises {
             return Err(Broken { rule: "raft/vote", text });
         };
         // A member that is no longer a voter may hold entries that the next leader does not need.
-        let counts = || {
-            let mut configs = self.committed.configs(request.counts_from, u64::MAX);
-            request.counts_from > 0 && configs.all(|config| is_voter(config, node))
-        };
+        let is_still_voter = request.counts_from > 0
+            && self.committed.configs(request.counts_from, u64::MAX).all(|config| is_voter(config, node));
         demand!(
-            !request.is_behind || !counts(),
+            !request.is_behind || !is_still_voter,
             "raft/vote",
             "{node:x} votes for {candidate:x} in term {term}, whose log is older than its own"
         );
-        let is_bound = |(led, _): &(u64, u64)| (member.voter.supports_from..term).contains(led);
-        if let Some((led, at)) = member.voter.lease.filter(is_bound) {
+        if let Some((led, at)) = member.voter.lease
+            && (member.voter.supports_from..term).contains(&led)
+        {
             let waited = clock.saturating_sub(at);
             demand!(
                 waited >= member.timeout_min(),

@@ -75,8 +75,7 @@ impl Leases {
             Command::LeaseRevoke { id } => {
                 let id = id.0;
                 let expires = request.auth_revision == Who::member().revision;
-                let promised = self.promised(id).filter(|_| expires).unwrap_or_default();
-                if promised > Micros(0) {
+                if expires && let Some(promised) = self.promised(id) {
                     demand!(
                         now >= promised,
                         "lease/early",
@@ -85,8 +84,8 @@ impl Leases {
                 }
                 self.all.insert(id, Lease { revoked: Some(now), ..Lease::default() });
             }
-            Command::LeaseCheckpoint(left) => {
-                for (id, seconds) in left {
+            Command::LeaseCheckpoint(checkpoints) => {
+                for (id, seconds) in checkpoints {
                     let lease = self.all.entry(id.0).or_default();
                     lease.checkpoint = *seconds;
                     lease.is_honoured(now, id.0)?;
@@ -98,38 +97,38 @@ impl Leases {
     }
 
     /// Records that a member has granted or renewed the lease `id` for `ttl` seconds, for a request that arrived at
-    /// `asked`. Checks that the lease's checkpoint allows that much time.
+    /// `requested_at`. Checks that the lease's checkpoint allows that much time.
     pub fn promise(
         &mut self,
         now: Micros,
-        asked: Micros,
+        requested_at: Micros,
         id: i64,
         ttl: i64,
         options: &MemberOptions,
     ) -> Kept {
         let lasts = ttl.unsigned_abs().saturating_mul(1_000_000u64.saturating_sub(self.drift_ppm));
         let lease = self.all.entry(id).or_default();
-        if lease.revoked >= Some(asked) {
+        if lease.revoked >= Some(requested_at) {
             return Ok(());
         }
-        lease.promised = lease.promised.max(asked.after(Micros(lasts.saturating_sub(ROUNDING))));
+        lease.promised = lease.promised.max(requested_at.after(Micros(lasts.saturating_sub(ROUNDING))));
 
         lease.extension = Micros::from_millis(options.tick_ms * options.election_ticks);
         lease.is_honoured(now, id)
     }
 
     /// Checks a response which says that the lease `id` has `ttl` whole seconds left, or with -1 that it is gone.
-    /// `promised` is the time until which the lease was guaranteed before the request arrived at `asked`.
+    /// `promised` is the time until which the lease was guaranteed before the request arrived at `requested_at`.
     pub fn has_left(
         &self,
         now: Micros,
-        asked: Micros,
+        requested_at: Micros,
         id: i64,
         ttl: i64,
         promised: Micros,
         options: &MemberOptions,
     ) -> Kept {
-        if self.all.get(&id).is_none_or(|lease| lease.revoked >= Some(asked)) {
+        if self.all.get(&id).is_none_or(|lease| lease.revoked >= Some(requested_at)) {
             return Ok(());
         }
         demand!(ttl >= 0, "lease/gone", "lease {id:x} is said to be gone, and no revocation is committed");

@@ -34,10 +34,14 @@ impl DurableLog {
     pub fn take(&mut self, record: Record) {
         let mut snapshot = self.unconfirmed.take();
         match record {
-            Record::Entry(entry) => return self.push(entry),
+            Record::Entry(entry) => {
+                self.push(entry);
+                return;
+            }
             Record::State(hard) => self.hard = hard,
             Record::Snapshot(meta) if meta.last.index > self.hard.commit => {
-                return self.unconfirmed = Some(meta);
+                self.unconfirmed = Some(meta);
+                return;
             }
             Record::Snapshot(meta) => snapshot = Some(meta),
         }
@@ -78,7 +82,10 @@ impl DurableLog {
 
     /// Returns the node id that the member durably voted for in its current term, if any.
     pub fn vote(&self) -> Option<u64> {
-        self.hard.vote.filter(|_| self.hard.term.0 == self.term()).map(|vote| vote.0)
+        if self.hard.term.0 != self.term() {
+            return None;
+        }
+        self.hard.vote.map(|vote| vote.0)
     }
 
     /// Returns the commit index in the durable hard state.
@@ -115,15 +122,21 @@ impl DurableLog {
 
     /// Returns true if the log contains the entry `id`, or a snapshot covers its index.
     pub(super) fn holds(&self, id: LogFact) -> bool {
-        self.term_at(id.index).map_or(id.index <= self.base.index, |term| term == id.term)
+        match self.term_at(id.index) {
+            Some(term) => term == id.term,
+            None => id.index <= self.base.index,
+        }
     }
 
     /// Returns the first known index of each term in the log, in order.
     pub(super) fn runs(&self) -> Vec<TermRun> {
-        let base = (self.base.term > 0).then_some(TermRun { first: self.base.index, term: self.base.term });
-        let firsts = self.entries.chunk_by(|a, b| a.term == b.term).map(|run| &run[0]);
-        base.into_iter()
-            .chain(firsts.map(|first| TermRun { first: first.index.0, term: first.term.0 }))
-            .collect()
+        let mut runs = Vec::new();
+        if self.base.term > 0 {
+            runs.push(TermRun { first: self.base.index, term: self.base.term });
+        }
+        for run in self.entries.chunk_by(|a, b| a.term == b.term) {
+            runs.push(TermRun { first: run[0].index.0, term: run[0].term.0 });
+        }
+        runs
     }
 }

@@ -292,8 +292,9 @@ pub fn applied_index(state: Option<StateHash>) -> u64 {
 }
 
 fn is_quorum(config: &Configuration, agrees: impl Fn(u64) -> bool) -> bool {
-    let majority = |voters: &[u64]| voters.iter().filter(|voter| agrees(**voter)).count() > voters.len() / 2;
-    majority(&config.voters) && (config.outgoing.is_empty() || majority(&config.outgoing))
+    let has_majority =
+        |voters: &[u64]| voters.iter().filter(|voter| agrees(**voter)).count() > voters.len() / 2;
+    has_majority(&config.voters) && (config.outgoing.is_empty() || has_majority(&config.outgoing))
 }
 
 fn is_voter(config: &Configuration, node: u64) -> bool {

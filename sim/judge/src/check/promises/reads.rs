@@ -20,20 +20,20 @@ pub(super) struct Arrival {
 pub(super) struct Reader {
     /// For each read index context that the member has sent in any of its processes: the event number, and the member's
     /// `term` at that time.
-    asked: BTreeMap<Bytes, (Step, u64)>,
+    requested: BTreeMap<Bytes, (Step, u64)>,
     /// The highest term in which the member's current process has sent a message. `highest_term` covers all its
     /// processes.
     term: u64,
     highest_term: u64,
     /// The event number at which the member sent the newest read index request that has received a valid response.
-    answered: Step,
+    confirmed: Step,
     /// The arrival of each read index request that the member has received, by (sender, context).
     received: BTreeMap<(u64, Bytes), Arrival>,
 }
 
 impl Reader {
     pub fn restarted(self) -> Self {
-        Self { asked: self.asked, highest_term: self.highest_term, ..Self::default() }
+        Self { requested: self.requested, highest_term: self.highest_term, ..Self::default() }
     }
 
     pub fn send(&mut self, message: &Message) {
@@ -52,8 +52,11 @@ impl Reader {
             Body::ReadIndexReply { context, .. } => {
                 // The leader may have counted this member in its quorum, so a reply from a term that it had left
                 // confirms nothing.
-                let asked = self.asked.get(context).filter(|(_, term)| *term <= message.term.0);
-                self.answered = self.answered.max(asked.map_or(0, |(step, _)| *step));
+                if let Some(&(step, term)) = self.requested.get(context)
+                    && term <= message.term.0
+                {
+                    self.confirmed = self.confirmed.max(step);
+                }
             }
             _ => {}
         }
@@ -64,9 +67,10 @@ impl Promises {
     /// Checks a read index request from the follower `node` to `to`. Its `context` must never have been used before, so
     /// that no late response can be mistaken for this request's.
     pub(super) fn requests_read_index(&mut self, node: u64, to: u64, context: &Bytes) -> Kept {
-        let asked = (self.step, self.members[&node].reader.term);
+        let sent = (self.step, self.members[&node].reader.term);
+        let earlier_use = self.member(node).reader.requested.insert(context.clone(), sent);
         demand!(
-            self.member(node).reader.asked.insert(context.clone(), asked).is_none(),
+            earlier_use.is_none(),
             "read/context",
             "{node:x} asks for a read index with the context {context:x}, which it has used before"
         );
@@ -89,7 +93,7 @@ impl Promises {
             return Err(Broken { rule: "read/context", text });
         };
         let leadership = &self.leaderships[&term];
-        let has_confirmed = |voter| leadership.is_confirmed_by(voter, arrival.step);
+
         // A deposed leader may count a follower that has left its term. That follower must drop the reply.
         let is_void = self.has_quorum(node, |voter| voter == to)
             && self.members.get(&to).is_some_and(|follower| follower.reader.highest_term > term);
@@ -102,7 +106,7 @@ impl Promises {
             );
         }
         demand!(
-            self.has_quorum(node, |voter| voter == to || has_confirmed(voter)),
+            self.has_quorum(node, |voter| voter == to || leadership.is_confirmed_by(voter, arrival.step)),
             "read/confirmed",
             "{node:x} gives {to:x} a read index in term {term}, and both are no quorum with those that have responded to a \
              later heartbeat"
@@ -115,17 +119,23 @@ impl Promises {
     pub(super) fn is_confirmed(&self, arrival: Arrival, may_lead: impl Fn(u64) -> bool) -> bool {
         // A leader that serves reads has applied each change of the members before its commit index.
         self.committed.configs(arrival.committed.saturating_sub(1), u64::MAX).any(|config| {
-            let is_alone = |voter: &u64| may_lead(*voter) && is_quorum(config, |other| other == *voter);
-            let mut leaderships = self.leaderships.values().rev().filter(|it| may_lead(it.leader));
-            config.voters.iter().any(is_alone)
-                || leaderships.any(|it| is_quorum(config, |voter| it.is_confirmed_by(voter, arrival.step)))
+            let is_sole_voter = config
+                .voters
+                .iter()
+                .any(|voter| may_lead(*voter) && is_quorum(config, |other| other == *voter));
+            let mut leaderships =
+                self.leaderships.values().rev().filter(|leadership| may_lead(leadership.leader));
+            is_sole_voter
+                || leaderships.any(|leadership| {
+                    is_quorum(config, |voter| leadership.is_confirmed_by(voter, arrival.step))
+                })
         })
     }
 
     /// Returns true if `node` has obtained a read index that was requested after a client request's `arrival`, or has
     /// been confirmed as the leader since then.
     pub(super) fn has_read_index(&self, node: u64, arrival: Arrival) -> bool {
-        self.members[&node].reader.answered > arrival.step
+        self.members[&node].reader.confirmed > arrival.step
             || self.is_confirmed(arrival, |leader| leader == node)
     }
 }

@@ -121,13 +121,13 @@ impl Promises {
         if last.term < term {
             runs.push(TermRun { first: last.index + 1, term });
         }
-        let (peers, rounds) = Default::default();
+
         let leadership = Leadership {
             leader: node,
             runs,
             last: 0,
-            peers,
-            rounds,
+            peers: BTreeMap::new(),
+            rounds: BTreeMap::new(),
             ticks: 0,
             ticked: clock,
             early_transferee: None,
@@ -313,14 +313,16 @@ impl Promises {
         let leadership = &self.leaderships[&term];
         let wanted = leadership.term_at(prev);
         // If its disk is still in an older term, it may have entries there that it has replaced in memory.
-        let has_it = member.log.term() == term && wanted.is_some() && member.log.term_at(prev) == wanted;
+        let has_entry = member.log.term() == term && wanted.is_some() && member.log.term_at(prev) == wanted;
         demand!(
-            !has_it,
+            !has_entry,
             "raft/rejected",
             "{node:x} rejects what follows index {prev} in term {term}, and has that entry"
         );
-        let promised =
-            leadership.peers.get(&node).filter(|_| !member.forgets).map_or(0, |peer| peer.promised);
+        let promised = match leadership.peers.get(&node) {
+            Some(peer) if !member.forgets => peer.promised,
+            _ => 0,
+        };
         let exists = self.leaderships.get(&hint.term).is_none_or(|maker| maker.may_hold(hint));
         demand!(
             (promised..prev).contains(&hint.index) || hint.index == prev && wanted != Some(hint.term),

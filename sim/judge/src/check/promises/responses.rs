@@ -142,8 +142,8 @@ impl Promises {
             (Reply::LeaseKeepAlive(renewed), Basis::Lease(Some(promised))) => {
                 self.leases.has_left(now, at, renewed.id, -1, promised, options)
             }
-            (Reply::LeaseTimeToLive(left), Basis::Lease(Some(promised))) => {
-                self.leases.has_left(now, at, left.id, left.ttl, promised, options)
+            (Reply::LeaseTimeToLive(response), Basis::Lease(Some(promised))) => {
+                self.leases.has_left(now, at, response.id, response.ttl, promised, options)
             }
             (Reply::Status(status), _) => self.has_true_status(node, status),
             _ => Ok(()),
@@ -205,11 +205,14 @@ impl Promises {
                 }
             }
             Basis::Leader(id) => {
-                let leads_later = self.leaderships.range(term + 1..).any(|(_, it)| it.leader == id);
-                let is_fresh =
-                    |step: &_| *step > arrival.step || Exemption::QueuedHeartbeat.applies(leads_later);
+                let leads_later =
+                    self.leaderships.range(term + 1..).any(|(_, leadership)| leadership.leader == id);
+                let has_heard_leader = id == node
+                    || member.leaders.get(&id).is_some_and(|step| {
+                        *step > arrival.step || Exemption::QueuedHeartbeat.applies(leads_later)
+                    });
                 demand!(
-                    id == node || member.leaders.get(&id).is_some_and(is_fresh),
+                    has_heard_leader,
                     "response/leader",
                     "{node:x} acknowledges a transfer to {id:x}, and has not heard it as the leader since"
                 );

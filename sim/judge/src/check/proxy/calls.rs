@@ -65,11 +65,16 @@ fn made(exchange: &Exchange, call: &Call) -> Option<Outcome> {
         (Request::RequestTxn(first), Call::Txn(txn)) => first == txn,
         _ => false,
     };
-    let Some(Reply::Txn(reply)) = exchange.outcome.reply().filter(|_| is_first) else {
-        return is_first.then(|| exchange.outcome.clone());
-    };
+    if !is_first {
+        return None;
+    }
+
+    let Some(Reply::Txn(reply)) = exchange.outcome.reply() else { return Some(exchange.outcome.clone()) };
+    if !reply.succeeded {
+        return None;
+    }
     let header = reply.header;
-    let first = reply.responses.first().filter(|_| reply.succeeded)?;
+    let first = reply.responses.first()?;
     Some(Outcome::Ok(match first.response.clone()? {
         Response::ResponsePut(put) => pb::PutResponse { header, ..put }.into(),
         Response::ResponseDeleteRange(delete) => pb::DeleteRangeResponse { header, ..delete }.into(),
@@ -126,13 +131,15 @@ impl Observer {
     }
 
     fn note_acquisition(&mut self, Exchange { call, outcome, .. }: &Exchange) {
-        let (Call::Txn(txn), Some(Reply::Txn(reply))) = (call, outcome.reply()) else { return };
-        if reply.succeeded {
-            for op in txn.success.iter() {
-                if let Some(Request::RequestPut(put)) = &op.request {
-                    let acquired = self.acquired.entry(put.key.clone()).or_default();
-                    *acquired = revision(outcome).unwrap_or(0).max(*acquired);
-                }
+        let Call::Txn(txn) = call else { return };
+        let Some(Reply::Txn(reply)) = outcome.reply() else { return };
+        if !reply.succeeded {
+            return;
+        }
+        for op in &txn.success {
+            if let Some(Request::RequestPut(put)) = &op.request {
+                let acquired = self.acquired.entry(put.key.clone()).or_default();
+                *acquired = revision(outcome).unwrap_or(0).max(*acquired);
             }
         }
     }
@@ -144,17 +151,18 @@ impl Observer {
     pub fn end(&mut self, number: u64, outcome: Outcome) -> Result<Served, String> {
         let pending = self.pending.remove(&number).ok_or("proxy/relay: a call has two responses")?;
         let outcome = self.namespace().outcome(outcome);
-        let tell = |(rule, why): (&str, String)| {
+        let violation_text = |(rule, why): (&str, String)| {
             format!("proxy/{rule}: {why}: {:?} of {:?} got {outcome:?}", pending.call, pending.who)
         };
         crate::judged!("proxy/relay");
-        let served = self.source(number, &pending, &outcome).map_err(tell)?;
+        let served = self.source(number, &pending, &outcome).map_err(violation_text)?;
         if let Some(revision) = revision(&outcome) {
             if self.setup.ordering && is_read(&pending.call) {
                 crate::judged!("proxy/ordering");
-            }
-            if self.setup.ordering && is_read(&pending.call) && revision < pending.floor {
-                return Err(tell(("ordering", format!("a response before had revision {}", pending.floor))));
+                if revision < pending.floor {
+                    let why = format!("a response before had revision {}", pending.floor);
+                    return Err(violation_text(("ordering", why)));
+                }
             }
             self.note(pending, outcome, revision, served);
         }
@@ -177,7 +185,11 @@ impl Observer {
             // The proxy shares one upstream renewal among its clients.
             Call::LeaseKeepAlive(_) => {
                 let mut renewals = self.exchanges_since(who, number).filter(|other| other.call == *call);
-                Vec::from_iter(renewals.find(|other| other.outcome == *outcome).map(|_| outcome.clone()))
+                if renewals.any(|other| other.outcome == *outcome) {
+                    vec![outcome.clone()]
+                } else {
+                    Vec::new()
+                }
             }
             _ => exchanges.iter().filter_map(|exchange| made(exchange, call)).collect(),
         };
@@ -222,7 +234,10 @@ impl Observer {
         }
         if range.revision > 0 {
             let compacted = self.compacted;
-            return (range.revision < compacted).then(|| format!("the proxy has compacted to {compacted}"));
+            if range.revision < compacted {
+                return Some(format!("the proxy has compacted to {compacted}"));
+            }
+            return None;
         }
         let span = Span::new(&range.key, &range.range_end);
         let read = reply.header?.revision;
@@ -258,8 +273,11 @@ impl Observer {
         }
         self.newest = self.newest.max(revision);
         if served == Served::Held {
-            let acquired = |key: &[u8]| self.acquired.get(&self.leasing_key(key)).copied().unwrap_or(0);
-            let keys = spans(&call).into_iter().map(|span| (span.key.clone(), acquired(&span.key))).collect();
+            let mut keys = Vec::new();
+            for Span { key, .. } in spans(&call) {
+                let acquired = self.acquired.get(&self.leasing_key(&key)).copied().unwrap_or(0);
+                keys.push((key, acquired));
+            }
             self.held_reads.push(HeldRead { call, outcome, start, keys });
         }
     }

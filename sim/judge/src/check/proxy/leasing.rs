@@ -18,14 +18,16 @@ use crate::{
     history::{Call, History, Reply},
 };
 
-/// Returns whether a transaction succeeded, and the result of each of its operations without the header; `None` for an
-/// operation that is not a range.
-fn contents(txn: &pb::TxnResponse) -> (bool, Vec<Option<pb::RangeResponse>>) {
-    let range = |op: &pb::ResponseOp| match &op.response {
+/// The parts of a read's response that are compared, as (whether the transaction succeeded, result of each operation).
+/// A result has no header, and is `None` for an operation that is not a range.
+type Contents = (bool, Vec<Option<pb::RangeResponse>>);
+
+fn contents(txn: &pb::TxnResponse) -> Contents {
+    let ranges = txn.responses.iter().map(|op| match &op.response {
         Some(Response::ResponseRange(range)) => Some(pb::RangeResponse { header: None, ..range.clone() }),
         _ => None,
-    };
-    (txn.succeeded, txn.responses.iter().map(range).collect())
+    });
+    (txn.succeeded, ranges.collect())
 }
 
 /// Runs a leasing proxy's local `read` on `model`, and returns the model's result if the proxy's response differs from
@@ -43,7 +45,10 @@ fn differs(model: &mut Model, read: &HeldRead) -> Option<String> {
     let revision = model.revision();
     let expected = model.txn(&txn).map(|reply| contents(&reply));
     model.undo_to(revision);
-    (expected != Ok(seen)).then(|| format!("{expected:?}"))
+    if expected == Ok(seen) {
+        return None;
+    }
+    Some(format!("{expected:?}"))
 }
 
 impl Observer {
@@ -55,20 +60,6 @@ impl Observer {
         timeline: &Timeline,
         is_proxy: fn(u32) -> bool,
     ) -> Option<String> {
-        let is_foreign = |revision: i64| match timeline.owner(history, revision) {
-            Some(Owner::Op(op)) => !is_proxy(history.ops[op].client),
-            Some(Owner::LeaseEnd(lease)) => history.ops.iter().any(|op| {
-                !is_proxy(op.client) && matches!(&op.call, Call::LeaseRevoke(revoke) if revoke.id == lease)
-            }),
-            Some(Owner::Unexplained) | None => true,
-        };
-        let is_bypassed = |read: &HeldRead, at: i64| {
-            read.keys.iter().any(|(key, acquired)| {
-                let changes = [key, &self.leasing_key(key)].map(|key| timeline.model.versions(key));
-                let mut revisions = changes.into_iter().flatten().map(|kv| kv.mod_revision);
-                revisions.any(|revision| *acquired < revision && revision <= at && is_foreign(revision))
-            })
-        };
         let mut claims: Vec<(i64, &HeldRead)> = Vec::new();
         for read in &self.held_reads {
             let claimed = read.outcome.reply().and_then(Reply::header).map_or(0, |header| header.revision);
@@ -80,18 +71,53 @@ impl Observer {
         }
         claims.retain(|(at, _)| *at <= timeline.sound_until.min(timeline.model.revision()));
         claims.sort_by_key(|(at, _)| std::cmp::Reverse(*at));
-        let mut model = claims.first().map(|_| timeline.model.clone())?;
-        claims.into_iter().find_map(|(at, read)| {
+        if claims.is_empty() {
+            return None;
+        }
+
+        // The model can only be rolled back, so the newest revision comes first.
+        let mut model = timeline.model.clone();
+        for (at, read) in claims {
             model.undo_to(at.max(history.settings.first_revision));
-            if !is_bypassed(read, at) {
+            let is_bypassed = self
+                .revisions_since_acquired(timeline, read)
+                .any(|revision| revision <= at && is_foreign(history, timeline, is_proxy, revision));
+            if !is_bypassed {
                 crate::judged!("proxy/leasing");
             }
-            let expected = differs(&mut model, read)
-                .filter(|_| !Exemption::BypassedProxy.applies(is_bypassed(read, at)))?;
-            let HeldRead { call, outcome, start, .. } = read;
-            Some(format!(
-                "proxy/leasing at {start}: {call:?} got {outcome:?}, and revision {at} has {expected}"
-            ))
+            if let Some(expected) = differs(&mut model, read)
+                && !Exemption::BypassedProxy.applies(is_bypassed)
+            {
+                let HeldRead { call, outcome, start, .. } = read;
+                return Some(format!(
+                    "proxy/leasing at {start}: {call:?} got {outcome:?}, and revision {at} has {expected}"
+                ));
+            }
+        }
+        None
+    }
+
+    /// Returns the revisions that changed a key of `read`, or its leasing key, after the proxy had acquired that key.
+    fn revisions_since_acquired(&self, timeline: &Timeline, read: &HeldRead) -> impl Iterator<Item = i64> {
+        read.keys.iter().flat_map(|(key, acquired)| {
+            let versions = timeline.model.versions(key);
+            let leasing_versions = timeline.model.versions(&self.leasing_key(key));
+            versions
+                .iter()
+                .chain(leasing_versions)
+                .map(|kv| kv.mod_revision)
+                .filter(move |revision| revision > acquired)
         })
+    }
+}
+
+/// Returns true if a client other than a proxy may have caused `revision`.
+fn is_foreign(history: &History, timeline: &Timeline, is_proxy: fn(u32) -> bool, revision: i64) -> bool {
+    match timeline.owner(history, revision) {
+        Some(Owner::Op(op)) => !is_proxy(history.ops[op].client),
+        Some(Owner::LeaseEnd(lease)) => history.ops.iter().any(|op| {
+            !is_proxy(op.client) && matches!(&op.call, Call::LeaseRevoke(revoke) if revoke.id == lease)
+        }),
+        Some(Owner::Unexplained) | None => true,
     }
 }

@@ -82,8 +82,9 @@ impl Prefix<'_> {
     }
 
     pub fn covers(self, span: &Span) -> bool {
-        let inside = |key: &Bytes| key.starts_with(self.0.as_bytes());
-        inside(&span.key) && (span.is_one() || inside(&span.end) || span.end == self.end())
+        let prefix = self.0.as_bytes();
+        span.key.starts_with(prefix)
+            && (span.is_one() || span.end.starts_with(prefix) || span.end == self.end())
     }
 
     /// Translates a client's call to the call that the cluster should receive, by prefixing all its keys.

@@ -41,10 +41,10 @@ pub struct Who {
 impl Who {
     /// Reads the caller's identity from gRPC metadata, in the way that a member does.
     pub fn of(metadata: &MetadataMap) -> Self {
-        let text = |name| Some(metadata.get(name)?.to_str().ok()?.to_owned());
-        let token = text("token").or_else(|| text("authorization"));
-        let in_authorization = text("authorization").is_some();
-        Self { token, in_authorization, wants_leader: text("hasleader").is_some() }
+        let value_of = |name| Some(metadata.get(name)?.to_str().ok()?.to_owned());
+        let token = value_of("token").or_else(|| value_of("authorization"));
+        let in_authorization = value_of("authorization").is_some();
+        Self { token, in_authorization, wants_leader: value_of("hasleader").is_some() }
     }
 
     /// Returns the caller's auth token, if it sent one.
@@ -87,7 +87,7 @@ pub(super) struct HeldRead {
 pub(super) struct Stream {
     pub who: Who,
     /// The create requests that await a response, as (event number of the request, index into `Observer::logs`).
-    pub asked: VecDeque<(u64, usize)>,
+    pub pending_creates: VecDeque<(u64, usize)>,
     /// Maps each watch id in use on the stream to its index in `Observer::logs`.
     pub ids: BTreeMap<i64, usize>,
     /// The value of `Observer::deliveries` when the client last read all pending responses of the stream.
@@ -186,7 +186,7 @@ impl Observer {
     /// `since`.
     pub(super) fn got_error(&self, who: &Who, text: &str, since: u64) -> bool {
         let mut recent = self.errors.iter().rev().take_while(|(at, ..)| *at > since);
-        recent.any(|(_, whom, error)| whom == who && error == text)
+        recent.any(|(_, caller, error)| caller == who && error == text)
     }
 
     /// Returns the upstream calls that the proxy's background tasks completed for the caller `who` after the event

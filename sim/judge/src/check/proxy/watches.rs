@@ -36,8 +36,14 @@ fn is_progress(response: &pb::WatchResponse) -> bool {
 fn reach(response: &pb::WatchResponse) -> i64 {
     match response.events.last() {
         Some(event) => event.kv.as_ref().and_then(Kv::from_raw).map_or(0, |kv| kv.mod_revision),
-        None => response.header.filter(|_| is_progress(response)).map_or(0, |header| header.revision),
+        None if is_progress(response) => response.header.map_or(0, |header| header.revision),
+        None => 0,
     }
+}
+
+/// Returns true if the watch got a `cancel_reason` after its creation.
+fn was_canceled_with_reason(log: &WatchLog) -> bool {
+    log.responses.iter().any(|(_, response)| !response.created && !response.cancel_reason.is_empty())
 }
 
 fn span_of(log: &WatchLog) -> Span {
@@ -46,13 +52,16 @@ fn span_of(log: &WatchLog) -> Span {
 
 /// Returns the first revision that a client's watch covers. `None` if the watch is not created yet, or is canceled.
 fn begins(log: &WatchLog) -> Option<i64> {
-    let header = log.responses.first()?.1.header?;
+    let (_, created) = log.responses.first()?;
+    let header = created.header?;
     let is_open = log.cancel.is_none() && !log.responses.iter().any(|(_, response)| response.canceled);
-    is_open.then_some(if log.create.start_revision == 0 {
-        header.revision + 1
-    } else {
-        log.create.start_revision
-    })
+    if !is_open {
+        return None;
+    }
+    match log.create.start_revision {
+        0 => Some(header.revision + 1),
+        start => Some(start),
+    }
 }
 
 /// The methods that record and check watch traffic between the proxy and its clients.
@@ -62,7 +71,7 @@ impl Observer {
         let number = self.tick();
         let stream = Stream {
             who,
-            asked: VecDeque::new(),
+            pending_creates: VecDeque::new(),
             ids: BTreeMap::new(),
             drained: self.deliveries,
             progress_requests: 0,
@@ -76,7 +85,7 @@ impl Observer {
         let now = self.tick();
         let span = self.namespace().span(&Span::of_watch(&create.key, &create.range_end));
         let Some(stream) = self.streams.get_mut(&number) else { return };
-        stream.asked.push_back((now, self.logs.len()));
+        stream.pending_creates.push_back((now, self.logs.len()));
         self.upstream_revisions.entry((stream.who.clone(), span.clone())).or_default();
         let create = pb::WatchCreateRequest { key: span.key, range_end: span.end, ..create.clone() };
         let log = WatchLog::new(self.logs.len() as u64, client, 0, create, at);
@@ -111,16 +120,25 @@ impl Observer {
         if count > 0 {
             crate::judged!("proxy/limit");
         }
-        let excess =
-            (count > max).then(|| format!("proxy/limit: {count} responses were unread, and {max} may be"));
-        let wrong = responses.into_iter().filter_map(|mut response| {
-            let kvs =
-                response.events.iter_mut().flat_map(|event| event.kv.iter_mut().chain(&mut event.prev_kv));
-            kvs.for_each(|kv| self.namespace().restore(kv));
-            let why = self.check_response(number, &response, at).err()?;
-            Some(format!("proxy/watch: {why}: stream {number} got {response:?}"))
-        });
-        wrong.reduce(|first, _| first).or(excess)
+
+        // The responses after a wrong one are still checked, because that also records them.
+        let mut first_wrong = None;
+        for mut response in responses {
+            for event in &mut response.events {
+                for kv in event.kv.iter_mut().chain(&mut event.prev_kv) {
+                    self.namespace().restore(kv);
+                }
+            }
+            if let Err(why) = self.check_response(number, &response, at)
+                && first_wrong.is_none()
+            {
+                first_wrong = Some(format!("proxy/watch: {why}: stream {number} got {response:?}"));
+            }
+        }
+        if first_wrong.is_none() && count > max {
+            return Some(format!("proxy/limit: {count} responses were unread, and {max} may be"));
+        }
+        first_wrong
     }
 
     fn check_response(
@@ -134,13 +152,13 @@ impl Observer {
         let who = stream.who.clone();
         let id = response.watch_id;
         if response.created {
-            let (asked, log) = stream.asked.pop_front().ok_or("no watch was requested")?;
+            let (requested, log) = stream.pending_creates.pop_front().ok_or("no watch was requested")?;
             let is_taken = stream.ids.contains_key(&self.logs[log].create.watch_id);
             if !response.canceled {
                 stream.ids.insert(id, log);
             }
             self.logs[log].responses.push((at, response.clone()));
-            return self.created(&who, &self.logs[log], response, asked, is_taken);
+            return self.created(&who, &self.logs[log], response, requested, is_taken);
         }
         if id == -1 && is_progress(response) {
             stream.progress_requests =
@@ -164,7 +182,9 @@ impl Observer {
         if response.canceled && response.compact_revision == 0 && reason.is_empty() {
             stream.ids.remove(&id);
         }
-        if reach(response) > self.upstream_revisions.get(&(who.clone(), span_of(log))).copied().unwrap_or(0) {
+        let upstream_revision =
+            self.upstream_revisions.get(&(who.clone(), span_of(log))).copied().unwrap_or(0);
+        if reach(response) > upstream_revision {
             return Err("the cluster has not told this token of that revision");
         }
         if is_progress(response) && !wants_progress {
@@ -181,31 +201,36 @@ impl Observer {
         who: &Who,
         log: &WatchLog,
         response: &pb::WatchResponse,
-        asked: u64,
+        requested: u64,
         is_taken: bool,
     ) -> Result<(), &'static str> {
         let span = span_of(log);
         let reason = response.cancel_reason.as_str();
-        let flaws = [
-            (log.create.start_revision < 0).then(|| Refusal::Compacted.to_string()),
-            (!span.contains(&span.key)).then(|| EMPTY_RANGE.to_owned()),
-            (log.create.watch_id != 0 && is_taken).then(|| DUPLICATE_ID.to_owned()),
-        ];
-        let mut flaws = flaws.iter().flatten();
+        let mut flaws = Vec::new();
+        if log.create.start_revision < 0 {
+            flaws.push(Refusal::Compacted.to_string());
+        }
+        if !span.contains(&span.key) {
+            flaws.push(EMPTY_RANGE.to_owned());
+        }
+        if log.create.watch_id != 0 && is_taken {
+            flaws.push(DUPLICATE_ID.to_owned());
+        }
+
         if response.canceled {
-            let has_cause = flaws.any(|flaw| flaw == reason) || self.got_error(who, reason, asked);
+            let has_cause = flaws.iter().any(|flaw| flaw == reason) || self.got_error(who, reason, requested);
             return if has_cause { Ok(()) } else { Err("it is refused without cause") };
         }
-        if flaws.next().is_some() {
+        if !flaws.is_empty() {
             return Err("the request is invalid");
         }
-        let is_permitted = self.exchanges_since(who, asked).any(|exchange| {
-            let reply = exchange.outcome.reply().filter(|_| spans(&exchange.call) == [span.clone()]);
-            reply.is_some_and(|reply| reply.header() == response.header.as_ref())
+        let is_permitted = self.exchanges_since(who, requested).any(|exchange| {
+            spans(&exchange.call) == [span.clone()]
+                && exchange.outcome.reply().is_some_and(|reply| reply.header() == response.header.as_ref())
         });
-        let mut recent = self.permitted.iter().rev().take_while(|(at, ..)| *at > asked);
+        let mut recent = self.permitted.iter().rev().take_while(|(at, ..)| *at > requested);
         let topic = (who.clone(), span);
-        if is_permitted || recent.any(|(_, of, header)| *of == topic && *header == response.header) {
+        if is_permitted || recent.any(|(_, other, header)| *other == topic && *header == response.header) {
             Ok(())
         } else {
             Err("the cluster has not let this token read the range at that revision")
@@ -221,20 +246,29 @@ impl Observer {
     /// was too far behind, or the cluster gave the proxy that leader or auth error.
     pub fn cut(&mut self, number: u64, status: Option<&Status>) -> Option<String> {
         let stream = self.streams.remove(&number)?;
-        let has_cause = status.is_some_and(|status| {
-            let text = status.message();
-            if status.code() == Code::Cancelled {
-                // Upper bound: each upstream response may have gone to every watch of the stream.
-                let each = (self.deliveries - stream.drained + 1) as usize;
-                let unread = each * (stream.ids.len() + stream.asked.len()) + stream.progress_requests;
-                return Exemption::ProxyBacklog.applies(unread > self.setup.unread_max);
-            }
-            let lasting =
-                [Refusal::NoLeader, Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
-            lasting.iter().any(|refusal| text.contains(&refusal.to_string()))
-                && self.got_error(&stream.who, text, number)
-        });
-        (!has_cause).then(|| format!("proxy/watch: stream {number} was ended without cause: {status:?}"))
+        if let Some(status) = status
+            && self.justifies_cut(number, &stream, status)
+        {
+            return None;
+        }
+        Some(format!("proxy/watch: stream {number} was ended without cause: {status:?}"))
+    }
+
+    /// Returns true if the proxy had cause to close `stream`, which has this `number`, with `status`.
+    fn justifies_cut(&self, number: u64, stream: &Stream, status: &Status) -> bool {
+        if status.code() == Code::Cancelled {
+            // Upper bound: each upstream response may have gone to every watch of the stream.
+            let per_watch = (self.deliveries - stream.drained + 1) as usize;
+            let unread =
+                per_watch * (stream.ids.len() + stream.pending_creates.len()) + stream.progress_requests;
+            return Exemption::ProxyBacklog.applies(unread > self.setup.unread_max);
+        }
+
+        let text = status.message();
+        let lasting =
+            [Refusal::NoLeader, Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
+        lasting.iter().any(|refusal| text.contains(&refusal.to_string()))
+            && self.got_error(&stream.who, text, number)
     }
 }
 
@@ -256,7 +290,7 @@ impl Observer {
             return Err(format!("proxy/watch: no client has asked for {create:?} as {who:?}"));
         }
         let start = create.start_revision;
-        let progress = create.progress_notify.then_some(0);
+        let progress = if create.progress_notify { Some(0) } else { None };
         self.shared.insert(number, Shared { topic, start, heard: start - 1, progress, current: None });
         Ok(number)
     }
@@ -279,11 +313,12 @@ impl Observer {
             self.permitted.push((now, topic.clone(), response.header));
         }
         if !response.cancel_reason.is_empty() {
-            self.failed(&topic.0, &response.cancel_reason);
+            let (who, _) = &topic;
+            self.failed(who, &response.cancel_reason);
         }
-        self.upstream_revisions
-            .entry(topic)
-            .and_modify(|upstream_revisions| *upstream_revisions = reach.max(*upstream_revisions));
+        if let Some(newest) = self.upstream_revisions.get_mut(&topic) {
+            *newest = reach.max(*newest);
+        }
     }
 
     /// Records that the proxy drops its upstream watch `number`.
@@ -317,12 +352,13 @@ impl Observer {
     /// event at or after `revision`. With `progress`, a watch that asked for progress notifications must also have
     /// received one that covers `revision`.
     pub fn late(&self, revision: i64, progress: bool) -> Option<String> {
-        let waits = |stream: &Stream| {
-            !stream.asked.is_empty() || stream.ids.values().any(|log| self.logs[*log].cancel.is_some())
-        };
-        if let Some((number, _)) = self.streams.iter().find(|(_, stream)| waits(stream)) {
-            return Some(format!("proxy/late: a request on stream {number} has no response"));
+        for (number, stream) in &self.streams {
+            let awaits_cancellation = stream.ids.values().any(|log| self.logs[*log].cancel.is_some());
+            if !stream.pending_creates.is_empty() || awaits_cancellation {
+                return Some(format!("proxy/late: a request on stream {number} has no response"));
+            }
         }
+
         if self.open_watches().any(|(.., begins)| begins <= revision) {
             crate::judged!("proxy/late");
         }
@@ -340,20 +376,30 @@ impl Observer {
     /// and range must share one, unless they start after `revision`; a range without client watches must have none.
     /// Upstream watches must be merged only if they had caught up before the event number `before`.
     pub fn unshared(&self, revision: i64, before: u64) -> Option<String> {
-        self.shared.values().find_map(|Shared { topic, .. }| {
+        for Shared { topic, .. } in self.shared.values() {
             let begins: Vec<i64> =
-                self.open_watches().filter(|(_, of, _)| of == topic).map(|(.., at)| at).collect();
+                self.open_watches().filter(|(_, other, _)| other == topic).map(|(.., at)| at).collect();
             let ahead = begins.iter().filter(|begins| **begins > revision).count();
-            let counts =
-                |shared: &&Shared| begins.is_empty() || shared.current.is_some_and(|since| since < before);
-            let open = self.shared.values().filter(|shared| shared.topic == *topic).filter(counts).count();
+            let open = self
+                .shared
+                .values()
+                .filter(|shared| shared.topic == *topic)
+                .filter(|shared| begins.is_empty() || shared.current.is_some_and(|since| since < before))
+                .count();
             if open > 0 {
                 crate::judged!("proxy/shared");
             }
-            (open > ahead + usize::from(ahead < begins.len())).then(|| {
-                format!("proxy/shared: {open} watches of the cluster serve {} of {topic:?}", begins.len())
-            })
-        })
+
+            // Each watch that starts later may have its own, and all others share one.
+            let needed = ahead + usize::from(ahead < begins.len());
+            if open > needed {
+                return Some(format!(
+                    "proxy/shared: {open} watches of the cluster serve {} of {topic:?}",
+                    begins.len()
+                ));
+            }
+        }
+        None
     }
 
     /// Checks the events of the clients' watches, and a leasing proxy's local reads, against the store's contents in
@@ -365,14 +411,9 @@ impl Observer {
         // The counts of the `watch` rules are those of the members' watches.
         let mut violations = crate::check::judged::uncounted(|| watch::check_with(&own, timeline));
         // Unlike a member, a proxy cancels a watch that the cluster refuses to resume. Its reason was already checked.
-        let is_refused = |log: &u64| {
-            self.logs[*log as usize]
-                .responses
-                .iter()
-                .any(|(_, response)| !response.created && !response.cancel_reason.is_empty())
-        };
         violations.retain(|violation| {
-            let is_refused = violation.watches.iter().any(is_refused);
+            let is_refused =
+                violation.watches.iter().any(|log| was_canceled_with_reason(&self.logs[*log as usize]));
             match violation.rule {
                 "watch/canceled" => !is_refused,
                 "watch/after-cancel" => !Exemption::ProxyRefusedWatch.applies(is_refused),

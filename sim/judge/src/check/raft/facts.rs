@@ -33,12 +33,23 @@ pub(super) const fn leads(fact: &Fact) -> bool {
     matches!(fact, Fact::Append { .. } | Fact::Heartbeat { .. } | Fact::Snapshot { .. })
 }
 
-/// Returns (id of the previous entry, id of the entry, payload hash) for each of the `entries` of an append that
-/// follows `prev`.
-pub(super) fn entries(prev: LogFact, entries: &[EntryFact]) -> impl Iterator<Item = (LogFact, LogFact, u64)> {
+/// An entry of a recorded append, with its position in the log.
+pub(super) struct SentEntry {
+    /// The id of the entry before this one.
+    pub previous: LogFact,
+    pub id: LogFact,
+    /// The hash of the entry's payload.
+    pub hash: u64,
+    /// Whether the entry is a membership change.
+    pub is_change: bool,
+}
+
+/// Adds their ids to the `entries` of an append that follows `prev`.
+pub(super) fn entries(prev: LogFact, entries: &[EntryFact]) -> impl Iterator<Item = SentEntry> {
     let mut before = prev;
     entries.iter().map(move |entry| {
-        let this = LogFact { term: entry.term, index: before.index + 1 };
-        (std::mem::replace(&mut before, this), this, entry.hash)
+        let id = LogFact { term: entry.term, index: before.index + 1 };
+        let previous = std::mem::replace(&mut before, id);
+        SentEntry { previous, id, hash: entry.hash, is_change: entry.change }
     })
 }

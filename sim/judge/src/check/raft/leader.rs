@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::facts::{Found, entries, with_boots};
+use super::facts::{Found, SentEntry, entries, with_boots};
 use crate::history::{Boot, ConfigFact, Fact, History};
 
 /// Returns the index of the second to last membership change beyond the commit index in the log that `boot` recovered.
@@ -32,7 +32,9 @@ pub(super) fn campaigns(history: &History, found: &mut Found) {
                 due.remove(&applied.node);
             }
         }
-        if let (Fact::Vote { .. }, Some(index)) = (&message.fact, due.get(&message.from)) {
+        if matches!(message.fact, Fact::Vote { .. })
+            && let Some(index) = due.get(&message.from)
+        {
             let text = format!(
                 "{:x} asks for votes and has not applied the change of the members at index {index}, which is committed \
                  as its log has another one behind it",
@@ -41,8 +43,9 @@ pub(super) fn campaigns(history: &History, found: &mut Found) {
             found.report("raft/left-config", message.at, text);
         }
         if let Fact::Append { prev, entries: sent, .. } = &message.fact {
-            let own = entries(*prev, sent).zip(sent).filter(|(_, entry)| entry.change);
-            changes.extend(own.map(|((_, this, _), _)| (this.index, this.term)));
+            for entry in entries(*prev, sent).filter(|entry| entry.is_change) {
+                changes.insert(entry.id.index, entry.id.term);
+            }
         }
     }
 }
@@ -78,26 +81,28 @@ pub(super) fn keeps(history: &History, found: &mut Found) {
 /// Checks that a leader sends a membership change only after some member has applied that leader's previous one.
 pub(super) fn one_change(history: &History, found: &mut Found) {
     let mut applied = 0;
-    let mut applieds = history.applied.iter().peekable();
+    let mut batches = history.applied.iter().peekable();
     let mut seen: BTreeSet<(u64, u64)> = BTreeSet::new();
     for message in &history.messages {
-        while let Some(next) = applieds.next_if(|applied| applied.at <= message.at) {
+        while let Some(next) = batches.next_if(|applied| applied.at <= message.at) {
             applied = applied.max(next.index);
         }
         let Fact::Append { prev, entries: sent, .. } = &message.fact else { continue };
-        let own = entries(*prev, sent).zip(sent).filter(|(_, entry)| entry.change);
-        for ((_, this, _), _) in own.filter(|((_, this, _), _)| this.term == message.term) {
-            if !seen.insert((this.term, this.index)) {
+        for SentEntry { id, is_change, .. } in entries(*prev, sent) {
+            if !is_change || id.term != message.term {
                 continue;
             }
-            let before = seen.range((this.term, 0)..(this.term, this.index)).next_back();
+            if !seen.insert((id.term, id.index)) {
+                continue;
+            }
+            let before = seen.range((id.term, 0)..(id.term, id.index)).next_back();
             if before.is_some() {
                 crate::judged!("raft/one-change");
             }
             if let Some((_, before)) = before.filter(|(_, before)| *before > applied) {
                 let text = format!(
                     "{:x} proposes a change of the members at index {}, and nobody has applied the one at {before}",
-                    message.from, this.index
+                    message.from, id.index
                 );
                 found.report("raft/one-change", message.at, text);
             }
@@ -111,21 +116,24 @@ pub(super) fn early_change(history: &History, found: &mut Found) {
     let mut first: BTreeMap<u64, u64> = BTreeMap::new();
     for message in &history.messages {
         let Fact::Append { prev, entries: sent, commit } = &message.fact else { continue };
-        for ((before, this, _), entry) in entries(*prev, sent).zip(sent) {
-            if this.term != message.term {
+        for SentEntry { previous, id, is_change, .. } in entries(*prev, sent) {
+            if id.term != message.term {
                 continue;
             }
-            if before.term < this.term {
-                first.entry(this.term).or_insert(this.index);
+            if previous.term < id.term {
+                first.entry(id.term).or_insert(id.index);
             }
-            if entry.change && first.contains_key(&this.term) {
-                crate::judged!("raft/early-change");
+            if !is_change {
+                continue;
             }
-            if entry.change && first.get(&this.term).is_some_and(|first| commit < first) {
+            let Some(first_own) = first.get(&id.term) else { continue };
+
+            crate::judged!("raft/early-change");
+            if commit < first_own {
                 let text = format!(
                     "{:x} proposes a change of the members at index {}, and has committed {commit}, which is of an older \
                      term",
-                    message.from, this.index
+                    message.from, id.index
                 );
                 found.report("raft/early-change", message.at, text);
             }

@@ -26,7 +26,7 @@ mod leader;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::facts::{Found, entries, leads, with_boots};
+use self::facts::{Found, SentEntry, entries, leads, with_boots};
 use super::violation::Violation;
 use crate::history::{Applied, Boot, ConfigFact, Fact, History, LogFact, MessageFact};
 
@@ -78,17 +78,17 @@ fn log_matching(history: &History, found: &mut Found) {
     let mut known: BTreeMap<LogFact, (u64, u64)> = BTreeMap::new();
     for message in &history.messages {
         let Fact::Append { prev, entries: sent, .. } = &message.fact else { continue };
-        for (before, this, hash) in entries(*prev, sent) {
-            let first = *known.entry(this).or_insert((before.term, hash));
-            if first != (before.term, hash) {
-                let what = if first.1 == hash {
+        for SentEntry { previous, id, hash, .. } in entries(*prev, sent) {
+            let (known_previous_term, known_hash) = *known.entry(id).or_insert((previous.term, hash));
+            if known_previous_term != previous.term || known_hash != hash {
+                let what = if known_hash == hash {
                     "behind entries of different terms"
                 } else {
                     "with different contents"
                 };
                 let text = format!(
                     "entry {} of term {} was sent {what}, last by {:x}",
-                    this.index, this.term, message.from
+                    id.index, id.term, message.from
                 );
                 found.report("raft/log-matching", message.at, text);
             }
@@ -114,21 +114,22 @@ fn committed(history: &History, found: &mut Found) {
 /// violation if the batches in `applied` show another term for that index.
 pub fn misnamed(member: u32, LogFact { term, index }: LogFact, applied: &[Applied]) -> Option<String> {
     let known = applied.iter().rfind(|applied| applied.index == index)?.term;
-    (known != term).then(|| {
-        format!("raft/checkpoint: member {member} says that entry {index} is of term {term}, not {known}")
-    })
+    if known == term {
+        return None;
+    }
+    Some(format!("raft/checkpoint: member {member} says that entry {index} is of term {term}, not {known}"))
 }
 
 fn monotonic(history: &History, found: &mut Found) {
-    let mut last: BTreeMap<(u64, u32), (u64, u64)> = BTreeMap::new();
+    let mut last: BTreeMap<(u64, u32), LogFact> = BTreeMap::new();
     for applied in &history.applied {
-        let now = (applied.index, applied.term);
+        let now = LogFact { term: applied.term, index: applied.index };
         let before = last.insert((applied.node, applied.incarnation), now).unwrap_or_default();
         crate::judged!("raft/monotonic");
-        if now.0 < before.0 || now.1 < before.1 {
+        if now.index < before.index || now.term < before.term {
             let text = format!(
                 "{:x} applied index {} of term {} after index {} of term {}",
-                applied.node, now.0, now.1, before.0, before.1
+                applied.node, now.index, now.term, before.index, before.term
             );
             found.report("raft/monotonic", applied.at, text);
         }
@@ -201,10 +202,10 @@ pub fn unapplied(node: u64, committed: u64, applied: u64, configs: &[ConfigFact]
     // A configuration is recorded at the end of the batch that applied it. Any member's record counts, because this
     // member may have reached that index through a snapshot.
     let own = configs.iter().filter(|config| config.index <= applied).max_by_key(|config| config.index);
-    let differs = |config: &ConfigFact| own.is_none_or(|own| own.config != config.config);
     let change = configs
         .iter()
-        .find(|config| applied < config.index && config.index <= committed && differs(config))?;
+        .filter(|config| applied < config.index && config.index <= committed)
+        .find(|config| own.is_none_or(|own| own.config != config.config))?;
     Some(format!(
         "raft/left-config: {node:x} campaigns with index {applied} applied, and knows the change of the members at {} to \
          be committed",
@@ -218,8 +219,8 @@ type Sent = BTreeMap<(u64, u64), u64>;
 fn promise(message: &MessageFact, promises: &mut BTreeMap<u64, Promise>, sent: &mut Sent) {
     if let Fact::Append { prev, entries: all, .. } = &message.fact {
         sent.insert((message.term, prev.index), prev.term);
-        for (_, this, _) in entries(*prev, all) {
-            sent.insert((message.term, this.index), this.term);
+        for SentEntry { id, .. } in entries(*prev, all) {
+            sent.insert((message.term, id.index), id.term);
         }
     }
     let (vote, matched) = match message.fact {
@@ -288,7 +289,7 @@ fn keeps(boot: &Boot, promise: &Promise, sent: &Sent) -> Option<String> {
 fn repaired(boot: &Boot, promise: &Promise, history: &History) -> Option<String> {
     let node = boot.node;
     let term = promise.term;
-    let has_won = |sent: &MessageFact| (sent.from, sent.term) == (promise.vote, term) && leads(&sent.fact);
+
     let held = promise.applied.max(if term == boot.term { promise.matched } else { 0 });
     if boot.last.index < held {
         return Some(format!(
@@ -296,9 +297,21 @@ fn repaired(boot: &Boot, promise: &Promise, history: &History) -> Option<String>
             boot.last.index
         ));
     }
-    (term > boot.term && (promise.matched > 0 || history.messages.iter().any(has_won))).then(|| {
-        format!("{node:x} is repaired in term {}, and the leader of term {term} has its promise", boot.term)
-    })
+    if term <= boot.term {
+        return None;
+    }
+
+    let has_candidate_won = history
+        .messages
+        .iter()
+        .any(|sent| sent.from == promise.vote && sent.term == term && leads(&sent.fact));
+    if promise.matched > 0 || has_candidate_won {
+        return Some(format!(
+            "{node:x} is repaired in term {}, and the leader of term {term} has its promise",
+            boot.term
+        ));
+    }
+    None
 }
 
 fn durable(history: &History, found: &mut Found) {
@@ -314,23 +327,25 @@ fn durable(history: &History, found: &mut Found) {
             let promise = promises.entry(applied.node).or_default();
             promise.applied = promise.applied.max(applied.index);
         }
-        if boot.is_repaired() && promises.contains_key(&boot.node) {
-            crate::judged!("raft/repaired");
-        }
+
         if boot.is_repaired()
-            && let Some(text) = promises.get(&boot.node).and_then(|promise| repaired(boot, promise, history))
+            && let Some(promise) = promises.get(&boot.node)
         {
-            found.report("raft/repaired", boot.at, text);
+            crate::judged!("raft/repaired");
+            if let Some(text) = repaired(boot, promise, history) {
+                found.report("raft/repaired", boot.at, text);
+            }
         }
         if boot.forgets {
             promises.remove(&boot.node);
             continue;
         }
-        if promises.contains_key(&boot.node) {
+
+        if let Some(promise) = promises.get(&boot.node) {
             crate::judged!("raft/durable");
-        }
-        if let Some(text) = promises.get(&boot.node).and_then(|promise| keeps(boot, promise, &sent)) {
-            found.report("raft/durable", boot.at, text);
+            if let Some(text) = keeps(boot, promise, &sent) {
+                found.report("raft/durable", boot.at, text);
+            }
         }
         if boot.applied > boot.last.index {
             let text = format!(

@@ -97,17 +97,40 @@ fn kind_of(message: &Message) -> StreamKind {
     if matches!(message.body, Body::Append { .. }) { StreamKind::Append } else { StreamKind::Message }
 }
 
-/// Returns the lower and upper bound on the bytes that `message` counts for in a send queue.
-fn size(message: &Message) -> (usize, usize) {
-    let command = |payload: &Payload| if let Payload::Command(data) = payload { data.len() } else { 0 };
+/// The lower and upper bound on the bytes that a message counts for in a send queue.
+struct SizeBounds {
+    min: usize,
+    max: usize,
+}
+
+fn command_bytes(payload: &Payload) -> usize {
+    if let Payload::Command(data) = payload { data.len() } else { 0 }
+}
+
+fn size(message: &Message) -> SizeBounds {
     let (count, bytes) = match &message.body {
         Body::Append { entries, .. } => {
-            (entries.len(), entries.iter().map(|entry| command(&entry.payload)).sum())
+            (entries.len(), entries.iter().map(|entry| command_bytes(&entry.payload)).sum())
         }
-        Body::Propose { payloads } => (payloads.len(), payloads.iter().map(command).sum()),
+        Body::Propose { payloads } => (payloads.len(), payloads.iter().map(command_bytes).sum()),
         _ => (0, 0),
     };
-    (bytes, bytes + (count + 1) * OVERHEAD_MAX)
+    SizeBounds { min: bytes, max: bytes + (count + 1) * OVERHEAD_MAX }
+}
+
+/// Whether a send queue is full. That may be uncertain, because message sizes are known only within bounds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Fullness {
+    BelowLimits,
+    Uncertain,
+    Full,
+}
+
+/// Returns true if `newer` and `older` are acknowledgements to the same leader, and `newer` covers at least as much.
+fn supersedes(newer: &Message, older: &Message) -> bool {
+    let Body::AppendAccepted { matched: new } = newer.body else { return false };
+    let Body::AppendAccepted { matched: old } = older.body else { return false };
+    newer.to == older.to && newer.term == older.term && new >= old
 }
 
 /// Removes and returns the oldest message in `queue`. Returns a violation if that is not `message`.
@@ -171,38 +194,52 @@ impl Ledger {
         if member.removed.contains(&message.to) {
             return Err(format!("transport/removed: {message:?} is queued for a removed peer"));
         }
-        let place = member.batch.iter().position(|(_, handed)| handed == message);
-        let place = place.ok_or_else(|| format!("transport/invented: {message:?} was not handed over"))?;
-        member.offered = Some(member.batch.remove(place));
+        let position = member.batch.iter().position(|(_, handed)| handed == message);
+        let position =
+            position.ok_or_else(|| format!("transport/invented: {message:?} was not handed over"))?;
+        member.offered = Some(member.batch.remove(position));
         if matches!(message.body, Body::AppendAccepted { .. }) {
             member.acknowledged.push(message.clone());
         }
         Ok(())
     }
 
-    /// Returns whether the send queue for `message` is certainly full, and whether it may be full. The two can differ
-    /// because message sizes are known only within bounds.
-    fn is_full(&self, process: u32, message: &Message) -> (bool, bool) {
+    /// Returns whether the send queue for `message` is full.
+    fn fullness(&self, process: u32, message: &Message) -> Fullness {
         let member = &self.members[&process];
-        let Some(peer) = member.peers.get(&message.to) else { return (false, false) };
+        let Some(peer) = member.peers.get(&message.to) else { return Fullness::BelowLimits };
         let kind = kind_of(message);
         let limits = member.limits;
         let full = match peer.writing.get(&kind) {
             Some(stream) => self.streams[stream].queue.len() >= limits.stream_queue_max,
             None => peer.queue.len() >= limits.post_queue_max,
         };
-        if full || kind != StreamKind::Append {
-            return (full, full);
+        if full {
+            return Fullness::Full;
         }
+        if kind != StreamKind::Append {
+            return Fullness::BelowLimits;
+        }
+
         let waiting = peer.streams.iter().flat_map(|stream| &self.streams[stream].queue).chain(&peer.queue);
-        let (least, most) =
-            waiting.map(|(_, message)| size(message)).fold((0, 0), |a, b| (a.0 + b.0, a.1 + b.1));
-        (least >= limits.queue_bytes_max, most >= limits.queue_bytes_max)
+        let mut total = SizeBounds { min: 0, max: 0 };
+        for (_, message) in waiting {
+            let size = size(message);
+            total.min += size.min;
+            total.max += size.max;
+        }
+        if total.min >= limits.queue_bytes_max {
+            Fullness::Full
+        } else if total.max >= limits.queue_bytes_max {
+            Fullness::Uncertain
+        } else {
+            Fullness::BelowLimits
+        }
     }
 
     fn queue_offered(&mut self, process: u32) -> Judged {
         let Some((number, message)) = self.member(process).offered.take() else { return Ok(()) };
-        if self.is_full(process, &message).0 {
+        if self.fullness(process, &message) == Fullness::Full {
             return Err(format!("transport/queue: {message:?} is taken by a full queue"));
         }
         let peer = self.peer(process, message.to);
@@ -220,14 +257,17 @@ impl Ledger {
         let (number, message) =
             member.offered.take().ok_or("transport/invented: a message is dropped twice")?;
         member.unreported.insert(message.to);
-        let (must_be_full, may_be_full) = self.is_full(process, &message);
-        if must_be_full || !may_be_full {
-            crate::judged!("transport/queue");
+
+        let fullness = self.fullness(process, &message);
+        if fullness == Fullness::Uncertain {
+            Exemption::EstimatedQueue.count();
+            return Ok(number);
         }
-        match must_be_full || Exemption::EstimatedQueue.applies(may_be_full) {
-            true => Ok(number),
-            false => Err(format!("transport/queue: {message:?} is dropped by a queue that has room")),
+        crate::judged!("transport/queue");
+        if fullness == Fullness::BelowLimits {
+            return Err(format!("transport/queue: {message:?} is dropped by a queue that has room"));
         }
+        Ok(number)
     }
 
     /// Records that the transport of `process` has finished the current batch. Returns the trace numbers of the
@@ -236,22 +276,18 @@ impl Ledger {
     pub fn end_batch(&mut self, process: u32) -> Judged<Vec<u64>> {
         self.queue_offered(process)?;
         let member = self.member(process);
-        let covers = |newer: &Message, older: &Message| match (&newer.body, &older.body) {
-            (Body::AppendAccepted { matched: new }, Body::AppendAccepted { matched: old }) => {
-                (newer.to, newer.term) == (older.to, older.term) && new >= old
-            }
-            _ => false,
-        };
+
         for (_, message) in &member.batch {
             if member.peers.get(&message.to).is_some_and(|peer| peer.is_known)
-                && !member.acknowledged.iter().any(|newer| covers(newer, message))
+                && !member.acknowledged.iter().any(|newer| supersedes(newer, message))
             {
                 return Err(format!("transport/lost: {message:?} is dropped in silence"));
             }
         }
         member.acknowledged.clear();
-        let left_out = member.batch.drain(..).map(|(number, _)| number).collect();
-        self.has_reported(process).map(|()| left_out)
+        let skipped = member.batch.drain(..).map(|(number, _)| number).collect();
+        self.has_reported(process)?;
+        Ok(skipped)
     }
 
     /// Records that `message` leaves its send queue for `stream`, or for a POST if `stream` is `None`. Returns a
@@ -260,7 +296,9 @@ impl Ledger {
         if let Some(stream) = stream {
             let stream = self.streams.entry(stream).or_default();
             stream.unwritten += 1;
-            return take_next(&mut stream.queue, message).map(|next| stream.in_flight.push_back(next));
+            let next = take_next(&mut stream.queue, message)?;
+            stream.in_flight.push_back(next);
+            return Ok(());
         }
         let peer = self.peer(process, message.to);
         let next = take_next(&mut peer.queue, message)?;
@@ -291,15 +329,17 @@ impl Ledger {
         }
         let peer = member.peers.entry(message.from).or_default();
         peer.is_known = true;
-        let unsent = || format!("transport/invented: {message:?} was not sent, or has arrived before");
+        let not_sent = || format!("transport/invented: {message:?} was not sent, or has arrived before");
         if let Some(kind) = kind {
-            let stream = *peer.reading.get(&kind).ok_or_else(unsent)?;
-            return take_next(&mut self.streams.entry(stream).or_default().in_flight, message)
-                .map(|next| next.0);
+            let stream = *peer.reading.get(&kind).ok_or_else(not_sent)?;
+            let stream = self.streams.entry(stream).or_default();
+            let (number, _) = take_next(&mut stream.in_flight, message)?;
+            return Ok(number);
         }
         let posted = self.posted.entry((message.from, message.to)).or_default();
-        let place = posted.iter().rposition(|(_, sent)| sent == message).ok_or_else(unsent)?;
-        Ok(posted.remove(place).0)
+        let position = posted.iter().rposition(|(_, sent)| sent == message).ok_or_else(not_sent)?;
+        let (number, _) = posted.remove(position);
+        Ok(number)
     }
 
     /// Records that the transport of `process` reports the peer `id` as unreachable. Returns a violation if the report
@@ -324,8 +364,10 @@ impl Ledger {
     /// Returns a violation if the transport of `process` has lost messages to a peer without reporting that peer as
     /// unreachable.
     pub fn has_reported(&mut self, process: u32) -> Judged {
-        let silent = |id| Err(format!("transport/unreachable: messages to {id} are lost without a report"));
-        self.member(process).unreported.pop_first().map_or(Ok(()), silent)
+        match self.member(process).unreported.pop_first() {
+            Some(id) => Err(format!("transport/unreachable: messages to {id} are lost without a report")),
+            None => Ok(()),
+        }
     }
 
     /// Records that `process` accepts a stream that the peer `to` has dialled, and will write its messages for that
@@ -343,10 +385,12 @@ impl Ledger {
         let stream = self.streams.entry(stream).or_default();
         stream.unread_bytes += bytes;
         stream.unwritten = 0;
-        if bytes == 0 {
-            crate::judged!("transport/lost");
+        if bytes > 0 {
+            return Ok(());
         }
-        match stream.queue.front().filter(|_| bytes == 0) {
+
+        crate::judged!("transport/lost");
+        match stream.queue.front() {
             Some((_, message)) => {
                 Err(format!("transport/lost: {message:?} is left in the queue of an idle stream"))
             }
@@ -398,10 +442,10 @@ impl Ledger {
         let stream = self.streams.entry(stream).or_default();
         stream.unread_bytes -= bytes;
         let is_due = bytes == 0 && stream.unread_bytes == 0 && stream.in_flight.len() > stream.unwritten;
-        match stream.in_flight.front().filter(|_| is_due) {
-            Some((_, message)) => Err(format!("transport/lost: {message:?} was read, and is not delivered")),
-            None => Ok(()),
+        if is_due && let Some((_, message)) = stream.in_flight.front() {
+            return Err(format!("transport/lost: {message:?} was read, and is not delivered"));
         }
+        Ok(())
     }
 
     /// Records that `process` stops reading `stream`, and returns the trace numbers of the in-flight messages that are
@@ -423,6 +467,9 @@ impl Ledger {
         let to = self.member(receiver).id;
         let writing = self.peer(sender, to).writing.clone();
         let up = self.reads_both(receiver, from) && self.peer(receiver, from).reading == writing;
-        up.then(|| writing.into_values().collect())
+        if !up {
+            return None;
+        }
+        Some(writing.into_values().collect())
     }
 }

@@ -82,13 +82,14 @@ impl Snapshots {
     /// violation if the report is a duplicate, or contradicts the receiver's confirmations.
     pub fn reported(&mut self, sender: u32, to: NodeId, ok: bool) -> Judged {
         crate::judged!("transport/snapshot");
-        let wrong = |what: &str| format!("transport/snapshot: a transfer to {to} {what}");
-        let open = self.open.get_mut(&(sender, to)).ok_or_else(|| wrong("is reported twice"))?;
+        let violation_text = |what: &str| format!("transport/snapshot: a transfer to {to} {what}");
+        let open = self.open.get_mut(&(sender, to)).ok_or_else(|| violation_text("is reported twice"))?;
         let confirmed = open.confirmed.checked_sub(ok.into());
-        open.confirmed = confirmed.ok_or_else(|| wrong("is reported as complete without a confirmation"))?;
+        open.confirmed =
+            confirmed.ok_or_else(|| violation_text("is reported as complete without a confirmation"))?;
         open.unreported -= 1;
         if open.confirmed > open.unreported {
-            return Err(wrong("was confirmed, and is reported as failed"));
+            return Err(violation_text("was confirmed, and is reported as failed"));
         }
         if !Exemption::OverlappingTransfers.applies(open.unreported > 0) {
             self.open.remove(&(sender, to));

@@ -24,12 +24,12 @@ const OVERDUE_READS_MAX: usize = 12;
 
 /// A v2 call that got a response, paired with that response.
 #[derive(Clone, Copy)]
-struct Answered<'a> {
+struct Completed<'a> {
     op: &'a V2Op,
     response: &'a V2Response,
 }
 
-impl<'a> Answered<'a> {
+impl<'a> Completed<'a> {
     fn event(self) -> Option<(&'a Event, &'a Node)> {
         let event = self.response.result.as_ref().ok()?;
         Some((event, event.node.as_ref()?))
@@ -46,6 +46,11 @@ impl<'a> Answered<'a> {
     fn broke(self, rule: &'static str, expected: impl std::fmt::Display) -> Violation {
         let text = format!("{:?} got {:?}, but {expected}", self.op.request, self.response.result);
         Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at: self.response.end }
+    }
+
+    /// Returns a violation of `rule` unless the response `is_right`.
+    fn verdict(self, is_right: bool, rule: &'static str, expected: String) -> Result<(), Violation> {
+        if is_right { Ok(()) } else { Err(self.broke(rule, expected)) }
     }
 }
 
@@ -66,22 +71,29 @@ impl Timeline<'_> {
 /// Checks the recorded v2 calls. Returns the violations, and the number of calls that could be compared with the model.
 /// Written values must be unique.
 pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
-    let answered = ops.iter().filter_map(|op| Some(Answered { op, response: op.response.as_ref()? }));
-    let (mut syncs, mut answered): (Vec<_>, Vec<_>) =
-        answered.partition(|call| call.op.request.method == Method::Sync);
-    syncs.retain(|call| {
-        !call.response.result.as_ref().is_err_and(|error| error.code == ErrorCode::INVALID_FIELD)
-    });
-    let mut violations =
-        Vec::from_iter(syncs.iter().map(|call| call.broke("v2/write", "only the leader expires keys")));
-    let timeline = replay(ops, &answered, &mut violations);
-    answered.retain(|call| !call.op.is_stored);
-    let compared: Vec<_> = answered.iter().filter_map(|call| compare(*call, &timeline)).collect();
+    let mut completed = Vec::new();
+    let mut violations = Vec::new();
+    for op in ops {
+        let Some(response) = &op.response else { continue };
+        let call = Completed { op, response };
+        if op.request.method != Method::Sync {
+            completed.push(call);
+        } else if !response.result.as_ref().is_err_and(|error| error.code == ErrorCode::INVALID_FIELD) {
+            violations.push(call.broke("v2/write", "only the leader expires keys"));
+        }
+    }
+
+    let timeline = replay(ops, &completed, &mut violations);
+    completed.retain(|call| !call.op.is_stored);
+    let compared: Vec<_> = completed.iter().filter_map(|call| compare(*call, &timeline)).collect();
     let judged = compared.len();
-    (judged..answered.len()).for_each(|_| Exemption::UnwitnessedV2.count());
+    for _ in judged..completed.len() {
+        Exemption::UnwitnessedV2.count();
+    }
+
     violations.extend(compared.into_iter().filter_map(Result::err));
-    violations.extend(real_time(&answered));
-    violations.extend(overdue(&answered));
+    violations.extend(real_time(&completed));
+    violations.extend(overdue(&completed));
     violations.truncate(LISTED_MAX);
     (violations, judged)
 }
@@ -89,19 +101,23 @@ pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
 /// Replays the v2 store's events on the model, up to the first violation. The events come from members' backends if
 /// `ops` has such records, and otherwise from a chain of watches on all keys, each starting after the previous one's
 /// event.
-fn replay<'a>(ops: &[V2Op], answered: &[Answered<'a>], violations: &mut Vec<Violation>) -> Timeline<'a> {
+fn replay<'a>(ops: &[V2Op], completed: &[Completed<'a>], violations: &mut Vec<Violation>) -> Timeline<'a> {
     let mut model = Model::default();
     let mut timeline = Timeline { events: BTreeMap::new(), models: BTreeMap::from([(0, model.clone())]) };
     let mut next = 1;
     let mut values = BTreeSet::new();
     let has_stored = ops.iter().any(|op| op.is_stored);
-    for call in answered.iter().filter(|call| call.op.is_stored == has_stored) {
+    for call in completed.iter().filter(|call| call.op.is_stored == has_stored) {
         let request = &call.op.request;
         let sees_all = has_stored || request.wait && request.recursive && request.path == KEYS;
-        let witnesses = sees_all && request.since == next;
-        let Some((event, node)) = call.event().filter(|_| witnesses) else { continue };
+        if !sees_all || request.since != next {
+            continue;
+        }
+        let Some((event, node)) = call.event() else { continue };
+
         let index = node.modified_index;
-        let value = node.value.as_ref().filter(|_| !node.dir && !is_deletion(event) && !event.refresh);
+        let writes_value = !node.dir && !is_deletion(event) && !event.refresh;
+        let value = if writes_value { node.value.as_ref() } else { None };
         if value.is_some() {
             crate::judged!("v2/twice");
         }
@@ -127,7 +143,7 @@ fn replay<'a>(ops: &[V2Op], answered: &[Answered<'a>], violations: &mut Vec<Viol
 /// Returns a violation unless a v2 event is either the expiry of a node that is due, or the effect that one of `ops`
 /// has on `model`. `seen` is the call that reported the event.
 fn explain(
-    seen: Answered,
+    seen: Completed,
     (event, node): (&Event, &Node),
     model: &Model,
     ops: &[V2Op],
@@ -144,30 +160,35 @@ fn explain(
         return if due { Ok(()) } else { Err(seen.broke("v2/early", "no clock had reached its expiration")) };
     }
     crate::judged!("v2/unexplained");
-    let after = (!is_deletion(event)).then(|| Entry::of(node));
-    let causes = |op: &V2Op| {
+    let after = if is_deletion(event) { None } else { Some(Entry::of(node)) };
+    for op in ops {
         let request = &op.request;
-        !matches!(request.method, Method::Get | Method::Sync)
-            && event.refresh == refreshes(request, event.action)
-            && op.start <= seen.response.end
-            && op
-                .response
-                .as_ref()
-                .is_none_or(|response| response.result.is_ok() && response.index() == index)
+        if matches!(request.method, Method::Get | Method::Sync) || op.start > seen.response.end {
+            continue;
+        }
+        if let Some(response) = &op.response
+            && (response.result.is_err() || response.index() != index)
+        {
+            continue;
+        }
+
+        let has_this_effect = event.refresh == refreshes(request, event.action)
             && model
                 .write(request, index)
                 .is_ok_and(|(action, path)| action == event.action && path == node.key)
-            && model.written(request, event.action, &node.key, index) == after
-    };
-    if ops.iter().any(causes) { Ok(()) } else { Err(seen.broke("v2/unexplained", "no call does that")) }
+            && model.written(request, event.action, &node.key, index) == after;
+        if has_this_effect {
+            return Ok(());
+        }
+    }
+    Err(seen.broke("v2/unexplained", "no call does that"))
 }
 
 /// Compares the response to a v2 call with the replayed model. `None` if the replay did not reach the response's index.
-fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>> {
+fn compare(call: Completed, timeline: &Timeline) -> Option<Result<(), Violation>> {
     let request = &call.op.request;
     let index = call.response.index();
-    let verdict =
-        |same: bool, rule, expected: String| if same { Ok(()) } else { Err(call.broke(rule, expected)) };
+
     let code = call.response.result.as_ref().err().map(|error| error.code);
     if request.wait {
         return compare_watch(call, timeline);
@@ -178,16 +199,13 @@ fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>>
             crate::judged!("v2/write");
             let seen = timeline.events.get(&index);
             let same = seen.is_some_and(|seen| same_change(*seen, made));
-            verdict(same, "v2/write", format!("the event at its index is {seen:?}"))
+            call.verdict(same, "v2/write", format!("the event at its index is {seen:?}"))
         }
         None if call.is_write() => {
             crate::judged!("v2/write");
             let expected = model.write(request, index + 1);
-            verdict(
-                expected.as_ref().err() == code.as_ref(),
-                "v2/write",
-                format!("the model has {expected:?}"),
-            )
+            let same = expected.as_ref().err() == code.as_ref();
+            call.verdict(same, "v2/write", format!("the model has {expected:?}"))
         }
         Some((_, node)) if request.sorted && !is_sorted(node) => {
             Err(call.broke("v2/read", "that is not sorted"))
@@ -196,17 +214,18 @@ fn compare(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>>
             crate::judged!("v2/read");
             let got = read.map(|(_, node)| flatten(node)).ok_or(code.unwrap_or(ErrorCode(0)));
             let expected = model.read(request);
-            verdict(got == expected, "v2/read", format!("the model has {expected:?}"))
+            call.verdict(got == expected, "v2/read", format!("the model has {expected:?}"))
         }
     })
 }
 
 /// Checks that each event of a v2 watch is the next event in `timeline` that matches the watch. `None` if that can't be
 /// decided, such as when the replay did not get that far.
-fn compare_watch(call: Answered, timeline: &Timeline) -> Option<Result<(), Violation>> {
+fn compare_watch(call: Completed, timeline: &Timeline) -> Option<Result<(), Violation>> {
     let request = &call.op.request;
     let response = call.response;
-    let mut events: Vec<&Event> = [call.event()?.0].into_iter().chain(&response.further).collect();
+    let (first, _) = call.event()?;
+    let mut events: Vec<&Event> = [first].into_iter().chain(&response.further).collect();
     // As in etcd, a stream gets the deletion of its own path twice.
     events.dedup_by(|one, other| {
         is_deletion(one)
@@ -235,16 +254,18 @@ fn compare_watch(call: Answered, timeline: &Timeline) -> Option<Result<(), Viola
 
 /// Returns true if the v2 watch `call` must get the event. As in etcd, an event from before the watch began also
 /// matches if its node is hidden, or if it deletes a directory above a watched path that did not exist.
-fn concerns(call: Answered, (event, node): (&Event, &Node), timeline: &Timeline) -> bool {
+fn concerns(call: Completed, (event, node): (&Event, &Node), timeline: &Timeline) -> bool {
     let watch = &call.op.request;
     let index = node.modified_index;
     let is_past = call.response.start_index.is_none_or(|start| index <= start);
-    let existed = || timeline.model_at(index - 1).is_some_and(|model| model.get(&watch.path).is_ok());
+
     let is_inside = watch.recursive
         && is_below(&node.key, &watch.path)
         && (is_past || !is_hidden(&node.key, &watch.path));
-    let is_removed =
-        is_deletion(event) && node.dir && is_below(&watch.path, &node.key) && (is_past || existed());
+    let is_removed = is_deletion(event)
+        && node.dir
+        && is_below(&watch.path, &node.key)
+        && (is_past || timeline.model_at(index - 1).is_some_and(|model| model.get(&watch.path).is_ok()));
     !event.refresh && (node.key == watch.path || is_inside || is_removed)
 }
 
@@ -253,11 +274,11 @@ fn is_sorted(node: &Node) -> bool {
 }
 
 /// Returns true if two v2 events describe the same change. TTLs are ignored, because they depend on the member's clock.
-fn same_change(one: (&Event, &Node), other: (&Event, &Node)) -> bool {
-    let change = |(event, node): (&Event, &Node)| {
-        (event.action, node.key.clone(), Entry::of(node), event.prev_node.as_ref().map(Entry::of))
-    };
-    change(one) == change(other)
+fn same_change((event, node): (&Event, &Node), (other_event, other_node): (&Event, &Node)) -> bool {
+    event.action == other_event.action
+        && node.key == other_node.key
+        && Entry::of(node) == Entry::of(other_node)
+        && event.prev_node.as_ref().map(Entry::of) == other_event.prev_node.as_ref().map(Entry::of)
 }
 
 fn flatten(node: &Node) -> BTreeMap<String, Entry> {
@@ -268,21 +289,24 @@ fn flatten(node: &Node) -> BTreeMap<String, Entry> {
 
 /// Checks the real-time order of v2 calls: a write or quorum read must not be evaluated before any index that a client
 /// had seen when the call began.
-fn real_time<'a>(answered: &'a [Answered]) -> impl Iterator<Item = Violation> + 'a {
-    answered.iter().filter(|call| call.is_write() || call.is_quorum_read()).filter_map(|call| {
-        let before = answered.iter().filter(|earlier| earlier.response.end < call.op.start);
+fn real_time<'a>(completed: &'a [Completed]) -> impl Iterator<Item = Violation> + 'a {
+    completed.iter().filter(|call| call.is_write() || call.is_quorum_read()).filter_map(|call| {
+        let before = completed.iter().filter(|earlier| earlier.response.end < call.op.start);
         let seen = before.map(|earlier| earlier.response.index()).max()?;
         crate::judged!("v2/stale");
         let least = seen + u64::from(call.is_write() && call.response.result.is_ok());
-        (call.response.index() < least)
-            .then(|| call.broke("v2/stale", format!("index {seen} was seen before")))
+        if call.response.index() < least {
+            return Some(call.broke("v2/stale", format!("index {seen} was seen before")));
+        }
+        None
     })
 }
 
-fn overdue(answered: &[Answered]) -> Option<Violation> {
+fn overdue(completed: &[Completed]) -> Option<Violation> {
     let mut reads: BTreeMap<(String, u64), usize> = BTreeMap::new();
-    for call in answered.iter().filter(|call| call.is_quorum_read()) {
-        let (Some(now), Some((_, node))) = (call.response.wall_min, call.event()) else { continue };
+    for call in completed.iter().filter(|call| call.is_quorum_read()) {
+        let Some(now) = call.response.wall_min else { continue };
+        let Some((_, node)) = call.event() else { continue };
         for (path, entry) in flatten(node) {
             let count = reads.entry((path.clone(), entry.modified)).or_default();
             if entry.expiration.is_some() {

@@ -18,7 +18,7 @@ pub(super) struct Entry {
 impl Entry {
     pub fn of(node: &Node) -> Self {
         Self {
-            value: node.value.clone().filter(|_| !node.dir),
+            value: if node.dir { None } else { node.value.clone() },
             created: node.created_index,
             modified: node.modified_index,
             expiration: node.expiration,
@@ -45,6 +45,20 @@ pub(super) fn refreshes(request: &Request, action: Action) -> bool {
     request.refresh && matches!(action, Action::Set | Action::Update | Action::CompareAndSwap)
 }
 
+/// Returns true if the response to the v2 read `request` has the node at `path`.
+fn is_listed(request: &Request, path: &str) -> bool {
+    let root = request.path.as_str();
+    if path == root {
+        return true;
+    }
+    if !is_below(path, root) {
+        return false;
+    }
+    let is_shown = request.hidden || !is_hidden(path, root);
+    let is_child = !path[root.len() + 1..].contains('/');
+    is_shown && (request.recursive || is_child)
+}
+
 fn ancestors(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').map(|(at, _)| &path[..at]).filter(|dir| is_below(dir, KEYS))
 }
@@ -59,19 +73,9 @@ impl Model {
 
     /// Returns the nodes that a v2 read must return, by path, or the error code that it must get.
     pub fn read(&self, request: &Request) -> Result<BTreeMap<String, Entry>, ErrorCode> {
-        let root = request.path.as_str();
-        self.get(root)?;
-        let listed = |path: &str| {
-            let child = || !path[root.len() + 1..].contains('/');
-            let shown = || request.hidden || !is_hidden(path, root);
-            path == root || (is_below(path, root) && shown() && (request.recursive || child()))
-        };
-        Ok(self
-            .0
-            .iter()
-            .filter(|(path, _)| listed(path))
-            .map(|(path, e)| (path.clone(), e.clone()))
-            .collect())
+        self.get(&request.path)?;
+        let listed = self.0.iter().filter(|(path, _)| is_listed(request, path));
+        Ok(listed.map(|(path, entry)| (path.clone(), entry.clone())).collect())
     }
 
     /// Returns the action and the path of the event that a v2 write would produce at `index`, or the error code that it
@@ -128,7 +132,8 @@ impl Model {
 
     pub fn apply(&mut self, event: &Event, node: &Node) {
         if is_deletion(event) {
-            return self.0.retain(|path, _| *path != node.key && !is_below(path, &node.key));
+            self.0.retain(|path, _| *path != node.key && !is_below(path, &node.key));
+            return;
         }
         let index = node.modified_index;
         for dir in ancestors(&node.key) {

@@ -5,13 +5,14 @@
 //! unknown outcome wrote it at some time after its start, or never. A value is possible in an interval if its write may
 //! have happened before the interval's end, and was not certainly overwritten before the interval's start.
 
+mod responses;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt,
 };
 
 use bytes::Bytes;
-use kontiki::error::Refusal;
 
 use super::cover::{bounds, cover};
 use crate::{
@@ -69,7 +70,7 @@ impl Need {
 
 impl fmt::Display for Need {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let range = |span: &Span| match span.end.as_ref() {
+        let show_range = |span: &Span| match span.end.as_ref() {
             [] => show(&span.key),
             [0] => format!("{} and all behind it", show(&span.key)),
             end => format!("{} to {}", show(&span.key), show(end)),
@@ -79,8 +80,8 @@ impl fmt::Display for Need {
             Self::Root => f.write_str("to act as root"),
             Self::SameUser(user) => write!(f, "to know of user {user}"),
             Self::OwnRole(role) => write!(f, "to know of role {role}"),
-            Self::Read(span) => write!(f, "to read {}", range(span)),
-            Self::Write(span) => write!(f, "to write {}", range(span)),
+            Self::Read(span) => write!(f, "to read {}", show_range(span)),
+            Self::Write(span) => write!(f, "to write {}", show_range(span)),
             Self::ReadLeased(lease) => write!(f, "to read the keys of lease {lease:x}"),
             Self::ReadAllLeased => f.write_str("to read the keys of all leases"),
             Self::WriteLeased(lease) => write!(f, "to write the keys of lease {lease:x}"),
@@ -119,7 +120,15 @@ struct Change {
     /// The minimum and maximum amount by which the change increases the auth revision, if it takes effect.
     moves: (u64, u64),
     writes: Vec<(Fact, Value)>,
-    ends_tokens: Option<Option<String>>,
+    revokes: Revokes,
+}
+
+/// The tokens that a change invalidates.
+#[derive(Clone, Debug)]
+enum Revokes {
+    Nothing,
+    AllTokens,
+    TokensOf(String),
 }
 
 #[derive(Clone, Debug)]
@@ -169,17 +178,18 @@ impl Names {
         names
     }
 
-    /// Returns the register writes for creating `role` (`there` is true) or deleting it. Both clear its permissions,
+    /// Returns the register writes for creating `role` (`exists` is true) or deleting it. Both clear its permissions,
     /// and a deletion also revokes the role from all users.
-    fn role(&self, role: &str, there: bool) -> Vec<(Fact, Value)> {
-        let mut writes = vec![(Fact::Role(role.to_owned()), Value::Is(there))];
+    fn role(&self, role: &str, exists: bool) -> Vec<(Fact, Value)> {
+        let mut writes = vec![(Fact::Role(role.to_owned()), Value::Is(exists))];
         for (key, end) in self.ranges.get(role).into_iter().flatten() {
             let may = Fact::May(role.to_owned(), key.clone(), end.clone());
             writes.push((may, Value::Access(None)));
         }
-        if !there {
-            let has = |user: &String| (Fact::Has(user.clone(), role.to_owned()), Value::Is(false));
-            writes.extend(self.users.iter().map(has));
+        if !exists {
+            for user in &self.users {
+                writes.push((Fact::Has(user.clone(), role.to_owned()), Value::Is(false)));
+            }
         }
         writes
     }
@@ -190,29 +200,30 @@ impl Names {
         let mut writes = vec![(Fact::User(user.to_owned()), Value::Is(password.is_some()))];
         let word = Value::Word(password.unwrap_or_default().to_owned());
         writes.push((Fact::Password(user.to_owned()), word));
-        let has = |role: &String| (Fact::Has(user.to_owned(), role.clone()), Value::Is(false));
-        writes.extend(self.roles.iter().map(has));
+        for role in &self.roles {
+            writes.push((Fact::Has(user.to_owned(), role.clone()), Value::Is(false)));
+        }
         writes
     }
 
     /// Returns the change that `op` makes to the auth state if it takes effect. `None` if it is not an auth change, or
     /// was rejected.
     fn change(&self, op: &Op) -> Option<Change> {
-        let mut ends_tokens = None;
+        let mut revokes = Revokes::Nothing;
         let (moves, writes) = match &op.call {
             // etcd does not bump the auth revision if auth is already enabled nor, in most versions, when enabling it.
             Call::AuthEnable(_) => ((0, 1), vec![(Fact::On, Value::Is(true))]),
             Call::AuthDisable(_) => {
-                ends_tokens = Some(None);
+                revokes = Revokes::AllTokens;
                 ((0, 1), vec![(Fact::On, Value::Is(false))])
             }
             Call::UserAdd(request) => ((1, 1), self.user(&request.name, Some(&request.password))),
             Call::UserDelete(request) => {
-                ends_tokens = Some(Some(request.name.clone()));
+                revokes = Revokes::TokensOf(request.name.clone());
                 ((1, 1), self.user(&request.name, None))
             }
             Call::UserChangePassword(request) => {
-                ends_tokens = Some(Some(request.name.clone()));
+                revokes = Revokes::TokensOf(request.name.clone());
                 let word = Value::Word(request.password.clone());
                 ((1, 1), vec![(Fact::Password(request.name.clone()), word)])
             }
@@ -242,7 +253,7 @@ impl Names {
             Outcome::Unknown(_) => NEVER,
             Outcome::Refused { .. } => return None,
         };
-        Some(Change { from: op.start, until, moves, writes, ends_tokens })
+        Some(Change { from: op.start, until, moves, writes, revokes })
     }
 }
 
@@ -265,8 +276,8 @@ impl Facts {
                     Value::Word(_) => Value::Word(String::new()),
                     Value::Access(_) => Value::Access(None),
                 };
-                let begin = || vec![Write { from: Micros(0), until: Micros(0), value: first }];
-                let writes = facts.registers.entry(fact).or_insert_with(begin);
+                let initial = Write { from: Micros(0), until: Micros(0), value: first };
+                let writes = facts.registers.entry(fact).or_insert_with(|| vec![initial]);
                 writes.push(Write { from: change.from, until: change.until, value });
             }
         }
@@ -276,23 +287,25 @@ impl Facts {
     /// Checks the auth revision in each `AuthStatus` response against the changes that may have been applied, and uses
     /// it to narrow down when those changes took effect.
     fn count(&mut self, history: &History) {
-        let told = history.ops.iter().filter_map(|op| match op.outcome.reply() {
-            Some(Reply::AuthStatus(reply)) => Some((op, reply.auth_revision)),
-            _ => None,
-        });
-        let mut told: Vec<(&Op, u64)> = told.collect();
-        told.sort_by_key(|(op, _)| op.end);
-        for (op, revision) in told {
+        let mut reported: Vec<(&Op, u64)> = Vec::new();
+        for op in &history.ops {
+            if let Some(Reply::AuthStatus(reply)) = op.outcome.reply() {
+                reported.push((op, reply.auth_revision));
+            }
+        }
+        reported.sort_by_key(|(op, _)| op.end);
+        for (op, revision) in reported {
             let start = op.start;
             let end = op.end.unwrap_or(op.start);
             let mut least = 1;
             let mut most = 1;
             for change in &self.changes {
+                let (min_increase, max_increase) = change.moves;
                 if change.until < start {
-                    least += change.moves.0;
+                    least += min_increase;
                 }
                 if change.from <= end {
-                    most += change.moves.1;
+                    most += max_increase;
                 }
             }
             crate::judged!("authz/revision");
@@ -303,9 +316,11 @@ impl Facts {
                 );
                 self.found.push(violation("authz/revision", text, &[op]));
             }
-            // The auth revision does not show whether auth was enabled or disabled.
-            let counted = |change: &&mut Change| change.writes.iter().all(|(fact, _)| *fact != Fact::On);
-            for change in self.changes.iter_mut().filter(counted) {
+            for change in &mut self.changes {
+                // The auth revision does not show whether auth was enabled or disabled.
+                if change.writes.iter().any(|(fact, _)| *fact == Fact::On) {
+                    continue;
+                }
                 if revision == least && change.until >= start {
                     change.from = change.from.max(start);
                 }
@@ -333,13 +348,18 @@ impl Facts {
                 .is_some_and(|ranges| ranges.iter().filter(|(other, _)| other == key).count() > 1),
             _ => false,
         };
-        let replaces = |write: &&Write| write.until < from && !(beside && write.value != none);
+
         // Any write that certainly completed before this time has been overwritten.
-        let replaced = writes.iter().filter(replaces).map(|write| write.from).max();
-        let there = writes
+        let replaced = writes
             .iter()
-            .filter(|write| write.from <= to && replaced.is_none_or(|replaced| write.until >= replaced));
-        there.map(|write| write.value.clone()).collect()
+            .filter(|write| write.until < from && (!beside || write.value == none))
+            .map(|write| write.from)
+            .max();
+        writes
+            .iter()
+            .filter(|write| write.from <= to && replaced.is_none_or(|replaced| write.until >= replaced))
+            .map(|write| write.value.clone())
+            .collect()
     }
 
     fn may_be(&self, fact: &Fact, is: bool, from: Micros, to: Micros) -> bool {
@@ -373,9 +393,12 @@ impl Facts {
     /// Returns true if a change between `from` and `to` may have invalidated the tokens of `user`: disabling auth,
     /// deleting the user, or changing its password.
     pub fn may_end_tokens(&self, user: &str, from: Micros, to: Micros) -> bool {
-        let within = self.changes.iter().filter(|change| change.from <= to && change.until >= from);
-        let mut ends = within.filter_map(|change| change.ends_tokens.as_ref());
-        ends.any(|whose| whose.as_ref().is_none_or(|whose| whose == user))
+        let mut within = self.changes.iter().filter(|change| change.from <= to && change.until >= from);
+        within.any(|change| match &change.revokes {
+            Revokes::Nothing => false,
+            Revokes::AllTokens => true,
+            Revokes::TokensOf(owner) => owner == user,
+        })
     }
 
     /// Returns true if the auth state may have changed between `from` and `to`.
@@ -413,9 +436,10 @@ impl Facts {
             }
             for (key, end) in self.ranges.get(role).into_iter().flatten() {
                 let values = self.values(&Fact::May(role.clone(), key.clone(), end.clone()), from, to);
-                let fits =
+                let is_wanted =
                     |value: &Value| matches!(value, Value::Access(Some(access)) if wanted.contains(access));
-                if if surely { values.iter().all(fits) } else { values.iter().any(fits) } {
+                let grants = if surely { values.iter().all(is_wanted) } else { values.iter().any(is_wanted) };
+                if grants {
                     ranges.push(bounds(&Span::new(key, end)));
                 }
             }
@@ -427,14 +451,14 @@ impl Facts {
     /// unauthenticated caller (`None`) never has.
     pub fn may_permit(&self, user: Option<&str>, need: &Need, from: Micros, to: Micros) -> bool {
         let Some(user) = user else { return false };
-        let root = || self.has(user, ROOT, true, from, to);
+        let may_be_root = || self.has(user, ROOT, true, from, to);
         match need {
             Need::User | Need::ReadLeased(_) | Need::ReadAllLeased | Need::WriteLeased(_) => true,
-            Need::Root => root(),
-            Need::SameUser(name) => name == user || root(),
-            Need::OwnRole(role) => self.has(user, role, true, from, to) || root(),
-            Need::Read(span) => root() || self.covers(user, [0, 2], span, false, (from, to)),
-            Need::Write(span) => root() || self.covers(user, [1, 2], span, false, (from, to)),
+            Need::Root => may_be_root(),
+            Need::SameUser(name) => name == user || may_be_root(),
+            Need::OwnRole(role) => self.has(user, role, true, from, to) || may_be_root(),
+            Need::Read(span) => may_be_root() || self.covers(user, [0, 2], span, false, (from, to)),
+            Need::Write(span) => may_be_root() || self.covers(user, [1, 2], span, false, (from, to)),
         }
     }
 
@@ -442,153 +466,15 @@ impl Facts {
     /// unauthenticated caller (`None`) always does.
     pub fn may_deny(&self, user: Option<&str>, need: &Need, from: Micros, to: Micros) -> bool {
         let Some(user) = user else { return true };
-        let not_root = || self.has(user, ROOT, false, from, to);
+        let may_lack_root = || self.has(user, ROOT, false, from, to);
         match need {
             Need::User => false,
             Need::ReadLeased(_) | Need::ReadAllLeased | Need::WriteLeased(_) => true,
-            Need::Root => not_root(),
-            Need::SameUser(name) => name != user && not_root(),
-            Need::OwnRole(role) => self.has(user, role, false, from, to) && not_root(),
-            Need::Read(span) => not_root() && !self.covers(user, [0, 2], span, true, (from, to)),
-            Need::Write(span) => not_root() && !self.covers(user, [1, 2], span, true, (from, to)),
+            Need::Root => may_lack_root(),
+            Need::SameUser(name) => name != user && may_lack_root(),
+            Need::OwnRole(role) => self.has(user, role, false, from, to) && may_lack_root(),
+            Need::Read(span) => may_lack_root() && !self.covers(user, [0, 2], span, true, (from, to)),
+            Need::Write(span) => may_lack_root() && !self.covers(user, [1, 2], span, true, (from, to)),
         }
-    }
-
-    /// Returns a violation for each response or error of the auth service that contradicts every possible auth state.
-    pub fn answers(&mut self, history: &History) -> Vec<Violation> {
-        let mut found = std::mem::take(&mut self.found);
-        for op in &history.ops {
-            let wrong = match &op.outcome {
-                Outcome::Ok(reply) => self.wrong_answer(op, reply),
-                Outcome::Refused { message, .. } => self.wrong_refusal(op, message),
-                Outcome::Unknown(_) => None,
-            };
-            if let Some(what) = wrong {
-                found.push(violation("authz/answer", format!("{} {what}", describe(op)), &[op]));
-            }
-        }
-        found
-    }
-
-    /// Describes how `reply`, the successful response to an auth call, contradicts every auth state that was possible
-    /// during the call. `None` if it fits one.
-    fn wrong_answer(&self, op: &Op, reply: &Reply) -> Option<String> {
-        let moments = (op.start, op.end.unwrap_or(op.start));
-        let is = |fact: Fact, is: bool| self.may_be(&fact, is, moments.0, moments.1);
-        let done = |possible: bool| (!possible).then(|| "was done, and could not be".to_owned());
-        match (&op.call, reply) {
-            (Call::UserAdd(request), _) => done(is(Fact::User(request.name.clone()), false)),
-            (Call::UserDelete(request), _) => done(is(Fact::User(request.name.clone()), true)),
-            (Call::UserChangePassword(request), _) => done(is(Fact::User(request.name.clone()), true)),
-            (Call::UserGrantRole(request), _) => {
-                let role = request.role == ROOT || is(Fact::Role(request.role.clone()), true);
-                done(role && is(Fact::User(request.user.clone()), true))
-            }
-            (Call::UserRevokeRole(request), _) => {
-                done(is(Fact::Has(request.name.clone(), request.role.clone()), true))
-            }
-            (Call::RoleAdd(request), _) => done(is(Fact::Role(request.name.clone()), false)),
-            (Call::RoleDelete(request), _) => done(is(Fact::Role(request.role.clone()), true)),
-            (Call::RoleGrantPermission(request), _) => done(is(Fact::Role(request.name.clone()), true)),
-            (_, Reply::AuthStatus(reply)) => {
-                (!is(Fact::On, reply.enabled)).then(|| format!("says that it is on: {}", reply.enabled))
-            }
-            (Call::UserGet(request), Reply::UserGet(reply)) => {
-                let fact = |role: &String| Fact::Has(request.name.clone(), role.clone());
-                self.list(&self.roles, &reply.roles, fact, moments)
-            }
-            (_, Reply::UserList(reply)) => {
-                self.list(&self.users, &reply.users, |user| Fact::User(user.clone()), moments)
-            }
-            (_, Reply::RoleList(reply)) => {
-                let roles = self.roles.iter().filter(|role| *role != ROOT).cloned().collect();
-                self.list(&roles, &reply.roles, |role| Fact::Role(role.clone()), moments)
-            }
-            (Call::RoleGet(request), Reply::RoleGet(reply)) => {
-                let may = |key: &Bytes, end: &Bytes| {
-                    let fact = Fact::May(request.role.clone(), key.clone(), end.clone());
-                    self.values(&fact, moments.0, moments.1)
-                };
-                for perm in &reply.perm {
-                    if !may(&perm.key, &perm.range_end).contains(&Value::Access(Some(perm.perm_type))) {
-                        return Some(format!(
-                            "lists a permission from {} on that it had not",
-                            show(&perm.key)
-                        ));
-                    }
-                }
-                let all = self.ranges.get(&request.role).into_iter().flatten();
-                let there = |(key, end): &&(Bytes, Bytes)| !may(key, end).contains(&Value::Access(None));
-                let listed = |(key, end): &(Bytes, Bytes)| {
-                    reply.perm.iter().any(|perm| perm.key == key && perm.range_end == end)
-                };
-                let missing = all.filter(there).find(|range| !listed(range))?;
-                Some(format!("does not list the permission from {} on", show(&missing.0)))
-            }
-            _ => None,
-        }
-    }
-
-    /// Checks a response that lists user or role names. Returns a violation if `listed` has a name whose `fact` was
-    /// certainly false between `from` and `to`, or lacks a name from `all` whose `fact` was certainly true.
-    fn list(
-        &self,
-        all: &BTreeSet<String>,
-        listed: &[String],
-        fact: impl Fn(&String) -> Fact,
-        (from, to): (Micros, Micros),
-    ) -> Option<String> {
-        if let Some(stray) = listed.iter().find(|name| !self.may_be(&fact(name), true, from, to)) {
-            return Some(format!("lists {stray}, which can't be"));
-        }
-        let surely = |name: &&String| !self.may_be(&fact(name), false, from, to);
-        let missing = all.iter().filter(surely).find(|name| !listed.contains(name))?;
-        Some(format!("does not list {missing}"))
-    }
-
-    /// Returns a violation if the error `message` of an auth call, such as "user name not found", contradicts every
-    /// auth state that was possible during the call.
-    fn wrong_refusal(&self, op: &Op, message: &str) -> Option<String> {
-        let from = op.start;
-        let to = op.end.unwrap_or(op.start);
-        let is = |fact: Fact, is: bool| self.may_be(&fact, is, from, to);
-        let said = |refusal: Refusal| *message == refusal.to_string();
-        let possible = match &op.call {
-            Call::UserAdd(request) if said(Refusal::UserExists) => is(Fact::User(request.name.clone()), true),
-            Call::UserDelete(request) if said(Refusal::UserNotFound) => {
-                is(Fact::User(request.name.clone()), false)
-            }
-            Call::UserChangePassword(request) if said(Refusal::UserNotFound) => {
-                is(Fact::User(request.name.clone()), false)
-            }
-            Call::UserGet(request) if said(Refusal::UserNotFound) => {
-                is(Fact::User(request.name.clone()), false)
-            }
-            Call::UserGrantRole(request) if said(Refusal::UserNotFound) => {
-                is(Fact::User(request.user.clone()), false)
-            }
-            Call::UserGrantRole(request) if said(Refusal::RoleNotFound) => {
-                request.role != ROOT && is(Fact::Role(request.role.clone()), false)
-            }
-            Call::UserRevokeRole(request) if said(Refusal::RoleNotGranted) => {
-                is(Fact::Has(request.name.clone(), request.role.clone()), false)
-            }
-            Call::RoleAdd(request) if said(Refusal::RoleExists) => is(Fact::Role(request.name.clone()), true),
-            Call::RoleDelete(request) if said(Refusal::RoleNotFound) => {
-                is(Fact::Role(request.role.clone()), false)
-            }
-            Call::RoleGet(request) if said(Refusal::RoleNotFound) => {
-                is(Fact::Role(request.role.clone()), false)
-            }
-            Call::RoleGrantPermission(request) if said(Refusal::RoleNotFound) => {
-                is(Fact::Role(request.name.clone()), false)
-            }
-            Call::RoleRevokePermission(request) if said(Refusal::PermissionNotGranted) => {
-                let may = Fact::May(request.role.clone(), request.key.clone(), request.range_end.clone());
-                self.values(&may, from, to).contains(&Value::Access(None))
-            }
-            _ => true,
-        };
-        (!possible).then(|| format!("was refused ({message}), which it can't be"))
     }
 }

@@ -1,59 +1,59 @@
-//! The core of the linearizability oracle: replays the key-value calls through the model in revision order, and searches for the cause of
-//! each revision that no successful write claims.
+//! The core of the linearizability oracle: replays the key-value calls through the model in revision order, and
+//! searches for the cause of each revision that no successful write claims.
 //!
-//! Such a revision is a *gap*. Its possible causes are tried in turn: calls with an unknown outcome that had started before the revision
-//! was seen, and leases that were revoked or expired. A cause must agree with what watches and reads saw of the revision
-//! ([`super::evidence`]), which usually leaves one. If several remain, the first is chosen. A later response that does not fit makes the
-//! search backtrack to the newest gap that could affect it: one whose causes touch the same keys, directly or through other gaps. This is
-//! Wing and Gong's search, with the partition by keys computed on demand.
+//! Such a revision is a *gap*. Its possible causes are tried in turn: calls with an unknown outcome that had started
+//! before the revision was seen, and leases that were revoked or expired. A cause must agree with what watches and
+//! reads saw of the revision ([`super::evidence`]), which usually leaves one. If several remain, the first is chosen. A
+//! later response that does not fit makes the search backtrack to the newest gap that could affect it: one whose causes
+//! touch the same keys, directly or through other gaps. This is Wing and Gong's search, with the partition by keys
+//! computed on demand.
 //!
-//! A response that does not fit, and that no gap can affect, is a violation; the replay then continues from the model's state. After a
-//! failed search the state is unknown, and the replay stops.
+//! A response that does not fit, and that no gap can affect, is a violation; the replay then continues from the model's
+//! state. After a failed search the state is unknown, and the replay stops.
+
+mod gaps;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
 use super::{
-    claims::{Claim, Claims, Owner, Timeline, footprint, keys_of},
+    claims::{Claim, Claims, Owner, Timeline, footprint},
     compare,
     evidence::Evidence,
     model::{Model, Refused},
     order::Seen,
-    request::{Writes, describe, is_rewrite},
-    types::{Span, show, show_kv},
+    request::{describe, is_rewrite},
+    types::{Span, show},
 };
 use crate::{
     check::violation::{LISTED_MAX, Violation, violation},
-    history::{Call, History, Micros, Op, Outcome, Reply},
+    history::{Call, History, Op, Reply},
 };
 
 /// The budget of the backtracking search: how many revisions and reads it may replay again before it gives up.
 const REDONE_MAX: usize = 400_000;
 
-/// The maximum number of possible causes that are tried for one revision that no successful write claims.
-const CAUSES_MAX: usize = 4_096;
-
-/// The maximum number of a revision's alternative causes that are compared. With more, it counts as ambiguous unchecked.
-const COMPARED_MAX: usize = 64;
-
-/// The maximum number of revisions attributed to one `is_rewrite` record, which lets members put a lock's key again repeatedly.
+/// The maximum number of revisions attributed to one `is_rewrite` record, which lets members put a lock's key again
+/// repeatedly.
 const REWRITES_MAX: usize = 1_000;
 
 /// A set of key ranges. It is a set because the search encounters the same ranges many times.
 type Spans = BTreeSet<Span>;
 
-/// A response or revision that does not fit the model, with the key ranges involved. It is reported unless backtracking resolves it.
+/// A response or revision that does not fit the model, with the key ranges involved. It is reported unless backtracking
+/// resolves it.
 struct Mismatch {
     violation: Violation,
     keys: Vec<Span>,
 }
 
-/// A decision of the search: the cause chosen for a revision that no successful write claims, and the alternatives left to try.
+/// A decision of the search: the cause chosen for a revision that no successful write claims, and the alternatives left
+/// to try.
 struct Choice {
     revision: i64,
     taken: Owner,
-    left: Vec<Owner>,
+    untried: Vec<Owner>,
     /// The key ranges that any of the revision's possible causes touches.
     spans: Spans,
     /// The key ranges of the later mismatches that made the search backtrack to this choice.
@@ -68,10 +68,12 @@ pub(crate) struct Replay<'a> {
     seen: Seen,
     claims: Claims,
     evidence: Evidence,
-    /// For each key, the indices in `claims.open` of the unknown-outcome calls that may put it. `deleters` has those that may delete.
+    /// For each key, the indices in `claims.open` of the unknown-outcome calls that may put it. `deleters` has those
+    /// that may delete.
     putters: BTreeMap<Bytes, Vec<usize>>,
     deleters: Vec<usize>,
-    /// Maps a call with an unknown outcome (an index into `claims.open`) to a revision whose observed put only that call can have made.
+    /// Maps a call with an unknown outcome (an index into `claims.open`) to a revision whose observed put only that
+    /// call can have made.
     reserved: BTreeMap<usize, i64>,
     used: BTreeSet<usize>,
     choices: Vec<Choice>,
@@ -90,18 +92,14 @@ fn meets(a: &Spans, b: &Spans) -> bool {
     a.iter().any(|a| b.iter().any(|b| a.meets(b)))
 }
 
-fn everything() -> Vec<Span> {
-    vec![Span::new(&Bytes::new(), &Bytes::from_static(&[0]))]
-}
-
 impl<'a> Replay<'a> {
     pub fn new(history: &'a History, seen: Seen, claims: Claims) -> Self {
         let written = seen.written().map(|written| &written.keys);
         let first = history.settings.first_revision;
-        let answered = claims.writes.len();
+        let acknowledged = claims.writes.len();
         let leases = history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count();
         let rewrites = REWRITES_MAX * history.ops.iter().filter(|op| is_rewrite(op)).count();
-        let possible = first + (answered + claims.open.len() + leases + rewrites) as i64;
+        let possible = first + (acknowledged + claims.open.len() + leases + rewrites) as i64;
         // Stop at the first revision that the calls can't account for; further ones would add nothing.
         let last = seen.last().max(written.map_or(0, Model::revision)).min(possible + 1);
         let gaps: Vec<i64> =
@@ -144,20 +142,21 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Reserves a call for one of the revisions `gaps` if it alone can have made the put seen there. Other revisions try it last.
+    /// Reserves a call for one of the revisions `gaps` if it alone can have made the put seen there. Other revisions
+    /// try it last.
     fn reserve(&mut self, gaps: &[i64]) {
         for gap in gaps {
             let Some(kv) = self.evidence.a_put(*gap) else { continue };
-            let value = Some(kv.value.clone());
-            let wrote = |number: &&usize| {
-                self.claims.open[**number]
-                    .1
-                    .puts
-                    .iter()
-                    .any(|(key, v)| *key == kv.key && (*v == value || v.is_none()))
-            };
-            let mut able = self.putters.get(&kv.key).into_iter().flatten().filter(wrote);
-            if let (Some(only), None) = (able.next(), able.next()) {
+            let putters = self.putters.get(&kv.key).into_iter().flatten();
+            let mut able = putters.filter(|number| {
+                let (_, writes) = &self.claims.open[**number];
+                writes.puts.iter().any(|(key, value)| {
+                    *key == kv.key && value.as_ref().is_none_or(|value| *value == kv.value)
+                })
+            });
+            if let Some(only) = able.next()
+                && able.next().is_none()
+            {
                 self.reserved.insert(*only, *gap);
             }
         }
@@ -193,8 +192,8 @@ impl<'a> Replay<'a> {
                 }
             }
             resumed = false;
-            while let Some(read) =
-                self.claims.reads.get(reads).copied().filter(|read| read.revision <= revision)
+            while let Some(&read) = self.claims.reads.get(reads)
+                && read.revision <= revision
             {
                 reads += 1;
                 let Some(mismatch) = self.read(&read) else { continue };
@@ -223,7 +222,8 @@ impl<'a> Replay<'a> {
         Timeline { model, owners, seen, violations, undecided, sound_until, whole }
     }
 
-    /// Backtracks if another cause of an earlier revision could resolve `mismatch`, and otherwise reports it as a violation.
+    /// Backtracks if another cause of an earlier revision could resolve `mismatch`, and otherwise reports it as a
+    /// violation.
     fn settle(&mut self, revision: i64, mismatch: Mismatch) -> Settled {
         let mut keys: Spans = mismatch.keys.iter().cloned().collect();
         if self.is_open(&keys) {
@@ -233,10 +233,8 @@ impl<'a> Replay<'a> {
             return self.backtrack(&mut keys);
         }
         self.report(mismatch.violation, revision);
-        self.owners.resize(
-            (self.model.revision() - self.history.settings.first_revision) as usize,
-            Owner::Unexplained,
-        );
+        let revisions = self.model.revision() - self.history.settings.first_revision;
+        self.owners.resize(revisions as usize, Owner::Unexplained);
         Settled::Reported
     }
 
@@ -248,13 +246,13 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Returns true if backtracking could change the state of `keys`: an earlier choice that affects them has causes left to try, or has
-    /// discarded one because of another mismatch.
+    /// Returns true if backtracking could change the state of `keys`: an earlier choice that affects them has causes
+    /// left to try, or has discarded one because of another mismatch.
     fn is_open(&self, keys: &Spans) -> bool {
         let mut keys = keys.clone();
         for choice in self.choices.iter().rev() {
             if meets(&choice.spans, &keys) {
-                if !choice.left.is_empty() || !choice.failed.is_empty() {
+                if !choice.untried.is_empty() || !choice.failed.is_empty() {
                     return true;
                 }
                 keys.extend(choice.spans.iter().cloned());
@@ -263,7 +261,8 @@ impl<'a> Replay<'a> {
         false
     }
 
-    /// Backtracks to the newest choice that could affect `keys`, and tries its next cause. Gives up if none or no budget is left.
+    /// Backtracks to the newest choice that could affect `keys`, and tries its next cause. Gives up if none or no
+    /// budget is left.
     fn backtrack(&mut self, keys: &mut Spans) -> Settled {
         while let Some(mut choice) = self.choices.pop() {
             self.release(choice.taken);
@@ -282,7 +281,7 @@ impl<'a> Replay<'a> {
                 return self.give_up(choice.revision);
             }
             let revision = choice.revision;
-            if self.take(revision, choice.left, &choice.spans, keys) {
+            if self.take(revision, choice.untried, &choice.spans, keys) {
                 return Settled::Resume(revision);
             }
             keys.append(&mut choice.spans);
@@ -308,7 +307,8 @@ impl<'a> Replay<'a> {
         self.owners.truncate((revision - self.history.settings.first_revision) as usize);
     }
 
-    /// Creates `revision` in the model, by replaying the successful write that claims it or else by searching for its cause.
+    /// Creates `revision` in the model, by replaying the successful write that claims it or else by searching for its
+    /// cause.
     fn make(&mut self, revision: i64) -> Result<(), Mismatch> {
         match self.claims.writes.get(&revision).copied() {
             Some(claim) => {
@@ -319,7 +319,8 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Executes a put, delete or transaction on the model, and returns the response or error that it must get. `None` for any other call.
+    /// Executes a put, delete or transaction on the model, and returns the response or error that it must get. `None`
+    /// for any other call.
     fn execute(&mut self, call: &Call) -> Option<Result<Reply, Refused>> {
         Some(match call {
             Call::Put(request) => self.model.put(request).map(Reply::Put),
@@ -332,12 +333,12 @@ impl<'a> Replay<'a> {
     fn write(&mut self, claim: &Claim) -> Result<(), Mismatch> {
         let op = self.op(claim);
         let before = self.model.revision();
-        let done = self.execute(&op.call);
+        let result = self.execute(&op.call);
         let moved = self.model.revision() > before;
         if !moved {
             self.model.skip();
         }
-        let differs = match done {
+        let differs = match result {
             Some(Ok(expected)) if moved => differs(op, &expected, self.is_exact()),
             Some(Ok(_)) => Some("there was nothing for it to change".to_owned()),
             Some(Err(refused)) => Some(format!("it should have been refused ({refused:?})")),
@@ -355,11 +356,15 @@ impl<'a> Replay<'a> {
         Mismatch { violation: violation(rule, text, &[op]), keys: footprint(&op.call) }
     }
 
-    /// Checks a call that read without writing against the model's current state, and returns the mismatch if its response differs.
+    /// Checks a call that read without writing against the model's current state, and returns the mismatch if its
+    /// response differs.
     fn read(&mut self, claim: &Claim) -> Option<Mismatch> {
         let op = self.op(claim);
         let now = self.model.revision();
-        self.redone += usize::from(!self.choices.is_empty() && self.redone > 0);
+        // Only work after the first backtrack counts against the budget.
+        if !self.choices.is_empty() && self.redone > 0 {
+            self.redone += 1;
+        }
         let text = if claim.revision < self.history.settings.first_revision {
             Some(format!("the recording began at revision {}", self.history.settings.first_revision))
         } else if let Call::LeaseRevoke(request) = &op.call {
@@ -372,10 +377,10 @@ impl<'a> Replay<'a> {
                 compare::range(request, &self.model.range(request, at), seen, self.is_exact())
             }
         } else {
-            let done = self.execute(&op.call);
+            let result = self.execute(&op.call);
             let moved = self.model.revision() > now;
             self.model.undo_to(now);
-            match done {
+            match result {
                 Some(_) if moved => Some("it should have changed something".to_owned()),
                 Some(Ok(expected)) => differs(op, &expected, self.is_exact()),
                 Some(Err(refused)) => Some(format!("it should have been refused ({refused:?})")),
@@ -386,15 +391,16 @@ impl<'a> Replay<'a> {
         text.map(|text| self.mismatch(op, claim.revision, rule, &text))
     }
 
-    /// Checks a successful `LeaseRevoke` whose response has the model's current revision. Returns a mismatch if the lease still has keys,
-    /// or if they were deleted at another revision. A client that watches from the response's revision would otherwise miss events.
+    /// Checks a successful `LeaseRevoke` whose response has the model's current revision. Returns a mismatch if the
+    /// lease still has keys, or if they were deleted at another revision. A client that watches from the response's
+    /// revision would otherwise miss events.
     fn revoked(&self, op: &Op, lease: i64) -> Option<Mismatch> {
         let now = self.model.revision();
-        let left = self.model.leased(lease).into_iter().flatten();
-        let (text, keys) = if let Some(key) = left.clone().next() {
+        let attached = self.model.leased(lease).into_iter().flatten();
+        let (text, keys) = if let Some(key) = attached.clone().next() {
             let text =
                 format!("{} was answered, and {} is still on it at revision {now}", describe(op), show(key));
-            (text, left.map(Span::one).collect())
+            (text, attached.map(Span::one).collect())
         } else {
             let end = self.owners.iter().rposition(|owner| *owner == Owner::LeaseEnd(lease))?;
             let end = self.history.settings.first_revision + 1 + end as i64;
@@ -405,177 +411,6 @@ impl<'a> Replay<'a> {
             (text, self.model.changes(end).iter().map(|change| Span::one(&change.kv.key)).collect())
         };
         Some(Mismatch { violation: violation("lease/revoked", text, &[op]), keys })
-    }
-
-    /// Applies a cause for a revision that no successful write claims. If none fits, applies the observed changes and fails.
-    fn gap(&mut self, revision: i64) -> Result<(), Mismatch> {
-        let causes = self.causes(revision);
-        let spans: Spans = causes.iter().flat_map(|cause| self.touches(*cause)).collect();
-        if self.take(revision, causes, &spans, &Spans::new()) {
-            return Ok(());
-        }
-        let mut mismatch = self.unexplained(revision);
-        // A cause may have failed because an earlier choice changed another key that it touches.
-        mismatch.keys.extend(spans);
-        let known = self.evidence.known(revision);
-        self.model.force(known);
-        self.owners.push(Owner::Unexplained);
-        Err(mismatch)
-    }
-
-    fn touches(&self, cause: Owner) -> Vec<Span> {
-        match cause {
-            Owner::Op(op) => footprint(&self.history.ops[op].call),
-            Owner::LeaseEnd(lease) => self.model.leased(lease).into_iter().flatten().map(Span::one).collect(),
-            Owner::Unexplained => Vec::new(),
-        }
-    }
-
-    /// Applies the first of `causes` that fits the evidence for `revision`, and records the choice. Returns false if none fits.
-    fn take(&mut self, revision: i64, causes: Vec<Owner>, spans: &Spans, failed: &Spans) -> bool {
-        let mut causes = causes.into_iter();
-        while let Some(cause) = causes.next() {
-            self.redone += usize::from(self.redone > 0);
-            if !self.try_cause(revision, cause) {
-                continue;
-            }
-            if let Owner::Op(op) = cause
-                && !is_rewrite(&self.history.ops[op])
-            {
-                self.used.insert(op);
-            }
-            self.owners.push(cause);
-            let left: Vec<Owner> = causes.collect();
-            let ambiguous = !self.is_exact() && self.is_ambiguous(revision, cause, &left);
-            let spans = spans.clone();
-            let failed = failed.clone();
-            self.choices.push(Choice { revision, taken: cause, left, spans, failed, ambiguous });
-            return true;
-        }
-        false
-    }
-
-    /// Applies `cause` to the model. Returns true if it creates `revision` with changes that fit the evidence; otherwise rolls it back.
-    fn try_cause(&mut self, revision: i64, cause: Owner) -> bool {
-        let moved = match cause {
-            Owner::Op(op) => {
-                let history = self.history;
-                matches!(self.execute(&history.ops[op].call), Some(Ok(_)))
-            }
-            Owner::LeaseEnd(lease) => self.model.end_lease(lease),
-            Owner::Unexplained => false,
-        };
-        let made = moved && self.model.revision() == revision;
-        let agrees = made && self.evidence.against(revision, &self.model.changes(revision)).is_none();
-        if !agrees {
-            self.model.undo_to(revision - 1);
-        }
-        agrees
-    }
-
-    /// Returns true if one of the causes `others` also fits `revision`, but makes different changes than the chosen cause `taken`.
-    fn is_ambiguous(&mut self, revision: i64, taken: Owner, others: &[Owner]) -> bool {
-        if others.len() > COMPARED_MAX {
-            return true;
-        }
-        let changes = self.model.changes(revision);
-        self.model.undo_to(revision - 1);
-        let other = others.iter().any(|cause| {
-            let differs = self.try_cause(revision, *cause) && self.model.changes(revision) != changes;
-            self.model.undo_to(revision - 1);
-            differs
-        });
-        let again = self.try_cause(revision, taken);
-        assert!(again, "it did just before");
-        other
-    }
-
-    /// Returns the calls with an unknown outcome and the leases that could have created `revision`, most likely first.
-    fn causes(&self, revision: i64) -> Vec<Owner> {
-        let written = self.seen.written();
-        if let Some(lease) = written.and_then(|written| written.lease_ends.get(&revision)) {
-            return vec![Owner::LeaseEnd(*lease)];
-        }
-        let open = |number: &usize| {
-            let (op, _) = self.claims.open[*number];
-            !self.used.contains(&op) && self.seen.floor(self.history.ops[op].start) < revision
-        };
-        let owner = |number: usize| Owner::Op(self.claims.open[number].0);
-        let elsewhere = |number: &usize| self.reserved.get(number).is_some_and(|gap| *gap != revision);
-        if let Some(kv) = self.evidence.a_put(revision) {
-            let mut numbers: Vec<usize> = self.putters.get(&kv.key).into_iter().flatten().copied().collect();
-            numbers.retain(open);
-            // Rewrites come first: they can be used any number of times, so no later gap loses its cause.
-            let is_single = |number: &usize| !is_rewrite(&self.history.ops[self.claims.open[*number].0]);
-            numbers.sort_by_key(|number| (is_single(number), elsewhere(number)));
-            return numbers.into_iter().map(owner).collect();
-        }
-        let mut leases: Vec<i64> = self.model.leases().filter(|_| written.is_none()).collect();
-        let mut numbers: Vec<usize> = match self.evidence.a_deletion(revision) {
-            Some(key) => {
-                leases.retain(|lease| self.model.leased(*lease).is_some_and(|keys| keys.contains(key)));
-                let deletes = |writes: &Writes| writes.deletes.iter().any(|span| span.contains(key));
-                let deleters = self.deleters.iter().copied();
-                deleters.filter(|number| deletes(&self.claims.open[*number].1)).collect()
-            }
-            None => (0..self.claims.open.len()).collect(),
-        };
-        numbers.retain(open);
-        numbers.sort_by_key(elsewhere);
-        let ends = leases.into_iter().map(Owner::LeaseEnd);
-        numbers.into_iter().map(owner).chain(ends).take(CAUSES_MAX).collect()
-    }
-
-    /// Builds the mismatch for a revision that no call or lease explains, naming any call that wrote the observed value.
-    fn unexplained(&self, revision: i64) -> Mismatch {
-        let known = self.evidence.known(revision);
-        let mut keys = keys_of(&known);
-        let mut ops = Vec::new();
-        let mut rule = "linear/unexplained-revision";
-        let mut text = match known.first() {
-            Some(kv) => {
-                format!("revision {revision} was seen with {}, which no open call explains", show_kv(kv))
-            }
-            None => format!("revision {revision} was passed, and no open call or lease explains it"),
-        };
-        if let Some(kv) = self.evidence.a_put(revision) {
-            let wrote = |op: &&Op| {
-                Writes::of(&op.call).puts.iter().any(|(k, v)| *k == kv.key && v.as_ref() == Some(&kv.value))
-            };
-            if let Some(op) = self.history.ops.iter().find(wrote) {
-                match &op.outcome {
-                    Outcome::Ok(reply) => {
-                        rule = "at_most_once/applied-twice";
-                        let first = reply.header().map_or(0, |header| header.revision);
-                        text = format!(
-                            "what {} wrote at revision {first} was written again at {revision}",
-                            describe(op)
-                        );
-                    }
-                    Outcome::Refused { message, .. } => {
-                        rule = "linear/refused-but-done";
-                        text = format!(
-                            "{} was refused ({message}), and yet is there at revision {revision}",
-                            describe(op)
-                        );
-                    }
-                    Outcome::Unknown(_) => {
-                        rule = "at_most_once/applied-twice";
-                        text += &format!(
-                            "; {}, whose outcome is unknown, is used up or does not fit",
-                            describe(op)
-                        );
-                    }
-                }
-                ops.push(op.id);
-            }
-        }
-        if keys.is_empty() {
-            keys = everything();
-        }
-        let at = self.seen.first(revision).unwrap_or(Micros(0));
-        let watches = self.evidence.watches(revision);
-        Mismatch { violation: Violation { rule, text, ops, watches, at }, keys }
     }
 }
 
@@ -589,7 +424,8 @@ enum Settled {
     Lost,
 }
 
-/// Describes how the response to `op` differs from the model's `expected`, if it does. `exact` requires sort ties in key order.
+/// Describes how the response to `op` differs from the model's `expected`, if it does. `exact` requires sort ties in
+/// key order.
 fn differs(op: &Op, expected: &Reply, exact: bool) -> Option<String> {
     match (&op.call, expected, op.outcome.reply()) {
         (_, Reply::Put(a), Some(Reply::Put(b))) => compare::put(a, b),
