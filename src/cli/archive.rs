@@ -1,7 +1,7 @@
 //! Helpers shared by the commands that read a backup archive: opening the archive, choosing a timeline, and restoring a
 //! point in time into local files.
 
-use std::{path::PathBuf, sync::Arc};
+use std::{fmt::Display, path::PathBuf, sync::Arc};
 
 use super::{
     backup_key, clock,
@@ -38,9 +38,8 @@ impl Opened {
     /// the archive has no timeline.
     pub async fn open(url: &str, flags: &Flags) -> Result<Self, Failure> {
         let keys = backup_key::secret_keys(flags)?;
-        let refused = |why| Failure::args(format!("cannot open the archive: {why}"));
-        let url = ArchiveUrl::parse(url).map_err(refused)?;
-        let store = store::of_command(&url, |text| diag!("Warning: {text}.")).map_err(refused)?;
+        let url = ArchiveUrl::parse(url).map_err(cannot_open)?;
+        let store = store::of_command(&url, |text| diag!("Warning: {text}.")).map_err(cannot_open)?;
         let catalog = Catalog::read(&*store).await.map_err(failure)?.listed_at(now());
         if catalog.timelines.is_empty() {
             let text = format!("there is no archive at {url}: give the --backup-url of the cluster");
@@ -51,8 +50,8 @@ impl Opened {
 
     /// Returns the timeline whose name or number is `name`. Fails unless exactly one timeline matches.
     pub fn named(&self, name: &str) -> Result<&Timeline, Failure> {
-        let is_meant = |id: TimelineId| name.parse() == Ok(id) || name.parse() == Ok(id.number);
-        let found: Vec<_> = self.catalog.all().filter(|timeline| is_meant(timeline.id)).collect();
+        let found: Vec<_> =
+            self.catalog.all().filter(|timeline| is_name_or_number(name, timeline.id)).collect();
         match found[..] {
             [timeline] => Ok(timeline),
             _ => Err(Failure::args(format!(
@@ -64,7 +63,10 @@ impl Opened {
 
     /// Returns a list with the one timeline whose name or number is `name`, or all timelines if `name` is empty.
     pub fn chosen(&self, name: &str) -> Result<Vec<&Timeline>, Failure> {
-        if name.is_empty() { Ok(self.catalog.all().collect()) } else { self.named(name).map(|one| vec![one]) }
+        if name.is_empty() {
+            return Ok(self.catalog.all().collect());
+        }
+        Ok(vec![self.named(name)?])
     }
 
     /// Returns the timeline and the target to restore, tracing `target` through the timeline `name` and its ancestors.
@@ -108,7 +110,7 @@ impl Opened {
     ) -> Result<(RocksBackend, Restored), Failure> {
         let meter = progress::meter();
         // An observer prints its own output, so no progress is shown then.
-        let step = observer.is_none().then(|| meter.step("reading the archive", 0));
+        let step = if observer.is_none() { Some(meter.step("reading the archive", 0)) } else { None };
         let report = |progress: Progress| meter.set(progress.done, progress.total);
         let restore = self.plan(timeline, target, &report).map_err(failure)?.observed_by(observer);
         let tables =
@@ -116,33 +118,48 @@ impl Opened {
         let restored =
             restore.into_backend(&OsDisk, &scratch.path().join("fetched"), &tables).await.map_err(failure)?;
         drop(step);
-        restored.damaged.iter().for_each(|damage| diag!("Warning: {damage}; the restore did without it."));
+
+        for damage in &restored.damaged {
+            diag!("Warning: {damage}; the restore did without it.");
+        }
         Ok((tables, restored))
     }
+}
+
+fn cannot_open(why: impl Display) -> Failure {
+    Failure::args(format!("cannot open the archive: {why}"))
+}
+
+/// Returns whether `text` is the full name of the timeline `id`, or its number.
+fn is_name_or_number(text: &str, id: TimelineId) -> bool {
+    text.parse() == Ok(id) || text.parse() == Ok(id.number)
 }
 
 /// Returns an error that gives the reason `why` and asks the user to choose among `timelines`, listing the `--timeline`
 /// flag for each.
 pub fn choose_among<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timeline>) -> Failure {
-    let line = |timeline: &Timeline| {
-        let origin = match (timeline.parent(), timeline.snapshots.first()) {
-            (Some(parent), _) => format!("branched from {} at {}", parent.timeline, parent.at),
-            (None, Some(first)) => format!("from {}", first.at),
-            (None, None) => {
-                return format!("\n  --timeline {}   has no snapshot, so it can't be restored", timeline.id);
-            }
-        };
-        let remarks = [
-            timeline.snapshots.is_empty().then_some("; has no snapshot"),
-            timeline
-                .branch_from_copy()
-                .map(|_| "; the two are copies of one cluster, and either may be the original"),
-        ];
-        let remarks: String = remarks.into_iter().flatten().collect();
-        format!("\n  --timeline {}   {origin}; last seen with {}{remarks}", timeline.id, timeline.end())
-    };
-    let lines: String = timelines.into_iter().map(line).collect();
+    let lines: String = timelines.into_iter().map(choice_line).collect();
     Failure::new(Exit::Error, format!("{why}. Choose one:{lines}"))
+}
+
+/// Describes `timeline` as one of the choices of [`choose_among`]. The text begins with a newline.
+fn choice_line(timeline: &Timeline) -> String {
+    let origin = match (timeline.parent(), timeline.snapshots.first()) {
+        (Some(parent), _) => format!("branched from {} at {}", parent.timeline, parent.at),
+        (None, Some(first)) => format!("from {}", first.at),
+        (None, None) => {
+            return format!("\n  --timeline {}   has no snapshot, so it can't be restored", timeline.id);
+        }
+    };
+
+    let mut remarks = String::new();
+    if timeline.snapshots.is_empty() {
+        remarks.push_str("; has no snapshot");
+    }
+    if timeline.branch_from_copy().is_some() {
+        remarks.push_str("; the two are copies of one cluster, and either may be the original");
+    }
+    format!("\n  --timeline {}   {origin}; last seen with {}{remarks}", timeline.id, timeline.end())
 }
 
 /// Returns the caveat, if any, which warns that the restored data may belong to either of two clusters.
@@ -163,7 +180,10 @@ pub fn failure(fault: Fault) -> Failure {
 
 /// Returns the directory given by `--temp-dir`, or else the system's temporary directory.
 pub fn temp_dir(flags: &Flags) -> PathBuf {
-    Some(flags.text("temp-dir")).filter(|dir| !dir.is_empty()).map_or_else(std::env::temp_dir, PathBuf::from)
+    match flags.text("temp-dir") {
+        "" => std::env::temp_dir(),
+        dir => PathBuf::from(dir),
+    }
 }
 
 pub fn now() -> UnixMillis {

@@ -47,8 +47,9 @@ pub fn public_key(flags: &Flags) -> Result<Option<PublicKey>, Failure> {
     if !flags.given(NAME) {
         return Ok(None);
     }
-    let key = PublicKey::read_first(&words::path(flags.text(NAME)));
-    key.map(Some).map_err(|fault| Failure::args(fault.to_string()))
+    let path = words::path(flags.text(NAME));
+    let key = PublicKey::read_first(&path).map_err(|fault| Failure::args(fault.to_string()))?;
+    Ok(Some(key))
 }
 
 /// Fails if `path` is the file of `--backup-key-file`, which a snapshot with that name would replace.
@@ -67,8 +68,8 @@ pub fn new_key(flags: &Flags) -> Outcome {
     emit(format!("{}\n", key.public_key).into())
 }
 
-/// Returns `file` if it is a plain snapshot. If it is encrypted, returns a decrypted copy, which has no name in the file
-/// system. `name` is how messages refer to the snapshot.
+/// Returns `file` if it is a plain snapshot. If it is encrypted, returns a decrypted copy, which has no name in the
+/// file system. `name` is how messages refer to the snapshot.
 pub fn decrypted(file: OsFile, name: &str, flags: &Flags) -> Result<OsFile, Failure> {
     let keys = secret_keys(flags)?;
     // The caller reports a file that can't be read, in etcd's words.
@@ -81,13 +82,14 @@ pub fn decrypted(file: OsFile, name: &str, flags: &Flags) -> Result<OsFile, Fail
             "{name} is encrypted, but not by Kontiki, or its header is damaged: try age -d on it"
         )));
     };
+
     let decryptor = keys.decryptor(&name, Some(key))?;
     let directory = std::env::temp_dir();
-    let mut plain = unnamed_file(&directory).map_err(|why| lacks_room(name, &directory, &why))?;
+    let mut plain = unnamed_file(&directory).map_err(|why| cannot_store_copy(name, &directory, &why))?;
     match decrypt(&file, decryptor, &mut plain) {
         Ok(()) => Ok(plain),
         Err(DecryptError::Read(error)) => Err(Fault::io(format!("read {name}"), error).into()),
-        Err(DecryptError::Write(error)) => Err(lacks_room(name, &directory, &go::io_text(&error))),
+        Err(DecryptError::Write(error)) => Err(cannot_store_copy(name, &directory, &go::io_text(&error))),
         Err(DecryptError::Damaged) => Err(damaged(name, key)),
     }
 }
@@ -96,7 +98,7 @@ fn damaged(name: &str, key: KeyId) -> Failure {
     Fault::corrupt(format!("{name} is damaged or truncated: it fails to decrypt with its key, {key}")).into()
 }
 
-fn lacks_room(name: &str, directory: &Path, why: &str) -> Failure {
+fn cannot_store_copy(name: &str, directory: &Path, why: &str) -> Failure {
     let directory = directory.display();
     let text =
         format!("cannot decrypt {name} into {directory} ({why}): set TMPDIR to a directory that can hold it");

@@ -1,6 +1,6 @@
 //! The entry point of the binary: dispatches a command line to the server or to one of the tools. It also implements
-//! Kontiki's own commands `help`, `version` and `completion`, and dispatches `init` and `cert`. If the binary is invoked as `etcd`, these words are
-//! errors, as they are for etcd.
+//! Kontiki's own commands `help`, `version` and `completion`, and dispatches `init` and `cert`. If the binary is
+//! invoked as `etcd`, these words are errors, as they are for etcd.
 
 use clap::{Arg, ArgAction, Command, CommandFactory as _, builder::PossibleValuesParser};
 
@@ -39,54 +39,70 @@ pub fn main(args: &[String]) -> i32 {
 /// the tool's name, prints an error with the correct command. Returns `None` if `line` is meant for the server.
 fn run_own(line: &[String]) -> Option<i32> {
     let (command, rest) = line.split_first()?;
-    Some(match command.as_str() {
+    let exit_code = match command.as_str() {
         "help" => print_help(rest),
         "init" | "cert" => init::main(line),
         "version" => run_server(&[&["--version".to_owned()], rest].concat()),
         "completion" if rest.iter().any(|word| word == "--help" || word == "-h") => print_help(&[]),
         "completion" => fail::code(completion::print_script(all_commands(), rest)),
         _ => {
-            let (tool, name) = tool_command(line)?;
+            let ToolCommand { tool, name } = tool_command(line)?;
             let text = format!("{name:?} is a command of {tool}: run `kontiki {tool} {name}`");
             fail::code(Err(Failure::error(text)))
         }
-    })
+    };
+    Some(exit_code)
 }
 
 /// Prints the help of the command that `topic` names, or else the server's help, which lists all commands. Returns the
 /// exit code.
 fn print_help(topic: &[String]) -> i32 {
     let mut args = vec!["kontiki".to_owned()];
-    args.extend(tool_command(topic).map(|(tool, _)| tool.to_owned()));
+    if let Some(ToolCommand { tool, .. }) = tool_command(topic) {
+        args.push(tool.to_owned());
+    }
     args.extend_from_slice(topic);
     args.push("--help".to_owned());
+
     let is_init = matches!(args[1].as_str(), "init" | "cert");
-    if role(&args).0 == Role::Server && !is_init { run_server(&["--help".to_owned()]) } else { main(&args) }
+    let (topic_role, _) = role(&args);
+    if topic_role == Role::Server && !is_init {
+        return run_server(&["--help".to_owned()]);
+    }
+    main(&args)
 }
 
-/// Returns the tool (`ctl` or `utl`) that has the subcommand in `line`, and the full name of that subcommand. Prefers
-/// `ctl` if both tools have it.
-fn tool_command(line: &[String]) -> Option<(&'static str, String)> {
-    let of_ctl = command_name(&ctl::tree::PROGRAM, line);
-    match command_name(&utl::tree::PROGRAM, line) {
-        // Prefer the longer match: for `archive list`, `ctl` matches only the first word.
-        Some(name) if name.len() > of_ctl.as_ref().map_or(0, String::len) => Some(("utl", name)),
-        _ => Some(("ctl", of_ctl?)),
+/// A subcommand of `ctl` or `utl`.
+struct ToolCommand {
+    /// `ctl` or `utl`.
+    tool: &'static str,
+    /// The full name of the subcommand, such as `member add`.
+    name: String,
+}
+
+/// Returns the subcommand of `ctl` or `utl` that `line` names. Prefers `ctl` if both tools have it.
+fn tool_command(line: &[String]) -> Option<ToolCommand> {
+    let ctl_name = command_name(&ctl::tree::PROGRAM, line);
+    let ctl_name_length = ctl_name.as_ref().map_or(0, String::len);
+    // Prefer the longer match: for `archive list`, `ctl` matches only the first word.
+    if let Some(name) = command_name(&utl::tree::PROGRAM, line)
+        && name.len() > ctl_name_length
+    {
+        return Some(ToolCommand { tool: "utl", name });
     }
+    Some(ToolCommand { tool: "ctl", name: ctl_name? })
 }
 
 fn command_name<A>(program: &Program<A>, line: &[String]) -> Option<String> {
     let first = line.first()?.split('=').next()?;
     let found = program.find(line).ok()?;
     // A later word may be the value of a server's flag, as in `-data-dir backup`.
-    let is_meant = found.path.get(1)?.name.starts_with(first) || CLIENT_FLAGS.contains(&first);
-    is_meant.then(|| found.name())
+    let begins_with_command = found.path.get(1)?.name.starts_with(first);
+    if begins_with_command || CLIENT_FLAGS.contains(&first) { Some(found.name()) } else { None }
 }
 
 /// Describes all commands and flags of `kontiki` as a clap `Command`, from which the completion scripts are generated.
 fn all_commands() -> Command {
-    let server_flags = || help::sections().flat_map(|(_, flags)| flags).map(argument);
-    let own = |name: &'static str| Command::new(name).about(help::about(name));
     let check = Arg::new("check-takeover").long("check-takeover").help(help::about("--check-takeover"));
     Command::new("kontiki")
         .disable_help_subcommand(true)
@@ -95,14 +111,29 @@ fn all_commands() -> Command {
         .subcommands(init::tree::PROGRAM.root.children.iter().map(described))
         .subcommands(proxy::tree::PROGRAM.root.children.iter().map(described))
         .subcommands([
-            own("managed").args(server_flags()),
+            own_command("managed").args(server_flags()),
             described(ctl::tree::PROGRAM.root).name("ctl"),
             described(utl::tree::PROGRAM.root).name("utl"),
             bench::options::BenchOptions::command().name("bench"),
-            own("completion").arg(Arg::new("shell").value_parser(["bash", "zsh", "fish", "powershell"])),
-            own("version"),
-            own("help"),
+            own_command("completion").arg(Arg::new("shell").value_parser([
+                "bash",
+                "zsh",
+                "fish",
+                "powershell",
+            ])),
+            own_command("version"),
+            own_command("help"),
         ])
+}
+
+/// Describes one of Kontiki's own commands, with its line from the help.
+fn own_command(name: &'static str) -> Command {
+    Command::new(name).about(help::about(name))
+}
+
+/// Describes the server's flags that have an effect.
+fn server_flags() -> impl Iterator<Item = Arg> {
+    help::sections().flat_map(|(_, flags)| flags).map(argument)
 }
 
 fn argument(flag: &Flag<Settings>) -> Arg {

@@ -4,8 +4,8 @@
 //! such as `peer-transport-security` are first mapped to flag names. As in etcd, other flags and environment variables
 //! are ignored when a file is given.
 //!
-//! etcd ignores a *misplaced* key, such as `trusted-ca-file` outside its section. Kontiki obeys it, unless the file also
-//! has that setting at its right place.
+//! etcd ignores a *misplaced* key, such as `trusted-ca-file` outside its section. Kontiki obeys it, unless the file
+//! also has that setting at its right place.
 
 use std::{collections::BTreeMap, fmt};
 
@@ -69,10 +69,11 @@ fn is_misplaced(section: Option<&str>, key: &str) -> bool {
         }
         Some(_) => false,
         None => {
-            let is_of_discovery = key
+            let belongs_to_discovery = key
                 .strip_prefix("discovery-")
                 .is_some_and(|rest| !["srv", "srv-name", "proxy", "fallback"].contains(&rest));
-            is_of_discovery || key_of(key) != key || key.ends_with("crl-file") || key.starts_with("socket-")
+            let belongs_to_tls = key_of(key) != key || key.ends_with("crl-file");
+            belongs_to_discovery || belongs_to_tls || key.starts_with("socket-")
         }
     }
 }
@@ -237,7 +238,8 @@ impl Setting {
     }
 }
 
-/// Applies the configuration file `text` to `settings`. Returns the keys without an effect, which etcd silently ignores.
+/// Applies the configuration file `text` to `settings`. Returns the keys without an effect, which etcd silently
+/// ignores.
 pub fn read(
     text: &str,
     flags: &[&'static Flag<Settings>],
@@ -245,12 +247,14 @@ pub fn read(
 ) -> Result<Unused, FileError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     // Of several documents, etcd reads the first.
-    let document = serde_yaml_ng::Deserializer::from_str(text).next().map(Entry::deserialize).transpose();
-    let options = match document.map_err(|error| FileError::Yaml(error.to_string()))? {
-        Some(Entry::Section(options)) => options,
-        Some(Entry::Value(Yaml::Null)) | None => BTreeMap::new(),
-        Some(Entry::Value(_)) => return Err(FileError::Yaml("the file has no keys".into())),
+    let document = serde_yaml_ng::Deserializer::from_str(text).next();
+    let options = match document.map(Entry::deserialize) {
+        Some(Ok(Entry::Section(options))) => options,
+        Some(Ok(Entry::Value(Yaml::Null))) | None => BTreeMap::new(),
+        Some(Ok(Entry::Value(_))) => return Err(FileError::Yaml("the file has no keys".into())),
+        Some(Err(error)) => return Err(FileError::Yaml(error.to_string())),
     };
+
     let mut all = Vec::new();
     for (key, entry) in options {
         let name = key.to_lowercase();
@@ -265,6 +269,7 @@ pub fn read(
         }
     }
     let unused = apply_all(&all, flags, settings)?;
+
     let config = &mut settings.config;
     // Only on the command line does the default of --initial-cluster conflict with discovery.
     if config.discovery.is_asked() && config.initial_cluster == INITIAL_CLUSTER_DEFAULT {
@@ -303,6 +308,7 @@ fn apply_all(
             unused.unknown.push(setting.path.clone());
             continue;
         };
+        // A rival sets the same flag from the other kind of position: the right one, or a misplaced one.
         let has_rival = all.iter().any(|other| {
             other.flag_name == setting.flag_name
                 && other.is_misplaced != setting.is_misplaced
@@ -363,8 +369,8 @@ fn text_of(key: &str, entry: &Entry, flag: &Flag<Settings>) -> Result<Option<Str
         Value::Ignored(Shape::Text | Shape::Anything)
         | Value::Unsupported(Shape::Text | Shape::Anything, _) => "string",
     };
-    let wrong = |found| FileError::Kind { key: key.to_owned(), found, wanted };
-    let Entry::Value(value) = entry else { return Err(wrong("object")) };
+    let wrong_type = |found| FileError::Kind { key: key.to_owned(), found, wanted };
+    let Entry::Value(value) = entry else { return Err(wrong_type("object")) };
     match (value, wanted) {
         (Yaml::Null, _) => Ok(None),
         (Yaml::Bool(value), "bool") => Ok(Some(value.to_string())),
@@ -383,14 +389,18 @@ fn text_of(key: &str, entry: &Entry, flag: &Flag<Settings>) -> Result<Option<Str
         (Yaml::Number(number), "time.Duration") => Ok(Some(format!("{number}ns"))),
         (Yaml::String(text), "string" | "[]string" | "time.Duration") => Ok(Some(text.clone())),
         (Yaml::Sequence(words), "[]string") => {
-            let words = words.iter().map(|word| word.as_str().ok_or_else(|| wrong("number")));
-            Ok(Some(words.collect::<Result<Vec<_>, _>>()?.join(",")))
+            let mut texts = Vec::new();
+            for word in words {
+                let Some(text) = word.as_str() else { return Err(wrong_type("number")) };
+                texts.push(text);
+            }
+            Ok(Some(texts.join(",")))
         }
-        (Yaml::Bool(_), _) => Err(wrong("bool")),
-        (Yaml::Number(_), _) => Err(wrong("number")),
-        (Yaml::String(_), _) => Err(wrong("string")),
-        (Yaml::Sequence(_), _) => Err(wrong("array")),
-        (Yaml::Mapping(_) | Yaml::Tagged(_), _) => Err(wrong("object")),
+        (Yaml::Bool(_), _) => Err(wrong_type("bool")),
+        (Yaml::Number(_), _) => Err(wrong_type("number")),
+        (Yaml::String(_), _) => Err(wrong_type("string")),
+        (Yaml::Sequence(_), _) => Err(wrong_type("array")),
+        (Yaml::Mapping(_) | Yaml::Tagged(_), _) => Err(wrong_type("object")),
     }
 }
 

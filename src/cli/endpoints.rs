@@ -8,14 +8,14 @@ pub async fn discover(domain: &str, suffix: &str, insecure: bool) -> Result<Vec<
     if domain.is_empty() {
         return Ok(Vec::new());
     }
-    let mut endpoints: Vec<String> =
-        srv::endpoints(domain, suffix).await?.iter().map(srv::Endpoint::url).collect();
-    endpoints.retain(|endpoint| {
-        let accepted = insecure || endpoint.starts_with("https://");
-        if !accepted {
+    let mut endpoints = Vec::new();
+    for discovered in srv::endpoints(domain, suffix).await? {
+        let endpoint = discovered.url();
+        if insecure || endpoint.starts_with("https://") {
+            endpoints.push(endpoint);
+        } else {
             diag!("ignoring discovered insecure endpoint {endpoint:?}");
         }
-        accepted
-    });
+    }
     Ok(endpoints)
 }

@@ -66,7 +66,10 @@ impl Failure {
 
     /// Appends the recovery `advice` to the message if the failure was caused by corrupt data.
     pub fn advised(self, advice: Advice) -> Self {
-        Self { text: self.text.map(|text| if self.is_corrupt { advice.after(&text) } else { text }), ..self }
+        if !self.is_corrupt {
+            return self;
+        }
+        Self { text: self.text.map(|text| advice.after(&text)), ..self }
     }
 
     /// Creates a failure for a child process that exited with `code`. The tool then exits with the same code.

@@ -41,7 +41,10 @@ impl<T> Flag<T> {
     /// Parses `text` and stores it in `options`, like [`Value::set`]. Flags that take a size in bytes also accept a
     /// unit, such as `8GiB`.
     pub(super) fn set(&self, options: &mut T, text: &str) -> Result<(), ValueError> {
-        self.value.set(options, size::without_unit(self.name, text).as_deref().unwrap_or(text))
+        match size::without_unit(self.name, text) {
+            Some(bytes) => self.value.set(options, &bytes),
+            None => self.value.set(options, text),
+        }
     }
 }
 
@@ -212,7 +215,10 @@ pub fn split<'a, T>(
         match value {
             Some(value) => found(flag, value)?,
             None if flag.value.is_bool() => found(flag, "true")?,
-            None => found(flag, rest.next().ok_or_else(|| FlagError::NoValue(name.into()))?)?,
+            None => {
+                let value = rest.next().ok_or_else(|| FlagError::NoValue(name.into()))?;
+                found(flag, value)?;
+            }
         }
     }
     Ok(rest.cloned().collect())
@@ -246,14 +252,16 @@ fn read_int(text: &str) -> Result<i64, ValueError> {
 }
 
 fn read_duration(text: &str) -> Result<Duration, ValueError> {
-    go::parse_duration(text).map_err(|_| {
-        match text.strip_suffix('d').and_then(|days| days.parse::<u16>().ok()) {
-            Some(days) => {
-                malformed(format!("parse error: the largest unit is h, so write {}h", u32::from(days) * 24))
-            }
-            None => not_number(NotNumber::Syntax),
-        }
-    })
+    if let Ok(duration) = go::parse_duration(text) {
+        return Ok(duration);
+    }
+    if let Some(number) = text.strip_suffix('d')
+        && let Ok(days) = number.parse::<u16>()
+    {
+        let hours = u32::from(days) * 24;
+        return Err(malformed(format!("parse error: the largest unit is h, so write {hours}h")));
+    }
+    Err(not_number(NotNumber::Syntax))
 }
 
 /// Converts a number parsing error into the message that Go's `flag` package uses.

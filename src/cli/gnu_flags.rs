@@ -189,7 +189,7 @@ impl Flags {
     /// Validates and stores the value of `flag`. A repeated list flag appends to its list; any other flag overwrites
     /// its value.
     fn set(&mut self, flag: Flag, value: &str) -> Result<(), String> {
-        let bytes = size::without_unit(flag.name, value).filter(|_| flag.kind == Kind::Int);
+        let bytes = if flag.kind == Kind::Int { size::without_unit(flag.name, value) } else { None };
         let value = bytes.as_deref().unwrap_or(value);
         flag.check(value)?;
         self.values.push((flag.name, value.to_string()));

@@ -15,15 +15,33 @@ pub(super) fn choose_working_directory(data_dir: &Path) -> io::Result<()> {
     let Some(old) = env::var_os(OLD_WORKDIR) else { return Ok(()) };
     let old = Path::new(&old);
     let new = Path::new(WORKDIR);
-    let has_member = |directory: &Path| directory.join(data_dir).join("member").try_exists();
-    if !old.is_dir() || data_dir.is_absolute() || env::current_dir()? != new || has_member(new)? {
+    if !old.is_dir() || data_dir.is_absolute() || env::current_dir()? != new {
         return Ok(());
     }
-    let device = |path: &Path| Some(path.ancestors().find_map(|above| above.metadata().ok())?.dev());
-    let has_volume = |directory: &Path| device(&directory.join(data_dir)) != device(Path::new("/"));
-    if has_member(old)? || (has_volume(old) && !has_volume(new)) {
+
+    let old_data_dir = old.join(data_dir);
+    let new_data_dir = new.join(data_dir);
+    if has_member(&new_data_dir)? {
+        return Ok(());
+    }
+    if has_member(&old_data_dir)? || (is_on_volume(&old_data_dir) && !is_on_volume(&new_data_dir)) {
         tracing::info!(path = %old.display(), "changing the working directory to the container's volume");
         env::set_current_dir(old)?;
     }
     Ok(())
+}
+
+fn has_member(data_dir: &Path) -> io::Result<bool> {
+    data_dir.join("member").try_exists()
+}
+
+/// Returns whether `path` is on another device than the container's root directory.
+fn is_on_volume(path: &Path) -> bool {
+    device(path) != device(Path::new("/"))
+}
+
+/// Returns the device of `path`, or of its nearest ancestor that exists.
+fn device(path: &Path) -> Option<u64> {
+    let metadata = path.ancestors().find_map(|ancestor| ancestor.metadata().ok())?;
+    Some(metadata.dev())
 }

@@ -43,13 +43,14 @@ impl LogFile {
 
     /// Appends a log line, first rotating the file if the line would exceed its size limit.
     pub fn write_all(&mut self, line: &[u8]) -> io::Result<()> {
-        let next = self.bytes + line.len() as u64;
+        let bytes_with_line = self.bytes + line.len() as u64;
         if let Some(rotation) = self.rotation
             && self.bytes > 0
-            && next > rotation.bytes_max()
+            && bytes_with_line > rotation.bytes_max()
         {
+            let timestamp = if rotation.localtime { local(now()) } else { now() };
             // If rotation fails, keep writing to the current file: a large log is better than none.
-            let _ = self.rotate(rotation, if rotation.localtime { local(now()) } else { now() });
+            let _ = self.rotate(rotation, timestamp);
         }
         self.file.write_all(line)?;
         self.bytes += line.len() as u64;
@@ -57,7 +58,8 @@ impl LogFile {
     }
 
     fn rotate(&mut self, rotation: LogRotation, now: Duration) -> io::Result<()> {
-        match fs::rename(&self.path, self.path.with_file_name(RotatedNames::of(&self.path).at(now))) {
+        let pattern = RotatedNames::of(&self.path);
+        match fs::rename(&self.path, self.path.with_file_name(pattern.at(now))) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             // The file may already have been moved by another process.
             Ok(()) | Err(_) => {}
@@ -66,20 +68,31 @@ impl LogFile {
         let next = Self::open(&self.path, Some(rotation))?;
         copy_mode(&self.file, &next.file);
         *self = Self { compressing: self.compressing.take(), ..next };
-        let dir = self.path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
-        let names = fs::read_dir(dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
-        let mut names = RotatedNames::of(&self.path).older(names.collect());
-        for name in RotatedNames::of(&self.path).outdated(&names, rotation, now) {
-            fs::remove_file(self.path.with_file_name(&name))?;
-            names.retain(|kept| *kept != name);
+
+        let dir = match self.path.parent() {
+            Some(dir) if !dir.as_os_str().is_empty() => dir,
+            _ => Path::new("."),
+        };
+        let all_names =
+            fs::read_dir(dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
+        let mut rotated_names = pattern.older(all_names);
+        for outdated in pattern.outdated(&rotated_names, rotation, now) {
+            fs::remove_file(self.path.with_file_name(&outdated))?;
+            rotated_names.retain(|name| *name != outdated);
         }
+
         // If a compression is still running, the remaining files wait for the next rotation.
         if rotation.compress && self.compressing.as_ref().is_none_or(JoinHandle::is_finished) {
-            let plain = names.iter().filter(|name| !name.ends_with(ZIPPED));
-            let plain: Vec<_> = plain.map(|name| self.path.with_file_name(name)).collect();
+            let uncompressed: Vec<_> = rotated_names
+                .iter()
+                .filter(|name| !name.ends_with(ZIPPED))
+                .map(|name| self.path.with_file_name(name))
+                .collect();
             self.compressing = Some(std::thread::spawn(move || {
-                // A file that can't be compressed is left as it is.
-                plain.iter().for_each(|path| drop(compress(path)));
+                for path in &uncompressed {
+                    // A file that can't be compressed is left as it is.
+                    let _ = compress(path);
+                }
             }));
         }
         Ok(())
@@ -91,7 +104,9 @@ const ZIPPED: &str = ".gz";
 
 fn copy_mode(from: &File, to: &File) {
     // If it fails, the new file stays private to its owner.
-    let _ = from.metadata().and_then(|found| to.set_permissions(found.permissions()));
+    if let Ok(metadata) = from.metadata() {
+        let _ = to.set_permissions(metadata.permissions());
+    }
 }
 
 /// Replaces the file at `path` with a gzip-compressed copy that has the same mode. On failure, the original is kept.
@@ -103,7 +118,8 @@ fn compress(path: &Path) -> io::Result<()> {
     copy_mode(&plain, &file);
     let mut zipped = GzEncoder::new(file, Compression::default());
     let written = io::copy(&mut plain, &mut zipped).and_then(|_| zipped.finish()?.sync_all());
-    fs::remove_file(if written.is_ok() { path } else { Path::new(&name) })?;
+    let obsolete = if written.is_ok() { path } else { Path::new(&name) };
+    fs::remove_file(obsolete)?;
     written
 }
 
@@ -115,10 +131,10 @@ struct RotatedNames {
 
 impl RotatedNames {
     fn of(path: &Path) -> Self {
-        let text = |part: Option<&std::ffi::OsStr>| part.unwrap_or_default().to_string_lossy().into_owned();
-        let extension = text(path.extension());
-        let suffix = if extension.is_empty() { extension } else { format!(".{extension}") };
-        Self { prefix: format!("{}-", text(path.file_stem())), suffix }
+        let stem = path.file_stem().unwrap_or_default().to_string_lossy();
+        let extension = path.extension().unwrap_or_default().to_string_lossy();
+        let suffix = if extension.is_empty() { String::new() } else { format!(".{extension}") };
+        Self { prefix: format!("{stem}-"), suffix }
     }
 
     fn at(&self, since: Duration) -> String {
@@ -141,13 +157,23 @@ impl RotatedNames {
     /// Returns the rotated files that exceed the count or age limit of `rotation`, and should be deleted. `older` lists
     /// all rotated files, newest first.
     fn outdated(&self, older: &[String], rotation: LogRotation, now: Duration) -> Vec<String> {
-        let oldest = match rotation.days_max {
+        // A limit of 0 means no limit, and no name sorts before the empty one.
+        let oldest_allowed = match rotation.days_max {
             0 => String::new(),
-            days => self.at(now.saturating_sub(DAY.saturating_mul(u32::try_from(days).unwrap_or(u32::MAX)))),
+            days => {
+                let age_max = DAY.saturating_mul(u32::try_from(days).unwrap_or(u32::MAX));
+                self.at(now.saturating_sub(age_max))
+            }
         };
-        let kept = if rotation.backups_max == 0 { usize::MAX } else { rotation.backups_max };
-        let outdated = older.iter().enumerate().filter(|(at, name)| *at >= kept || **name < oldest);
-        outdated.map(|(_, name)| name.clone()).collect()
+        let count_max = if rotation.backups_max == 0 { usize::MAX } else { rotation.backups_max };
+
+        let mut outdated = Vec::new();
+        for (position, name) in older.iter().enumerate() {
+            if position >= count_max || *name < oldest_allowed {
+                outdated.push(name.clone());
+            }
+        }
+        outdated
     }
 }
 

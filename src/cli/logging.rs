@@ -46,10 +46,11 @@ pub fn start(logging: &Logging) -> io::Result<SetLevel> {
 /// Installs the global logger, like [`start`]. If the server uses a `config_file`, each warning or error that mentions
 /// a flag gets a `hint` field that names the corresponding key in that file.
 pub(super) fn start_for_server(logging: &Logging, config_file: Option<&str>) -> io::Result<SetLevel> {
-    let (filter, level) = reload::Layer::new(targets(level_of(&logging.level).unwrap_or(LevelFilter::INFO)));
+    let initial_level = level_of(&logging.level).unwrap_or(LevelFilter::INFO);
+    let (filter, filter_handle) = reload::Layer::new(targets(initial_level));
     let rotation = logging.file_rotation().map_err(io::Error::other)?;
-    let outputs = logging.outputs.iter().map(|name| Output::open(name, rotation));
-    let outputs = outputs.collect::<io::Result<_>>()?;
+    let outputs =
+        logging.outputs.iter().map(|name| Output::open(name, rotation)).collect::<io::Result<_>>()?;
     let lines = fmt::layer()
         .event_format(EtcdFormat {
             json: logging.format != "console",
@@ -57,7 +58,11 @@ pub(super) fn start_for_server(logging: &Logging, config_file: Option<&str>) -> 
         })
         .with_writer(SharedOutputs(Mutex::new(Outputs(outputs))));
     tracing_subscriber::registry().with(filter).with(lines).init();
-    Ok(Arc::new(move |name| level_of(name).is_some_and(|to| level.reload(targets(to)).is_ok())))
+
+    Ok(Arc::new(move |name| {
+        let Some(level) = level_of(name) else { return false };
+        filter_handle.reload(targets(level)).is_ok()
+    }))
 }
 
 /// Returns the log filter for `level`. It always drops the debug lines of libraries, such as one for each HTTP/2 frame.
@@ -96,9 +101,13 @@ impl Output {
             JOURNAL => Ok(Self::Journal(Journal::open())),
             path => {
                 // etcd also accepts `file://` URLs.
-                let path = path.strip_prefix("file://").filter(|path| path.starts_with('/')).unwrap_or(path);
-                let named = |error: io::Error| io::Error::new(error.kind(), format!("{path}: {error}"));
-                Ok(Self::File(LogFile::open(Path::new(path), rotation).map_err(named)?))
+                let path = match path.strip_prefix("file://") {
+                    Some(absolute) if absolute.starts_with('/') => absolute,
+                    _ => path,
+                };
+                let file = LogFile::open(Path::new(path), rotation)
+                    .map_err(|error| io::Error::new(error.kind(), format!("{path}: {error}")))?;
+                Ok(Self::File(file))
             }
         }
     }
@@ -126,11 +135,14 @@ impl Outputs {
 
 /// The writer for one log event at the given level. Each write sends a whole line to all outputs under one lock, so
 /// lines never interleave.
-struct Line<'a>(&'a Mutex<Outputs>, Level);
+struct Line<'a> {
+    outputs: &'a Mutex<Outputs>,
+    level: Level,
+}
 
 impl io::Write for Line<'_> {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        lock(self.0).write_all(line, self.1)?;
+        lock(self.outputs).write_all(line, self.level)?;
         Ok(line.len())
     }
 
@@ -143,11 +155,11 @@ impl<'a> MakeWriter<'a> for SharedOutputs {
     type Writer = Line<'a>;
 
     fn make_writer(&'a self) -> Line<'a> {
-        Line(&self.0, Level::INFO)
+        Line { outputs: &self.0, level: Level::INFO }
     }
 
     fn make_writer_for(&'a self, event: &Metadata<'_>) -> Line<'a> {
-        Line(&self.0, *event.level())
+        Line { outputs: &self.0, level: *event.level() }
     }
 }
 
@@ -179,9 +191,12 @@ where
         if let Some(file) = self.config_file.as_ref()
             && *event.metadata().level() <= Level::WARN
         {
-            let hint = overridden::hint(file, &format!("{message} {}", object(&others)));
-            others.extend(hint.map(|hint| ("hint".into(), json!(hint))));
+            let text = format!("{message} {}", object(&others));
+            if let Some(hint) = overridden::hint(file, &text) {
+                others.push(("hint".into(), json!(hint)));
+            }
         }
+
         let line = if self.json {
             let head =
                 [("level", level), ("ts", time.as_str()), ("caller", caller), ("msg", message.as_str())];

@@ -121,9 +121,10 @@ pub fn run_server(args: &[String]) -> i32 {
     ignore_unused_signals();
     crate::server::process::install_handlers_early();
     let managed = args.first().is_some_and(|word| word == "managed");
-    let args = &args[usize::from(managed)..];
-    let variables = std::env::vars_os().map(|(name, value)| (words::text(name), words::text(value)));
-    let (start, extensions) = match server::parse_extended(args, &variables.collect()) {
+    let args = if managed { &args[1..] } else { args };
+    let variables =
+        std::env::vars_os().map(|(name, value)| (words::text(name), words::text(value))).collect();
+    let (start, extensions) = match server::parse_extended(args, &variables) {
         Ok(parsed) => parsed,
         Err(stop) => {
             let (out, err) = stop.output(clock::now());
@@ -132,6 +133,7 @@ pub fn run_server(args: &[String]) -> i32 {
             return stop.exit_code().into();
         }
     };
+
     let data_dir = start.config.data_dir.clone();
     let code = serve(start, extensions, managed);
     if managed && code == 1 {
@@ -158,6 +160,7 @@ fn serve(mut start: server::Start, extensions: crate::server::settings::Extensio
             _ => tracing::info!(fields, "{}", note.message),
         }
     }
+
     if let Err(error) = image::choose_working_directory(&start.config.data_dir) {
         tracing::error!(fatal = true, %error, "cannot look for the data directory");
         return 1;
@@ -175,6 +178,7 @@ fn serve(mut start: server::Start, extensions: crate::server::settings::Extensio
             return 1;
         }
     };
+
     restart::skip_one_time_actions(&mut start.config);
     let restart = restart::Restart::prepare();
     // Boxed so that the future is compiled once, not once for each kind of runtime.
@@ -185,6 +189,7 @@ fn serve(mut start: server::Start, extensions: crate::server::settings::Extensio
         tracing::error!(error = %fault, "stopped serving; starting again");
         tracing::error!(error = %restart.exec(), "failed to start again");
     }
+
     // The server has stopped, so there is no reason to wait for the remaining tasks.
     runtime.shutdown_background();
     match ended {
@@ -193,7 +198,7 @@ fn serve(mut start: server::Start, extensions: crate::server::settings::Extensio
             1
         }
         Err(Exit::Removed | Exit::Stopped) => 0,
-        Ok(number) => exit_by_signal(number),
+        Ok(signal) => exit_by_signal(signal),
     }
 }
 
@@ -237,14 +242,15 @@ fn lock_memory() -> std::io::Result<()> {
     let unlimited = setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None });
     #[cfg(target_os = "linux")]
     let unlimited = unlimited.or_else(|refused| {
-        let rights = rustix::thread::capabilities(None)?.effective;
+        let capabilities = rustix::thread::capabilities(None)?.effective;
         // Outside the initial user namespace, the capability is reported but does not lift the limit.
-        let users = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
-        let is_first = users.split_whitespace().eq(["0", "0", "4294967295"]);
-        let unbound = is_first && rights.contains(rustix::thread::CapabilitySet::IPC_LOCK);
-        if unbound { Ok(()) } else { Err(refused) }
+        let uid_map = std::fs::read_to_string("/proc/self/uid_map").unwrap_or_default();
+        let is_initial_namespace = uid_map.split_whitespace().eq(["0", "0", "4294967295"]);
+        let has_capability = capabilities.contains(rustix::thread::CapabilitySet::IPC_LOCK);
+        if is_initial_namespace && has_capability { Ok(()) } else { Err(refused) }
     });
     unlimited?;
+
     #[cfg(target_os = "linux")]
     let flags = libc::MCL_CURRENT | libc::MCL_FUTURE | libc::MCL_ONFAULT;
     #[cfg(not(target_os = "linux"))]

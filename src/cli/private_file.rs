@@ -23,8 +23,12 @@ impl PrivateFile {
     pub fn begin(target: &Path) -> Result<Self, Failure> {
         let mut part = target.to_owned();
         part.as_mut_os_string().push(format!(".{:08x}.part", rand::random::<u32>()));
-        let file = File::options().write(true).create_new(true).mode(0o600).open(&part);
-        let file = file.map_err(|error| cannot_write(target, &error))?;
+        let file = File::options()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(&part)
+            .map_err(|error| cannot_write(target, &error))?;
         Ok(Self { file, part, target: target.to_owned() })
     }
 
@@ -47,12 +51,11 @@ impl PrivateFile {
     }
 
     fn publish(self, rename: fn(&Path, &Path) -> io::Result<()>) -> Result<(), Failure> {
-        let published = self
-            .file
+        self.file
             .sync_all()
             .and_then(|()| rename(&self.part, &self.target))
-            .and_then(|()| OsDisk.sync_parent(&self.target));
-        published.map_err(|error| cannot_write(&self.target, &error))
+            .and_then(|()| OsDisk.sync_parent(&self.target))
+            .map_err(|error| cannot_write(&self.target, &error))
     }
 }
 

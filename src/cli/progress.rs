@@ -1,4 +1,5 @@
-//! Shows the progress of a long command on standard error: as a bar on a terminal, and otherwise as a line every few seconds.
+//! Shows the progress of a long command on standard error: as a bar on a terminal, and otherwise as a line every few
+//! seconds.
 
 use std::time::Duration;
 
@@ -15,7 +16,11 @@ const LINE_BYTES_MIN: u64 = 4 << 20;
 /// Returns a progress meter for work measured in bytes. It draws a bar on a terminal, and otherwise prints periodic
 /// lines for large steps.
 pub fn meter() -> Meter {
-    meter_with(|samples| samples.filter(is_large).for_each(|sample| diag!("{sample}")))
+    meter_with(|samples| {
+        for sample in samples.filter(is_large) {
+            diag!("{sample}");
+        }
+    })
 }
 
 /// Returns a progress meter that draws a bar if standard error is a terminal, and otherwise reports through the

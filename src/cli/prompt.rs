@@ -18,15 +18,24 @@ const BACK: [u8; 2] = [8, 127];
 
 /// Prints `prompt` to standard output, and reads a password without echoing it. Standard input need not be a terminal.
 pub fn password(prompt: &str) -> Result<String, Failure> {
-    let io = |error: std::io::Error| Failure::args(format!("failed to ask password: {error}"));
+    match prompt_without_echo(prompt) {
+        Ok(Some(password)) => Ok(password),
+        Ok(None) => Err(Failure::silent(Exit::Interrupted)),
+        Err(error) => Err(Failure::args(format!("failed to ask password: {error}"))),
+    }
+}
+
+/// Prints `prompt`, and reads a line while the terminal's echo is off. Returns `None` if the user presses Ctrl-C.
+fn prompt_without_echo(prompt: &str) -> std::io::Result<Option<String>> {
     let mut out = std::io::stdout().lock();
-    write!(out, "{prompt}").and_then(|()| out.flush()).map_err(io)?;
+    write!(out, "{prompt}")?;
+    out.flush()?;
     let line = {
         let quiet = Quiet::begin();
-        line(&mut std::io::stdin().lock(), quiet.is_some()).map_err(io)?
+        line(&mut std::io::stdin().lock(), quiet.is_some())?
     };
-    writeln!(out).map_err(io)?;
-    line.ok_or_else(|| Failure::silent(Exit::Interrupted))
+    writeln!(out)?;
+    Ok(line)
 }
 
 /// Prompts twice for the new password of `user`. Fails if the password is empty or the two entries differ.
@@ -43,17 +52,19 @@ pub fn new_password(user: &str) -> Result<String, Failure> {
 
 /// Prints a yes/no `question` to standard error, and returns whether the user answers `y` or `yes`.
 pub fn confirm(question: &str) -> bool {
-    let asked = write!(std::io::stderr(), "{question} [y/N] ");
-    let answer = asked.and_then(|()| line(&mut std::io::stdin().lock(), false)).ok().flatten();
-    matches!(answer.unwrap_or_default().trim().to_lowercase().as_str(), "y" | "yes")
+    if write!(std::io::stderr(), "{question} [y/N] ").is_err() {
+        return false;
+    }
+    let Ok(Some(response)) = line(&mut std::io::stdin().lock(), false) else { return false };
+    matches!(response.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
 /// Reads a password from standard input without a prompt: the first line, without the white space around it. Fails if
 /// a pipe gives an empty one, as it does when the command before it has failed.
 pub fn piped_password() -> Result<String, Failure> {
-    let line = line(&mut std::io::stdin().lock(), false);
-    let line = line.map_err(|error| Failure::args(format!("failed to read the password: {error}")))?;
-    let line = line.unwrap_or_default();
+    let line = line(&mut std::io::stdin().lock(), false)
+        .map_err(|error| Failure::args(format!("failed to read the password: {error}")))?
+        .unwrap_or_default();
     // Windows' tools may write a byte order mark.
     let password = line.trim_start_matches('\u{feff}').trim();
     if password.is_empty() && std::io::stdin().is_terminal() {
@@ -81,7 +92,9 @@ fn line(input: &mut impl Read, edited: bool) -> std::io::Result<Option<String>> 
             INTERRUPT if edited => return Ok(None),
             END if edited => break,
             KILL if edited => line.clear(),
-            back if edited && BACK.contains(&back) => drop(line.pop()),
+            back if edited && BACK.contains(&back) => {
+                line.pop();
+            }
             other => line.push(other),
         }
     }

@@ -33,8 +33,9 @@ impl Cell {
     pub fn text(text: &[u8]) -> Self {
         let quoted = go::quote(text);
         let raw = json::string(str::from_utf8(text).unwrap_or(&quoted));
-        let plain = quoted.len() == text.len() + 2;
-        let shown = if plain { String::from_utf8_lossy(text).into_owned() } else { quoted };
+        // If nothing had to be escaped, the literal is longer only by its two quotes.
+        let is_plain = quoted.len() == text.len() + 2;
+        let shown = if is_plain { String::from_utf8_lossy(text).into_owned() } else { quoted };
         Self { shown, raw }
     }
 
@@ -78,30 +79,17 @@ pub fn print<const N: usize>(
     rows: &[[Cell; N]],
 ) -> Result<Printed, Unsupported> {
     let text: String = match format {
-        Format::Simple => rows
-            .iter()
-            .map(|row| row.iter().map(|cell| cell.shown.as_str()).collect::<Vec<_>>().join(", ") + "\n")
-            .collect(),
+        Format::Simple => rows.iter().map(|row| simple_line(row)).collect(),
         Format::Table => table::draw(
-            columns.each_ref().map(|column| column.0),
+            columns.each_ref().map(|Column(header, _, _)| *header),
             rows.iter().map(|row| row.each_ref().map(|cell| cell.shown.clone())),
         ),
         Format::Fields => {
             let end = if count == Count::Many { "\n" } else { "" };
-            let lines = |row: &[Cell; N]| -> String {
-                let pairs = columns.iter().zip(row);
-                pairs.map(|(column, cell)| format!("\"{}\" : {}\n", column.1, cell.raw)).collect()
-            };
-            rows.iter().map(|row| lines(row) + end).collect()
+            rows.iter().map(|row| field_lines(columns, row) + end).collect()
         }
         Format::Json => {
-            let object = |row: &[Cell; N]| {
-                let pairs = columns.iter().zip(row);
-                let pairs: Vec<_> =
-                    pairs.map(|(column, cell)| format!("\"{}\":{}", column.2, cell.raw)).collect();
-                format!("{{{}}}", pairs.join(","))
-            };
-            let objects: Vec<_> = rows.iter().map(object).collect();
+            let objects: Vec<_> = rows.iter().map(|row| json_object(columns, row)).collect();
             match count {
                 Count::One => objects.concat() + "\n",
                 Count::Many => format!("[{}]\n", objects.join(",")),
@@ -110,6 +98,30 @@ pub fn print<const N: usize>(
         Format::Protobuf => return Err(Unsupported::format("protobuf")),
     };
     Ok(text.into())
+}
+
+/// Formats `row` in the `simple` format.
+fn simple_line(row: &[Cell]) -> String {
+    let cells: Vec<&str> = row.iter().map(|cell| cell.shown.as_str()).collect();
+    cells.join(", ") + "\n"
+}
+
+/// Formats `row` in the `fields` format, with one line for each cell.
+fn field_lines(columns: &[Column], row: &[Cell]) -> String {
+    let mut lines = String::new();
+    for (Column(_, name, _), cell) in columns.iter().zip(row) {
+        lines += &format!("\"{name}\" : {}\n", cell.raw);
+    }
+    lines
+}
+
+/// Formats `row` as a JSON object.
+fn json_object(columns: &[Column], row: &[Cell]) -> String {
+    let mut pairs = Vec::with_capacity(row.len());
+    for (Column(_, _, key), cell) in columns.iter().zip(row) {
+        pairs.push(format!("\"{key}\":{}", cell.raw));
+    }
+    format!("{{{}}}", pairs.join(","))
 }
 
 #[cfg(test)]

@@ -25,7 +25,11 @@ const LOCK: &str = "kontiki-scratch.lock";
 
 /// A private temporary directory for the files of a restore or a trial, with its open lock file. The directory is
 /// removed when this value is dropped.
-pub struct Scratch(PathBuf, Option<File>);
+pub struct Scratch {
+    path: PathBuf,
+    /// `None` once the directory is being removed.
+    lock: Option<File>,
+}
 
 impl Scratch {
     /// Creates a scratch directory with a unique name in `dir`, and removes any abandoned scratch directories in `dir`.
@@ -41,9 +45,16 @@ impl Scratch {
 
     fn unique(dir: &Path, prefix: &str) -> Result<Self, Failure> {
         remove_abandoned(dir);
-        let create = || Self::create(&dir.join(format!("{prefix}{:016x}", rand::random::<u64>())));
+        if let Ok(scratch) = Self::create_with_random_name(dir, prefix) {
+            return Ok(scratch);
+        }
         // Retry once: another run may mistake the directory for abandoned just before it is locked.
-        create().or_else(|_| create())
+        Self::create_with_random_name(dir, prefix)
+    }
+
+    fn create_with_random_name(dir: &Path, prefix: &str) -> Result<Self, Failure> {
+        let name = format!("{prefix}{:016x}", rand::random::<u64>());
+        Self::create(&dir.join(name))
     }
 
     /// Creates a scratch directory next to `target` and named after it. Also removes abandoned scratch directories
@@ -51,7 +62,9 @@ impl Scratch {
     pub fn beside(target: &Path) -> Result<Self, Failure> {
         let mut path = OsDisk.resolve(target).map_err(|error| cannot_create(target, &error))?;
         path.as_mut_os_string().push(SUFFIX);
-        path.parent().into_iter().for_each(remove_abandoned);
+        if let Some(parent) = path.parent() {
+            remove_abandoned(parent);
+        }
         remove_abandoned(&std::env::temp_dir());
         // If this fails, creating the directory reports the error.
         let _ = remove_without_lock(&path);
@@ -59,20 +72,12 @@ impl Scratch {
     }
 
     pub fn path(&self) -> &Path {
-        &self.0
+        &self.path
     }
 
     fn create(path: &Path) -> Result<Self, Failure> {
-        let create = || {
-            fs::DirBuilder::new().mode(0o700).create(path)?;
-            let lock = File::create_new(path.join(LOCK))?;
-            // Other lock errors are ignored: on a file system without locks, no other run gets the lock either.
-            if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) || lock.metadata()?.nlink() == 0 {
-                return Err(ErrorKind::AlreadyExists.into());
-            }
-            Ok(Self(path.to_owned(), Some(lock)))
-        };
-        create().map_err(|error| cannot_create(path, &error))
+        let lock = create_and_lock(path).map_err(|error| cannot_create(path, &error))?;
+        Ok(Self { path: path.to_owned(), lock: Some(lock) })
     }
 
     /// Takes ownership of the scratch directory at `path` if the process that created it has exited. Returns `None` if
@@ -80,34 +85,57 @@ impl Scratch {
     fn abandoned(path: PathBuf) -> Option<Self> {
         let lock = File::options().read(true).write(true).open(path.join(LOCK)).ok()?;
         lock.try_lock().ok()?;
-        (lock.metadata().ok()?.nlink() > 0).then(|| Self(path, Some(lock)))
+        if is_removed(&lock).ok()? {
+            return None;
+        }
+        Some(Self { path, lock: Some(lock) })
     }
 
     fn remove(&mut self) -> io::Result<()> {
-        for name in OsDisk.list(&self.0)?.iter().filter(|name| *name != LOCK) {
-            remove_all(&self.0.join(name))?;
+        for name in OsDisk.list(&self.path)?.iter().filter(|name| *name != LOCK) {
+            remove_all(&self.path.join(name))?;
         }
-        fs::remove_file(self.0.join(LOCK))?;
+        fs::remove_file(self.path.join(LOCK))?;
         // Close the lock file first, because NFS does not delete a file that is open.
-        drop(self.1.take());
-        fs::remove_dir(&self.0)
+        drop(self.lock.take());
+        fs::remove_dir(&self.path)
     }
 }
 
 impl Drop for Scratch {
     fn drop(&mut self) {
         if let Err(error) = self.remove() {
-            diag!("Warning: failed to remove {}: {}.", self.0.display(), go::io_text(&error));
+            diag!("Warning: failed to remove {}: {}.", self.path.display(), go::io_text(&error));
         }
     }
 }
 
+/// Creates the private directory `path` with its lock file, and returns that file, locked. Fails if another run has
+/// taken the new directory for an abandoned one.
+fn create_and_lock(path: &Path) -> io::Result<File> {
+    fs::DirBuilder::new().mode(0o700).create(path)?;
+    let lock = File::create_new(path.join(LOCK))?;
+    // Other lock errors are ignored: on a file system without locks, no other run gets the lock either.
+    let is_locked_by_other = matches!(lock.try_lock(), Err(TryLockError::WouldBlock));
+    if is_locked_by_other || is_removed(&lock)? {
+        return Err(ErrorKind::AlreadyExists.into());
+    }
+    Ok(lock)
+}
+
+/// Returns whether `file` has been removed since it was opened.
+fn is_removed(file: &File) -> io::Result<bool> {
+    Ok(file.metadata()?.nlink() == 0)
+}
+
 /// Removes the scratch directories in `dir` that were left behind by processes that have exited.
 pub fn remove_abandoned(dir: &Path) {
-    for name in OsDisk.list(&dir.join(".")).iter().flatten() {
+    let Ok(names) = OsDisk.list(&dir.join(".")) else { return };
+    for name in &names {
         let id = name.strip_prefix(PREFIX).or(name.strip_prefix(TRIAL_PREFIX));
         let is_unique = id.is_some_and(|id| u64::from_str_radix(id, 16).is_ok());
         if (is_unique || name.ends_with(SUFFIX)) && is_own_directory(&dir.join(name)) {
+            // Dropping a `Scratch` removes its directory.
             drop(Scratch::abandoned(dir.join(name)));
         }
     }
@@ -117,19 +145,21 @@ pub fn remove_abandoned(dir: &Path) {
 /// anything but the files of a restore.
 fn remove_without_lock(dir: &Path) -> io::Result<()> {
     let names = OsDisk.list(dir)?;
-    if is_own_directory(dir)
-        && names.iter().all(|name| ["tables", "fetched", "snapshot.db"].contains(&&**name))
-    {
-        names.iter().try_for_each(|name| remove_all(&dir.join(name)))?;
-        fs::remove_dir(dir)?;
+    let has_only_restore_files =
+        names.iter().all(|name| matches!(name.as_str(), "tables" | "fetched" | "snapshot.db"));
+    if !is_own_directory(dir) || !has_only_restore_files {
+        return Ok(());
     }
-    Ok(())
+    for name in &names {
+        remove_all(&dir.join(name))?;
+    }
+    fs::remove_dir(dir)
 }
 
 /// Returns whether `path` is a directory that the current user owns. A symbolic link does not count.
 fn is_own_directory(path: &Path) -> bool {
-    path.symlink_metadata()
-        .is_ok_and(|found| found.is_dir() && found.uid() == rustix::process::geteuid().as_raw())
+    let Ok(metadata) = path.symlink_metadata() else { return false };
+    metadata.is_dir() && metadata.uid() == rustix::process::geteuid().as_raw()
 }
 
 fn remove_all(path: &Path) -> io::Result<()> {
@@ -150,9 +180,9 @@ mod tests {
 
     /// Leaves the scratch directory on disk and unlocked, as a killed process would, and returns its path.
     fn abandon(mut scratch: Scratch) -> PathBuf {
-        let path = scratch.0.clone();
+        let path = scratch.path.clone();
         fs::create_dir_all(path.join("tables/data")).unwrap();
-        scratch.1.take().unwrap().unlock().unwrap();
+        scratch.lock.take().unwrap().unlock().unwrap();
         std::mem::forget(scratch);
         path
     }

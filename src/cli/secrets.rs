@@ -17,7 +17,8 @@ const SECRET_WORDS: [&str; 8] = ["AUTH", "CRED", "KEY", "PASS", "PWD", "SECRET",
 /// Returns the value of `flag` as it may be logged: unchanged, or a placeholder if it may contain a secret.
 pub(super) fn of_flag<'v>(flag: &str, value: &'v str) -> &'v str {
     // The query string of a backup URL may hold a signature.
-    hide_if(SECRET_FLAGS.contains(&flag) || (flag == "backup-url" && value.contains(['?', '#'])), value)
+    let may_have_signature = flag == "backup-url" && value.contains(['?', '#']);
+    hide_if(SECRET_FLAGS.contains(&flag) || may_have_signature, value)
 }
 
 /// Returns the value of an unrecognized environment variable as it may be logged: unchanged, or a placeholder if it may

@@ -59,16 +59,11 @@ impl Note {
     /// Formats the message as a JSON log line in etcd's format, with URL credentials redacted. `time` is an RFC 3339
     /// timestamp.
     pub fn line(&self, time: &str) -> String {
+        let head = [("level", json!(self.level)), ("ts", json!(time)), ("msg", json!(self.message))];
         let mut line = String::new();
-        let mut put = |name: &str, value: &Json| {
-            let comma = if line.is_empty() { '{' } else { ',' };
-            write!(line, "{comma}{}:{value}", json!(name)).expect("failed to write to a string");
-        };
-        put("level", &json!(self.level));
-        put("ts", &json!(time));
-        put("msg", &json!(self.message));
-        for (name, value) in &self.fields {
-            put(name, value);
+        for (name, value) in head.iter().chain(&self.fields) {
+            let separator = if line.is_empty() { '{' } else { ',' };
+            write!(line, "{separator}{}:{value}", json!(name)).expect("failed to write to a string");
         }
         line.push('}');
         secrets::without_userinfo(&line).into_owned()
@@ -88,7 +83,9 @@ impl Start {
     /// Returns the path of the configuration file, if the options came from one.
     #[cfg(not(fuzzing))]
     pub(super) fn config_file(&self) -> Option<&str> {
-        self.notes.iter().find(|note| note.message == FILE_LOADED)?.fields.first()?.1.as_str()
+        let note = self.notes.iter().find(|note| note.message == FILE_LOADED)?;
+        let (_, path) = note.fields.first()?;
+        path.as_str()
     }
 }
 
@@ -158,6 +155,7 @@ pub fn parse_extended(args: &[String], env: &BTreeMap<String, String>) -> Result
     if let Some(word) = words.first() {
         return Err(refuse(Vec::new(), format!("'{word}' is not a valid flag")));
     }
+
     if version {
         // Only ETCD_REPORTED_VERSION matters here. As in etcd, `--version` does not fail on a bad environment.
         let mut env = env.clone();
@@ -165,12 +163,15 @@ pub fn parse_extended(args: &[String], env: &BTreeMap<String, String>) -> Result
         let _ = read_env(&mut settings, &env);
         return Err(Stop::Say(version_text(settings.extensions.reported_version.as_str())));
     }
+
     let notes = match config_path(&file, env) {
         None => read_env(&mut settings, env)?,
         Some(path) => {
-            let ignored = overridden::options(&std::mem::take(&mut settings).config, env);
+            let ignored = overridden::options(&settings.config, env);
+            // The file replaces all flags, so it is applied to the defaults.
+            settings = Settings::default();
             let mut notes = read_file(&mut settings, path)?;
-            notes.extend(ignored.iter().map(|(_, warning)| Note::new("warn", warning, Vec::new())));
+            notes.extend(ignored.iter().map(|option| Note::new("warn", &option.warning, Vec::new())));
             notes
         }
     };
@@ -180,8 +181,11 @@ pub fn parse_extended(args: &[String], env: &BTreeMap<String, String>) -> Result
 /// Returns the path of the configuration file: `flag`, the value of `--config-file`, or else `ETCD_CONFIG_FILE`.
 /// Returns `None` if both are empty.
 fn config_path<'a>(flag: &'a str, env: &'a BTreeMap<String, String>) -> Option<&'a str> {
-    let variable = env.get(&variable(FILE_FLAG)).map_or("", String::as_str);
-    [flag, variable].into_iter().find(|path| !path.is_empty())
+    if !flag.is_empty() {
+        return Some(flag);
+    }
+    let path = env.get(&variable(FILE_FLAG))?;
+    if path.is_empty() { None } else { Some(path) }
 }
 
 fn set_flag(settings: &mut Settings, flag: &Flag<Settings>, value: &str) -> Result<(), FlagError> {
@@ -205,6 +209,7 @@ fn read_file(settings: &mut Settings, path: &str) -> Result<Vec<Note>, Stop> {
     })?;
     let unused = config_file::read(&text, &all_flags(), settings)
         .map_err(|error| refuse(Vec::new(), format!("{path}: {error}")))?;
+
     let mut notes = vec![Note::new("info", FILE_LOADED, vec![("path", json!(path))])];
     for (keys, message) in [
         (unused.unknown, "ignoring unknown keys in the configuration file"),
@@ -243,6 +248,7 @@ fn check(settings: Settings, mut notes: Vec<Note>) -> Result<(Start, Extensions)
         let fields = vec![("host", json!(host))];
         notes.push(Note::new("info", "detected default host for advertise", fields));
     }
+
     match config.check() {
         Ok(()) => {}
         Err(error @ ConfigError::AdvertiseMissing) => {
@@ -258,15 +264,17 @@ fn check(settings: Settings, mut notes: Vec<Note>) -> Result<(Start, Extensions)
     if let Err(error) = extensions.check(&config) {
         return Err(refuse(notes, error.to_string()));
     }
-    if extensions.backup_url.is_none()
-        && config.given.iter().any(|flag| flag.starts_with("backup-") && *flag != "backup-url")
-    {
+
+    let has_other_backup_flags =
+        config.given.iter().any(|flag| flag.starts_with("backup-") && *flag != "backup-url");
+    if extensions.backup_url.is_none() && has_other_backup_flags {
         let text =
             "there is no continuous backup: the other --backup flags have no effect without --backup-url";
         notes.push(Note::new("warn", text, Vec::new()));
     }
-    let obeyed = extensions.ignored_by_etcd.0.iter().filter_map(unlike_etcd::warning);
-    notes.extend(obeyed.map(|warning| Note::new("warn", &warning, Vec::new())));
+    for warning in extensions.ignored_by_etcd.0.iter().filter_map(unlike_etcd::warning) {
+        notes.push(Note::new("warn", &warning, Vec::new()));
+    }
     notes.extend(no_effect_notes(&config));
     notes.extend(config.warnings().iter().map(|warning| Note::new("warn", warning, Vec::new())));
     Ok((Start { config, notes }, extensions))
@@ -346,6 +354,7 @@ fn read_env(settings: &mut Settings, env: &BTreeMap<String, String>) -> Result<V
             }
             continue;
         }
+
         let shown = secrets::of_flag(flag.name, value);
         let why_ignored = unlike_etcd::why_ignored(flag.name);
         // Backup scripts set such variables for themselves, and etcd starts with them.
@@ -362,6 +371,7 @@ fn read_env(settings: &mut Settings, env: &BTreeMap<String, String>) -> Result<V
             notes.push(Note::new("warn", "ignoring an invalid variable that etcd 3.7 does not know", fields));
             continue;
         }
+
         if let Some(why) = why_ignored {
             unlike_etcd::note(settings, flag, key, value, why);
         }
@@ -390,24 +400,32 @@ const LOGGED_AS_IN_3_7: [(&str, &str); 2] = [
 /// Returns log messages about the given flags and feature gates that have no effect in Kontiki. Each message gives the
 /// option's own reason; flags without one share a general message.
 fn no_effect_notes(config: &Config) -> Vec<Note> {
-    let idle = IGNORED.iter().filter(|flag| {
-        matches!(flag.value, Value::Ignored(_))
-            && LOGGED_AS_IN_3_7.iter().all(|(later, _)| *later != flag.name)
-    });
-    let (explained, others): (Vec<_>, Vec<_>) =
-        idle.filter(|flag| config.given.contains(flag.name)).partition(|flag| !flag.help.is_empty());
-    let explained = explained.iter().map(|flag| (format!("--{}", flag.name), flag.help));
-    let mut notes: Vec<Note> = explained
-        .chain(config.gates.idle())
-        .map(|(option, why)| {
-            Note::new("info", &format!("{option} has no effect on this server: {why}"), Vec::new())
-        })
-        .collect();
-    let later = LOGGED_AS_IN_3_7.iter().filter(|(flag, _)| config.given.contains(flag));
-    notes.extend(later.map(|(_, text)| Note::new("info", text, Vec::new())));
-    if !others.is_empty() {
-        let names: Vec<_> = others.iter().map(|flag| flag.name).collect();
-        let fields = vec![("options", json!(names))];
+    let mut notes = Vec::new();
+    let mut without_reason = Vec::new();
+    for flag in IGNORED {
+        // The other flags in this table set feature gates, which supply their own reasons.
+        let is_discarded = matches!(flag.value, Value::Ignored(_));
+        let has_own_message = LOGGED_AS_IN_3_7.iter().any(|(name, _)| *name == flag.name);
+        if !is_discarded || has_own_message || !config.given.contains(flag.name) {
+            continue;
+        }
+        if flag.help.is_empty() {
+            without_reason.push(flag.name);
+        } else {
+            notes.push(no_effect_note(&format!("--{}", flag.name), flag.help));
+        }
+    }
+    for (option, why) in config.gates.idle() {
+        notes.push(no_effect_note(&option, why));
+    }
+    for (name, message) in LOGGED_AS_IN_3_7 {
+        if config.given.contains(name) {
+            notes.push(Note::new("info", message, Vec::new()));
+        }
+    }
+
+    if !without_reason.is_empty() {
+        let fields = vec![("options", json!(without_reason))];
         notes.push(Note::new(
             "info",
             "these etcd options have no effect: they tune components that this server does not have",
@@ -415,6 +433,10 @@ fn no_effect_notes(config: &Config) -> Vec<Note> {
         ));
     }
     notes
+}
+
+fn no_effect_note(option: &str, why: &str) -> Note {
+    Note::new("info", &format!("{option} has no effect on this server: {why}"), Vec::new())
 }
 
 /// Returns the output of `--version`: the lines from which tools parse etcd's version, here `etcd`, followed by

@@ -40,6 +40,11 @@ fn count(value: i64) -> usize {
     usize::try_from(value).unwrap_or(0)
 }
 
+/// Returns `None` for an empty value, which leaves an optional setting unset.
+fn non_empty(value: &str) -> Option<&str> {
+    if value.is_empty() { None } else { Some(value) }
+}
+
 /// All server flags that have an effect, grouped under their section titles in `--help`.
 pub static SECTIONS: &[(&str, &[F])] = &[
     ("Member", MEMBER),
@@ -66,7 +71,7 @@ static MEMBER: &[F] = &[
     ),
     flag(
         "wal-dir",
-        Value::Text(|s, v| s.config.wal_dir = (!v.is_empty()).then(|| path(v))),
+        Value::Text(|s, v| s.config.wal_dir = non_empty(v).map(path)),
         "path to a dedicated WAL directory; inside the data directory by default",
     ),
     flag(

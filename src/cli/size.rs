@@ -4,19 +4,27 @@
 /// Parses a size with an optional decimal (`kB`) or binary (`KiB`) unit into a number of bytes. Returns `None` if it is
 /// malformed or too large.
 pub(super) fn parse(text: &str) -> Option<u64> {
-    let (digits, unit) =
-        text.split_at(text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count());
+    let number_length = text.bytes().take_while(|byte| byte.is_ascii_digit() || *byte == b'.').count();
+    let (digits, unit) = text.split_at(number_length);
+
     let unit = unit.trim_start().to_ascii_lowercase();
     let unit = unit.strip_suffix('b').unwrap_or(&unit);
-    let (base, letter) = unit
-        .strip_suffix('i')
-        .filter(|letter| !letter.is_empty())
-        .map_or((1000_u64, unit), |letter| (1024, letter));
+    let (base, letter) = match unit.strip_suffix('i') {
+        Some(letter) if !letter.is_empty() => (1024_u64, letter),
+        _ => (1000, unit),
+    };
     let power = ["", "k", "m", "g", "t", "p", "e"].iter().position(|known| *known == letter)?;
-    let (whole, fraction) = digits.split_once('.').filter(|_| power > 0).unwrap_or((digits, ""));
-    let scaled =
-        format!("{whole}{fraction}").parse::<u128>().ok()?.checked_mul(base.pow(power as u32).into())?;
-    (scaled / 10_u128.checked_pow(fraction.len() as u32)?).try_into().ok()
+    let unit_bytes = u128::from(base.pow(power as u32));
+
+    // A plain number of bytes has no fraction: its point stays in `whole`, which then fails to parse.
+    let (whole, fraction) = match digits.split_once('.') {
+        Some(parts) if power > 0 => parts,
+        _ => (digits, ""),
+    };
+    let numerator: u128 = format!("{whole}{fraction}").parse().ok()?;
+    let denominator = 10_u128.checked_pow(fraction.len() as u32)?;
+    let bytes = numerator.checked_mul(unit_bytes)? / denominator;
+    bytes.try_into().ok()
 }
 
 /// Converts a `value` with a unit, such as `8GiB`, into a plain number of bytes, if the name of `flag` contains the
@@ -24,8 +32,11 @@ pub(super) fn parse(text: &str) -> Option<u64> {
 /// and errors.
 pub(super) fn without_unit(flag: &str, value: &str) -> Option<String> {
     let is_size = flag.split('-').any(|word| matches!(word, "bytes" | "size"));
-    let bytes = parse(value).filter(|_| is_size && value.ends_with(char::is_alphabetic))?;
-    Some(bytes.to_string())
+    let has_unit = value.ends_with(char::is_alphabetic);
+    if !is_size || !has_unit {
+        return None;
+    }
+    Some(parse(value)?.to_string())
 }
 
 #[cfg(test)]

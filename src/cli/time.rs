@@ -9,43 +9,67 @@ use time::{Date, OffsetDateTime, PrimitiveDateTime, Time, UtcOffset, macros::for
 use super::{clock, fail::Failure};
 use crate::{archive::UnixMillis, go};
 
+/// The examples in the error message for a value that is not a time.
+const EXAMPLES: &str = "2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00, @1772375400 or \"15m ago\"";
+
 /// Parses `text` as a point in time, rounded down to the millisecond. `flag` is the flag's name for the error message,
 /// with or without its dashes.
 pub fn parse(flag: &str, text: &str) -> Result<UnixMillis, Failure> {
     let upper = text.trim().trim_matches(['"', '\'']).to_ascii_uppercase();
-    let mut advice = "2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00, @1772375400 or \"15m ago\"".to_owned();
-    // Some clients log Unix seconds with a fraction; accept those without `@`.
-    let logged = (upper.find('.') == Some(10)).then_some(&*upper);
-    let since_1970 = if let Some(seconds) = upper.strip_prefix('@').or(logged) {
-        seconds.parse::<f64>().ok().and_then(|_| duration(&format!("{seconds}S")))
+    let since_1970 = if let Some(seconds) = upper.strip_prefix('@') {
+        unix_seconds(seconds)
+    } else if upper.find('.') == Some(10) {
+        // Some clients log Unix seconds with a fraction; accept those without `@`.
+        unix_seconds(&upper)
     } else if let Some(span) = upper.strip_suffix(" AGO")
         && !text.contains("M ")
     {
         // A capital M is rejected, because other tools use it for months.
         duration(span).and_then(|span| clock::now().checked_sub(span))
+    } else if let Some((local, zone)) = split_zone(&upper) {
+        let Some(offset) = offset(&zone) else {
+            return Err(not_a_time(flag, text, &zone_advice(local)));
+        };
+        (local.assume_offset(offset) - OffsetDateTime::UNIX_EPOCH).try_into().ok()
     } else {
-        split_zone(&upper).and_then(|(local, zone)| {
-            let Some(offset) = offset(&zone) else {
-                let (hour, minute, second, millis) = local.as_hms_milli();
-                let fraction = if millis == 0 { String::new() } else { format!(".{millis:03}") };
-                let local = format!("{}T{hour:02}:{minute:02}:{second:02}{fraction}", local.date());
-                advice = format!(
-                    "{local}Z for UTC, or {local}+01:00 with your zone's offset; names of other zones are ambiguous"
-                );
-                return None;
-            };
-            (local.assume_offset(offset) - OffsetDateTime::UNIX_EPOCH).try_into().ok()
-        })
+        None
     };
-    since_1970.map(|since| UnixMillis(since.as_millis() as u64)).ok_or_else(|| {
-        let flag = flag.trim_start_matches('-');
-        Failure::args(format!("--{flag} {text:?} is not a time with its zone, such as {advice}"))
-    })
+
+    match since_1970 {
+        Some(since) => Ok(UnixMillis(since.as_millis() as u64)),
+        None => Err(not_a_time(flag, text, EXAMPLES)),
+    }
+}
+
+fn not_a_time(flag: &str, text: &str, advice: &str) -> Failure {
+    let flag = flag.trim_start_matches('-');
+    Failure::args(format!("--{flag} {text:?} is not a time with its zone, such as {advice}"))
+}
+
+/// Shows how to write the time `local` with a zone.
+fn zone_advice(local: PrimitiveDateTime) -> String {
+    let (hour, minute, second, millis) = local.as_hms_milli();
+    let fraction = if millis == 0 { String::new() } else { format!(".{millis:03}") };
+    let local = format!("{}T{hour:02}:{minute:02}:{second:02}{fraction}", local.date());
+    format!("{local}Z for UTC, or {local}+01:00 with your zone's offset; names of other zones are ambiguous")
+}
+
+/// Parses a number of seconds, which may have a fraction but no unit.
+fn unix_seconds(text: &str) -> Option<Duration> {
+    // Without this check, `5M` would be read as `5MS`.
+    if text.parse::<f64>().is_err() {
+        return None;
+    }
+    duration(&format!("{text}S"))
 }
 
 /// Parses an upper-cased duration: either Go's syntax, as in `1H30M`, or a number with one unit, as in `2 DAYS`.
 fn duration(text: &str) -> Option<Duration> {
-    let (number, unit) = text.split_at(text.find(|c: char| !c.is_ascii_digit()).filter(|at| *at > 0)?);
+    let unit_start = text.find(|c: char| !c.is_ascii_digit())?;
+    let (number, unit) = text.split_at(unit_start);
+    if number.is_empty() {
+        return None;
+    }
     let seconds = match unit.trim() {
         "S" | "SEC" | "SECS" | "SECOND" | "SECONDS" => 1,
         "M" | "MIN" | "MINS" | "MINUTE" | "MINUTES" => 60,
@@ -59,12 +83,20 @@ fn duration(text: &str) -> Option<Duration> {
 
 /// Parses the date and the time of day in `text`. Also returns the remaining words, which should name the time zone.
 fn split_zone(text: &str) -> Option<(PrimitiveDateTime, Vec<&str>)> {
-    let letter = text.as_bytes().windows(2).position(|pair| matches!(pair, [b'0'..=b'9', b'T']));
-    let separator = letter.map(|at| at + 1).or_else(|| text[..text.find(':')?].rfind(' '))?;
+    // The time of day follows a `T` after a digit, or else the last space before the first colon.
+    let digit_before_t = text.as_bytes().windows(2).position(|pair| matches!(pair, [b'0'..=b'9', b'T']));
+    let separator = match digit_before_t {
+        Some(digit) => digit + 1,
+        None => {
+            let colon = text.find(':')?;
+            text[..colon].rfind(' ')?
+        }
+    };
     let mut day: Vec<_> = text[..separator].split_whitespace().collect();
     let rest = &text[separator + 1..];
     let after = rest.trim_start_matches(|c: char| c.is_ascii_digit() || ":.,".contains(c));
     let mut time = rest.strip_suffix(after)?.replace(',', ".");
+
     let mut zone = Vec::new();
     for word in after.split_whitespace() {
         match word {
@@ -75,7 +107,8 @@ fn split_zone(text: &str) -> Option<(PrimitiveDateTime, Vec<&str>)> {
             _ => zone.push(word),
         }
     }
-    Some((date(&day.join(" "))?.with_time(time_of_day(&time)?), zone))
+    let local = date(&day.join(" "))?.with_time(time_of_day(&time)?);
+    Some((local, zone))
 }
 
 fn date(text: &str) -> Option<Date> {

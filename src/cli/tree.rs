@@ -99,32 +99,33 @@ impl<A> Found<A> {
 
     /// Returns the index in `line` of the first word that is neither a flag nor a flag's value.
     fn first_word(&self) -> Option<usize> {
-        let mut skip = false;
+        let mut is_value = false;
         for (at, word) in self.line.iter().enumerate() {
-            if std::mem::take(&mut skip) {
+            if is_value {
+                is_value = false;
                 continue;
             }
             if word == "--" {
                 return None;
             }
-            let known =
-                |test: &dyn Fn(&Flag) -> bool| self.flags().find(|flag| test(flag)).map(|flag| flag.kind);
             if let Some(long) = word.strip_prefix("--") {
-                // An unknown flag counts as one that takes a value.
-                skip = !long.contains('=')
-                    && long != "help"
-                    && known(&|flag| flag.name == long) != Some(Kind::Bool);
+                let flag = self.flags().find(|flag| flag.name == long);
+                is_value = !long.contains('=') && long != "help" && takes_value(flag);
             } else if word.len() > 1 && word.starts_with('-') {
                 let letter = word.chars().nth(1);
-                skip = word.len() == 2
-                    && letter != Some('h')
-                    && known(&|flag| flag.short == letter) != Some(Kind::Bool);
+                let flag = self.flags().find(|flag| flag.short == letter);
+                is_value = word.len() == 2 && letter != Some('h') && takes_value(flag);
             } else if !word.is_empty() {
                 return Some(at);
             }
         }
         None
     }
+}
+
+/// Returns whether `flag` takes a value. An unknown flag, `None`, counts as one that does.
+fn takes_value(flag: Option<Flag>) -> bool {
+    flag.is_none_or(|flag| flag.kind != Kind::Bool)
 }
 
 impl<A> Program<A> {
@@ -166,27 +167,35 @@ impl<A> Program<A> {
         if starting.len() > 1 {
             starting.retain(|child| !ADDED.contains(&child.name));
         }
-        starting.pop().filter(|_| starting.is_empty())
+        match starting[..] {
+            [only] => Some(only),
+            _ => None,
+        }
     }
 
     fn unknown(&self, word: &str) -> String {
         let program = self.root.name;
         let mut text = format!("unknown command {} for \"{program}\"", go::quote(word.as_bytes()));
         let lower = word.to_lowercase();
-        let children = self.root.children.iter().map(|command| command.name);
-        // Many words are within two edits of a short added name. Allow fewer edits, since etcdctl suggests nothing for
-        // them.
-        let edits = |name: &str| if ADDED.contains(&name) { 2.min(name.len() / 2) } else { 2 };
-        let mut close: Vec<_> = children
-            .filter(|name| distance(name, &lower) <= edits(name) || name.starts_with(&lower))
-            .collect();
-        // Where etcdctl has suggestions, they stay as they are.
-        if close.iter().any(|name| !ADDED.contains(name)) {
-            close.retain(|name| !ADDED.contains(name));
+
+        let mut suggestions = Vec::new();
+        for command in self.root.children {
+            let name = command.name;
+            // Many words are within two edits of a short added name. Allow fewer edits, since etcdctl suggests nothing
+            // for them.
+            let edits_max = if ADDED.contains(&name) { 2.min(name.len() / 2) } else { 2 };
+            if distance(name, &lower) <= edits_max || name.starts_with(&lower) {
+                suggestions.push(name);
+            }
         }
-        if !close.is_empty() {
+        // Where etcdctl has suggestions, they stay as they are.
+        if suggestions.iter().any(|name| !ADDED.contains(name)) {
+            suggestions.retain(|name| !ADDED.contains(name));
+        }
+
+        if !suggestions.is_empty() {
             text.push_str("\n\nDid you mean this?\n");
-            for name in close {
+            for name in suggestions {
                 let _ = writeln!(text, "\t{name}");
             }
         }
@@ -221,24 +230,27 @@ pub fn usage<A>(found: &Found<A>) -> String {
     if !command.more.is_empty() {
         let _ = writeln!(out, "\nDescription:\n  {}", command.more.replace('\n', "\n  "));
     }
+
     let mut children: Vec<_> = command.children.iter().filter(|child| !child.about.is_empty()).collect();
     children.sort_by_key(|child| child.name);
     for child in children {
         let _ = writeln!(out, "  {:<11} {}", child.name, child.about);
     }
+
     let help = format!("help for {}", command.name);
     let mut own: Vec<_> =
         command.flags.iter().chain(command.shared).map(|flag| (form(flag), about(flag))).collect();
     own.push((form(&Flag::switch("help", "").short('h')), help));
     let _ = write!(out, "\nFlags:\n{}", columns(own));
+
     let parents = &found.path[..found.path.len() - 1];
-    let is_inherited = |flag: &&Flag| command.flags.iter().all(|own| own.name != flag.name);
-    let inherited: Vec<_> = parents
-        .iter()
-        .flat_map(|command| command.shared)
-        .filter(is_inherited)
-        .map(|flag| (form(flag), about(flag)))
-        .collect();
+    let mut inherited = Vec::new();
+    for flag in parents.iter().flat_map(|parent| parent.shared) {
+        let is_shadowed = command.flags.iter().any(|own| own.name == flag.name);
+        if !is_shadowed {
+            inherited.push((form(flag), about(flag)));
+        }
+    }
     if !inherited.is_empty() {
         let _ = write!(out, "\nGlobal Flags:\n{}", columns(inherited));
     }
@@ -256,7 +268,10 @@ pub fn misused<A>(found: &Found<A>, text: String) -> Failure {
 }
 
 fn form(flag: &Flag) -> String {
-    let short = flag.short.map_or_else(|| "    ".into(), |short| format!("-{short}, "));
+    let short = match flag.short {
+        Some(short) => format!("-{short}, "),
+        None => "    ".into(),
+    };
     let kind = match flag.kind {
         Kind::Bool => "",
         Kind::Text => " string",

@@ -19,9 +19,9 @@ pub trait Unary: Message {
 }
 
 macro_rules! unary {
-    ($($service:literal { $($method:ident $request:path => $answer:path,)+ })+) => {$($(
+    ($($service:literal { $($method:ident $request:path => $response:path,)+ })+) => {$($(
         impl Unary for $request {
-            type Answer = $answer;
+            type Answer = $response;
             const PATH: &'static str = concat!("/", $service, "/", stringify!($method));
         }
     )+)+};

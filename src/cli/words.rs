@@ -22,25 +22,30 @@ pub fn text(word: OsString) -> String {
 
 /// Converts arbitrary bytes to a `String`, escaping those that are not valid UTF-8. [`bytes()`] is the inverse.
 pub(crate) fn of_bytes(word: &[u8]) -> String {
-    let carried =
-        |byte: &u8| char::from_u32(FIRST + u32::from(*byte) - 0x80).unwrap_or(char::REPLACEMENT_CHARACTER);
     let mut text = String::with_capacity(word.len());
     for chunk in word.utf8_chunks() {
         for letter in chunk.valid().chars() {
             match u32::from(letter) {
                 ..FIRST => text.push(letter),
-                FIRST.. => text.extend(letter.encode_utf8(&mut [0; 4]).as_bytes().iter().map(carried)),
+                FIRST.. => text.extend(letter.encode_utf8(&mut [0; 4]).bytes().map(escape)),
             }
         }
-        text.extend(chunk.invalid().iter().map(carried));
+        text.extend(chunk.invalid().iter().copied().map(escape));
     }
     text
+}
+
+/// Returns the code point that stands for `byte`, which is 0x80 or above.
+fn escape(byte: u8) -> char {
+    char::from_u32(FIRST + u32::from(byte) - 0x80).unwrap_or(char::REPLACEMENT_CHARACTER)
 }
 
 /// Returns the original bytes of a command-line argument, such as a key or value, by undoing the escaping of [`text`].
 pub fn bytes(text: &str) -> Bytes {
     let mut bytes = Vec::with_capacity(text.len());
-    text.chars().for_each(|letter| push(letter, &mut bytes));
+    for letter in text.chars() {
+        push(letter, &mut bytes);
+    }
     bytes.into()
 }
 

@@ -8,7 +8,11 @@ use std::{collections::BTreeMap, io::Write as _};
 
 use serde_json::Value as Json;
 
-use super::{FILE_FLAG, PREFIX, Stop, all_flags, config_path, overridden, read_env, read_file, set_flag};
+use super::{
+    FILE_FLAG, PREFIX, Stop, all_flags, config_path,
+    overridden::{self, IgnoredOption},
+    read_env, read_file, set_flag,
+};
 use crate::{
     cli::{
         MEMORY_NOT_LOCKED,
@@ -19,7 +23,7 @@ use crate::{
     },
     interchange::Takeover,
     server::{
-        settings::{Config, Logging},
+        settings::{Config, Extensions, Logging},
         takeover::preflight::{self, Report},
     },
     storage::{OsDisk, Paths},
@@ -44,16 +48,10 @@ pub fn main(args: &[String]) -> i32 {
     read_flags(&args, &mut flags, &mut file, &mut report.problems);
     let file = config_path(&file, &env);
     let settings = read_settings(flags, file, &env, &mut report);
+
     if let Some(Settings { config, extensions }) = &settings {
-        // Log to the console, because the configured log may be a file, which must not be created. Certificate warnings
-        // are reported through the log.
-        let log =
-            logging::start(&Logging { level: "warn".into(), format: "console".into(), ..Logging::default() });
-        match log.and_then(|_| tokio::runtime::Builder::new_current_thread().enable_all().build()) {
-            Ok(runtime) => {
-                let found = runtime.block_on(preflight::check(config, extensions, &progress::meter()));
-                // A DNS lookup of a peer may still be pending.
-                runtime.shutdown_background();
+        match run_preflight(config, extensions) {
+            Ok(found) => {
                 report.problems.extend(found.problems);
                 report.warnings.extend(found.warnings);
                 report.inspection = found.inspection;
@@ -64,9 +62,12 @@ pub fn main(args: &[String]) -> i32 {
             report.problems.push(MEMORY_NOT_LOCKED.into());
         }
     }
-    for line in report.warnings.iter_mut().chain(&mut report.problems) {
-        if let Some(hint) = file.and_then(|file| overridden::hint(file, line)) {
-            *line = format!("{line}; {hint}");
+
+    if let Some(file) = file {
+        for line in report.warnings.iter_mut().chain(&mut report.problems) {
+            if let Some(hint) = overridden::hint(file, line) {
+                *line = format!("{line}; {hint}");
+            }
         }
     }
     let config = settings.map(|settings| settings.config);
@@ -75,11 +76,25 @@ pub fn main(args: &[String]) -> i32 {
     i32::from(!report.problems.is_empty())
 }
 
+/// Starts a logger and a runtime, and runs the checks of [`preflight`] on them.
+fn run_preflight(config: &Config, extensions: &Extensions) -> std::io::Result<Report> {
+    // Log to the console, because the configured log may be a file, which must not be created. Certificate warnings are
+    // reported through the log.
+    logging::start(&Logging { level: "warn".into(), format: "console".into(), ..Logging::default() })?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let report = runtime.block_on(preflight::check(config, extensions, &progress::meter()));
+    // A DNS lookup of a peer may still be pending.
+    runtime.shutdown_background();
+    Ok(report)
+}
+
 fn text(report: &Report, config: Option<&Config>) -> String {
     let warnings = report.warnings.iter().map(|text| format!("warning: {text}\n"));
     let problems = report.problems.iter().map(|text| format!("problem: {text}\n"));
-    let data =
-        config.map_or_else(|| "the data directory".into(), |config| config.data_dir.display().to_string());
+    let data = match config {
+        Some(config) => config.data_dir.display().to_string(),
+        None => "the data directory".into(),
+    };
     let verdict = match (report.problems.len(), &report.inspection) {
         (0, Some(found)) => {
             format!(
@@ -104,9 +119,16 @@ fn read_settings(
 ) -> Option<Settings> {
     let mut ignored = Vec::new();
     if let Some(path) = file {
-        ignored = overridden::options(&std::mem::take(&mut settings).config, env);
-        let notes =
-            read_file(&mut settings, path).map_err(|stop| report.problems.push(reason(&stop))).ok()?;
+        ignored = overridden::options(&settings.config, env);
+        // The file replaces all flags, so it is applied to the defaults.
+        settings = Settings::default();
+        let notes = match read_file(&mut settings, path) {
+            Ok(notes) => notes,
+            Err(stop) => {
+                report.problems.push(reason(&stop));
+                return None;
+            }
+        };
         for note in notes.iter().filter(|note| note.level == "warn") {
             let keys = note.fields.last().map(|(_, keys)| keys.to_string()).unwrap_or_default();
             report.warnings.push(format!("{}: {keys}", note.message));
@@ -123,16 +145,20 @@ fn read_settings(
             }
         }
     }
+
     let Settings { config, extensions } = &mut settings;
-    report.problems.extend(extensions.check(config).err().map(|error| error.to_string()));
+    if let Err(error) = extensions.check(config) {
+        report.problems.push(error.to_string());
+    }
     if let Err(error) = config.check() {
         report.problems.push(error.to_string());
         if config.data_dir.as_os_str().is_empty() {
             config.data_dir = format!("{}.etcd", config.name).into();
         }
     }
+
     let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
-    for (name, warning) in ignored {
+    for IgnoredOption { name, warning } in ignored {
         if name == "take-over-etcd" && !config.take_over_etcd && Takeover::is_due(&OsDisk, &paths) {
             report.problems.push(warning);
         } else {
@@ -146,7 +172,7 @@ fn read_settings(
 /// Stores the value of `--config-file` in `file`.
 fn read_flags(mut args: &[String], settings: &mut Settings, file: &mut String, problems: &mut Vec<String>) {
     let flags = all_flags();
-    let mut read = |words: &[String]| {
+    let mut parse_flag = |words: &[String]| {
         split(&flags, words, &mut |flag, value| {
             if flag.name == FILE_FLAG {
                 value.clone_into(file);
@@ -155,8 +181,9 @@ fn read_flags(mut args: &[String], settings: &mut Settings, file: &mut String, p
         })
     };
     while let [first, rest @ ..] = args {
-        let (result, taken) = match (read(&args[..1]), rest.first()) {
-            (Err(FlagError::NoValue(_)), Some(_)) => (read(&args[..2]), 2),
+        let (result, word_count) = match (parse_flag(&args[..1]), rest.first()) {
+            (Err(FlagError::NoValue(_)), Some(_)) => (parse_flag(&args[..2]), 2),
+            // The next word is probably the unknown flag's value, so it is not reported as a second problem.
             (unknown @ Err(FlagError::Unknown(_)), Some(next))
                 if !first.contains('=') && !next.starts_with('-') =>
             {
@@ -168,7 +195,7 @@ fn read_flags(mut args: &[String], settings: &mut Settings, file: &mut String, p
             Ok(words) => problems.extend(words.iter().map(|word| format!("{word:?} is not a valid flag"))),
             Err(error) => problems.push(error.to_string()),
         }
-        args = &args[taken..];
+        args = &args[word_count..];
     }
 }
 

@@ -18,19 +18,30 @@ fn flag_names() -> impl Iterator<Item = &'static str> {
     SECTIONS.iter().flat_map(|(_, flags)| *flags).map(|flag| flag.name)
 }
 
-/// Returns the options given in `flags` or `env` that are ignored because there is a configuration file, each as its
-/// name and a warning message.
-pub(super) fn options(flags: &Config, env: &BTreeMap<String, String>) -> Vec<(&'static str, String)> {
-    let warning = |name: &'static str| {
+/// An option that is ignored because there is a configuration file.
+pub(super) struct IgnoredOption {
+    /// The name of the option's flag.
+    #[cfg_attr(fuzzing, allow(dead_code, reason = "only --check-takeover reads it"))]
+    pub name: &'static str,
+    pub warning: String,
+}
+
+/// Returns the options given in `flags` or `env` that are ignored because there is a configuration file.
+pub(super) fn options(flags: &Config, env: &BTreeMap<String, String>) -> Vec<IgnoredOption> {
+    let mut ignored = Vec::new();
+    for name in flag_names().filter(|name| !SET_BY_UNITS.contains(name)) {
+        let variable = variable(name);
         let given = if flags.given.contains(name) {
             format!("--{name}")
+        } else if env.get(&variable).is_some_and(|value| !value.is_empty()) {
+            format!("{variable} (--{name})")
         } else {
-            env.get(&variable(name)).filter(|value| !value.is_empty())?;
-            format!("{} (--{name})", variable(name))
+            continue;
         };
-        Some((name, format!("{given} is ignored, because there is a configuration file")))
-    };
-    flag_names().filter(|name| !SET_BY_UNITS.contains(name)).filter_map(warning).collect()
+        let warning = format!("{given} is ignored, because there is a configuration file");
+        ignored.push(IgnoredOption { name, warning });
+    }
+    ignored
 }
 
 /// Returns a hint that names the keys to set in the configuration `file` in place of the server flags that `message`
@@ -40,12 +51,17 @@ pub(in crate::cli) fn hint(file: &str, message: &str) -> Option<String> {
     let message: String = message.split('`').step_by(2).collect();
     let words = message.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
     let named: Vec<&str> = words.filter_map(|word| word.strip_prefix("--")).collect();
-    let key = |name: &str| match name {
-        "force-new-cluster" => format!("{name} (for one start only)"),
-        _ => config_file::key_of(name),
-    };
-    let keys = flag_names().filter(|name| named.contains(name)).map(key).collect::<Vec<_>>().join(", ");
-    (!keys.is_empty()).then(|| {
-        format!("this server ignores flags: set its options in the configuration file {file}, as {keys}")
-    })
+
+    let mut keys = Vec::new();
+    for name in flag_names().filter(|name| named.contains(name)) {
+        keys.push(match name {
+            "force-new-cluster" => format!("{name} (for one start only)"),
+            _ => config_file::key_of(name),
+        });
+    }
+    if keys.is_empty() {
+        return None;
+    }
+    let keys = keys.join(", ");
+    Some(format!("this server ignores flags: set its options in the configuration file {file}, as {keys}"))
 }

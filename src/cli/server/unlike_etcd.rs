@@ -45,9 +45,10 @@ pub(in crate::cli) fn note(
     text: &str,
     why: WhyIgnored,
 ) {
-    let is_default = match flag.value.is_bool() {
-        true => go::parse_bool(text) == go::parse_bool(flag.default_text()),
-        false => text == flag.default,
+    let is_default = if flag.value.is_bool() {
+        go::parse_bool(text) == go::parse_bool(flag.default_text())
+    } else {
+        text == flag.default
     };
     let has_effect = !matches!(flag.value, Value::Ignored(_));
     if has_effect && !is_default {

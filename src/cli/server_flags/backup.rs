@@ -1,7 +1,7 @@
 //! The "Backup" section of the server's flag table: the continuous backup to `--backup-url`, and the periodic snapshot
 //! file `member/snap/db`.
 
-use super::{F, Value, flag};
+use super::{F, Value, flag, non_empty};
 use crate::cli::words;
 
 const KEY_FILE: &str = "backup-key-file";
@@ -15,7 +15,7 @@ pub fn needs_a_value(flag: &F) -> bool {
 pub(super) static BACKUP: &[F] = &[
     flag(
         "backup-url",
-        Value::Text(|s, v| s.extensions.backup_url = (!v.is_empty()).then(|| v.to_owned())),
+        Value::Text(|s, v| s.extensions.backup_url = non_empty(v).map(String::from)),
         "back up continuously to a directory, s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; give all \
          members the same",
     ),
@@ -51,7 +51,10 @@ pub(super) static BACKUP: &[F] = &[
     .by_default("168h"),
     flag(
         "snap-db-interval",
-        Value::Duration(|s, v| (s.extensions.snap_db_interval, s.extensions.disable_snap_db) = (v, v.is_zero())),
+        Value::Duration(|s, v| {
+            s.extensions.snap_db_interval = v;
+            s.extensions.disable_snap_db = v.is_zero();
+        }),
         "how often the full snapshot at DATA-DIR/member/snap/db is refreshed; 0 for only a placeholder there; if not given, \
          that depends on how much clients write",
     ),

@@ -3,14 +3,14 @@
 
 use std::time::Duration;
 
-use super::{F, Value, flag};
+use super::{F, Value, flag, non_empty};
 use crate::server::settings::{V2Deprecation, V2ProxyMode};
 
 pub(super) static V2: &[F] = &[
     flag("enable-v2", Value::Bool(|s, v| s.extensions.v2.enabled = v), "serve the v2 API to clients"),
     flag(
         "experimental-enable-v2v3",
-        Value::Text(|s, v| s.extensions.v2.v2v3_prefix = (!v.is_empty()).then(|| v.to_owned())),
+        Value::Text(|s, v| s.extensions.v2.v2v3_prefix = non_empty(v).map(String::from)),
         "with --enable-v2, keep the v2 API's keys in the v3 store, under this prefix",
     ),
     flag(
