@@ -66,16 +66,9 @@ pub struct MemberAddress {
 
 impl MemberAddress {
     pub fn parse(text: &str) -> Result<Self, Failure> {
-        let invalid = || {
-            Failure::args(format!(
-                "{} is not a member: write NAME=HOST with an IP address or a DNS name, such as m1=10.0.0.1 or \
-                 m1=db1.example.com:2379:2380",
-                go::quote(text.as_bytes())
-            ))
-        };
-        let (name, addresses) = text.split_once('=').ok_or_else(invalid)?;
+        let (name, addresses) = text.split_once('=').ok_or_else(|| not_a_member(text))?;
         check_name(name, "._-")?;
-        Self::parse_addresses(name, addresses).ok_or_else(invalid)
+        Self::parse_addresses(name, addresses).ok_or_else(|| not_a_member(text))
     }
 
     fn parse_addresses(name: &str, addresses: &str) -> Option<Self> {
@@ -120,21 +113,37 @@ impl MemberAddress {
     }
 }
 
+fn not_a_member(text: &str) -> Failure {
+    Failure::args(format!(
+        "{} is not a member: write NAME=HOST with an IP address or a DNS name, such as m1=10.0.0.1 or \
+         m1=db1.example.com:2379:2380",
+        go::quote(text.as_bytes())
+    ))
+}
+
+/// Parses a host and the ports that follow it, each after a colon.
 fn split_ports(text: &str) -> Option<(Host, Vec<u16>)> {
     if let Some(host) = Host::parse(text) {
         return Some((host, Vec::new()));
     }
     let host_end = if text.starts_with('[') { text.find(']')? + 1 } else { text.find(':')? };
-    let (host, ports) = text.split_at(host_end);
-    let ports = ports.strip_prefix(':')?.split(':').map(|port| port.parse().ok().filter(|port| *port != 0));
-    Some((Host::parse(host)?, ports.collect::<Option<_>>()?))
+    let (host, rest) = text.split_at(host_end);
+    let mut ports = Vec::new();
+    for port in rest.strip_prefix(':')?.split(':') {
+        match port.parse::<u16>() {
+            Ok(0) | Err(_) => return None,
+            Ok(port) => ports.push(port),
+        }
+    }
+    Some((Host::parse(host)?, ports))
 }
 
 /// Checks the name of a member or a user, which also names its folder. It may have the characters of `punctuation`.
 pub fn check_name(name: &str, punctuation: &str) -> Result<(), Failure> {
-    let is_allowed = |letter: char| letter.is_ascii_alphanumeric() || punctuation.contains(letter);
+    let has_valid_letters =
+        name.chars().all(|letter| letter.is_ascii_alphanumeric() || punctuation.contains(letter));
     let begins_well = name.starts_with(|letter: char| letter.is_ascii_alphanumeric());
-    if begins_well && name.len() <= NAME_BYTES_MAX && name.chars().all(is_allowed) {
+    if begins_well && name.len() <= NAME_BYTES_MAX && has_valid_letters {
         return Ok(());
     }
     Err(Failure::args(format!(

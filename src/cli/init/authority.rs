@@ -75,8 +75,9 @@ impl Authority {
             )));
         }
         let path = self.path(self.issuer_number()?, KEY);
-        let signer = Signer::new(&ca, &files::read(&path)?);
-        signer.ok_or_else(|| Failure::error(format!("{} is not the key of the {side} CA", path.display())))
+        let key_pem = files::read(&path)?;
+        Signer::new(&ca, &key_pem)
+            .ok_or_else(|| Failure::error(format!("{} is not the key of the {side} CA", path.display())))
     }
 
     /// Returns all CAs that are trusted, the oldest first.
@@ -139,7 +140,9 @@ impl Authority {
         // An interrupted run may have left a key without a certificate, and old keys may have been destroyed.
         let mut number = 1;
         for kind in [KEY, ACTIVE, RETIRED] {
-            number = number.max(self.numbers(kind)?.last().map_or(1, |last| last + 1));
+            if let Some(last) = self.numbers(kind)?.last() {
+                number = number.max(last + 1);
+            }
         }
         // The random part tells the CAs of two clusters apart in messages.
         let common_name = format!("Kontiki {} CA {number} {:08x}", self.side, rand::random::<u32>());
@@ -159,12 +162,12 @@ impl Authority {
         let prefix = format!("{}-", self.side);
         let mut numbers = Vec::new();
         for name in files::list(&self.folder)? {
-            let Some((number, extension)) = name.strip_prefix(&prefix).and_then(|rest| rest.split_once('.'))
-            else {
-                continue;
-            };
-            if extension == kind {
-                numbers.extend(number.parse::<u32>().map(u64::from));
+            let Some(rest) = name.strip_prefix(&prefix) else { continue };
+            let Some((digits, extension)) = rest.split_once('.') else { continue };
+            if extension == kind
+                && let Ok(number) = digits.parse::<u32>()
+            {
+                numbers.push(u64::from(number));
             }
         }
         numbers.sort_unstable();

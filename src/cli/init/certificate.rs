@@ -87,10 +87,13 @@ impl Certificate {
 fn host_of(name: &GeneralName<'_>) -> Option<Host> {
     match name {
         GeneralName::DNSName(name) => Some(Host::Name((*name).to_owned())),
-        GeneralName::IPAddress(bytes) => match <[u8; 4]>::try_from(*bytes) {
-            Ok(octets) => Some(Host::Address(IpAddr::from(octets))),
-            Err(_) => Some(Host::Address(IpAddr::from(<[u8; 16]>::try_from(*bytes).ok()?))),
-        },
+        GeneralName::IPAddress(bytes) => {
+            if let Ok(v4_octets) = <[u8; 4]>::try_from(*bytes) {
+                return Some(Host::Address(IpAddr::from(v4_octets)));
+            }
+            let v6_octets = <[u8; 16]>::try_from(*bytes).ok()?;
+            Some(Host::Address(IpAddr::from(v6_octets)))
+        }
         _ => None,
     }
 }
@@ -128,7 +131,10 @@ pub struct Signer {
 impl Signer {
     /// Returns `None` unless `key_pem` is the key of `ca`.
     pub fn new(ca: &Certificate, key_pem: &str) -> Option<Self> {
-        let key = KeyPair::from_pem(key_pem).ok().filter(|key| key.der_bytes() == ca.der_bytes())?;
+        let key = KeyPair::from_pem(key_pem).ok()?;
+        if key.der_bytes() != ca.der_bytes() {
+            return None;
+        }
         Some(Self { issuer: Issuer::new(ca_parameters(&ca.common_name), key), not_after: ca.not_after })
     }
 
@@ -151,6 +157,7 @@ impl Signer {
             // etcd's JSON gateway connects to its own member with the server's certificate.
             Purpose::Server | Purpose::Peer => vec![ServerAuth, ClientAuth],
         };
+
         let attribute = match subject.purpose {
             // On the client port a common name is a user, and a server's key must log nobody in.
             Purpose::Server => DnType::OrganizationalUnitName,

@@ -36,6 +36,7 @@ pub fn init(flags: &Flags, path: &Path) -> Outcome {
             path.display()
         )));
     }
+
     let mut folders = NewFolders::default();
     folders.create(&path.join("ca"))?;
     folders.create(&path.join("members"))?;
@@ -72,8 +73,7 @@ pub fn member(flags: &Flags, path: &Path) -> Outcome {
     let directory = Directory::open(path)?;
     check_absent(&directory.member_folder(&member.name))?;
     let mut cluster = directory.members()?;
-    let others: Vec<&str> = cluster.iter().map(|other| other.name.as_str()).collect();
-    let others = others.join(", ");
+    let others = cluster.iter().map(|other| other.name.as_str()).collect::<Vec<_>>().join(", ");
     cluster.push(MemberUrls::of(&member));
     check_distinct(&cluster)?;
     let new = NewMember::new(flags, &directory, &member, &cluster)?;
@@ -157,8 +157,8 @@ fn write_client(directory: &Directory, folders: &mut NewFolders, user: &str, lif
     let program = std::env::current_exe().unwrap_or_else(|_| "kontiki".into());
     let script = directory.admin_folder().join("enable-auth");
     private_file::create(&script, texts::enable_auth_script(&program).as_bytes())?;
-    let executable = fs::set_permissions(&script, Permissions::from_mode(0o700));
-    executable.map_err(|error| private_file::cannot_write(&script, &error))
+    fs::set_permissions(&script, Permissions::from_mode(0o700))
+        .map_err(|error| private_file::cannot_write(&script, &error))
 }
 
 /// A member whose folder is to be written, with the paths that it has on its machine.
@@ -177,10 +177,10 @@ impl<'a> NewMember<'a> {
         address: &'a MemberAddress,
         others: &[MemberUrls],
     ) -> Result<Self, Failure> {
-        let parent = |flag: &str, of_others: Option<&Path>, on_loopback: &str, elsewhere: &str| {
+        let choose_parent = |flag: &str, others_parent: Option<&Path>, on_loopback: &str, elsewhere: &str| {
             // A path into --dir fits only a member on loopback.
-            let of_others = of_others.filter(|path| !path.starts_with(&directory.absolute));
-            match (flags.text(flag), of_others) {
+            let others_parent = others_parent.filter(|path| !path.starts_with(&directory.absolute));
+            match (flags.text(flag), others_parent) {
                 ("", Some(path)) => Ok(path.to_owned()),
                 ("", None) if address.host.is_loopback() => Ok(directory.absolute.join(on_loopback)),
                 ("", None) => Ok(PathBuf::from(elsewhere)),
@@ -190,14 +190,16 @@ impl<'a> NewMember<'a> {
                 }
             }
         };
-        let config_parent = others.iter().find_map(MemberUrls::config_parent);
-        let data_parent = others.iter().find_map(MemberUrls::data_parent);
+
+        let others_config_parent = others.iter().find_map(MemberUrls::config_parent);
+        let config_parent = choose_parent("config-dir", others_config_parent, "members", "/etc/kontiki")?;
+        let others_data_parent = others.iter().find_map(MemberUrls::data_parent);
+        let data_parent = choose_parent("data-dir", others_data_parent, "data", "/var/lib/etcd")?;
         Ok(Self {
             directory,
             address,
-            installed_folder: parent("config-dir", config_parent, "members", "/etc/kontiki")?
-                .join(&address.name),
-            data_dir: parent("data-dir", data_parent, "data", "/var/lib/etcd")?.join(&address.name),
+            installed_folder: config_parent.join(&address.name),
+            data_dir: data_parent.join(&address.name),
         })
     }
 

@@ -150,8 +150,10 @@ impl Directory {
         let mut members = Vec::new();
         for name in self.folders_in("members")? {
             let path = self.member_folder(&name).join(CONFIGURATION);
-            let urls = serde_yaml_ng::from_str(&files::read(&path)?);
-            members.push(urls.map_err(|error| Failure::error(format!("{}: {error}", path.display())))?);
+            let text = files::read(&path)?;
+            let urls = serde_yaml_ng::from_str(&text)
+                .map_err(|error| Failure::error(format!("{}: {error}", path.display())))?;
+            members.push(urls);
         }
         Ok(members)
     }
@@ -170,7 +172,8 @@ impl Directory {
         let pem = signer.issue(&holder.subject(hosts), &key, lifetime)?;
         private_file::create(&holder.key_path(), key.serialize_pem().as_bytes())?;
         private_file::create(&holder.certificate_path(), pem.as_bytes())?;
-        self.write_ca_file(holder).map(drop)
+        self.write_ca_file(holder)?;
+        Ok(())
     }
 
     /// Replaces the certificate of `holder` by one with the same key and hosts. Without a `lifetime`, it keeps its own.
@@ -206,13 +209,15 @@ impl Directory {
         // A certificate that its CA has cut short does not show the lifetime that it was meant to have.
         let was_cut = authority.trusted()?.iter().any(|ca| ca.not_after == old.not_after);
         let own_lifetime = if was_cut { old.lifetime().max(LIFETIME_DEFAULT) } else { old.lifetime() };
-        authority.signer()?.issue(&holder.subject(old.hosts.clone()), key, lifetime.unwrap_or(own_lifetime))
+        let subject = holder.subject(old.hosts.clone());
+        authority.signer()?.issue(&subject, key, lifetime.unwrap_or(own_lifetime))
     }
 
     /// Returns whether the certificate of `holder` is from the CA that issues now.
     pub fn is_current(&self, holder: &Holder) -> Result<bool, Failure> {
         let issuer = self.authority(holder.side()).issuer()?;
-        Ok(files::read_certificate(&holder.certificate_path())?.issuer_name == issuer.common_name)
+        let certificate = files::read_certificate(&holder.certificate_path())?;
+        Ok(certificate.issuer_name == issuer.common_name)
     }
 
     /// Writes all trusted CAs into the CA file of `holder`, and returns its path. The file keeps the CAs that the

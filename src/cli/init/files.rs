@@ -27,8 +27,8 @@ pub fn read(path: &Path) -> Result<String, Failure> {
 }
 
 pub fn read_certificate(path: &Path) -> Result<Certificate, Failure> {
-    let certificate = Certificate::parse(read(path)?);
-    certificate
+    let pem = read(path)?;
+    Certificate::parse(pem)
         .ok_or_else(|| Failure::error(format!("{} is no certificate from kontiki init", path.display())))
 }
 
@@ -41,9 +41,12 @@ pub fn list(directory: &Path) -> Result<Vec<String>, Failure> {
     let mut names = Vec::new();
     for entry in entries {
         let entry = entry.map_err(|error| cannot_read(directory, &error))?;
-        names.extend(entry.file_name().into_string());
+        if let Ok(name) = entry.file_name().into_string()
+            && !name.starts_with('.')
+        {
+            names.push(name);
+        }
     }
-    names.retain(|name| !name.starts_with('.'));
     names.sort();
     Ok(names)
 }
@@ -76,12 +79,13 @@ pub struct NewFolders(Vec<PathBuf>);
 impl NewFolders {
     /// Creates the folder `path`, and any missing ones above it. Fails if it exists.
     pub fn create(&mut self, path: &Path) -> Outcome {
-        let created = DirBuilder::new()
+        let parent = path.parent().unwrap_or(path);
+        DirBuilder::new()
             .mode(0o700)
             .recursive(true)
-            .create(path.parent().unwrap_or(path))
-            .and_then(|()| DirBuilder::new().mode(0o700).create(path));
-        created.map_err(|error| cannot_write(path, &error))?;
+            .create(parent)
+            .map_err(|error| cannot_write(path, &error))?;
+        DirBuilder::new().mode(0o700).create(path).map_err(|error| cannot_write(path, &error))?;
         self.0.push(path.to_owned());
         OsDisk.sync_parent(path).map_err(|error| cannot_write(path, &error))
     }

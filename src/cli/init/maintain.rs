@@ -26,10 +26,15 @@ pub fn renew(flags: &Flags, path: &Path) -> Outcome {
     let lifetime = if flags.given("days") { Some(lifetime(flags)?) } else { None };
     let directory = Directory::open(path)?;
     let mut holders = directory.holders()?;
-    if let Some(unknown) = flags.args.iter().find(|name| holders.iter().all(|holder| holder.name != **name)) {
-        return Err(Failure::args(format!("{} has no member or client {unknown:?}", path.display())));
+    for name in &flags.args {
+        if !holders.iter().any(|holder| holder.name == *name) {
+            return Err(Failure::args(format!("{} has no member or client {name:?}", path.display())));
+        }
     }
-    holders.retain(|holder| flags.args.is_empty() || flags.args.contains(&holder.name));
+    if !flags.args.is_empty() {
+        holders.retain(|holder| flags.args.contains(&holder.name));
+    }
+
     let mut text = String::new();
     for holder in &holders {
         // After an interrupted `rotate-ca issue`, the new CA must not certify a key that it was to replace.
@@ -57,6 +62,7 @@ pub fn rotate_ca(flags: &Flags, path: &Path) -> Outcome {
     let authority = directory.authority(side);
     let mut holders = directory.holders()?;
     holders.retain(|holder| holder.side() == side);
+
     let mut text = String::new();
     let next_step = match flags.args[1].as_str() {
         "trust" => {
@@ -89,6 +95,7 @@ pub fn rotate_ca(flags: &Flags, path: &Path) -> Outcome {
         }
         other => return Err(Failure::args(format!("the steps are trust, issue and retire, not {other:?}"))),
     };
+
     let _ = writeln!(text, "Each machine needs its files from this list. {NO_RESTART}");
     if side == Side::Client {
         text += "Most clients load theirs only when they start.\n";
@@ -106,7 +113,8 @@ pub fn rotate_ca(flags: &Flags, path: &Path) -> Outcome {
 fn write_ca_files(directory: &Directory, holders: &[Holder]) -> Result<String, Failure> {
     let mut lines = String::new();
     for holder in holders {
-        let _ = writeln!(lines, "{}", directory.write_ca_file(holder)?.display());
+        let path = directory.write_ca_file(holder)?;
+        let _ = writeln!(lines, "{}", path.display());
     }
     Ok(lines)
 }

@@ -73,9 +73,11 @@ impl Configuration<'_> {
         let member = self.member;
         let mut cluster = Vec::new();
         for other in self.cluster {
-            let urls = other.initial_advertise_peer_urls.split(',');
-            cluster.extend(urls.map(|url| format!("{}={url}", other.name)));
+            for url in other.initial_advertise_peer_urls.split(',') {
+                cluster.push(format!("{}={url}", other.name));
+            }
         }
+
         let mut lines = vec![
             "# For Kontiki and for etcd. With this file, both ignore all flags and ETCD_ variables."
                 .to_owned(),
@@ -92,14 +94,18 @@ impl Configuration<'_> {
             },
         ];
         for (side, identity) in [("client", "server"), ("peer", "peer")] {
-            let path = |file: String| self.folder.join(file).to_string_lossy().into_owned();
             lines.push(format!("{side}-transport-security:"));
-            lines.push(setting("  cert-file", &path(format!("{identity}.pem"))));
-            lines.push(setting("  key-file", &path(format!("{identity}.key"))));
-            lines.push(setting("  trusted-ca-file", &path(format!("{side}-ca.pem"))));
+            lines.push(setting("  cert-file", &self.path_of(&format!("{identity}.pem"))));
+            lines.push(setting("  key-file", &self.path_of(&format!("{identity}.key"))));
+            lines.push(setting("  trusted-ca-file", &self.path_of(&format!("{side}-ca.pem"))));
             lines.push("  client-cert-auth: true".to_owned());
         }
         lines.join("\n") + "\n"
+    }
+
+    /// Returns the path that `file` in the member's folder has on the member's machine.
+    fn path_of(&self, file: &str) -> String {
+        self.folder.join(file).to_string_lossy().into_owned()
     }
 }
 
@@ -121,8 +127,8 @@ pub fn shell_word(path: &Path) -> String {
 /// `folder`.
 pub fn variables(folder: &Path, members: &[MemberUrls]) -> String {
     let endpoints: Vec<&str> = members.iter().map(|member| member.advertise_client_urls.as_str()).collect();
-    let text = include_str!("env.sh").replace("@ENDPOINTS@", &shell_word(Path::new(&endpoints.join(","))));
-    text.replace("@FOLDER@", &shell_word(folder))
+    let endpoints_word = shell_word(Path::new(&endpoints.join(",")));
+    include_str!("env.sh").replace("@ENDPOINTS@", &endpoints_word).replace("@FOLDER@", &shell_word(folder))
 }
 
 /// Returns the script `enable-auth`. `program` is this binary, for a machine that has no client on its `PATH`.

@@ -31,7 +31,8 @@ fn host_port(address: &str) -> Option<(&str, u16)> {
 }
 
 async fn addresses(host: &str) -> Option<BTreeSet<IpAddr>> {
-    Some(resolver::host_addresses(host, 0).await.ok()?.iter().map(|address| address.ip()).collect())
+    let addresses = resolver::host_addresses(host, 0).await.ok()?;
+    Some(addresses.iter().map(|address| address.ip()).collect())
 }
 
 pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
@@ -39,32 +40,40 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
         discover(flags).await?.into_iter().map(|endpoint| endpoint.target).collect();
     if targets.is_empty() {
         for endpoint in flags.list("endpoints") {
-            let (host, port) = host_port(without_scheme(&endpoint))
-                .ok_or_else(|| failure(format!("error parsing endpoint {endpoint:?}")))?;
+            let Some((host, port)) = host_port(without_scheme(&endpoint)) else {
+                return Err(failure(format!("error parsing endpoint {endpoint:?}")));
+            };
             targets.push(Target { priority: 0, weight: 0, host: host.into(), port });
         }
     }
+
     let listen = flags.text("listen-addr");
-    let (host, port) =
-        host_port(listen).ok_or_else(|| failure(format!("failed to validate listen address: {listen}")))?;
+    let Some((host, listen_port)) = host_port(listen) else {
+        return Err(failure(format!("failed to validate listen address: {listen}")));
+    };
     // An empty host means all interfaces.
     let host = if host.is_empty() { "0.0.0.0" } else { host };
-    let own =
-        addresses(host).await.ok_or_else(|| failure(format!("failed to resolve listen host: {host}")))?;
-    for Target { host, port: theirs, .. } in &targets {
-        let found = addresses(host).await;
-        let found = found.ok_or_else(|| failure(format!("failed to resolve endpoint host: {host}")))?;
-        if let Some(same) = found.intersection(&own).next()
-            && *theirs == port
+    let Some(listen_addresses) = addresses(host).await else {
+        return Err(failure(format!("failed to resolve listen host: {host}")));
+    };
+
+    // A gateway that is one of its own endpoints would forward connections to itself.
+    for Target { host, port, .. } in &targets {
+        let Some(target_addresses) = addresses(host).await else {
+            return Err(failure(format!("failed to resolve endpoint host: {host}")));
+        };
+        if let Some(same) = target_addresses.intersection(&listen_addresses).next()
+            && *port == listen_port
         {
             return Err(failure(format!(
-                "SRV or endpoint ({host}:{theirs}->{same}:{theirs}) should not resolve to the gateway listen addr ({listen})"
+                "SRV or endpoint ({host}:{port}->{same}:{port}) should not resolve to the gateway listen addr ({listen})"
             )));
         }
     }
     if targets.is_empty() {
         return Err(failure("no endpoints found".into()));
     }
+
     let listener =
         listen_at(listen, false).await.map_err(|error| refused(format!("listen tcp {listen}: {error}")))?;
     notify("READY=1");

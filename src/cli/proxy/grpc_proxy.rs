@@ -56,27 +56,27 @@ fn client_tls(flags: &Flags) -> Result<Option<Arc<Tls>>, Failure> {
         self_signed_years: flags.int("self-signed-cert-validity").unsigned_abs(),
     };
     rules.check().map_err(refused)?;
-    let text = |name| flags.text(name).to_owned();
+
     let files = TlsFiles {
-        cert: text("cert-file"),
-        key: text("key-file"),
-        trusted_ca: text("trusted-ca-file"),
-        crl: text("client-crl-file"),
+        cert: flags.text("cert-file").into(),
+        key: flags.text("key-file").into(),
+        trusted_ca: flags.text("trusted-ca-file").into(),
+        crl: flags.text("client-crl-file").into(),
         ..TlsFiles::default()
     };
     files.check().map_err(refused)?;
-    let files = match (files.is_given(), flags.on("auto-tls")) {
-        (true, _) => files,
-        (false, _) if !files.trusted_ca.is_empty() => {
-            return Err(refused("--trusted-ca-file needs --cert-file and --key-file"));
-        }
-        (false, false) => return Ok(None),
-        (false, true) => {
-            let host = flags.text("listen-addr").rsplit_once(':').map_or("", |(host, _)| host);
-            let folder = Path::new(flags.text("data-dir")).join("fixtures").join("proxy");
-            self_signed(&folder, vec![host.into()], rules.self_signed_years).map_err(refused)?
-        }
+    let files = if files.is_given() {
+        files
+    } else if !files.trusted_ca.is_empty() {
+        return Err(refused("--trusted-ca-file needs --cert-file and --key-file"));
+    } else if flags.on("auto-tls") {
+        let host = flags.text("listen-addr").rsplit_once(':').map_or("", |(host, _)| host);
+        let folder = Path::new(flags.text("data-dir")).join("fixtures").join("proxy");
+        self_signed(&folder, vec![host.into()], rules.self_signed_years).map_err(refused)?
+    } else {
+        return Ok(None);
     };
+
     let tls = Tls::new(files, rules);
     tls.load().map_err(refused)?;
     Ok(Some(Arc::new(tls)))
@@ -91,10 +91,12 @@ async fn reach(flags: &Flags) -> Result<Reach, Failure> {
     if endpoints.is_empty() {
         return Err(refused("etcdclient: no available endpoints"));
     }
-    let files = ["cert", "key", "cacert"].map(|name| flags.text(name));
-    if !files[0].is_empty() {
-        without_name(files[0]).map_err(refused)?;
+
+    let cert = flags.text("cert");
+    if !cert.is_empty() {
+        without_name(cert).map_err(refused)?;
     }
+    let files = [cert, flags.text("key"), flags.text("cacert")];
     let trust_any = flags.on("insecure-skip-tls-verify");
     Ok(Reach {
         endpoints,
@@ -107,8 +109,9 @@ async fn reach(flags: &Flags) -> Result<Reach, Failure> {
 }
 
 async fn listen(url: &Url, secure: Option<Secure>) -> Result<Port, Failure> {
-    let listener = Listener::bind(url, false).await;
-    let listener = listener.map_err(|error| refused(format!("listen tcp {}: {error}", url.address())))?;
+    let listener = Listener::bind(url, false)
+        .await
+        .map_err(|error| refused(format!("listen tcp {}: {error}", url.address())))?;
     Ok(Port { listener, plain: secure.is_none(), secure: secure.map(Arc::new), names_are_users: false })
 }
 
@@ -130,6 +133,25 @@ async fn listen_for_metrics(url: &str, tls: Option<Arc<Tls>>) -> Result<Port, Fa
     listen(&url, secure).await
 }
 
+/// Returns the size limit in the flag `name`, or `unset` if that is zero or negative.
+fn size_limit(flags: &Flags, name: &str, unset: usize) -> usize {
+    match usize::try_from(flags.int(name)) {
+        Ok(0) | Err(_) => unset,
+        Ok(bytes) => bytes,
+    }
+}
+
+/// Returns the key prefix in the flag `name`, which must be valid UTF-8.
+fn key_prefix(flags: &Flags, name: &str) -> Result<String, Failure> {
+    words::utf8(flags.text(name)).map_err(|why| refused(format!("--{name}: {why}")))
+}
+
+/// Returns the duration in the flag `name`, or `None` if it is zero.
+fn optional_duration(flags: &Flags, name: &str) -> Option<Duration> {
+    let duration = flags.duration(name);
+    if duration.is_zero() { None } else { Some(duration) }
+}
+
 pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
     check(flags)?;
     let tls = client_tls(flags)?;
@@ -140,32 +162,31 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
         "" => None,
         url => Some(listen_for_metrics(url, tls).await?),
     };
-    let limit =
-        |name, unset| usize::try_from(flags.int(name)).ok().filter(|bytes| *bytes > 0).unwrap_or(unset);
-    let prefix = |name| words::utf8(flags.text(name)).map_err(|why| refused(format!("--{name}: {why}")));
+
     let options = Options {
         reach: reach(flags).await?,
         sync: flags.duration("endpoints-auto-sync-interval"),
-        namespace: prefix("namespace")?,
+        namespace: key_prefix(flags, "namespace")?,
         address: flags.text("advertise-client-url").into(),
-        prefix: prefix("resolver-prefix")?,
+        prefix: key_prefix(flags, "resolver-prefix")?,
         ttl: flags.int("resolver-ttl"),
-        request_bytes_max: limit("max-send-bytes", SEND_BYTES_UNSET),
-        answer_bytes_max: limit("max-recv-bytes", usize::MAX),
+        request_bytes_max: size_limit(flags, "max-send-bytes", SEND_BYTES_UNSET),
+        answer_bytes_max: size_limit(flags, "max-recv-bytes", usize::MAX),
         profiles: flags.on("enable-pprof"),
     };
     let experimental = Experimental {
         ordering: flags.on("experimental-serializable-ordering"),
-        leasing_prefix: prefix("experimental-leasing-prefix")?,
+        leasing_prefix: key_prefix(flags, "experimental-leasing-prefix")?,
         logging: flags.on("experimental-enable-grpc-logging"),
     };
-    let proxy = Proxy::start_with(options, &experimental, !flags.text("trusted-ca-file").is_empty()).await;
-    let interval = flags.duration("grpc-keepalive-interval");
+    let requires_client_certificates = !flags.text("trusted-ca-file").is_empty();
+    let proxy = Proxy::start_with(options, &experimental, requires_client_certificates).await;
+
     let options = ServeOptions {
         concurrent_streams_max: u32::try_from(flags.int("max-concurrent-streams")).unwrap_or(u32::MAX),
-        keepalive_interval: (!interval.is_zero()).then_some(interval),
+        keepalive_interval: optional_duration(flags, "grpc-keepalive-interval"),
         keepalive_timeout: flags.duration("grpc-keepalive-timeout"),
-        ping_time_min: Some(flags.duration("grpc-keepalive-min-time")).filter(|time| !time.is_zero()),
+        ping_time_min: optional_duration(flags, "grpc-keepalive-min-time"),
         ..ServeOptions::default()
     };
     if let Some(port) = metrics {

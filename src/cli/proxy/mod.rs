@@ -45,11 +45,13 @@ fn run(line: &[String]) -> Outcome {
         Err(Refused::Text(text)) => return Err(misused(&found, text)),
     };
     let Some(action) = found.command().action else { return emit(usage(&found).into()) };
+
     ignore_unused_signals();
     let level = if flags.on("debug") { "debug" } else { "info" };
     let logging = Logging { level: level.into(), ..Logging::default() };
     logging::start(&logging).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
     stop_on_panic();
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
@@ -108,18 +110,20 @@ async fn discover(flags: &Flags) -> Result<Vec<Endpoint>, Failure> {
         return Ok(Vec::new());
     }
     let found = srv::endpoints(domain, flags.text("discovery-srv-name")).await.map_err(refused)?;
-    let urls = |endpoints: &[Endpoint]| endpoints.iter().map(Endpoint::url).collect::<Vec<_>>().join(",");
-    tracing::info!(srv_server = domain, endpoints = urls(&found), "discovered cluster from SRV");
+
+    tracing::info!(srv_server = domain, endpoints = url_list(&found), "discovered cluster from SRV");
     if flags.on("insecure-discovery") {
         return Ok(found);
     }
+
     // Each endpoint gets only one attempt.
     let mut dialled = Vec::new();
     for endpoint in found.iter().filter(|endpoint| endpoint.tls) {
         dialled.push(format!("https://{}", endpoint.target.address()));
     }
     look_up_ahead(&dialled).await;
-    let mut good = Vec::new();
+
+    let mut reachable = Vec::new();
     for endpoint in found {
         let url = endpoint.url();
         if !endpoint.tls {
@@ -130,13 +134,22 @@ async fn discover(flags: &Flags) -> Result<Vec<Endpoint>, Failure> {
             continue;
         }
         match tokio::time::timeout(DIAL_TIMEOUT, check_reachable(&endpoint.target.address())).await {
-            Ok(Ok(())) => good.push(endpoint),
+            Ok(Ok(())) => reachable.push(endpoint),
             Ok(Err(error)) => {
                 tracing::warn!(endpoint = url, %error, "failed to validate discovered endpoints")
             }
             Err(_) => tracing::warn!(endpoint = url, "discovered endpoint is unreachable"),
         }
     }
-    tracing::info!(srv_server = domain, endpoints = urls(&good), "using validated discovered SRV endpoints");
-    Ok(good)
+    tracing::info!(
+        srv_server = domain,
+        endpoints = url_list(&reachable),
+        "using validated discovered SRV endpoints"
+    );
+    Ok(reachable)
+}
+
+/// Returns the URLs of `endpoints`, separated by commas.
+fn url_list(endpoints: &[Endpoint]) -> String {
+    endpoints.iter().map(Endpoint::url).collect::<Vec<_>>().join(",")
 }
