@@ -76,7 +76,8 @@ impl Change {
 
 pub async fn switch(call: &Call, enable: bool) -> Outcome {
     let (method, state) = if enable { (Method::PUT, "Enabled") } else { (Method::DELETE, "Disabled") };
-    send(&mut without_arguments(call).await?, &request(method, "enable", "")).await.map_err(bare)?;
+    let mut session = without_arguments(call).await?;
+    send(&mut session, &request(method, "enable", "")).await.map_err(bare)?;
     emit(format!("Authentication {state}\n").into())
 }
 
@@ -85,14 +86,16 @@ pub async fn user_list(call: &Call) -> Outcome {
     struct Users {
         users: Option<Vec<User>>,
     }
-    let Users { users } = get(&mut without_arguments(call).await?, "users", "").await.map_err(bare)?;
-    emit(users.into_iter().flatten().map(|user| user.user + "\n").collect::<String>().into())
+    let mut session = without_arguments(call).await?;
+    let Users { users } = get(&mut session, "users", "").await.map_err(bare)?;
+    let lines: String = users.unwrap_or_default().into_iter().map(|user| user.user + "\n").collect();
+    emit(lines.into())
 }
 
 pub async fn user_get(call: &Call) -> Outcome {
     let (mut session, name) = with_name(call, "username").await?;
     let User { user, roles } = get(&mut session, "users", name).await.map_err(bare)?;
-    let roles: Vec<_> = roles.into_iter().flatten().map(|role| role.role).collect();
+    let roles: Vec<_> = roles.unwrap_or_default().into_iter().map(|role| role.role).collect();
     // etcdctl prints one more space for each role.
     emit(format!("User: {user}\nRoles: {}{}\n", " ".repeat(roles.len()), roles.join(" ")).into())
 }
@@ -134,16 +137,22 @@ pub async fn role_list(call: &Call) -> Outcome {
     struct Roles {
         roles: Option<Vec<Role>>,
     }
-    let Roles { roles } = get(&mut without_arguments(call).await?, "roles", "").await.map_err(bare)?;
-    emit(roles.into_iter().flatten().map(|role| role.role + "\n").collect::<String>().into())
+    let mut session = without_arguments(call).await?;
+    let Roles { roles } = get(&mut session, "roles", "").await.map_err(bare)?;
+    let lines: String = roles.unwrap_or_default().into_iter().map(|role| role.role + "\n").collect();
+    emit(lines.into())
 }
 
 pub async fn role_get(call: &Call) -> Outcome {
     let (mut session, name) = with_name(call, "role name").await?;
     let Role { role, permissions, .. } = get(&mut session, "roles", name).await.map_err(bare)?;
-    let [read, write] = [permissions.kv.read, permissions.kv.write]
-        .map(|paths| paths.into_iter().flatten().map(|path| format!("\t{path}\n")).collect::<String>());
+    let read = indented_lines(&permissions.kv.read.unwrap_or_default());
+    let write = indented_lines(&permissions.kv.write.unwrap_or_default());
     emit(format!("Role: {role}\nKV Read:\n{read}KV Write:\n{write}").into())
+}
+
+fn indented_lines(paths: &[String]) -> String {
+    paths.iter().map(|path| format!("\t{path}\n")).collect()
 }
 
 pub async fn role_add(call: &Call) -> Outcome {
@@ -188,12 +197,20 @@ fn permissions(call: &Call) -> Result<Permissions, Failure> {
         _ => return Err(bare("Please specify exactly one of --read, --write or --readwrite")),
     };
     let path = words::utf8(path).map_err(bare)?;
-    let paths = || vec![path.clone()];
-    Ok(Permissions { kv: Paths { read: read.then(paths), write: write.then(paths) } })
+    let mut paths = Paths::default();
+    if read {
+        paths.read = Some(vec![path.clone()]);
+    }
+    if write {
+        paths.write = Some(vec![path]);
+    }
+    Ok(Permissions { kv: paths })
 }
 
 async fn without_arguments(call: &Call) -> Result<Session, Failure> {
-    let [] = &call.flags.args[..] else { return Err(bare("No arguments accepted")) };
+    if !call.flags.args.is_empty() {
+        return Err(bare("No arguments accepted"));
+    }
     connect(call).await
 }
 
@@ -216,11 +233,14 @@ fn request(method: Method, collection: &str, name: &str) -> Request {
 }
 
 async fn put_user(session: &mut Session, update: &UserUpdate<'_>) -> Outcome {
-    send(session, &request(Method::PUT, "users", update.user).json(update)).await.map(drop).map_err(bare)
+    let put = request(Method::PUT, "users", update.user).json(update);
+    send(session, &put).await.map_err(bare)?;
+    Ok(())
 }
 
 async fn get<T: DeserializeOwned>(session: &mut Session, collection: &str, name: &str) -> Result<T, Error> {
-    decode(&send(session, &request(Method::GET, collection, name)).await?)
+    let response = send(session, &request(Method::GET, collection, name)).await?;
+    decode(&response)
 }
 
 async fn send(session: &mut Session, request: &Request) -> Result<Response, Error> {

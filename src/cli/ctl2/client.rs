@@ -92,7 +92,10 @@ pub fn refusal(response: &Response) -> Error {
     struct Refusal {
         message: String,
     }
-    decode(response).map_or(Error::Status(response.status()), |Refusal { message }| Error::Refused(message))
+    match decode(response) {
+        Ok(Refusal { message }) => Error::Refused(message),
+        Err(_) => Error::Status(response.status()),
+    }
 }
 
 #[derive(Debug)]
@@ -126,7 +129,7 @@ impl Client {
     #[must_use]
     pub fn with_endpoints(self, endpoints: Vec<Endpoint>) -> Self {
         let is_same = endpoints.len() == self.endpoints.len()
-            && endpoints.iter().all(|one| self.endpoints.contains(one));
+            && endpoints.iter().all(|endpoint| self.endpoints.contains(endpoint));
         if is_same { self } else { Self::new(endpoints, self.options) }
     }
 
@@ -158,7 +161,6 @@ impl Client {
     }
 
     async fn send_to(&self, endpoint: &Endpoint, request: &Request) -> Result<Response, http::Error> {
-        let failed = |text: String| Err(http::Error::Other(text));
         let mut url = endpoint.join(&request.path, &request.query);
         for _ in 0..=REDIRECTS_MAX {
             let response = self.exchange(endpoint, &url, request).await?;
@@ -193,16 +195,35 @@ impl Client {
     ) -> Result<Response, http::Error> {
         let Options { transport, user, header_timeout, debug } = &self.options;
         if *debug {
-            let data = request.body.as_ref().map(|body| format!(" -d {}", go::quote(body.text.as_bytes())));
-            diag!("cURL Command: curl -X {} {url}{}", request.method, data.unwrap_or_default());
+            let data = match &request.body {
+                Some(body) => format!(" -d {}", go::quote(body.text.as_bytes())),
+                None => String::new(),
+            };
+            diag!("cURL Command: curl -X {} {url}{data}", request.method);
         }
-        let credentials = user.as_ref().map(|(name, password)| words::bytes(&format!("{name}:{password}")));
-        let authorization = credentials.map(|bytes| format!("Basic {}", STANDARD.encode(bytes)));
+
+        let authorization = user.as_ref().map(|(name, password)| basic_authorization(name, password));
         let sent = transport.send(&request.method, url, authorization.as_deref(), request.body.as_ref());
-        let unlimited = header_timeout.is_zero() || request.query.contains_key("wait");
-        let late = |_| http::Error::Other(format!("client: endpoint {endpoint} exceeded header timeout"));
-        let response =
-            if unlimited { sent.await } else { timeout(*header_timeout, sent).await.map_err(late)? };
-        http::read(response?).await
+        let is_watch = request.query.contains_key("wait");
+        let response = if header_timeout.is_zero() || is_watch {
+            sent.await?
+        } else {
+            match timeout(*header_timeout, sent).await {
+                Ok(result) => result?,
+                Err(_) => return failed(format!("client: endpoint {endpoint} exceeded header timeout")),
+            }
+        };
+        http::read(response).await
     }
+}
+
+/// Fails a request to one endpoint with the message `text`, although the endpoint may be reachable.
+fn failed(text: String) -> Result<Response, http::Error> {
+    Err(http::Error::Other(text))
+}
+
+/// Returns the value of the `Authorization` header for HTTP basic authentication.
+fn basic_authorization(name: &str, password: &str) -> String {
+    let credentials = words::bytes(&format!("{name}:{password}"));
+    format!("Basic {}", STANDARD.encode(credentials))
 }

@@ -56,19 +56,20 @@ pub fn members(response: &Response) -> Result<Vec<Member>, Error> {
 /// at a password prompt.
 pub struct Session {
     pub client: Client,
-    left: Duration,
+    remaining_time: Duration,
 }
 
 impl Session {
     pub async fn send(&mut self, request: &Request) -> Result<Response, Error> {
         let start = Instant::now();
-        let response = self.client.send_within(self.left, request).await;
-        self.left = self.left.saturating_sub(start.elapsed());
+        let response = self.client.send_within(self.remaining_time, request).await;
+        self.remaining_time = self.remaining_time.saturating_sub(start.elapsed());
         response
     }
 
     pub async fn members(&mut self) -> Result<Vec<Member>, Error> {
-        members(&self.send(&Request::new(Method::GET, MEMBERS)).await?)
+        let response = self.send(&Request::new(Method::GET, MEMBERS)).await?;
+        members(&response)
     }
 }
 
@@ -89,8 +90,11 @@ impl Call {
     /// Returns the value of the global flag `name`, or else of its environment variable. Returns `None` if both are
     /// unset or empty.
     fn setting(&self, name: &str) -> Option<String> {
-        let flag = self.global.given(name).then(|| self.global.text(name).to_owned());
-        flag.filter(|text| !text.is_empty()).or_else(|| variable(name))
+        let text = self.global.text(name);
+        if self.global.given(name) && !text.is_empty() {
+            return Some(text.to_owned());
+        }
+        variable(name)
     }
 
     fn accepts_insecure_discovery(&self) -> bool {
@@ -98,8 +102,8 @@ impl Call {
     }
 
     async fn endpoints(&self) -> Result<Vec<Endpoint>, String> {
-        let [domain, suffix] =
-            ["discovery-srv", "discovery-srv-name"].map(|name| self.setting(name).unwrap_or_default());
+        let domain = self.setting("discovery-srv").unwrap_or_default();
+        let suffix = self.setting("discovery-srv-name").unwrap_or_default();
         let mut urls = endpoints::discover(&domain, &suffix, self.accepts_insecure_discovery()).await?;
         if urls.is_empty() {
             let given = ["endpoints", "endpoint", "peers"].into_iter().find_map(|name| self.setting(name));
@@ -110,8 +114,10 @@ impl Call {
     }
 
     pub fn transport(&self) -> Result<Transport, String> {
-        let [cert, key, trusted_ca, domain] = ["cert-file", "key-file", "ca-file", "discovery-srv"]
-            .map(|name| self.setting(name).unwrap_or_default());
+        let cert = self.setting("cert-file").unwrap_or_default();
+        let key = self.setting("key-file").unwrap_or_default();
+        let trusted_ca = self.setting("ca-file").unwrap_or_default();
+        let domain = self.setting("discovery-srv").unwrap_or_default();
         // Members found by DNS discovery must have certificates for the discovery domain.
         let server_name = if self.accepts_insecure_discovery() { String::new() } else { domain };
         let files = TlsFiles { cert, key, trusted_ca, server_name, ..TlsFiles::default() };
@@ -127,7 +133,10 @@ impl Call {
     pub async fn client(&self) -> Result<Client, Failure> {
         let endpoints = self.endpoints().await.map_err(bare)?;
         let transport = self.transport().map_err(bare)?;
-        let user = self.setting("username").map(|text| name_and_password(&text, "Password: ")).transpose()?;
+        let user = match self.setting("username") {
+            Some(text) => Some(name_and_password(&text, "Password: ")?),
+            None => None,
+        };
         let options = Options {
             transport,
             user: user.filter(|(name, _)| !name.is_empty()),
@@ -147,13 +156,13 @@ impl Call {
             self.debug(format_args!("got endpoints({}) after sync", client.endpoints(",")));
         }
         self.debug_endpoints(&client);
-        Ok(Session { client, left: self.global.duration("total-timeout") })
+        Ok(Session { client, remaining_time: self.global.duration("total-timeout") })
     }
 
     /// Replaces the endpoints of `client` with the members' advertised client URLs. If the endpoints are reachable but
     /// return no usable member list, they are kept, because the command's own request then gives a more helpful error.
     async fn sync(&self, client: Client) -> Result<Client, Failure> {
-        let mut session = Session { client, left: self.global.duration("total-timeout") };
+        let mut session = Session { client, remaining_time: self.global.duration("total-timeout") };
         let members = match session.members().await {
             Ok(members) => members,
             Err(error) if error.is_unreachable() => return Err(detailed(Exit::BadConnection, &error)),

@@ -36,10 +36,13 @@ pub async fn cluster_health(call: &Call) -> Outcome {
             return Err(failed(error));
         }
     };
+
     loop {
         let mut healthy = 0;
         for member in &members {
-            healthy += usize::from(check(&transport, member).await?);
+            if check(&transport, member).await? {
+                healthy += 1;
+            }
         }
         let all_healthy = healthy == members.len();
         let state = match healthy {
@@ -74,18 +77,25 @@ async fn check(transport: &Transport, member: &Member) -> Result<bool, Failure> 
             Err(error) => say(format!("failed to check the health of member {id} on {url}: {error}"))?,
         }
     }
-    say(match client_urls.is_empty() {
-        true => format!("member {id} is unreachable: no available published client urls"),
-        false => format!("member {id} is unreachable: [{}] are all unreachable", client_urls.join(" ")),
-    })?;
+    if client_urls.is_empty() {
+        say(format!("member {id} is unreachable: no available published client urls"))?;
+    } else {
+        say(format!("member {id} is unreachable: [{}] are all unreachable", client_urls.join(" ")))?;
+    }
     Ok(false)
 }
 
 async fn is_healthy(transport: &Transport, url: &str) -> Result<bool, String> {
     let url = Endpoint::parse(url)?.join("/health", &Form::new());
-    let get = async { http::read(transport.send(&Method::GET, &url, None, None).await?).await };
-    let response = timeout(CHECK_TIMEOUT, get).await.unwrap_or(Err(http::Error::Other("i/o timeout".into())));
-    let response = response.map_err(|error| format!("Get \"{url}\": {error}"))?;
+    let get = async {
+        let response = transport.send(&Method::GET, &url, None, None).await?;
+        http::read(response).await
+    };
+    let result = match timeout(CHECK_TIMEOUT, get).await {
+        Ok(result) => result,
+        Err(_) => Err(http::Error::Other("i/o timeout".into())),
+    };
+    let response = result.map_err(|error| format!("Get \"{url}\": {error}"))?;
     let page: Value = serde_json::from_slice(response.body())
         .map_err(|_| format!("the response has the status {} and no JSON", response.status()))?;
     // etcdctl also accepts a JSON boolean.

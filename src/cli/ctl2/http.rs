@@ -34,8 +34,9 @@ const IN_PATH: &AsciiSet = &IN_FORM
 pub type Form = BTreeMap<&'static str, Bytes>;
 
 pub fn encode_form(form: &Form) -> String {
-    let pair = |(name, value): (&&str, &Bytes)| format!("{name}={}", percent_encode(value, IN_FORM));
-    form.iter().map(pair).collect::<Vec<_>>().join("&").replace("%20", "+")
+    let pairs: Vec<_> =
+        form.iter().map(|(name, value)| format!("{name}={}", percent_encode(value, IN_FORM))).collect();
+    pairs.join("&").replace("%20", "+")
 }
 
 /// Normalizes `path` like Go's `path.Clean`, but keeps a trailing slash.
@@ -62,7 +63,8 @@ impl Endpoint {
             None if text.contains(':') && !text.starts_with('/') => return Ok(Self::of_origin(text.into())),
             None => ("http", text.trim_start_matches('/')),
         };
-        let (host, path) = rest.split_at(rest.find('/').unwrap_or(rest.len()));
+        let path_start = rest.find('/').unwrap_or(rest.len());
+        let (host, path) = rest.split_at(path_start);
         Ok(Self { origin: format!("{}://{host}", scheme.to_lowercase()), path: path.into() })
     }
 
@@ -84,10 +86,11 @@ impl Endpoint {
     /// Returns the network (`tcp` or `unix`) and the `scheme://host:port` to dial, adding the scheme's default port if
     /// needed. Fails if the host is missing or the scheme is unsupported.
     fn address(&self) -> Result<(&'static str, String), Error> {
-        let (scheme, host) = self
-            .origin
-            .split_once("://")
-            .unwrap_or_else(|| (self.origin.split(':').next().unwrap_or_default(), ""));
+        let (scheme, host) = match self.origin.split_once("://") {
+            Some(parts) => parts,
+            // As in Go, `host:port` has the scheme `host`, and no host.
+            None => (self.origin.split(':').next().unwrap_or_default(), ""),
+        };
         let has_port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
         match scheme {
             "http" | "https" | "unix" | "unixs" if host.is_empty() => {
@@ -161,13 +164,13 @@ impl Transport {
     ) -> Result<Response<Incoming>, Error> {
         let (network, origin) = url.address()?;
         let address = origin.split_once("://").map_or("", |(_, address)| address);
-        let unreachable = |why: &str| Error::Connection(format!("dial {network} {address}: {why}"));
+        let dial_failed = |why: &str| Error::Connection(format!("dial {network} {address}: {why}"));
         let route = self.security.route(&origin).map_err(|error| Error::Other(error.to_string()))?;
         let stream = match timeout(self.dial_timeout, route.dial()).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) if DialError::is(&error) => return Err(Error::Connection(error.to_string())),
             Ok(Err(error)) if error.raw_os_error().is_some() => {
-                return Err(unreachable(&format!("connect: {}", go::io_text(&error))));
+                return Err(dial_failed(&format!("connect: {}", go::io_text(&error))));
             }
             // These are the errors of a TLS handshake.
             Ok(Err(error))
@@ -175,20 +178,22 @@ impl Transport {
             {
                 return Err(Error::Other(error.to_string()));
             }
-            Ok(Err(error)) => return Err(unreachable(&error.to_string())),
-            Err(_) => return Err(unreachable("i/o timeout")),
+            Ok(Err(error)) => return Err(dial_failed(&error.to_string())),
+            Err(_) => return Err(dial_failed("i/o timeout")),
         };
+
         let target = if url.path.is_empty() { "/" } else { &url.path };
-        let mut request = hyper::Request::builder().method(method).uri(target);
+        let mut builder = hyper::Request::builder().method(method).uri(target);
         if let Some(authorization) = authorization {
-            request = request.header(header::AUTHORIZATION, authorization);
+            builder = builder.header(header::AUTHORIZATION, authorization);
         }
         if let Some(body) = body {
-            request = request.header(header::CONTENT_TYPE, body.content_type);
+            builder = builder.header(header::CONTENT_TYPE, body.content_type);
         }
-        let request =
-            request.body(axum::body::Body::from(body.map(|body| body.text.clone()).unwrap_or_default()));
-        let mut request = request.map_err(|error| Error::Other(format!("{url}: {error}")))?;
+        let text = body.map(|body| body.text.clone()).unwrap_or_default();
+        let mut request = builder
+            .body(axum::body::Body::from(text))
+            .map_err(|error| Error::Other(format!("{url}: {error}")))?;
         route.prepare(&mut request).map_err(|error| Error::Other(format!("{url}: {error}")))?;
         Ok(send_once(stream, request).await?)
     }

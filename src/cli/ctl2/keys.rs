@@ -37,13 +37,15 @@ pub async fn get(call: &Call) -> Outcome {
 
 pub async fn ls(call: &Call) -> Outcome {
     let key = call.flags.args.first().map_or("/", String::as_str);
-    let reply = send(call.connect().await?, &read_request(call, key)).await?;
+    let session = call.connect().await?;
+    let reply = send(session, &read_request(call, key)).await?;
     if !is_simple(call) {
         return print(call, &reply);
     }
     let mut out = String::new();
     let nodes = if reply.node.dir { &reply.node.nodes[..] } else { std::slice::from_ref(&reply.node) };
-    list(nodes, if call.flags.on("p") { "/" } else { "" }, &mut out);
+    let dir_suffix = if call.flags.on("p") { "/" } else { "" };
+    list(nodes, dir_suffix, &mut out);
     emit(out.into())
 }
 
@@ -63,20 +65,24 @@ pub async fn set(call: &Call, exists: Option<bool>) -> Outcome {
     check_utf8(&words::bytes(key))?;
     check_utf8(&value)?;
     warn_of_surplus(&call.flags);
+
     let form = Form::from([("value", value)]);
-    let write = match call.flags.on("in-order") {
-        true => request(Method::POST, key, []),
-        false => put_request(key, exists, conditions(call, "swap-with-value", "swap-with-index")),
+    let write = if call.flags.on("in-order") {
+        request(Method::POST, key, [])
+    } else {
+        put_request(key, exists, conditions(call, "swap-with-value", "swap-with-index"))
     };
-    print(call, &send(session, &with_form(call, write, form)).await?)
+    let reply = send(session, &with_form(call, write, form)).await?;
+    print(call, &reply)
 }
 
 /// Runs the v2 commands `setdir`, `mkdir` and `updatedir`. If `exists` is set, it says whether the directory must
 /// already exist or must not.
 pub async fn set_dir(call: &Call, exists: Option<bool>) -> Outcome {
     let session = call.connect().await?;
-    check_utf8(&words::bytes(key(call)?))?;
-    let write = put_request(key(call)?, exists, vec![("dir", "true".into())]);
+    let key = key(call)?;
+    check_utf8(&words::bytes(key))?;
+    let write = put_request(key, exists, vec![("dir", "true".into())]);
     let reply = send(session, &with_form(call, write, Form::new())).await?;
     if is_simple(call) { Ok(()) } else { print(call, &reply) }
 }
@@ -84,26 +90,36 @@ pub async fn set_dir(call: &Call, exists: Option<bool>) -> Outcome {
 /// Runs the v2 command `rm`, or `rmdir` if `dir` is true.
 pub async fn remove(call: &Call, dir: bool) -> Outcome {
     let session = call.connect().await?;
-    check_utf8(&words::bytes(key(call)?))?;
+    let key = key(call)?;
+    check_utf8(&words::bytes(key))?;
     if call.flags.args.len() > 1 {
         diag!("Warning: the arguments after the key are ignored.");
     }
-    let switches = [("dir", dir || call.flags.on("dir")), ("recursive", call.flags.on("recursive"))];
+
     let mut query = conditions(call, "with-value", "with-index");
-    query.extend(switches.into_iter().filter(|(_, on)| *on).map(|(name, _)| (name, "true".into())));
-    let reply = send(session, &Request { once: true, ..request(Method::DELETE, key(call)?, query) }).await?;
+    if dir || call.flags.on("dir") {
+        query.push(("dir", "true".into()));
+    }
+    if call.flags.on("recursive") {
+        query.push(("recursive", "true".into()));
+    }
+    let delete = Request { once: true, ..request(Method::DELETE, key, query) };
+    let reply = send(session, &delete).await?;
     if reply.node.dir && is_simple(call) { Ok(()) } else { print(call, &reply) }
 }
 
 async fn send(mut session: Session, request: &Request) -> Result<Reply, Failure> {
-    session.send(request).await.and_then(|response| Reply::of(&response)).map_err(failed)
+    let response = session.send(request).await.map_err(failed)?;
+    Reply::of(&response).map_err(failed)
 }
 
 /// Fails if a key or value to be written is not valid UTF-8, because the v2 API would return the invalid bytes as
 /// U+FFFD.
 fn check_utf8(bytes: &[u8]) -> Outcome {
-    let refusal = |_| labelled(Exit::BadArgs, "the v2 API keeps only keys and values that are valid UTF-8");
-    std::str::from_utf8(bytes).map(drop).map_err(refusal)
+    if std::str::from_utf8(bytes).is_err() {
+        return Err(labelled(Exit::BadArgs, "the v2 API keeps only keys and values that are valid UTF-8"));
+    }
+    Ok(())
 }
 
 /// Returns the key, which is the command's first argument. Fails if it is missing.
@@ -129,7 +145,9 @@ fn read_request(call: &Call, key: &str) -> Request {
 }
 
 fn put_request(key: &str, exists: Option<bool>, mut query: Vec<(&'static str, String)>) -> Request {
-    query.extend(exists.map(|exists| ("prevExist", exists.to_string())));
+    if let Some(exists) = exists {
+        query.push(("prevExist", exists.to_string()));
+    }
     Request { once: exists == Some(false), ..request(Method::PUT, key, query) }
 }
 
@@ -138,13 +156,20 @@ fn put_request(key: &str, exists: Option<bool>, mut query: Vec<(&'static str, St
 fn conditions(call: &Call, value_flag: &str, index_flag: &str) -> Vec<(&'static str, String)> {
     let value = call.flags.text(value_flag);
     let index = call.flags.int(index_flag).cast_unsigned();
-    let value = (!value.is_empty()).then(|| ("prevValue", value.to_owned()));
-    value.into_iter().chain((index != 0).then(|| ("prevIndex", index.to_string()))).collect()
+    let mut query = Vec::new();
+    if !value.is_empty() {
+        query.push(("prevValue", value.to_owned()));
+    }
+    if index != 0 {
+        query.push(("prevIndex", index.to_string()));
+    }
+    query
 }
 
 /// Sets `form` as the URL-encoded body of `request`, adding a `ttl` field if `--ttl` is positive.
 fn with_form(call: &Call, request: Request, mut form: Form) -> Request {
-    if let ttl @ 1.. = call.flags.int("ttl") {
+    let ttl = call.flags.int("ttl");
+    if ttl > 0 {
         form.insert("ttl", ttl.to_string().into());
     }
     let body = Body { content_type: "application/x-www-form-urlencoded", text: encode_form(&form) };
@@ -158,15 +183,17 @@ fn is_simple(call: &Call) -> bool {
 /// Prints the response to a v2 keys request in the format selected by `--output`.
 pub fn print(call: &Call, reply: &Reply) -> Outcome {
     let Reply { action, node, prev_node, index } = reply;
-    let value = |node: &Node| format!("{}\n", node.value.as_deref().unwrap_or_default());
-    let previous =
-        prev_node.as_ref().map(|node| format!("PrevNode.Value: {}", value(node))).unwrap_or_default();
+    let previous = match prev_node {
+        Some(prev_node) => format!("PrevNode.Value: {}", value_line(prev_node)),
+        None => String::new(),
+    };
     let text = match call.global.text("output") {
         "simple" if *action == Action::Delete => previous,
-        "simple" => value(node),
+        "simple" => value_line(node),
         "extended" => {
             let Node { key, created_index, modified_index, ttl, .. } = node;
-            let body = if *action == Action::Delete { String::new() } else { format!("\n{}", value(node)) };
+            let body =
+                if *action == Action::Delete { String::new() } else { format!("\n{}", value_line(node)) };
             format!(
                 "Key: {key}\nCreated-Index: {created_index}\nModified-Index: {modified_index}\n\
                  {previous}TTL: {ttl}\nIndex: {index}\n{body}"
@@ -182,6 +209,10 @@ pub fn print(call: &Call, reply: &Reply) -> Outcome {
         }
     };
     emit(text.into())
+}
+
+fn value_line(node: &Node) -> String {
+    format!("{}\n", node.value.as_deref().unwrap_or_default())
 }
 
 /// A v2 keys response as etcdctl prints it with `--output json`. Compared with the server's JSON, it orders the fields
@@ -216,7 +247,11 @@ impl<'a> From<&'a Node> for JsonNode<'a> {
             key: &node.key,
             dir: node.dir,
             value: node.value.as_deref().unwrap_or_default(),
-            nodes: (!node.nodes.is_empty()).then(|| node.nodes.iter().map(Self::from).collect()),
+            nodes: if node.nodes.is_empty() {
+                None
+            } else {
+                Some(node.nodes.iter().map(Self::from).collect())
+            },
             created_index: node.created_index,
             modified_index: node.modified_index,
             expiration: node.expiration,

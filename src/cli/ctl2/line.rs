@@ -46,6 +46,7 @@ pub fn parse(line: &[String]) -> Parsed {
         if let Some(action) = command.action {
             return Parsed::Run(action, Call { global: global.unwrap_or_default(), flags });
         }
+
         let mut rest = flags.args.iter().map(String::as_str).peekable();
         let asks_for_help = rest.next_if(|word| matches!(*word, "help" | "h")).is_some();
         let word = match rest.next() {
@@ -60,30 +61,36 @@ pub fn parse(line: &[String]) -> Parsed {
             path.push(command);
             return Parsed::Help(path);
         }
+
         words = rest.map(String::from).collect();
+        // Only the first flags, those of the root command, are the global ones.
         global.get_or_insert(flags);
     }
 }
 
 /// Parses the flags of `command` from `words`. The remaining words become the positional arguments.
 fn read_flags(command: &Command, words: &[String]) -> Result<Flags, String> {
-    let known = || command.flags.iter().copied().chain([HELP]);
-    let names = |flag: &Flag| [flag.name].into_iter().chain(tree::alias(flag));
-    let spellings: Vec<_> =
-        known().flat_map(|flag| names(&flag).map(move |name| go_flag(name, flag.kind))).collect();
+    let known: Vec<Flag> = command.flags.iter().copied().chain([HELP]).collect();
+    let mut spellings = Vec::new();
+    for flag in &known {
+        for name in names(flag) {
+            spellings.push(go_flag(name, flag.kind));
+        }
+    }
     let words = if command.action.is_some() { flags_first(&spellings, words) } else { words.to_vec() };
 
     let mut given: Vec<(&str, String)> = Vec::new();
     let args = go_flags::split(&spellings.iter().collect::<Vec<_>>(), &words, &mut |flag, value| {
-        let checked = flag.value.set(&mut (), value);
-        checked.map_err(|why| go_flags::wrong_value(flag, value, why.to_string()))?;
+        flag.value.set(&mut (), value).map_err(|why| go_flags::wrong_value(flag, value, why.to_string()))?;
         given.push((flag.name, value.to_owned()));
         Ok(())
-    });
-    let mut flags = Flags::new(known());
-    flags.args = args.map_err(|error| error.to_string())?;
-    for flag in known() {
-        let used: Vec<_> = names(&flag).filter(|name| given.iter().any(|(used, _)| used == name)).collect();
+    })
+    .map_err(|error| error.to_string())?;
+
+    let mut flags = Flags::new(known.iter().copied());
+    flags.args = args;
+    for flag in &known {
+        let used: Vec<_> = names(flag).filter(|name| given.iter().any(|(used, _)| used == name)).collect();
         if let [name, alias] = used[..] {
             return Err(format!("Cannot use two forms of the same flag: {alias} {name}"));
         }
@@ -92,6 +99,11 @@ fn read_flags(command: &Command, words: &[String]) -> Result<Flags, String> {
         }
     }
     Ok(flags)
+}
+
+/// Returns the name of `flag`, and then its alias if it has one.
+fn names(flag: &Flag) -> impl Iterator<Item = &'static str> {
+    [flag.name].into_iter().chain(tree::alias(flag))
 }
 
 /// Builds a Go-style flag definition that validates a value of `kind` but does not store it.
@@ -109,18 +121,28 @@ fn go_flag(name: &'static str, kind: Kind) -> go_flags::Flag<()> {
 /// dash. A boolean flag also takes such a word along, and that word then ends flag parsing: `ls -r /a -p` ignores `-p`,
 /// as etcdctl does.
 fn flags_first(known: &[go_flags::Flag<()>], words: &[String]) -> Vec<String> {
-    let is_flag = |word: &str| {
-        let name = word.trim_start_matches('-').split('=').next();
-        word.starts_with('-') && known.iter().any(|flag| Some(flag.name) == name)
-    };
-    let (movable, fixed) = words.split_at(words.iter().position(|word| word == "--").unwrap_or(words.len()));
+    let separator = words.iter().position(|word| word == "--").unwrap_or(words.len());
+    let (movable, fixed) = words.split_at(separator);
+
+    let mut flags = Vec::new();
+    let mut args = Vec::new();
     let mut wants_value = false;
-    let (flags, args): (Vec<_>, Vec<_>) = movable.iter().partition(|word| {
-        if is_flag(word) {
+    for word in movable {
+        if is_known_flag(known, word) {
+            flags.push(word);
             wants_value = !word.contains('=');
-            return true;
+        } else if wants_value && !word.starts_with('-') {
+            flags.push(word);
+            wants_value = false;
+        } else {
+            args.push(word);
         }
-        !word.starts_with('-') && std::mem::take(&mut wants_value)
-    });
+    }
     flags.into_iter().chain(args).chain(fixed).cloned().collect()
+}
+
+/// Returns whether `word` is one of the `known` flags, with or without `=value`.
+fn is_known_flag(known: &[go_flags::Flag<()>], word: &str) -> bool {
+    let name = word.trim_start_matches('-').split('=').next();
+    word.starts_with('-') && known.iter().any(|flag| Some(flag.name) == name)
 }

@@ -21,25 +21,30 @@ use crate::{
 };
 
 pub async fn list(call: &Call) -> Outcome {
-    let [] = &call.flags.args[..] else { return Err(bare("No arguments accepted")) };
+    if !call.flags.args.is_empty() {
+        return Err(bare("No arguments accepted"));
+    }
     let mut session = call.connect().await?;
     let members = session.members().await.map_err(bare)?;
-    let leader = send(&mut session, &Request::new(Method::GET, format!("{MEMBERS}/leader")), &[]).await;
-    let leader: Member = leader
+    let request = Request::new(Method::GET, format!("{MEMBERS}/leader"));
+    let leader: Member = send(&mut session, &request, &[])
+        .await
         .and_then(|response| decode(&response))
         .map_err(|error| bare(format_args!("Failed to get leader:  {error}")))?;
-    let line = |Member { id, name, peer_urls, client_urls }: &Member| {
+
+    let mut lines = String::new();
+    for Member { id, name, peer_urls, client_urls } in &members {
         let peer_urls = peer_urls.join(",");
         let client_urls = client_urls.join(",");
-        match name.as_str() {
-            "" => format!("{id}[unstarted]: peerURLs={peer_urls}\n"),
-            _ => format!(
-                "{id}: name={name} peerURLs={peer_urls} clientURLs={client_urls} isLeader={}\n",
-                *id == leader.id
-            ),
-        }
-    };
-    emit(members.iter().map(line).collect::<String>().into())
+        let is_leader = *id == leader.id;
+        let line = if name.is_empty() {
+            format!("{id}[unstarted]: peerURLs={peer_urls}\n")
+        } else {
+            format!("{id}: name={name} peerURLs={peer_urls} clientURLs={client_urls} isLeader={is_leader}\n")
+        };
+        lines.push_str(&line);
+    }
+    emit(lines.into())
 }
 
 pub async fn add(call: &Call) -> Outcome {
@@ -48,8 +53,8 @@ pub async fn add(call: &Call) -> Outcome {
     };
     let mut session = call.connect().await?;
     let request = with_peer_urls(Request::new(Method::POST, MEMBERS), std::slice::from_ref(url))?;
-    let added = send(&mut session, &request, &[StatusCode::CONFLICT]).await;
-    let added: Member = added.and_then(|response| decode(&response)).map_err(bare)?;
+    let response = send(&mut session, &request, &[StatusCode::CONFLICT]).await.map_err(bare)?;
+    let added: Member = decode(&response).map_err(bare)?;
     emit(format!("Added member named {name} with ID {} to cluster\n", added.id).into())?;
 
     let mut cluster = Vec::new();
@@ -70,8 +75,9 @@ pub async fn add(call: &Call) -> Outcome {
 pub async fn remove(call: &Call) -> Outcome {
     let [id] = &call.flags.args[..] else { return Err(bare("Provide a single member ID")) };
     let mut session = call.connect().await?;
-    let members = session.members().await;
-    let members = members
+    let members = session
+        .members()
+        .await
         .map_err(|error| bare(format_args!("Error while verifying ID against known members: {error}")))?;
     for Member { name, id, .. } in members.iter().filter(|member| member.name == *id) {
         diag!(
@@ -81,7 +87,9 @@ pub async fn remove(call: &Call) -> Outcome {
     if !members.iter().any(|member| member.id == *id) {
         return Err(bare(format_args!("Couldn't find a member in the cluster with an ID of {id}.")));
     }
-    match send(&mut session, &Request::new(Method::DELETE, format!("{MEMBERS}/{id}")), &[]).await {
+
+    let request = Request::new(Method::DELETE, format!("{MEMBERS}/{id}"));
+    match send(&mut session, &request, &[]).await {
         Ok(_) | Err(Error::Status(StatusCode::GONE)) => {
             emit(format!("Removed member {id} from cluster\n").into())
         }
@@ -107,7 +115,8 @@ pub async fn update(call: &Call) -> Outcome {
 }
 
 fn with_peer_urls(request: Request, urls: &[String]) -> Result<Request, Failure> {
-    Ok(request.json(&json!({ "peerURLs": urls::normalize(urls).map_err(bare)? })))
+    let peer_urls = urls::normalize(urls).map_err(bare)?;
+    Ok(request.json(&json!({ "peerURLs": peer_urls })))
 }
 
 /// Sends a request to the v2 members API. As in etcdctl, the error has the server's message if the HTTP status is in

@@ -81,7 +81,9 @@ async fn act(action: Action, call: &Call) -> Outcome {
         Action::RolePaths(change) => auth::role_paths(call, change).boxed_local(),
         Action::Auth { enable } => auth::switch(call, enable).boxed_local(),
     };
-    if !matches!(action, Action::Watch | Action::ExecWatch) && !call.flags.on("forever") {
+
+    let is_watch = matches!(action, Action::Watch | Action::ExecWatch);
+    if !is_watch && !call.flags.on("forever") {
         return command.await;
     }
     // SIGINT is the normal way to end a watch or a `--forever` command.
@@ -96,7 +98,12 @@ async fn act(action: Action, call: &Call) -> Outcome {
 /// Runs the v2 `backup` command by forwarding it to `kontiki utl backup`. The only difference is that `--with-v3` is
 /// off by default.
 fn backup(call: &Call) -> Outcome {
-    let given = tree::BACKUP.iter().filter(|flag| !call.flags.text(flag.name).is_empty());
-    let flags = given.map(|flag| format!("--{}={}", flag.name, call.flags.text(flag.name)));
-    utl::run(&["backup".to_owned()].into_iter().chain(flags).collect::<Vec<_>>())
+    let mut line = vec!["backup".to_owned()];
+    for flag in tree::BACKUP {
+        let value = call.flags.text(flag.name);
+        if !value.is_empty() {
+            line.push(format!("--{}={value}", flag.name));
+        }
+    }
+    utl::run(&line)
 }

@@ -247,6 +247,7 @@ pub fn usage(path: &[&'static Command]) -> String {
         children.push(("help, h".into(), "Shows help for a command".into()));
     }
     let flags: Vec<_> = command.flags.iter().chain([&HELP]).map(flag_row).collect();
+
     let blocks = [
         ("NAME", format!("{name} - {}", command.about)),
         ("USAGE", format!("{name} {form}").trim_end().into()),
@@ -255,15 +256,22 @@ pub fn usage(path: &[&'static Command]) -> String {
         ("COMMANDS", columns(&children)),
         (if is_root { "GLOBAL OPTIONS" } else { "OPTIONS" }, columns(&flags)),
     ];
-    let filled = blocks.iter().filter(|(_, text)| !text.is_empty());
-    let blocks = filled.map(|(title, text)| format!("{title}:\n   {}\n", text.replace('\n', "\n   ")));
-    blocks.collect::<Vec<_>>().join("\n")
+    let mut paragraphs = Vec::new();
+    for (title, text) in blocks {
+        if !text.is_empty() {
+            paragraphs.push(format!("{title}:\n   {}\n", text.replace('\n', "\n   ")));
+        }
+    }
+    paragraphs.join("\n")
 }
 
 fn flag_row(flag: &Flag) -> (String, String) {
     let value = if flag.kind == Kind::Bool { "" } else { " value" };
-    let spelled = |name: &str| format!("{}{name}{value}", if name.len() == 1 { "-" } else { "--" });
-    let names: Vec<_> = [flag.name].into_iter().chain(alias(flag)).map(spelled).collect();
+    let mut names = Vec::new();
+    for name in [flag.name].into_iter().chain(alias(flag)) {
+        let dashes = if name.len() == 1 { "-" } else { "--" };
+        names.push(format!("{dashes}{name}{value}"));
+    }
     let mut about = flag.about.to_owned();
     if flag.kind != Kind::Bool && !flag.default.is_empty() {
         let _ = write!(about, " (default: {})", flag.default);

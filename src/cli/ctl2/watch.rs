@@ -80,11 +80,13 @@ pub async fn exec_watch(call: &Call) -> Outcome {
     let client = call.connect().await?.client;
     let words = &call.flags.args[..];
     let has_separator = words.iter().skip(1).any(|word| word == "--");
-    // Without `--`, the key is the last word.
-    let ((true, [key, _, program, args @ ..]) | (false, [program, args @ .., key])) = (has_separator, words)
-    else {
-        return Err(labelled(Exit::BadArgs, "key and command to exec required"));
+    let (key, program, args) = match words {
+        [key, _, program, args @ ..] if has_separator => (key, program, args),
+        // Without `--`, the key is the last word.
+        [program, args @ .., key] if !has_separator => (key, program, args),
+        _ => return Err(labelled(Exit::BadArgs, "key and command to exec required")),
     };
+
     let mut watcher = Watcher::new(call, client, key);
     loop {
         let Reply { action, node, .. } = watcher.next().await?;

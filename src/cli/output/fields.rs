@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use super::{Format, Printed, Printer, Reply, Unsupported, alarm_name, is_delete, kv};
+use super::{Format, Health, Printed, Printer, Reply, Unsupported, alarm_name, is_delete, kv};
 use crate::{
     go,
     wire::{RawKeyValue, etcdserverpb as pb},
@@ -31,33 +31,30 @@ impl Printer for Fields {
             Reply::TimeToLive(response, _) => {
                 lease(&response.header, response.id, response.ttl, &mut out);
                 field("GrantedTTL", response.granted_ttl, &mut out);
-                response.keys.iter().for_each(|key| quoted("Key", key, &mut out));
+                for key in &response.keys {
+                    quoted("Key", key, &mut out);
+                }
             }
             Reply::Leases(response) => {
                 header(&response.header, &mut out);
-                response.leases.iter().for_each(|lease| field("ID", lease.id, &mut out));
+                for lease in &response.leases {
+                    field("ID", lease.id, &mut out);
+                }
             }
-            Reply::MemberList(response) => {
-                header(&response.header, &mut out);
-                response.members.iter().for_each(|one| member(one, &mut out));
+            Reply::MemberList(response) => member_list(response, &mut out),
+            Reply::Status(list) => {
+                for (endpoint, response) in list {
+                    status(endpoint, response, &mut out);
+                }
             }
-            Reply::Status(list) => list.iter().for_each(|(endpoint, one)| status(endpoint, one, &mut out)),
             Reply::Health(list) => {
-                for one in list {
-                    quoted("Endpoint", one.endpoint.as_bytes(), &mut out);
-                    field("Health", one.error.is_none(), &mut out);
-                    field("Took", one.took(), &mut out);
-                    field("Error", one.error.as_deref().unwrap_or_default(), &mut out);
-                    out.push('\n');
+                for result in list {
+                    health(result, &mut out);
                 }
             }
             Reply::HashKv(list) => {
-                for (endpoint, one) in list {
-                    header(&one.header, &mut out);
-                    quoted("Endpoint", endpoint.as_bytes(), &mut out);
-                    field("Hash", one.hash, &mut out);
-                    field("HashRevision", one.hash_revision, &mut out);
-                    out.push('\n');
+                for (endpoint, response) in list {
+                    hash(endpoint, response, &mut out);
                 }
             }
             Reply::Alarms(response) => {
@@ -107,7 +104,10 @@ fn roles(response: &pb::AuthRoleListResponse, out: &mut String) {
 
 fn access_name(number: i32) -> String {
     use crate::wire::authpb::permission::Type;
-    Type::try_from(number).map_or_else(|_| number.to_string(), |access| access.as_str_name().into())
+    match Type::try_from(number) {
+        Ok(access) => access.as_str_name().into(),
+        Err(_) => number.to_string(),
+    }
 }
 
 fn field(name: &str, value: impl std::fmt::Display, out: &mut String) {
@@ -138,20 +138,26 @@ fn key_value(prefix: &str, raw: &RawKeyValue, out: &mut String) {
 
 fn range(response: &pb::RangeResponse, out: &mut String) {
     header(&response.header, out);
-    response.kvs.iter().for_each(|raw| key_value("", raw, out));
+    for raw in &response.kvs {
+        key_value("", raw, out);
+    }
     field("More", response.more, out);
     field("Count", response.count, out);
 }
 
 fn put(response: &pb::PutResponse, out: &mut String) {
     header(&response.header, out);
-    response.prev_kv.iter().for_each(|raw| key_value("Prev", raw, out));
+    if let Some(raw) = &response.prev_kv {
+        key_value("Prev", raw, out);
+    }
 }
 
 fn del(response: &pb::DeleteRangeResponse, out: &mut String) {
     header(&response.header, out);
     field("Deleted", response.deleted, out);
-    response.prev_kvs.iter().for_each(|raw| key_value("Prev", raw, out));
+    for raw in &response.prev_kvs {
+        key_value("Prev", raw, out);
+    }
 }
 
 fn txn(response: &pb::TxnResponse, out: &mut String) {
@@ -160,10 +166,10 @@ fn txn(response: &pb::TxnResponse, out: &mut String) {
     field("Succeeded", response.succeeded, out);
     for op in &response.responses {
         match &op.response {
-            Some(Response::ResponseRange(one)) => range(one, out),
-            Some(Response::ResponsePut(one)) => put(one, out),
-            Some(Response::ResponseDeleteRange(one)) => del(one, out),
-            Some(Response::ResponseTxn(one)) => txn(one, out),
+            Some(Response::ResponseRange(nested)) => range(nested, out),
+            Some(Response::ResponsePut(nested)) => put(nested, out),
+            Some(Response::ResponseDeleteRange(nested)) => del(nested, out),
+            Some(Response::ResponseTxn(nested)) => txn(nested, out),
             None => {}
         }
     }
@@ -173,8 +179,12 @@ fn watch(response: &pb::WatchResponse, out: &mut String) {
     header(&response.header, out);
     for event in &response.events {
         field("Type", if is_delete(event) { "DELETE" } else { "PUT" }, out);
-        event.prev_kv.iter().for_each(|raw| key_value("Prev", raw, out));
-        event.kv.iter().for_each(|raw| key_value("", raw, out));
+        if let Some(raw) = &event.prev_kv {
+            key_value("Prev", raw, out);
+        }
+        if let Some(raw) = &event.kv {
+            key_value("", raw, out);
+        }
     }
 }
 
@@ -184,12 +194,35 @@ fn lease(head: &Option<pb::ResponseHeader>, id: i64, ttl: i64, out: &mut String)
     field("TTL", ttl, out);
 }
 
-fn member(member: &pb::Member, out: &mut String) {
-    field("ID", member.id, out);
-    quoted("Name", member.name.as_bytes(), out);
-    member.peer_ur_ls.iter().for_each(|url| quoted("PeerURL", url.as_bytes(), out));
-    member.client_ur_ls.iter().for_each(|url| quoted("ClientURL", url.as_bytes(), out));
-    field("IsLearner", member.is_learner, out);
+fn member_list(response: &pb::MemberListResponse, out: &mut String) {
+    header(&response.header, out);
+    for member in &response.members {
+        field("ID", member.id, out);
+        quoted("Name", member.name.as_bytes(), out);
+        for url in &member.peer_ur_ls {
+            quoted("PeerURL", url.as_bytes(), out);
+        }
+        for url in &member.client_ur_ls {
+            quoted("ClientURL", url.as_bytes(), out);
+        }
+        field("IsLearner", member.is_learner, out);
+        out.push('\n');
+    }
+}
+
+fn health(health: &Health, out: &mut String) {
+    quoted("Endpoint", health.endpoint.as_bytes(), out);
+    field("Health", health.error.is_none(), out);
+    field("Took", health.took(), out);
+    field("Error", health.error.as_deref().unwrap_or_default(), out);
+    out.push('\n');
+}
+
+fn hash(endpoint: &str, response: &pb::HashKvResponse, out: &mut String) {
+    header(&response.header, out);
+    quoted("Endpoint", endpoint.as_bytes(), out);
+    field("Hash", response.hash, out);
+    field("HashRevision", response.hash_revision, out);
     out.push('\n');
 }
 

@@ -41,29 +41,26 @@ impl Printer for Json {
             Reply::MemberList(response) if self.hex => hex_member_list(response),
             Reply::MemberList(response) => members(Object::new().header(&response.header), &response.members),
             Reply::MemberAdd(r) => {
-                let object = Object::new().header(&r.header);
-                let object = match &r.member {
-                    Some(one) => object.always("member", member(one)),
-                    None => object,
-                };
+                let object =
+                    Object::new().header(&r.header).optional("member", r.member.as_ref().map(member));
                 members(object, &r.members)
             }
             Reply::MemberRemove(_, r) => members(Object::new().header(&r.header), &r.members),
             Reply::MemberUpdate(_, r) => members(Object::new().header(&r.header), &r.members),
             Reply::MemberPromote(_, r) => members(Object::new().header(&r.header), &r.members),
-            Reply::Status(list) => array(list, |(endpoint, one)| {
-                Object::new().always("Endpoint", string(endpoint)).always("Status", status(one)).end()
+            Reply::Status(list) => array(list, |(endpoint, response)| {
+                Object::new().always("Endpoint", string(endpoint)).always("Status", status(response)).end()
             }),
-            Reply::Health(list) => array(list, |one| {
+            Reply::Health(list) => array(list, |health| {
                 Object::new()
-                    .always("endpoint", string(&one.endpoint))
-                    .always("health", one.error.is_none())
-                    .always("took", string(&one.took()))
-                    .text("error", one.error.as_deref().unwrap_or_default())
+                    .always("endpoint", string(&health.endpoint))
+                    .always("health", health.error.is_none())
+                    .always("took", string(&health.took()))
+                    .text("error", health.error.as_deref().unwrap_or_default())
                     .end()
             }),
-            Reply::HashKv(list) => array(list, |(endpoint, one)| {
-                Object::new().always("Endpoint", string(endpoint)).always("HashKV", hash(one)).end()
+            Reply::HashKv(list) => array(list, |(endpoint, response)| {
+                Object::new().always("Endpoint", string(endpoint)).always("HashKV", hash(response)).end()
             }),
             Reply::Alarms(response) => {
                 let alarms = array(&response.alarms, |alarm| {
@@ -110,8 +107,9 @@ pub fn string(text: &str) -> String {
     out
 }
 
-fn array<T>(items: &[T], one: impl Fn(&T) -> String) -> String {
-    format!("[{}]", items.iter().map(one).collect::<Vec<_>>().join(","))
+fn array<T>(items: &[T], render: impl Fn(&T) -> String) -> String {
+    let rendered: Vec<String> = items.iter().map(render).collect();
+    format!("[{}]", rendered.join(","))
 }
 
 /// A builder for the text of a JSON object. All methods except `always` omit a field that has a zero value, like Go's
@@ -129,6 +127,14 @@ impl Object {
         }
         let _ = write!(self.0, "\"{name}\":{value}");
         self
+    }
+
+    /// Adds the field `name` with the JSON text `rendered`, if there is one.
+    fn optional(self, name: &str, rendered: Option<String>) -> Self {
+        match rendered {
+            Some(rendered) => self.always(name, rendered),
+            None => self,
+        }
     }
 
     fn number<N: Display + Default + PartialEq>(self, name: &str, value: N) -> Self {
@@ -203,11 +209,7 @@ fn range(response: &pb::RangeResponse) -> String {
 }
 
 fn put(response: &pb::PutResponse) -> String {
-    let object = Object::new().header(&response.header);
-    match &response.prev_kv {
-        Some(raw) => object.always("prev_kv", key_value(raw)).end(),
-        None => object.end(),
-    }
+    Object::new().header(&response.header).optional("prev_kv", response.prev_kv.as_ref().map(key_value)).end()
 }
 
 fn del(response: &pb::DeleteRangeResponse) -> String {
@@ -222,12 +224,14 @@ fn txn(response: &pb::TxnResponse) -> String {
     use pb::response_op::Response;
     let responses = array(&response.responses, |op| {
         let inner = match &op.response {
-            Some(Response::ResponseRange(one)) => Object::new().always("response_range", range(one)).end(),
-            Some(Response::ResponsePut(one)) => Object::new().always("response_put", put(one)).end(),
-            Some(Response::ResponseDeleteRange(one)) => {
-                Object::new().always("response_delete_range", del(one)).end()
+            Some(Response::ResponseRange(nested)) => {
+                Object::new().always("response_range", range(nested)).end()
             }
-            Some(Response::ResponseTxn(one)) => Object::new().always("response_txn", txn(one)).end(),
+            Some(Response::ResponsePut(nested)) => Object::new().always("response_put", put(nested)).end(),
+            Some(Response::ResponseDeleteRange(nested)) => {
+                Object::new().always("response_delete_range", del(nested)).end()
+            }
+            Some(Response::ResponseTxn(nested)) => Object::new().always("response_txn", txn(nested)).end(),
             None => "null".into(),
         };
         Object::new().always("Response", inner).end()
@@ -241,14 +245,10 @@ fn txn(response: &pb::TxnResponse) -> String {
 
 fn event(event: &mvccpb::Event) -> String {
     let object = if is_delete(event) { Object::new().always("type", 1) } else { Object::new() };
-    let object = match &event.kv {
-        Some(raw) => object.always("kv", key_value(raw)),
-        None => object,
-    };
-    match &event.prev_kv {
-        Some(raw) => object.always("prev_kv", key_value(raw)).end(),
-        None => object.end(),
-    }
+    object
+        .optional("kv", event.kv.as_ref().map(key_value))
+        .optional("prev_kv", event.prev_kv.as_ref().map(key_value))
+        .end()
 }
 
 fn watch(response: &pb::WatchResponse) -> String {
@@ -262,10 +262,11 @@ fn watch(response: &pb::WatchResponse) -> String {
         .end()
 }
 
-fn time_to_live(response: &pb::LeaseTimeToLiveResponse, keys: bool) -> String {
-    let keys = match (keys, response.keys.as_slice()) {
-        (false, _) | (true, []) => "null".into(),
-        (true, keys) => array(keys, |key| string(&STANDARD.encode(key))),
+fn time_to_live(response: &pb::LeaseTimeToLiveResponse, with_keys: bool) -> String {
+    let keys = if with_keys && !response.keys.is_empty() {
+        array(&response.keys, |key| string(&STANDARD.encode(key)))
+    } else {
+        "null".into()
     };
     flat(&response.header)
         .always("id", response.id)

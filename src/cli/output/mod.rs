@@ -136,7 +136,8 @@ impl From<String> for Printed {
 /// silent failure, so that the command ends as if by `SIGPIPE`.
 pub fn emit(printed: Printed) -> Outcome {
     let mut out = std::io::stdout().lock();
-    out.write_all(&printed.out).and_then(|()| out.flush()).map_err(|error| match error.kind() {
+    let written = out.write_all(&printed.out).and_then(|()| out.flush());
+    written.map_err(|error| match error.kind() {
         std::io::ErrorKind::BrokenPipe => Failure::silent(Exit::BrokenPipe),
         _ => Failure::new(Exit::Io, error.to_string()),
     })?;

@@ -15,19 +15,18 @@ impl Printer for Protobuf {
     }
 
     fn print(&self, reply: &Reply) -> Result<Printed, Unsupported> {
-        // etcdctl's types for lease responses are not protobuf messages; only their headers are, so only those are
-        // printed.
-        let header = |header: &Option<pb::ResponseHeader>| header.unwrap_or_default().encode_to_vec();
         let bytes = match reply {
             Reply::Get { response, .. } => response.encode_to_vec(),
             Reply::Put(response) => response.encode_to_vec(),
             Reply::Del(response) => response.encode_to_vec(),
             Reply::Txn(response) => response.encode_to_vec(),
             Reply::Watch(response) => response.encode_to_vec(),
-            Reply::Grant(response) => header(&response.header),
-            Reply::TimeToLive(response, _) => header(&response.header),
-            Reply::Leases(response) => header(&response.header),
-            Reply::KeepAlive(response) => header(&response.header),
+            // etcdctl's types for lease responses are not protobuf messages; only their headers are, so only those are
+            // printed.
+            Reply::Grant(response) => encode_header(&response.header),
+            Reply::TimeToLive(response, _) => encode_header(&response.header),
+            Reply::Leases(response) => encode_header(&response.header),
+            Reply::KeepAlive(response) => encode_header(&response.header),
             Reply::MemberList(response) => response.encode_to_vec(),
             Reply::MemberAdd(response) => response.encode_to_vec(),
             Reply::MemberRemove(_, response) => response.encode_to_vec(),
@@ -52,6 +51,10 @@ impl Printer for Protobuf {
         };
         Ok(bytes.into())
     }
+}
+
+fn encode_header(header: &Option<pb::ResponseHeader>) -> Vec<u8> {
+    header.unwrap_or_default().encode_to_vec()
 }
 
 /// Returns the error that etcdctl prints for `lease revoke`, the one response that it fails to encode as protobuf.

@@ -22,10 +22,6 @@ impl Printer for Simple {
     }
 
     fn print(&self, reply: &Reply) -> Result<Printed, Unsupported> {
-        let member = |done: &str, id: u64, header: &Option<pb::ResponseHeader>| -> Printed {
-            let cluster = header.as_ref().map_or(0, |header| header.cluster_id);
-            format!("Member {id:16x} {done} cluster {cluster:16x}\n").into()
-        };
         Ok(match reply {
             Reply::Get { response, value_only } => self.range(response, *value_only).into(),
             Reply::Put(response) => self.put(response).into(),
@@ -39,29 +35,33 @@ impl Printer for Simple {
             Reply::KeepAlive(r) => format!("lease {:016x} keepalived with TTL({})\n", r.id, r.ttl).into(),
             Reply::MemberList(response) => member_list(response).into(),
             Reply::MemberAdd(r) => {
-                let (id, learner) = r.member.as_ref().map_or((0, false), |m| (m.id, m.is_learner));
-                member(if learner { "added as learner to" } else { "added to" }, id, &r.header)
+                let id = r.member.as_ref().map_or(0, |member| member.id);
+                let is_learner = r.member.as_ref().is_some_and(|member| member.is_learner);
+                let change = if is_learner { "added as learner to" } else { "added to" };
+                member_changed(change, id, &r.header)
             }
-            Reply::MemberRemove(id, r) => member("removed from", *id, &r.header),
-            Reply::MemberUpdate(id, r) => member("updated in", *id, &r.header),
-            Reply::MemberPromote(id, r) => member("promoted in", *id, &r.header),
+            Reply::MemberRemove(id, r) => member_changed("removed from", *id, &r.header),
+            Reply::MemberUpdate(id, r) => member_changed("updated in", *id, &r.header),
+            Reply::MemberPromote(id, r) => member_changed("promoted in", *id, &r.header),
             Reply::Status(list) => list
                 .iter()
-                .map(|(ep, status)| status_row(ep, status).join(", ") + "\n")
+                .map(|(endpoint, status)| status_row(endpoint, status).join(", ") + "\n")
                 .collect::<String>()
                 .into(),
             Reply::Health(list) => health(list),
-            Reply::HashKv(list) => {
-                list.iter().map(|(ep, hash)| format!("{ep}, {}\n", hash.hash)).collect::<String>().into()
-            }
+            Reply::HashKv(list) => list
+                .iter()
+                .map(|(endpoint, hash)| format!("{endpoint}, {}\n", hash.hash))
+                .collect::<String>()
+                .into(),
             Reply::Alarms(r) => {
                 r.alarms.iter().map(|alarm| alarm_text(alarm) + "\n").collect::<String>().into()
             }
             Reply::MoveLeader(from, to, _) => {
                 format!("Leadership transferred from {from:x} to {to:x}\n").into()
             }
-            Reply::Downgrade(what, r) => {
-                format!("Downgrade {what} success, cluster version {}\n", r.version).into()
+            Reply::Downgrade(action, r) => {
+                format!("Downgrade {action} success, cluster version {}\n", r.version).into()
             }
             Reply::Changed(text, _) => format!("{text}\n").into(),
             Reply::AuthStatus(r) => {
@@ -99,19 +99,25 @@ impl Simple {
 
     fn range(&self, response: &pb::RangeResponse, value_only: bool) -> Vec<u8> {
         let mut out = Vec::new();
-        response.kvs.iter().for_each(|raw| self.pair(raw, value_only, &mut out));
+        for raw in &response.kvs {
+            self.pair(raw, value_only, &mut out);
+        }
         out
     }
 
     fn put(&self, response: &pb::PutResponse) -> Vec<u8> {
         let mut out = b"OK\n".to_vec();
-        response.prev_kv.iter().for_each(|raw| self.pair(raw, false, &mut out));
+        if let Some(raw) = &response.prev_kv {
+            self.pair(raw, false, &mut out);
+        }
         out
     }
 
     fn del(&self, response: &pb::DeleteRangeResponse) -> Vec<u8> {
         let mut out = format!("{}\n", response.deleted).into_bytes();
-        response.prev_kvs.iter().for_each(|raw| self.pair(raw, false, &mut out));
+        for raw in &response.prev_kvs {
+            self.pair(raw, false, &mut out);
+        }
         out
     }
 
@@ -135,10 +141,21 @@ impl Simple {
         let mut out = Vec::new();
         for event in &response.events {
             out.extend_from_slice(if is_delete(event) { b"DELETE\n" } else { b"PUT\n" });
-            event.prev_kv.iter().chain(&event.kv).for_each(|raw| self.pair(raw, false, &mut out));
+            if let Some(raw) = &event.prev_kv {
+                self.pair(raw, false, &mut out);
+            }
+            if let Some(raw) = &event.kv {
+                self.pair(raw, false, &mut out);
+            }
         }
         out
     }
+}
+
+/// Formats the confirmation of a membership change. `change` is a phrase such as "removed from".
+fn member_changed(change: &str, id: u64, header: &Option<pb::ResponseHeader>) -> Printed {
+    let cluster = header.as_ref().map_or(0, |header| header.cluster_id);
+    format!("Member {id:16x} {change} cluster {cluster:16x}\n").into()
 }
 
 /// Formats a role's permissions: first the read permissions, then the write permissions.
@@ -148,8 +165,8 @@ fn role(name: &str, response: &pb::AuthRoleGetResponse) -> Vec<u8> {
     for (title, access) in [("KV Read:\n", Type::Read), ("KV Write:\n", Type::Write)] {
         out.extend_from_slice(title.as_bytes());
         for permission in &response.perm {
-            let has = Type::try_from(permission.perm_type);
-            if has != Ok(access) && has != Ok(Type::Readwrite) {
+            let granted = Type::try_from(permission.perm_type);
+            if granted != Ok(access) && granted != Ok(Type::Readwrite) {
                 continue;
             }
             let key = permission.key.as_ref();
@@ -229,11 +246,11 @@ pub fn status_row(endpoint: &str, status: &pb::StatusResponse) -> [String; 10] {
 
 fn health(list: &[Health]) -> Printed {
     let mut printed = Printed::default();
-    for one in list {
-        let endpoint = &one.endpoint;
-        match &one.error {
+    for health in list {
+        let endpoint = &health.endpoint;
+        match &health.error {
             None => {
-                let took = one.took();
+                let took = health.took();
                 let line = format!("{endpoint} is healthy: successfully committed proposal: took = {took}\n");
                 printed.out.extend(line.into_bytes());
             }

@@ -40,18 +40,19 @@ impl Printer for Table {
             ),
             Reply::Health(list) => draw(
                 ["ENDPOINT", "HEALTH", "TOOK", "ERROR"],
-                list.iter().map(|one| {
+                list.iter().map(|health| {
                     [
-                        one.endpoint.clone(),
-                        one.error.is_none().to_string(),
-                        one.took(),
-                        one.error.clone().unwrap_or_default(),
+                        health.endpoint.clone(),
+                        health.error.is_none().to_string(),
+                        health.took(),
+                        health.error.clone().unwrap_or_default(),
                     ]
                 }),
             ),
-            Reply::HashKv(list) => {
-                draw(["ENDPOINT", "HASH"], list.iter().map(|(ep, one)| [ep.clone(), one.hash.to_string()]))
-            }
+            Reply::HashKv(list) => draw(
+                ["ENDPOINT", "HASH"],
+                list.iter().map(|(endpoint, response)| [endpoint.clone(), response.hash.to_string()]),
+            ),
             Reply::Get { .. }
             | Reply::Put(_)
             | Reply::Del(_)
@@ -85,25 +86,27 @@ pub fn draw<const N: usize>(headers: [&str; N], rows: impl Iterator<Item = [Stri
     let rows: Vec<[Vec<String>; N]> = rows.map(|row| row.map(|cell| wrap(&cell))).collect();
     let mut widths = headers.map(str::len);
     for (column, width) in widths.iter_mut().enumerate() {
-        let cells = rows.iter().flat_map(|row| &row[column]);
-        *width = cells.map(|line| line.chars().count()).fold(*width, usize::max);
+        for line in rows.iter().flat_map(|row| &row[column]) {
+            *width = line.chars().count().max(*width);
+        }
     }
+
     let border = format!("+{}+\n", widths.map(|width| "-".repeat(width + 2)).join("+"));
-    let mut column = 0;
-    let header = headers.map(|text| {
-        let spare = widths[column] - text.len();
-        column += 1;
-        format!("{}{text}{}", " ".repeat(spare / 2), " ".repeat(spare - spare / 2))
-    });
+    let mut header = Vec::with_capacity(N);
+    for (text, width) in headers.into_iter().zip(widths) {
+        let spare = width - text.len();
+        header.push(format!("{}{text}{}", " ".repeat(spare / 2), " ".repeat(spare - spare / 2)));
+    }
+
     let mut out = format!("{border}| {} |\n{border}", header.join(" | "));
     for row in &rows {
         let height = row.iter().map(Vec::len).max().unwrap_or(0);
         for line in 0..height {
-            let cells: Vec<String> = (0..N)
-                .map(|at| {
-                    format!("{:>width$}", row[at].get(line).map_or("", String::as_str), width = widths[at])
-                })
-                .collect();
+            let mut cells = Vec::with_capacity(N);
+            for (cell, width) in row.iter().zip(widths) {
+                let text = cell.get(line).map_or("", String::as_str);
+                cells.push(format!("{text:>width$}"));
+            }
             out.push_str(&format!("| {} |\n", cells.join(" | ")));
         }
     }
@@ -111,6 +114,15 @@ pub fn draw<const N: usize>(headers: [&str; N], rows: impl Iterator<Item = [Stri
         out.push_str(&border);
     }
     out
+}
+
+/// The best way to wrap the words of a cell, from a given word on.
+#[derive(Clone, Copy)]
+struct Wrapping {
+    /// The sum of the squares of the unused width of each line but the last.
+    cost: usize,
+    /// The index of the word that starts the second line.
+    next_line_start: usize,
 }
 
 /// Wraps the text of a table cell at spaces, so that all lines but the last have lengths as even as possible.
@@ -121,26 +133,29 @@ fn wrap(text: &str) -> Vec<String> {
     }
     let lengths: Vec<usize> = words.iter().map(|word| word.chars().count()).collect();
     let limit = lengths.iter().copied().fold(CELL_MAX, usize::max);
-    // `best[i]` holds the minimum cost of wrapping the words from `i` on, and the word that starts the following line.
-    let mut best = vec![(0usize, 0usize); words.len() + 1];
+
+    // `best[i]` wraps the words from `i` on.
+    let mut best = vec![Wrapping { cost: 0, next_line_start: 0 }; words.len() + 1];
     for start in (0..words.len()).rev() {
         let mut length = 0;
-        best[start] = (usize::MAX, start + 1);
+        best[start] = Wrapping { cost: usize::MAX, next_line_start: start + 1 };
         for end in start + 1..=words.len() {
-            length += lengths[end - 1] + usize::from(end > start + 1);
+            let space = usize::from(end > start + 1);
+            length += space + lengths[end - 1];
             if length > limit {
                 break;
             }
-            let waste = if end == words.len() { 0 } else { (limit - length).pow(2) + best[end].0 };
-            if waste < best[start].0 {
-                best[start] = (waste, end);
+            let cost = if end == words.len() { 0 } else { (limit - length).pow(2) + best[end].cost };
+            if cost < best[start].cost {
+                best[start] = Wrapping { cost, next_line_start: end };
             }
         }
     }
+
     let mut lines = Vec::new();
     let mut start = 0;
     while start < words.len() {
-        let end = best[start].1;
+        let end = best[start].next_line_start;
         lines.push(words[start..end].join(" "));
         start = end;
     }
