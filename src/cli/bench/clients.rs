@@ -69,11 +69,11 @@ impl Shared {
                 due
             }
         };
-        let over = match self.common().duration {
+        let is_over = match self.common().duration {
             Some(duration) => due >= self.start + duration,
             None => ticket >= self.common().total,
         };
-        (!over).then_some(due)
+        if is_over { None } else { Some(due) }
     }
 
     /// Records an operation's latency, measured from `due`, or its error in `tally`. Pauses briefly after an error.
@@ -132,14 +132,13 @@ async fn txn_put(
     random: &mut Random,
 ) -> Result<(), Status> {
     let first = shared.keys.choose(ops, random);
-    let puts = (first..first + ops).map(|at| pb::RequestOp {
-        request: Some(Request::RequestPut(pb::PutRequest {
-            key: shared.keys.get(at),
-            value: shared.value.clone(),
-            ..Default::default()
-        })),
-    });
-    client.txn(pb::TxnRequest { success: puts.collect(), ..Default::default() }).await.map(drop)
+    let mut puts = Vec::with_capacity(ops as usize);
+    for index in first..first + ops {
+        let put =
+            pb::PutRequest { key: shared.keys.get(index), value: shared.value.clone(), ..Default::default() };
+        puts.push(pb::RequestOp { request: Some(Request::RequestPut(put)) });
+    }
+    client.txn(pb::TxnRequest { success: puts, ..Default::default() }).await.map(drop)
 }
 
 async fn range(
@@ -153,11 +152,12 @@ async fn range(
     let range_end = if count == 1 { Bytes::new() } else { shared.keys.after(first + count - 1) };
     let request =
         pb::RangeRequest { key: shared.keys.get(first), range_end, serializable, ..Default::default() };
-    match raw::range(channel.clone(), request).await? {
-        came if came as u64 == count => Ok(()),
-        // Reads of missing keys would give meaningless measurements.
-        _ => Err(Status::not_found("some keys are missing; use --fill")),
+    let received = raw::range(channel.clone(), request).await?;
+    // Reads of missing keys would give meaningless measurements.
+    if received as u64 != count {
+        return Err(Status::not_found("some keys are missing; use --fill"));
     }
+    Ok(())
 }
 
 /// Writes `value` to every key of the key space once, with several concurrent writers. Implements `--fill`.
@@ -169,14 +169,15 @@ pub async fn fill(keys: Arc<Keys>, value: Bytes, channels: &[Channel]) -> Result
         let value = value.clone();
         let mut client = KvClient::new(channels[writer as usize % channels.len()].clone());
         writers.spawn(async move {
-            for at in (writer..keys.count()).step_by(WRITERS as usize) {
-                put(&mut client, keys.get(at), value.clone()).await?;
+            for index in (writer..keys.count()).step_by(WRITERS as usize) {
+                put(&mut client, keys.get(index), value.clone()).await?;
             }
             Ok(())
         });
     }
-    while let Some(done) = writers.join_next().await {
-        done.unwrap_or_else(|error| Err(Status::internal(error.to_string())))?;
+    while let Some(joined) = writers.join_next().await {
+        let result: Result<(), Status> = joined.map_err(|error| Status::internal(error.to_string()))?;
+        result?;
     }
     Ok(())
 }
@@ -203,23 +204,26 @@ async fn renewals(
     // The stream is opened only after the first request is queued, so opening it counts toward the first operation's
     // latency.
     let mut stream = None;
-    let mut waiting = Some(receiver);
+    let mut unopened_receiver = Some(receiver);
     while let Some(due) = shared.ticket().await {
-        let gone = || Status::unavailable("lease keep-alive stream closed");
-        sender.send(request).await.map_err(|_| gone())?;
-        if let Some(receiver) = waiting.take() {
+        sender.send(request).await.map_err(|_| stream_closed())?;
+        if let Some(receiver) = unopened_receiver.take() {
             stream = Some(client.lease_keep_alive(ReceiverStream::new(receiver)).await?.into_inner());
         }
-        let answer = match &mut stream {
+        let response = match &mut stream {
             Some(stream) => stream.message().await?,
             None => None,
         };
-        let outcome = match answer {
+        let outcome = match response {
             Some(response) if response.ttl > 0 => Ok(()),
             Some(_) => Err(Status::not_found("the lease expired")),
-            None => return Err(gone()),
+            None => return Err(stream_closed()),
         };
         shared.note(tally, "renewal", due, outcome).await;
     }
     client.lease_revoke(pb::LeaseRevokeRequest { id }).await.map(drop)
+}
+
+fn stream_closed() -> Status {
+    Status::unavailable("lease keep-alive stream closed")
 }

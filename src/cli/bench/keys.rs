@@ -50,10 +50,10 @@ impl Keys {
 
     /// Chooses the first of `group` consecutive keys, sequentially or at random, and returns its index.
     pub fn choose(&self, group: u64, random: &mut Random) -> u64 {
-        let places = self.count - group + 1;
+        let positions = self.count - group + 1;
         match &self.next {
-            Some(next) => next.fetch_add(group, Ordering::Relaxed) % places,
-            None => random.below(places),
+            Some(next) => next.fetch_add(group, Ordering::Relaxed) % positions,
+            None => random.below(positions),
         }
     }
 }

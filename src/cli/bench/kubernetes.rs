@@ -45,9 +45,12 @@ fn range_of(kind: u64) -> (Bytes, Bytes) {
     (format!("bench/kind-{kind:02}/").into(), format!("bench/kind-{kind:02}0").into())
 }
 
+fn stream_closed() -> Status {
+    Status::unavailable("watch stream closed")
+}
+
 /// Watches each kind with previous values, and discards the events. Returns only if the stream fails.
 pub async fn watch_all_kinds(channel: Channel) -> Result<Infallible, Status> {
-    let closed = || Status::unavailable("watch stream closed");
     let (requests, queued) = mpsc::channel(KINDS as usize);
     for kind in 0..KINDS {
         let (key, range_end) = range_of(kind);
@@ -59,8 +62,9 @@ pub async fn watch_all_kinds(channel: Channel) -> Result<Infallible, Status> {
             ..Default::default()
         };
         let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        requests.send(request).await.map_err(|_| closed())?;
+        requests.send(request).await.map_err(|_| stream_closed())?;
     }
+
     let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
     let mut responses = client.watch(ReceiverStream::new(queued)).await?.into_inner();
     let mut progress_timer = tokio::time::interval(PROGRESS_INTERVAL);
@@ -73,7 +77,8 @@ pub async fn watch_all_kinds(channel: Channel) -> Result<Infallible, Status> {
                 let _ = requests.try_send(pb::WatchRequest { request_union: Some(progress) });
             }
             response = responses.message() => {
-                if response?.ok_or_else(closed)?.canceled {
+                let response = response?.ok_or_else(stream_closed)?;
+                if response.canceled {
                     return Err(Status::aborted("the server has canceled a watch"));
                 }
             }

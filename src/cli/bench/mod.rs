@@ -83,10 +83,10 @@ fn run(options: BenchOptions) -> Result<(), String> {
     } else {
         print!("{}", report.text());
     }
-    match report.tally.ops() {
-        0 => Err("all operations failed".into()),
-        _ => Ok(()),
+    if report.tally.ops() == 0 {
+        return Err("all operations failed".into());
     }
+    Ok(())
 }
 
 async fn measure(options: BenchOptions) -> Result<Report, String> {
@@ -95,10 +95,14 @@ async fn measure(options: BenchOptions) -> Result<Report, String> {
     let keys = Arc::new(Keys::new(&common));
     let value = keys::value(common.val_size);
     if common.fill {
-        clients::fill(keys.clone(), value.clone(), &channels).await.map_err(|s| s.message().to_string())?;
+        clients::fill(keys.clone(), value.clone(), &channels)
+            .await
+            .map_err(|status| status.message().to_string())?;
     }
+
     let pids: Vec<String> = common.server_pids.iter().map(u32::to_string).collect();
-    let before = (usage(&pids), usage(&["self".into()]));
+    let servers_before = usage(&pids);
+    let own_before = usage(&["self".into()]);
     let load = options.name();
     let shared = Arc::new(Shared::new(options, keys, value));
     let bar = progress(shared.clone());
@@ -106,28 +110,33 @@ async fn measure(options: BenchOptions) -> Result<Report, String> {
         Load::Watch => watch_load(&shared, &channels).await?,
         Load::Kubernetes { compact_every } => kubernetes_load(&shared, &channels, compact_every).await?,
         Load::KeepAlive => {
-            gather((0..common.clients).map(|at| clients::keep_alive(shared.clone(), share(&channels, at))))
-                .await
+            let clients = (0..common.clients)
+                .map(|client| clients::keep_alive(shared.clone(), share(&channels, client)));
+            gather(clients).await
         }
         Load::Put | Load::TxnPut { .. } | Load::Range { .. } | Load::Mixed { .. } => {
-            let client = |at| clients::key_values(shared.clone(), share(&channels, at), at as u64);
-            gather((0..common.clients).map(client)).await
+            let clients = (0..common.clients)
+                .map(|client| clients::key_values(shared.clone(), share(&channels, client), client as u64));
+            gather(clients).await
         }
     };
     let elapsed = shared.start.elapsed();
     if let Some(bar) = bar {
         bar.abort();
     }
-    let after = (usage(&pids), usage(&["self".into()]));
-    let cpu_seconds = after.0.cpu_seconds - before.0.cpu_seconds;
+
+    let servers_after = usage(&pids);
+    let own_after = usage(&["self".into()]);
+    let cpu_seconds = servers_after.cpu_seconds - servers_before.cpu_seconds;
+    let servers = if pids.is_empty() { None } else { Some(Usage { cpu_seconds, ..servers_after }) };
     Ok(Report {
         load,
         clients: common.clients,
         conns: channels.len(),
         elapsed,
         tally,
-        servers: (!pids.is_empty()).then_some(Usage { cpu_seconds, ..after.0 }),
-        own_cpu_seconds: after.1.cpu_seconds - before.1.cpu_seconds,
+        servers,
+        own_cpu_seconds: own_after.cpu_seconds - own_before.cpu_seconds,
     })
 }
 
@@ -135,22 +144,26 @@ async fn measure(options: BenchOptions) -> Result<Report, String> {
 async fn connect(common: &Common) -> Result<Vec<Channel>, String> {
     let security = Security::new([&common.cert, &common.key, &common.cacert], false, false)?;
     let mut channels = Vec::with_capacity(common.conns);
-    for at in 0..common.conns {
-        let endpoint = &common.endpoints[at % common.endpoints.len()];
+    for connection in 0..common.conns {
+        let endpoint = &common.endpoints[connection % common.endpoints.len()];
         let (channel, _) = security
             .connect(endpoint, |target| target.connect_timeout(CONNECT_TIMEOUT))
             .await
-            .map_err(|error| {
-                // The outer errors only name the step that failed.
-                let cause =
-                    std::iter::successors(Some(&error as &dyn std::error::Error), |&error| error.source());
-                format!("no connection to {endpoint}: {}", cause.last().unwrap_or(&error))
-            })?;
+            .map_err(|error| format!("no connection to {endpoint}: {}", root_cause(&error)))?;
         channels.push(channel);
     }
     Ok(channels)
 }
 
+/// Returns the innermost source of `error`. The outer errors of a connection only name the step that failed.
+fn root_cause(mut error: &dyn std::error::Error) -> &dyn std::error::Error {
+    while let Some(source) = error.source() {
+        error = source;
+    }
+    error
+}
+
+/// Returns the connection that the client with the index `client` uses.
 fn share(channels: &[Channel], client: usize) -> Channel {
     channels[client % channels.len()].clone()
 }
@@ -171,18 +184,21 @@ async fn gather(clients: impl Iterator<Item = impl Future<Output = Tally> + Send
 /// Runs the `watch` workload. All watches are created before the first write, and each finishes when it has received an
 /// event for every successful write.
 async fn watch_load(shared: &Arc<Shared>, channels: &[Channel]) -> Result<Tally, String> {
-    let mut standing = Vec::new();
-    for at in 0..shared.options.common.clients {
-        let stream = watchers::open_watch(shared, share(channels, at)).await;
-        standing.push(stream.map_err(|status| status.message().to_string())?);
+    let mut watches = Vec::new();
+    for client in 0..shared.options.common.clients {
+        let opened = watchers::open_watch(shared, share(channels, client)).await;
+        watches.push(opened.map_err(|status| status.message().to_string())?);
     }
-    let (expect, expected) = watch::channel(None);
-    let counters =
-        standing.into_iter().map(|stream| watchers::count_events(shared.clone(), stream, expected.clone()));
-    let events = tokio::spawn(gather(counters.collect::<Vec<_>>().into_iter()));
+    let (count_sender, expected_count) = watch::channel(None);
+    let counters: Vec<_> = watches
+        .into_iter()
+        .map(|watch| watchers::count_events(shared.clone(), watch, expected_count.clone()))
+        .collect();
+    let events = tokio::spawn(gather(counters.into_iter()));
+
     let (written, mut tally) = watchers::write_watched(shared.clone(), channels[0].clone()).await;
     // If all watches have failed, no receiver is left.
-    let _ = expect.send(Some(written));
+    let _ = count_sender.send(Some(written));
     tally.merge(events.await.map_err(|error| error.to_string())?);
     Ok(tally)
 }
@@ -194,8 +210,9 @@ async fn kubernetes_load(
     compact_every: u32,
 ) -> Result<Tally, String> {
     let mut watches: JoinSet<_> = channels.iter().cloned().map(kubernetes::watch_all_kinds).collect();
-    let clients = (0..shared.options.common.clients)
-        .map(|at| kubernetes::run_client(shared.clone(), share(channels, at), at as u64, compact_every));
+    let clients = (0..shared.options.common.clients).map(|client| {
+        kubernetes::run_client(shared.clone(), share(channels, client), client as u64, compact_every)
+    });
     tokio::select! {
         biased;
         tally = gather(clients) => Ok(tally),

@@ -116,7 +116,10 @@ pub struct Common {
 }
 
 fn parse_size(text: &str) -> Result<usize, &'static str> {
-    let bytes = text.parse().ok().or_else(|| size::parse(text)?.try_into().ok());
+    if let Ok(bytes) = text.parse() {
+        return Ok(bytes);
+    }
+    let bytes = size::parse(text).and_then(|bytes| usize::try_from(bytes).ok());
     bytes.ok_or("not a size such as 256 or 4KiB")
 }
 

@@ -14,14 +14,16 @@ use crate::{
 };
 
 /// Counts the key-value pairs in an encoded `RangeResponse` without decoding them.
-fn count(mut answer: Bytes) -> Result<usize, DecodeError> {
+fn count(mut response: Bytes) -> Result<usize, DecodeError> {
     /// The protobuf field number of `RangeResponse.kvs`.
     const KVS: u32 = 2;
     let mut count = 0;
-    while answer.has_remaining() {
-        let (tag, wire) = decode_key(&mut answer)?;
-        skip_field(wire, tag, &mut answer, DecodeContext::default())?;
-        count += usize::from(tag == KVS);
+    while response.has_remaining() {
+        let (tag, wire_type) = decode_key(&mut response)?;
+        skip_field(wire_type, tag, &mut response, DecodeContext::default())?;
+        if tag == KVS {
+            count += 1;
+        }
     }
     Ok(count)
 }
@@ -29,8 +31,8 @@ fn count(mut answer: Bytes) -> Result<usize, DecodeError> {
 /// Sends a Range request, and returns the number of key-value pairs in the response.
 pub async fn range(channel: Channel, request: pb::RangeRequest) -> Result<usize, Status> {
     let request = Request::new(request.encode_to_vec().into());
-    let answer = unary::call(channel, pb::RangeRequest::PATH, request, usize::MAX).await?;
-    count(answer).map_err(|error| Status::internal(error.to_string()))
+    let response = unary::call(channel, pb::RangeRequest::PATH, request, usize::MAX).await?;
+    count(response).map_err(|error| Status::internal(error.to_string()))
 }
 
 #[cfg(test)]

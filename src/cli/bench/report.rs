@@ -69,18 +69,22 @@ pub struct Usage {
 
 /// Returns the total CPU time and memory usage of the processes `pids`, read from /proc. A process that has exited
 /// counts as zero.
-#[allow(clippy::disallowed_methods)] // /proc is not on a disk.
 pub fn usage(pids: &[String]) -> Usage {
     let mut sum = Usage::default();
     for pid in pids {
-        let read = |file: &str| std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
-        sum.cpu_seconds += cpu_seconds(&String::from_utf8_lossy(&read("stat")));
-        let status = read("status");
-        let status = String::from_utf8_lossy(&status);
+        sum.cpu_seconds += cpu_seconds(&read_proc(pid, "stat"));
+        let status = read_proc(pid, "status");
         sum.rss += kilobytes(&status, "VmRSS:") * 1024;
         sum.rss_peak += kilobytes(&status, "VmHWM:") * 1024;
     }
     sum
+}
+
+/// Returns the text of `/proc/PID/FILE`, or an empty string if it can't be read.
+#[allow(clippy::disallowed_methods)] // /proc is not on a disk.
+fn read_proc(pid: &str, file: &str) -> String {
+    let bytes = std::fs::read(format!("/proc/{pid}/{file}")).unwrap_or_default();
+    String::from_utf8_lossy(&bytes).into_owned()
 }
 
 /// Returns the sum of `utime` and `stime` from a /proc/PID/stat line, in seconds. Linux reports both in hundredths of a
@@ -94,8 +98,9 @@ fn cpu_seconds(stat: &str) -> f64 {
 }
 
 fn kilobytes(status: &str, name: &str) -> u64 {
-    let line = status.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0)
+    let Some(value) = status.lines().find_map(|line| line.strip_prefix(name)) else { return 0 };
+    let number = value.split_whitespace().next().unwrap_or_default();
+    number.parse().unwrap_or(0)
 }
 
 /// The results of a finished benchmark run.
@@ -168,22 +173,18 @@ impl Report {
 
     /// Returns the report as JSON, for `--json`. Latencies are in microseconds.
     pub fn json(&self) -> Value {
-        let kinds: BTreeMap<&str, Value> = self
-            .tally
-            .kinds
-            .iter()
-            .map(|(kind, histogram)| {
-                let mut latency = json!({
-                    "ops": histogram.len(),
-                    "mean": histogram.mean() / 1e3,
-                    "max": histogram.max() as f64 / 1e3,
-                });
-                for (name, quantile) in QUANTILES {
-                    latency[name] = json!(histogram.value_at_quantile(quantile) as f64 / 1e3);
-                }
-                (*kind, latency)
-            })
-            .collect();
+        let mut kinds = BTreeMap::new();
+        for (kind, histogram) in &self.tally.kinds {
+            let mut latency = json!({
+                "ops": histogram.len(),
+                "mean": histogram.mean() / 1e3,
+                "max": histogram.max() as f64 / 1e3,
+            });
+            for (name, quantile) in QUANTILES {
+                latency[name] = json!(histogram.value_at_quantile(quantile) as f64 / 1e3);
+            }
+            kinds.insert(*kind, latency);
+        }
         let servers = self.servers.map(|servers| {
             json!({
                 "cpu_seconds": servers.cpu_seconds,

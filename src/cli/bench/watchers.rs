@@ -63,24 +63,27 @@ pub async fn open_watch(shared: &Shared, channel: Channel) -> Result<OpenWatch, 
 }
 
 /// Records the latency of each event of one watch until the expected number has arrived, or the watch fails or times
-/// out. `expect` delivers that number once the writer has finished.
+/// out. `expected_count` delivers that number once the writer has finished.
 pub async fn count_events(
     shared: Arc<Shared>,
     (mut stream, _guard): OpenWatch,
-    mut expect: tokio::sync::watch::Receiver<Option<u64>>,
+    mut expected_count: tokio::sync::watch::Receiver<Option<u64>>,
 ) -> Tally {
     let mut tally = Tally::new();
     let mut seen = 0;
     let mut deadline = None;
     loop {
-        let wanted = *expect.borrow_and_update();
-        if wanted.is_some_and(|wanted| seen >= wanted) {
-            return tally;
+        let expected = *expected_count.borrow_and_update();
+        if let Some(expected) = expected {
+            if seen >= expected {
+                return tally;
+            }
+            if deadline.is_none() {
+                deadline = Some(Instant::now() + LAST_EVENT_TIMEOUT);
+            }
         }
-        if wanted.is_some() && deadline.is_none() {
-            deadline = Some(Instant::now() + LAST_EVENT_TIMEOUT);
-        }
-        let late = async {
+
+        let timeout = async {
             match deadline {
                 Some(deadline) => tokio::time::sleep_until(deadline).await,
                 None => std::future::pending().await,
@@ -89,27 +92,30 @@ pub async fn count_events(
         let message = tokio::select! {
             biased;
             message = stream.message() => message,
-            Ok(()) = expect.changed() => continue,
-            () = late => {
+            Ok(()) = expected_count.changed() => continue,
+            () = timeout => {
                 tally.failed("some events did not arrive".into());
                 return tally;
             }
         };
-        match message {
-            Ok(Some(response)) => {
-                for event in &response.events {
-                    seen += 1;
-                    let kv = event.kv.as_ref().and_then(|raw| raw.decode_kv().ok()).unwrap_or_default();
-                    let sent = (&kv.value[..]).try_get_u64().unwrap_or(0);
-                    let due = shared.start + Duration::from_nanos(sent);
-                    tally.done("event", due.elapsed());
-                }
+        let response = match message {
+            Ok(Some(response)) => response,
+            Ok(None) => {
+                tally.failed("watch stream closed".into());
+                return tally;
             }
-            Ok(None) => tally.failed("watch stream closed".into()),
-            Err(status) => tally.failed(status.message().to_string()),
-        }
-        if !tally.errors.is_empty() {
-            return tally;
+            Err(status) => {
+                tally.failed(status.message().to_string());
+                return tally;
+            }
+        };
+
+        for event in &response.events {
+            seen += 1;
+            let kv = event.kv.as_ref().and_then(|raw| raw.decode_kv().ok()).unwrap_or_default();
+            let due_nanos = (&kv.value[..]).try_get_u64().unwrap_or(0);
+            let due = shared.start + Duration::from_nanos(due_nanos);
+            tally.done("event", due.elapsed());
         }
     }
 }

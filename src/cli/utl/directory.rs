@@ -33,8 +33,9 @@ impl Staging {
     /// Locks and creates the staging directory `path`, deleting anything that an interrupted command left in it.
     /// Returns `None` if another command holds the lock.
     pub fn try_new(path: PathBuf) -> Result<Option<Self>, Fault> {
-        let fault = |error| Fault::io(format!("create {}", path.display()), error);
-        let Some(lock) = LockFile::try_acquire(&OsDisk, &path.with_extension("lock")).map_err(fault)? else {
+        let cannot_create = |error| Fault::io(format!("create {}", path.display()), error);
+        let lock_path = path.with_extension("lock");
+        let Some(lock) = LockFile::try_acquire(&OsDisk, &lock_path).map_err(cannot_create)? else {
             return Ok(None);
         };
         if path.exists() {
@@ -42,7 +43,7 @@ impl Staging {
                 .remove_dir_all(&path)
                 .map_err(|error| Fault::io(format!("remove {}", path.display()), error))?;
         }
-        OsDisk.create_dir_all(&path).map_err(fault)?;
+        OsDisk.create_dir_all(&path).map_err(cannot_create)?;
         Ok(Some(Self { path, _lock: lock }))
     }
 }
@@ -70,19 +71,22 @@ pub fn export(flags: &Flags) -> Outcome {
         return Err(failed(format!("{} is not a Kontiki data directory", data.display())));
     }
     let target = Target::new(&OsDisk, output, None)?;
-    let check_vacant = || match target.is_member_vacant() {
-        true => Ok(()),
-        false => Err(Fault::Refused(format!("{} already contains a member", output.display()))),
+    let check_vacant = || {
+        if !target.is_member_vacant() {
+            return Err(Fault::Refused(format!("{} already contains a member", output.display())));
+        }
+        Ok(())
     };
     // Reject an occupied output directory before opening the source, which may take minutes.
     check_vacant()?;
+
     let member = Stopped::open(&from)?;
     let meter = progress::meter();
     let step = meter.step("exporting", member.bytes());
     let log = member.log()?;
     check_newest_snapshot(&from, &log.snapshot_records)?;
     let tables = meter.count(member.flushed());
-    let handed = target.fill(check_vacant, |to| interchange::hand_over(&OsDisk, &from, to, &tables))?;
+    let report = target.fill(check_vacant, |to| interchange::hand_over(&OsDisk, &from, to, &tables))?;
     drop(step);
-    emit(format!("etcd can start on {}: {handed}.\n", output.display()).into())
+    emit(format!("etcd can start on {}: {report}.\n", output.display()).into())
 }

@@ -16,20 +16,27 @@ pub enum Field<'a> {
     List(&'a [String]),
 }
 
-/// Writes an info-level log line to standard error: the time, the level, the source location `place`, the `message`,
-/// and the `fields` as JSON.
-pub fn info(place: &str, message: &str, fields: &[(&str, Field<'_>)]) {
+impl Field<'_> {
+    fn to_json(&self) -> String {
+        match self {
+            Self::Text(text) => string(text),
+            Self::Number(number) => number.to_string(),
+            Self::List(texts) => {
+                let items: Vec<_> = texts.iter().map(|text| string(text)).collect();
+                format!("[{}]", items.join(","))
+            }
+        }
+    }
+}
+
+/// Writes an info-level log line to standard error: the time, the level, the source `location`, the `message`, and the
+/// `fields` as JSON.
+pub fn info(location: &str, message: &str, fields: &[(&str, Field<'_>)]) {
     let time = rfc3339(now());
     let time = time.split_once('.').map_or(time.as_str(), |(seconds, _)| seconds);
-    let value = |field: &Field<'_>| match field {
-        Field::Text(text) => string(text),
-        Field::Number(number) => number.to_string(),
-        Field::List(texts) => {
-            format!("[{}]", texts.iter().map(|text| string(text)).collect::<Vec<_>>().join(","))
-        }
-    };
+
     let fields: Vec<_> =
-        fields.iter().map(|(name, field)| format!("{}: {}", string(name), value(field))).collect();
+        fields.iter().map(|(name, field)| format!("{}: {}", string(name), field.to_json())).collect();
     let details = if fields.is_empty() { String::new() } else { format!("\t{{{}}}", fields.join(", ")) };
-    diag!("{time}Z\tinfo\t{place}\t{message}{details}");
+    diag!("{time}Z\tinfo\t{location}\t{message}{details}");
 }

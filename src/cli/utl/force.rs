@@ -10,12 +10,9 @@ use std::{
     time::{Duration, Instant},
 };
 
+use super::directory::failed;
 use crate::{
-    cli::{
-        emit,
-        fail::{Exit, Failure, Outcome},
-        gnu_flags::Flags,
-    },
+    cli::{emit, fail::Outcome, gnu_flags::Flags},
     error::Fault,
     server::managed::{FORCING, request::ForceCommand},
     storage::{OsDisk, Paths},
@@ -28,25 +25,31 @@ pub fn force_new_cluster(flags: &Flags) -> Outcome {
     let cancels = flags.on("cancel");
     let timeout = flags.duration("timeout");
     let data = Path::new(name);
-    let fault = |error| Fault::io(format!("sending a request through {name}"), error);
-    let fail = |text: String| Failure::new(Exit::Error, text);
-    let command = poll(timeout, || send(data, cancels)).map_err(fault)?;
-    let command = command.ok_or_else(|| fail(format!("another force-new-cluster is running on {name}")))?;
-    let response = poll(timeout, || command.response()).map_err(fault)?.ok_or_else(|| {
-        fail(format!(
+    let cannot_send = |error| Fault::io(format!("sending a request through {name}"), error);
+
+    let Some(command) = poll(timeout, || send(data, cancels)).map_err(cannot_send)? else {
+        return Err(failed(format!("another force-new-cluster is running on {name}")));
+    };
+    let Some(response) = poll(timeout, || command.response()).map_err(cannot_send)? else {
+        return Err(failed(format!(
             "no `kontiki managed` on {name} has responded within --timeout, and the request is withdrawn. Start it, and run this \
              command again. A member without managed membership is forced by one start with --force-new-cluster"
-        ))
-    })?;
+        )));
+    };
     drop(command);
-    response.map_err(|why| fail(format!("nothing was changed, because {why}")))?;
+    response.map_err(|why| failed(format!("nothing was changed, because {why}")))?;
     if cancels {
         return emit("The member has no request to force a new cluster now.\n".to_owned().into());
     }
-    let is_done = || Ok((!Paths::new(data, None).member.join(FORCING).try_exists()?).then_some(()));
-    poll(timeout, is_done).map_err(fault)?.ok_or_else(|| {
-        fail("the member has begun to force a new cluster, and has not finished within --timeout; its log has the result".into())
-    })?;
+
+    let marker = Paths::new(data, None).member.join(FORCING);
+    let finished = poll(timeout, || if marker.try_exists()? { Ok(None) } else { Ok(Some(())) });
+    if finished.map_err(cannot_send)?.is_none() {
+        return Err(failed(
+            "the member has begun to force a new cluster, and has not finished within --timeout; its log has the result"
+                .into(),
+        ));
+    }
     emit("The member is a cluster of one now. The others join it by themselves.\n".to_owned().into())
 }
 

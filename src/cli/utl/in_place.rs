@@ -78,7 +78,9 @@ fn try_restore(
         Err(_) if !paths.backend.exists() => return Ok(false),
         Err(fault) => return Err(unreadable(path, fault)),
     };
-    if !supersedes(&tables, open(path)?).map_err(|fault| unreadable(path, fault))? {
+    let file = open(path)?;
+    let supersedes_file = supersedes(&tables, file).map_err(|fault| unreadable(path, fault))?;
+    if !supersedes_file {
         return Ok(false);
     }
 
@@ -86,12 +88,12 @@ fn try_restore(
     let counted = meter.count(tables);
     // Members that are restored from a current copy of the file must get the same rows.
     let rows = BackupRows(&counted);
-    let made = interchange::make_member(&OsDisk, member, &rows, |dir| {
+    let result = interchange::make_member(&OsDisk, member, &rows, |dir| {
         RocksBackend::open(dir, &RocksOptions::for_loading(source.bytes()))
     });
-    match made {
+    match result {
         Err(fault @ Fault::Corrupt(_)) => return Err(unreadable(path, fault)),
-        made => made?,
+        result => result?,
     }
     diag!(
         "Note: restored the latest data in {}. The file {path} may have older data, which only a copy of it outside \

@@ -47,8 +47,8 @@ impl Sums {
     /// Adds one stored revision of a key, which takes `stored` bytes, to the totals of `prefix`. Revisions must be
     /// added in ascending order.
     fn add(&mut self, prefix: &[u8], kv: &KvRef<'_>, tombstone: bool, stored: u64) {
-        let place = match self.indices.get(prefix) {
-            Some(place) => *place,
+        let position = match self.indices.get(prefix) {
+            Some(position) => *position,
             None => {
                 self.indices.insert(prefix.to_vec(), self.sums.len());
                 self.sums.push(Sum::default());
@@ -57,13 +57,15 @@ impl Sums {
         };
         let hash = xxh3_128(kv.key);
         let bytes = (kv.key.len() + kv.value.len()) as u64;
-        let before = if tombstone { self.live.remove(&hash) } else { self.live.insert(hash, (place, bytes)) };
-        let sum = &mut self.sums[place];
+        let previous =
+            if tombstone { self.live.remove(&hash) } else { self.live.insert(hash, (position, bytes)) };
+
+        let sum = &mut self.sums[position];
         sum.revisions += 1;
         sum.stored += stored;
-        if let Some((_, bytes)) = before {
+        if let Some((_, previous_bytes)) = previous {
             sum.keys -= 1;
-            sum.bytes -= bytes;
+            sum.bytes -= previous_bytes;
         }
         if !tombstone {
             sum.keys += 1;
@@ -73,8 +75,11 @@ impl Sums {
 
     /// Returns each prefix with its totals, sorted by stored bytes, largest first.
     fn sorted(self) -> Vec<(Vec<u8>, Sum)> {
-        let mut all: Vec<_> =
-            self.indices.into_iter().map(|(prefix, place)| (prefix, self.sums[place].clone())).collect();
+        let mut all: Vec<_> = self
+            .indices
+            .into_iter()
+            .map(|(prefix, position)| (prefix, self.sums[position].clone()))
+            .collect();
         all.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.stored));
         all
     }
@@ -94,16 +99,13 @@ fn prefix<'k>(key: &'k [u8], separator: &[u8], depth: usize) -> &'k [u8] {
 
 fn sums(tables: &impl Tables, separator: &[u8], depth: usize) -> Result<Vec<(Vec<u8>, Sum)>, Fault> {
     let mut sums = Sums::default();
-    tables.scan(Table::Rev, b"", None, &mut |row, bytes| match (
-        SubRevision::from_key(row),
-        KvRef::decode(bytes),
-    ) {
-        (Some((_, tombstone)), Ok(kv)) => {
-            let stored = (row.len() + bytes.len()) as u64;
-            sums.add(prefix(kv.key, separator, depth), &kv, tombstone, stored);
-            Ok(Scan::Continue)
-        }
-        _ => Err(Fault::corrupt(format!("failed to decode revision {row:02x?}"))),
+    tables.scan(Table::Rev, b"", None, &mut |row, bytes| {
+        let undecodable = || Fault::corrupt(format!("failed to decode revision {row:02x?}"));
+        let (_, tombstone) = SubRevision::from_key(row).ok_or_else(undecodable)?;
+        let kv = KvRef::decode(bytes).map_err(|_| undecodable())?;
+        let stored = (row.len() + bytes.len()) as u64;
+        sums.add(prefix(kv.key, separator, depth), &kv, tombstone, stored);
+        Ok(Scan::Continue)
     })?;
     Ok(sums.sorted())
 }

@@ -23,8 +23,8 @@ use crate::{
 /// Reads as many entries as possible from the WAL in `dir`, starting at the oldest snapshot record from which the
 /// remaining segments can be read.
 fn read(dir: &Path) -> Result<wal::Recovered, Failure> {
-    let mut starts: Vec<LogId> =
-        wal::survey(&OsDisk, dir)?.snapshot_records.iter().map(|record| record.last).collect();
+    let survey = wal::survey(&OsDisk, dir)?;
+    let mut starts: Vec<LogId> = survey.snapshot_records.iter().map(|record| record.last).collect();
     starts.sort_by_key(|start| start.index);
     for start in starts {
         if let Ok(log) = wal::read(&OsDisk, dir, Some(start)) {
@@ -48,8 +48,8 @@ fn find_wal(flags: &Flags) -> Result<Paths, Failure> {
     }
     // Checking for a lost WAL tail needs the data directory, which is either `path` itself or the directory that
     // contains `member/wal`.
-    let above = path.ancestors().nth(2).filter(|_| path.ends_with("member/wal"));
-    let paths = Paths::new(above.unwrap_or(path), Some(path));
+    let data = if path.ends_with("member/wal") { path.ancestors().nth(2).unwrap_or(path) } else { path };
+    let paths = Paths::new(data, Some(path));
     if !paths.member.is_dir() {
         diag!(
             "Warning: to check that this WAL has not lost its end, specify the data directory and --wal-dir."
@@ -66,10 +66,13 @@ pub fn log(flags: &Flags) -> Outcome {
     let filter = Filter::of(flags)?;
     if is_archive(&flags.args[0]) {
         return block_on(archived::log(flags, format, &filter));
-    } else if let Some(name) = ["since", "timeline", "temp-dir"].into_iter().find(|name| flags.given(name)) {
+    }
+    if let Some(name) = ["since", "timeline", "temp-dir"].into_iter().find(|name| flags.given(name)) {
         return Err(Failure::args(format!("--{name} is for an archive, and {} is none", flags.args[0])));
     }
+
     let paths = find_wal(flags)?;
+    // The backend is opened first, so that the WAL has every entry that it has applied even if the member is running.
     let backend = revisions::Backend::open(&paths);
     let log = read(&paths.wal)?;
     wal::check_end(&OsDisk, &paths)?;
@@ -77,9 +80,10 @@ pub fn log(flags: &Flags) -> Outcome {
         diag!("Warning: the entries' revisions are not known: {fault}");
         Vec::new()
     });
-    for (at, entry) in log.entries.iter().enumerate() {
+
+    for (position, entry) in log.entries.iter().enumerate() {
         let described = describe(entry);
-        let revision = revisions.get(at).copied().flatten();
+        let revision = revisions.get(position).copied().flatten();
         if filter.selects(entry, &described) {
             let known = Outcomes { committed: entry.index <= log.hard_state.commit, revision, times: None };
             emit(line(format, entry, &described, known).into())?;

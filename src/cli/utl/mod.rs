@@ -42,16 +42,25 @@ use crate::{
 
 /// Runs a `utl` command line, and returns the exit code. `line` does not include the program name.
 pub fn main(line: &[String]) -> i32 {
-    fail::code(completion::answer(&PROGRAM, line).unwrap_or_else(|| run(line)))
+    if let Some(outcome) = completion::answer(&PROGRAM, line) {
+        return fail::code(outcome);
+    }
+    fail::code(run(line))
 }
 
 /// Rejects any path among the arguments and flags that is not valid UTF-8. The commands handle paths as strings, so
 /// they would otherwise use a file with a different name.
 fn check_paths(flags: &Flags) -> Outcome {
-    let of_flags =
-        flags.texts().filter(|(name, _)| !["prefix", "separator"].contains(name)).map(|(_, text)| text);
-    let mut paths = flags.args.iter().map(String::as_str).chain(of_flags);
-    paths.try_for_each(|path| words::utf8(path).map(drop)).map_err(Failure::args)
+    for argument in &flags.args {
+        words::utf8(argument).map_err(Failure::args)?;
+    }
+    for (name, text) in flags.texts() {
+        // These two flags hold parts of keys, which may be any bytes.
+        if !["prefix", "separator"].contains(&name) {
+            words::utf8(text).map_err(Failure::args)?;
+        }
+    }
+    Ok(())
 }
 
 pub(super) fn run(line: &[String]) -> Outcome {
@@ -150,8 +159,15 @@ fn help(flags: &Flags) -> Outcome {
 
 /// Returns the WAL directory of the member whose data directory is `data`, if the WAL is kept outside that directory.
 fn wal_dir(flags: &Flags, data: &Path) -> Option<PathBuf> {
-    let given = Some(flags.text("wal-dir")).filter(|dir| !dir.is_empty());
-    Paths::separate_log(data, given.map(PathBuf::from))
+    Paths::separate_log(data, path_flag(flags, "wal-dir"))
+}
+
+/// Returns the value of the flag `name` as a path, or `None` if it is empty.
+fn path_flag(flags: &Flags, name: &str) -> Option<PathBuf> {
+    match flags.text(name) {
+        "" => None,
+        path => Some(PathBuf::from(path)),
+    }
 }
 
 /// Returns the file paths of the member whose data directory is `data`. Fails if a path goes through a dangling

@@ -13,7 +13,7 @@ use super::{
     alarms::warn_of_alarms,
     directory::{Staging, failed},
     events::{self, Field},
-    member_paths,
+    member_paths, path_flag,
     stopped::Stopped,
 };
 use crate::{
@@ -64,17 +64,26 @@ fn kontiki_paths(flags: &Flags) -> Result<Paths, Failure> {
 ///
 /// Unlike `wal::check_unused`, this tries shared locks, so it does not disturb other commands that read the directory.
 fn is_in_use(paths: &Paths) -> Result<bool, Failure> {
-    let cannot =
+    let cannot_lock =
         |error: std::io::Error| failed(format!("lock {}: {}", paths.wal.display(), go::io_text(&error)));
-    let names = OsDisk.list(&paths.wal).map_err(cannot)?;
-    let newest = names.iter().rfind(|name| name.ends_with(".wal"));
-    let newest = newest.ok_or_else(|| failed(format!("no WAL found in {}", paths.wal.display())))?;
-    let segment = File::options().read(true).open(paths.wal.join(newest)).map_err(cannot)?;
+    let names = OsDisk.list(&paths.wal).map_err(cannot_lock)?;
+    let Some(newest) = names.iter().rfind(|name| name.ends_with(".wal")) else {
+        return Err(failed(format!("no WAL found in {}", paths.wal.display())));
+    };
+    let segment = File::options().read(true).open(paths.wal.join(newest)).map_err(cannot_lock)?;
     match fcntl_lock(&segment, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(matches!(RocksBackend::lock_shared(&paths.backend), Err(Fault::Refused(_)))),
         Err(Errno::AGAIN | Errno::ACCESS) => Ok(true),
-        Err(error) => Err(cannot(error.into())),
+        Err(error) => Err(cannot_lock(error.into())),
     }
+}
+
+/// Returns a locked staging directory in `parent`, or `None` if a server or another `defrag` is in the way.
+fn try_staging(paths: &Paths, parent: &Path) -> Result<Option<Staging>, Failure> {
+    if is_in_use(paths)? {
+        return Ok(None);
+    }
+    Ok(Staging::try_new(parent.join("handover.part"))?)
 }
 
 /// Waits until no server uses the data directory and no other `defrag` works in `parent`, then returns a locked staging
@@ -83,11 +92,7 @@ fn is_in_use(paths: &Paths) -> Result<bool, Failure> {
 /// It polls instead of blocking on a lock, because a running server moves on to new WAL segments, and to a new backend
 /// after a snapshot.
 fn wait_until_unused(paths: &Paths, parent: &Path, timeout: Duration) -> Result<Staging, Failure> {
-    let try_turn = || match is_in_use(paths)? {
-        true => Ok::<_, Failure>(None),
-        false => Ok(Staging::try_new(parent.join("handover.part"))?),
-    };
-    if let Some(staging) = try_turn()? {
+    if let Some(staging) = try_staging(paths, parent)? {
         return Ok(staging);
     }
     diag!(
@@ -97,16 +102,21 @@ fn wait_until_unused(paths: &Paths, parent: &Path, timeout: Duration) -> Result<
     let released = async {
         loop {
             tokio::time::sleep(LOCK_POLL).await;
-            if let Some(staging) = try_turn()? {
+            if let Some(staging) = try_staging(paths, parent)? {
                 return Ok(staging);
             }
         }
     };
     let limit = if timeout.is_zero() { Duration::MAX } else { timeout };
-    let timed_out = |_| {
-        failed(format!("timeout: {} is still in use by a server or another defrag", paths.data.display()))
-    };
-    fail::block_on(async { tokio::time::timeout(limit, released).await.map_err(timed_out)? })
+    fail::block_on(async {
+        match tokio::time::timeout(limit, released).await {
+            Ok(result) => result,
+            Err(_) => Err(failed(format!(
+                "timeout: {} is still in use by a server or another defrag",
+                paths.data.display()
+            ))),
+        }
+    })
 }
 
 /// Runs `utl defrag`: copies the backend's live rows into a new backend, which leaves out overwritten and deleted data,
@@ -124,17 +134,8 @@ pub fn defrag(flags: &Flags) -> Outcome {
     RocksBackend::check_manifest(&paths.backend)?;
     member.log()?;
     let Some(old) = member.backend() else { return Ok(()) };
-    let diag = |message: &str, size: u64, used: u64| {
-        let fields = [
-            ("path", Field::Text(&path)),
-            ("current-db-size-bytes", Field::Number(size)),
-            ("current-db-size", Field::Text(&go::human_size(size))),
-            ("current-db-size-in-use-bytes", Field::Number(used)),
-            ("current-db-size-in-use", Field::Text(&go::human_size(used))),
-        ];
-        events::info("utl/offline.rs", message, &fields);
-    };
-    diag("defragmenting", old.size()?, old.size_in_use()?);
+
+    log_sizes("defragmenting", &path, old.size()?, old.size_in_use()?);
     let new = open_tables(&staging.path)?;
     for batch in Rows::new(&old.snapshot()?, BATCH_BYTES) {
         new.write(batch?)?;
@@ -144,15 +145,27 @@ pub fn defrag(flags: &Flags) -> Outcome {
     let size = new.size()?;
     let used = new.size_in_use()?;
     drop(new);
+
     OsDisk
         .give_to_owner_of(&backend, &staging.path)
         .map_err(|error| failed(format!("chown {}: {}", staging.path.display(), go::io_text(&error))))?;
     renameat_with(CWD, &staging.path, CWD, &backend, RenameFlags::EXCHANGE)
-        .map_err(std::io::Error::from)
-        .and_then(|()| OsDisk.sync_parent(&backend))
-        .map_err(cannot_replace)?;
-    diag("finished defragmenting directory", size, used);
+        .map_err(|errno| cannot_replace(errno.into()))?;
+    OsDisk.sync_parent(&backend).map_err(cannot_replace)?;
+    log_sizes("finished defragmenting directory", &path, size, used);
     Ok(())
+}
+
+/// Logs `message` with the size of the backend at `path`, and the part of that size which is in use.
+fn log_sizes(message: &str, path: &str, size: u64, used: u64) {
+    let fields = [
+        ("path", Field::Text(path)),
+        ("current-db-size-bytes", Field::Number(size)),
+        ("current-db-size", Field::Text(&go::human_size(size))),
+        ("current-db-size-in-use-bytes", Field::Number(used)),
+        ("current-db-size-in-use", Field::Text(&go::human_size(used))),
+    ];
+    events::info("utl/offline.rs", message, &fields);
 }
 
 /// Runs `utl backup`: copies a member's data, including entries that are only in its WAL so far, into the data
@@ -166,21 +179,32 @@ pub fn backup(flags: &Flags) -> Outcome {
     let initial = Roster::initial(&cluster, &format!("backup {}", flags.text("backup-dir")))
         .map_err(|error| failed(error.to_string()))?;
     let me = initial.members().map(|member| member.id).next().expect("invalid single-member cluster");
-    let wal = Some(flags.text("backup-wal-dir")).filter(|dir| !dir.is_empty()).map(Into::into);
+    let wal = path_flag(flags, "backup-wal-dir");
     let member = NewMember { data: flags.text("backup-dir").into(), wal, founders: initial, me, bump: 0 };
     member.check_target(&OsDisk)?;
-    let copy = || {
-        let source = Stopped::open_unlocked(&paths)?.acknowledged()?;
-        if flags.on("with-v3") {
-            warn_of_alarms(&source)?;
-            return interchange::make_member(&OsDisk, &member, &source, open_tables);
+
+    let mut tries_left = BACKUP_TRIES;
+    loop {
+        tries_left -= 1;
+        match copy_member(&paths, &member, flags.on("with-v3")) {
+            Ok(()) => return Ok(()),
+            // A running member may remove a file that is about to be read.
+            Err(_) if tries_left > 0 => {}
+            Err(fault) => return Err(fault.into()),
         }
-        let v2_only = MemBackend::new();
-        v2_only.write(v2::Store::load(&source, true)?.to_rows())?;
-        interchange::make_member(&OsDisk, &member, &v2_only, open_tables)
-    };
-    // A running member may remove a file that is about to be read.
-    Ok((1..BACKUP_TRIES).fold(copy(), |copied, _| copied.or_else(|_| copy()))?)
+    }
+}
+
+/// Creates `member` from the data of the member at `paths`. Unless `with_v3` is set, it copies only the v2 keys.
+fn copy_member(paths: &Paths, member: &NewMember, with_v3: bool) -> Result<(), Fault> {
+    let source = Stopped::open_unlocked(paths)?.acknowledged()?;
+    if with_v3 {
+        warn_of_alarms(&source)?;
+        return interchange::make_member(&OsDisk, member, &source, open_tables);
+    }
+    let v2_only = MemBackend::new();
+    v2_only.write(v2::Store::load(&source, true)?.to_rows())?;
+    interchange::make_member(&OsDisk, member, &v2_only, open_tables)
 }
 
 /// Runs `utl migrate`, which only validates its flags. There is nothing to migrate: all Kontiki versions read the same

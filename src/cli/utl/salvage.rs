@@ -33,23 +33,22 @@ pub fn salvage(flags: &Flags) -> Outcome {
     if !paths.backend.exists() && (SnapDb::is_etcds(&OsDisk, &paths) || !paths.member.exists()) {
         return Err(failed(format!("{} is not a Kontiki data directory", data.display())));
     }
-    if flags.text("output").rsplit('/').next().is_some_and(|name| ["", ".", ".."].contains(&name)) {
+    let file_name = flags.text("output").rsplit('/').next();
+    if matches!(file_name, Some("" | "." | "..")) {
         return Err(failed(format!(
             "{:?} names a directory: specify a file for --output",
             flags.text("output")
         )));
     }
-    let fault = |error| Fault::io(format!("write {}", output.display()), error);
-    let place = OsDisk.path_for_new_file(output).map_err(fault)?;
-    let check_new = || match output.exists() {
-        true => Err(failed(format!("{} already exists: specify a new file", output.display()))),
-        false => Ok(()),
-    };
-    check_new()?;
-    let scratch = Staging::try_new(place.with_added_extension("salvage.part"))?
+
+    let cannot_write = |error| Fault::io(format!("write {}", output.display()), error);
+    let destination = OsDisk.path_for_new_file(output).map_err(cannot_write)?;
+    check_is_new(output)?;
+    let scratch = Staging::try_new(destination.with_added_extension("salvage.part"))?
         .ok_or_else(|| failed(format!("another command is writing {}", output.display())))?;
     // Another salvage may have finished since the first check.
-    check_new()?;
+    check_is_new(output)?;
+
     let _lock = RocksBackend::lock_shared(&paths.backend)?;
     check_wal_belongs(&paths)?;
     let log = wal::salvage(&OsDisk, &paths)?;
@@ -61,17 +60,26 @@ pub fn salvage(flags: &Flags) -> Outcome {
             damage.join("\n")
         )));
     };
+
     let part = scratch.path.join("backup");
-    interchange::write_database(OsDisk.open(&part, OpenMode::Truncate).map_err(fault)?, &saved.tables)?;
-    interchange::append_checksum(
-        OsDisk.open(&part, OpenMode::Write).map_err(fault)?,
-        &part.to_string_lossy(),
-    )?;
-    OsDisk.rename(&part, &place).and_then(|()| OsDisk.sync_parent(&place)).map_err(fault)?;
+    let file = OsDisk.open(&part, OpenMode::Truncate).map_err(cannot_write)?;
+    interchange::write_database(file, &saved.tables)?;
+    let file = OsDisk.open(&part, OpenMode::Write).map_err(cannot_write)?;
+    interchange::append_checksum(file, &part.to_string_lossy())?;
+    OsDisk.rename(&part, &destination).map_err(cannot_write)?;
+    OsDisk.sync_parent(&destination).map_err(cannot_write)?;
+
     if let Err(fault) = warn_of_alarms(&saved.tables) {
         diag!("Warning: failed to read the alarms: {fault}.");
     }
     emit(report(output, &saved, &log, &damage).into())
+}
+
+fn check_is_new(output: &Path) -> Outcome {
+    if output.exists() {
+        return Err(failed(format!("{} already exists: specify a new file", output.display())));
+    }
+    Ok(())
 }
 
 /// Refuses the WAL of another data directory, whose entries would produce data that never existed. A backend that is
@@ -88,32 +96,44 @@ fn check_wal_belongs(paths: &Paths) -> Result<(), Fault> {
 /// their MANIFEST. The highest revision wins, and on a tie, a state without lost data. Errors are added to `damage`.
 fn best(paths: &Paths, log: &SalvagedLog, scratch: &Path, damage: &mut Vec<String>) -> Option<Salvaged> {
     let opened = RocksBackend::open_read_only(&paths.backend, &Default::default());
-    let cut = RocksBackend::check_manifest(&paths.backend).err();
-    let mut tries = Vec::new();
-    let unopened = match opened {
-        Ok(tables) => {
-            tries.extend(tables.map(|tables| Salvaged::of(tables, Vec::new(), log)));
-            None
-        }
-        Err(fault) => Some(fault.to_string()),
-    };
-    damage.extend(cut.iter().map(Fault::to_string).chain(unopened.clone()));
-    let is_whole = |saved: &Salvaged| saved.lost.is_empty() && saved.applied >= log.last_index();
-    if cut.is_some() || !tries.iter().flatten().any(is_whole) {
+    let backend_is_unopenable = opened.is_err();
+    let manifest = RocksBackend::check_manifest(&paths.backend);
+    let manifest_is_damaged = manifest.is_err();
+    if let Err(fault) = manifest {
+        damage.push(fault.to_string());
+    }
+
+    let mut attempts = Vec::new();
+    match opened {
+        Ok(Some(backend)) => attempts.push(Salvaged::of(backend, Vec::new(), log)),
+        Ok(None) => {}
+        Err(fault) => damage.push(fault.to_string()),
+    }
+    let is_complete =
+        attempts.iter().flatten().any(|saved| saved.lost.is_empty() && saved.applied >= log.last_index());
+    if manifest_is_damaged || !is_complete {
         if has_all_history(paths, log) {
-            tries.push(Salvaged::of(MemBackend::new(), Vec::new(), log));
+            attempts.push(Salvaged::of(MemBackend::new(), Vec::new(), log));
         }
-        if cut.is_some() || unopened.is_some() {
+        if manifest_is_damaged || backend_is_unopenable {
             // If an intact MANIFEST names a file that RocksDB can't open, the rows of that file are lost.
-            let gone = cut.is_none() && RocksBackend::fails_at_a_table_file(&paths.backend);
-            tries.push(repaired(paths, log, scratch, gone));
+            let lacks_a_file = !manifest_is_damaged && RocksBackend::fails_at_a_table_file(&paths.backend);
+            attempts.push(repaired(paths, log, scratch, lacks_a_file));
         }
     }
-    let found =
-        tries.into_iter().filter_map(|tried| tried.map_err(|fault| damage.push(fault.to_string())).ok());
-    let found = found.filter(|saved| saved.applied > Index(0) || !saved.lost.is_empty());
+
+    let mut candidates = Vec::new();
+    for attempt in attempts {
+        match attempt {
+            Ok(saved) if saved.applied > Index(0) || !saved.lost.is_empty() => candidates.push(saved),
+            Ok(_) => {}
+            Err(fault) => damage.push(fault.to_string()),
+        }
+    }
     // On a tie, the first one wins.
-    found.min_by_key(|saved| std::cmp::Reverse((saved.revision, saved.lost.is_empty(), saved.applied)))
+    candidates
+        .into_iter()
+        .min_by_key(|saved| std::cmp::Reverse((saved.revision, saved.lost.is_empty(), saved.applied)))
 }
 
 fn repaired(paths: &Paths, log: &SalvagedLog, scratch: &Path, lacks_a_file: bool) -> Result<Salvaged, Fault> {
@@ -166,19 +186,21 @@ fn report(output: &Path, saved: &Salvaged, log: &SalvagedLog, damage: &[String])
     if is_current && !has_v2_keys {
         out += "Nothing is lost. ";
     }
-    out + if is_current {
+    out += if is_current {
         "Restore the backup with `kontiki utl snapshot restore`.\n"
     } else {
         "Restore the backup with `kontiki utl snapshot restore --bump-revision 1000000000 \
          --mark-compacted`, so that clients notice that the data was rolled back.\n"
-    }
+    };
+    out
 }
 
 fn list(out: &mut String, label: &str, mut lines: impl Iterator<Item = String>) {
     for line in lines.by_ref().take(LISTED_MAX) {
         let _ = writeln!(out, "{label}{line}");
     }
-    if let more @ 1.. = lines.count() {
+    let more = lines.count();
+    if more > 0 {
         let _ = writeln!(out, "{label}{more} more");
     }
 }

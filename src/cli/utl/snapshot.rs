@@ -5,6 +5,7 @@ use std::{path::Path, time::Duration};
 
 use super::{
     alarms::warn_of_alarms,
+    directory::failed,
     events::{self, Field},
     format, in_place, show,
     source::{Source, open_plain},
@@ -67,15 +68,13 @@ pub fn status(flags: &Flags) -> Outcome {
         Format::Fields => Cell::text(&version).unquoted(),
         _ => return show(report::print(format, &COLUMNS, Count::One, &[row])),
     };
-    show(report::print(
-        format,
-        &with(COLUMNS, Column("VERSION", "Version", "version")),
-        Count::One,
-        &[with(row, version)],
-    ))
+    let columns = with_version(COLUMNS, Column("VERSION", "Version", "version"));
+    let row = with_version(row, version);
+    show(report::print(format, &columns, Count::One, &[row]))
 }
 
-fn with<T>([hash, revision, keys, size]: [T; 4], version: T) -> [T; 5] {
+/// Appends the version to the four other columns or cells of `snapshot status`.
+fn with_version<T>([hash, revision, keys, size]: [T; 4], version: T) -> [T; 5] {
     [hash, revision, keys, size, version]
 }
 
@@ -83,8 +82,8 @@ fn with<T>([hash, revision, keys, size]: [T; 4], version: T) -> [T; 5] {
 /// shows for the same data.
 pub fn hash_kv(flags: &Flags) -> Outcome {
     let format = format(flags)?;
-    let store =
-        mvcc::Store::open(Source::open(flags)?, StoreOptions { unread_bytes_max: 0, ..Default::default() })?;
+    let source = Source::open(flags)?;
+    let store = mvcc::Store::open(source, StoreOptions { unread_bytes_max: 0, ..Default::default() })?;
     let hash = store.hash_kv(Revision(flags.int("rev"))).map_err(|error| match error {
         // Strip the `etcdserver: ` prefix, since no server is involved.
         mvcc::Error::Refused(refusal) => {
@@ -110,15 +109,8 @@ pub fn restore(flags: &Flags) -> Outcome {
         return Err(Failure::args("snapshot restore requires exactly one argument"));
     };
     let member = new_member(flags)?;
-    let data = &member.data.display().to_string();
-    let dir = |name: &str| Path::new(data).join("member").join(name).display().to_string();
-    let wal = member.wal.as_ref().map_or_else(|| dir("wal"), |dir| dir.display().to_string());
-    let snap = dir("snap");
-    let diag = |message| {
-        let fields = [("path", path.as_str()), ("wal-dir", &wal), ("data-dir", data), ("snap-dir", &snap)];
-        events::info("utl/snapshot.rs", message, &fields.map(|(name, text)| (name, Field::Text(text))));
-    };
-    diag("restoring snapshot");
+
+    log_restore("restoring snapshot", path, &member);
     let meter = progress::meter();
     if !in_place::restore(path, &member, &meter)? {
         let database = open_checked(path, flags, &meter)?;
@@ -129,18 +121,33 @@ pub fn restore(flags: &Flags) -> Outcome {
             RocksBackend::open(dir, &RocksOptions::for_loading(database.size()))
         })?;
     }
+
     let cluster = member.founders.initial_cluster_id().to_string();
-    for one in member.founders.members() {
+    for added in member.founders.members() {
         let fields = [
             ("cluster-id", Field::Text(&cluster)),
             ("local-member-id", Field::Text("0")),
-            ("added-peer-id", Field::Text(&one.id.to_string())),
-            ("added-peer-peer-urls", Field::List(&one.peer_urls)),
+            ("added-peer-id", Field::Text(&added.id.to_string())),
+            ("added-peer-peer-urls", Field::List(&added.peer_urls)),
         ];
         events::info("utl/snapshot.rs", "added member", &fields);
     }
-    diag("restored snapshot");
+    log_restore("restored snapshot", path, &member);
     Ok(())
+}
+
+/// Logs `message` with the snapshot's `path` and the directories of `member`, as etcdutl does around a restore.
+fn log_restore(message: &str, path: &str, member: &NewMember) {
+    let member_dir = member.data.join("member");
+    let wal_dir = member.wal.clone().unwrap_or_else(|| member_dir.join("wal"));
+    let snap_dir = member_dir.join("snap");
+    let fields = [
+        ("path", Field::Text(path)),
+        ("wal-dir", Field::Text(&wal_dir.display().to_string())),
+        ("data-dir", Field::Text(&member.data.display().to_string())),
+        ("snap-dir", Field::Text(&snap_dir.display().to_string())),
+    ];
+    events::info("utl/snapshot.rs", message, &fields);
 }
 
 /// Returns the new member that the flags of a restore describe. Fails unless its data and WAL directories are empty or
@@ -161,8 +168,11 @@ pub(super) fn described_member(flags: &Flags) -> Result<NewMember, Failure> {
     }
     let initial = initial_members(flags)?;
     let name = flags.text("name");
-    let me = initial.members().find(|member| member.name == name).map(|member| member.id);
-    let me = me.expect("member name is not among the initial members");
+    let me = initial
+        .members()
+        .find(|member| member.name == name)
+        .map(|member| member.id)
+        .expect("member name is not among the initial members");
     let data = match flags.text("data-dir") {
         "" => &format!("{name}.etcd"),
         data => data,
@@ -173,19 +183,22 @@ pub(super) fn described_member(flags: &Flags) -> Result<NewMember, Failure> {
 /// Builds the initial membership of the restored cluster from `--initial-cluster`. Fails unless it lists this member
 /// with its advertised peer URLs.
 fn initial_members(flags: &Flags) -> Result<Roster, Failure> {
-    let refused = |error: String| Failure::new(Exit::Error, error);
     let peers = flags.text("initial-advertise-peer-urls");
     let mut config = Config {
         name: flags.text("name").into(),
         initial_cluster: flags.text("initial-cluster").into(),
         initial_cluster_token: flags.text("initial-cluster-token").into(),
-        advertise_peer: Url::parse_list(peers).map_err(|error| refused(error.to_string()))?,
+        advertise_peer: Url::parse_list(peers).map_err(|error| failed(error.to_string()))?,
         ..Config::default()
     };
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| refused(error.to_string()))?;
-    let matched = runtime.block_on(discovery::match_advertised_urls(&mut config));
-    matched.and_then(|()| config.initial_roster()).map_err(|error| refused(error.to_string()))
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .map_err(|error| failed(error.to_string()))?;
+    runtime
+        .block_on(discovery::match_advertised_urls(&mut config))
+        .map_err(|error| failed(error.to_string()))?;
+    config.initial_roster().map_err(|error| failed(error.to_string()))
 }
 
 /// Opens a snapshot file, and rejects a placeholder without data. If the file is a copy of Kontiki's periodic
@@ -194,7 +207,10 @@ fn open_snapshot(path: &str, flags: &Flags) -> Result<OsFile, Failure> {
     let file = open_plain(path, flags)?;
     SnapDb::refuse_placeholder(&file, path)?;
     if SnapDb::of_file(&file) == SnapDb::Backup {
-        let written = SnapDb::written_at(&file).map_or_else(|| "at an unknown time".into(), time_and_age);
+        let written = match SnapDb::written_at(&file) {
+            Some(unix_seconds) => time_and_age(unix_seconds),
+            None => "at an unknown time".into(),
+        };
         diag!(
             "Note: {path} is a periodic copy from member/snap/db, written {written}. It lacks any later writes. To save \
              those too, run `kontiki utl salvage --data-dir DIR --output FILE` on the stopped member."
@@ -212,8 +228,8 @@ fn time_and_age(unix_seconds: u64) -> String {
     }
 }
 
-/// Opens a snapshot file for a restore. Verifies its SHA-256 checksum unless `--skip-hash-check` is set, and checks that its
-/// storage version is supported.
+/// Opens a snapshot file for a restore. Verifies its SHA-256 checksum unless `--skip-hash-check` is set, and checks
+/// that its storage version is supported.
 fn open_checked(path: &str, flags: &Flags, meter: &Meter) -> Result<Database<Counted<OsFile>>, Failure> {
     let file = meter.count(open_snapshot(path, flags)?);
     if !flags.on("skip-hash-check") {
@@ -225,8 +241,11 @@ fn open_checked(path: &str, flags: &Flags, meter: &Meter) -> Result<Database<Cou
                 return Err(Failure::new(Exit::Error, text));
             }
             Checksum::Wrong { expected, found } => {
-                let list = |hash: Vec<u8>| hash.iter().map(u8::to_string).collect::<Vec<_>>().join(" ");
-                let text = format!("expected sha256 [{}], got [{}]", list(expected), list(found));
+                let text = format!(
+                    "expected sha256 [{}], got [{}]",
+                    decimal_bytes(&expected),
+                    decimal_bytes(&found)
+                );
                 return Err(Failure::new(Exit::Error, text));
             }
         }
@@ -234,4 +253,10 @@ fn open_checked(path: &str, flags: &Flags, meter: &Meter) -> Result<Database<Cou
     let database = Database::open_with_prefix(file, path, &format!("{path}: "))?;
     interchange::check_version(&database, path)?;
     Ok(database)
+}
+
+/// Formats `bytes` as decimal numbers with spaces between them, as Go prints a byte slice.
+fn decimal_bytes(bytes: &[u8]) -> String {
+    let numbers: Vec<_> = bytes.iter().map(u8::to_string).collect();
+    numbers.join(" ")
 }

@@ -46,7 +46,8 @@ impl Source {
         let path = &flags.args[0];
         let paths = member_paths(flags, Path::new(path))?;
         if !Path::new(path).is_dir() {
-            return Ok(Self::File(Database::open(open_plain(path, flags)?, path)?));
+            let file = open_plain(path, flags)?;
+            return Ok(Self::File(Database::open(file, path)?));
         }
         if !paths.backend.is_dir() {
             return Ok(Self::File(etcd_database(&paths)?));
@@ -86,8 +87,8 @@ pub fn etcd_database(paths: &Paths) -> Result<Database<OsFile>, Fault> {
             SnapDb::advice(paths)
         )));
     }
-    let file = OsDisk.open(&database, OpenMode::Read);
-    let file = file.map_err(|error| Fault::io(format!("open {name}"), error))?;
+    let file =
+        OsDisk.open(&database, OpenMode::Read).map_err(|error| Fault::io(format!("open {name}"), error))?;
     Database::open(file, &name)
 }
 

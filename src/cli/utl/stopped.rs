@@ -46,7 +46,10 @@ impl Stopped {
 
     /// Returns a view of the backend as of its last flush, without the entries that are only in the WAL.
     pub fn flushed(&self) -> Arc<Overlay> {
-        self.backend.clone().map_or_else(|| Overlay::new(MemBackend::new()), Overlay::new)
+        match &self.backend {
+            Some(backend) => Overlay::new(backend.clone()),
+            None => Overlay::new(MemBackend::new()),
+        }
     }
 
     /// Reads the part of the WAL that follows the flushed backend. Fails if a server start would fail on it, or would
@@ -66,23 +69,28 @@ impl Stopped {
     pub fn log_unless_installing(&self) -> Result<Option<Recovered>, Fault> {
         let applied = state::position(&self.flushed())?.last.index;
         let log = locate_log(&OsDisk, &self.paths, self.backend())?;
-        (applied >= log.base()).then(|| log.load(&OsDisk)).transpose()
+        if applied < log.base() {
+            return Ok(None);
+        }
+        log.load(&OsDisk).map(Some)
     }
 
     /// Returns a view of the backend with the committed entries from the WAL applied in memory.
     pub fn committed(&self) -> Result<Arc<Overlay>, Fault> {
         let log = self.log()?;
-        self.with(&log.entries[..log.entries.partition_point(|entry| entry.index <= log.hard_state.commit)])
+        let committed_count = log.entries.partition_point(|entry| entry.index <= log.hard_state.commit);
+        self.with_applied(&log.entries[..committed_count])
     }
 
     /// Returns a view of the backend with every WAL entry applied in memory that may have been acknowledged to a
     /// client, even beyond the stored commit index.
     pub fn acknowledged(&self) -> Result<Arc<Overlay>, Fault> {
         let log = self.log()?;
-        self.with(acknowledged(&log.entries, log.hard_state.commit))
+        self.with_applied(acknowledged(&log.entries, log.hard_state.commit))
     }
 
-    fn with(&self, entries: &[Entry]) -> Result<Arc<Overlay>, Fault> {
+    /// Returns a view of the flushed backend with `entries` applied in memory.
+    fn with_applied(&self, entries: &[Entry]) -> Result<Arc<Overlay>, Fault> {
         let tables = self.flushed();
         replay(tables.clone(), entries, |to, batch| to.write(batch))?;
         Ok(tables)

@@ -69,25 +69,33 @@ const COLUMNS: [Column; 7] = [
 
 pub fn survivors(flags: &Flags) -> Outcome {
     let format = format(flags)?;
-    let mut all = Vec::new();
-    if flags.given("wal-dir") && flags.args.iter().filter(|path| Path::new(path).is_dir()).count() > 1 {
+    let directories = flags.args.iter().filter(|path| Path::new(path).is_dir());
+    if flags.given("wal-dir") && directories.count() > 1 {
         return Err(Failure::args(
             "--wal-dir belongs to one directory: save each one's report with -w json, and compare the files",
         ));
     }
+
+    let mut survivors = Vec::new();
     for path in &flags.args {
-        match Path::new(path).is_dir() {
-            true => all.push(Survivor::read(path, &member_paths(flags, Path::new(path))?)?),
-            false => all.extend(read_report(path)?),
+        if Path::new(path).is_dir() {
+            let paths = member_paths(flags, Path::new(path))?;
+            survivors.push(Survivor::read(path, &paths)?);
+        } else {
+            survivors.extend(read_report(path)?);
         }
     }
     // Among equal logs, an intact member comes first.
-    all.sort_by_key(|one| std::cmp::Reverse((one.term, one.index, one.state == SOUND)));
-    show(report::print(format, &COLUMNS, Count::Many, &all.iter().map(Survivor::row).collect::<Vec<_>>()))?;
-    if format == Format::Json && all.len() == 1 {
+    survivors
+        .sort_by_key(|survivor| std::cmp::Reverse((survivor.term, survivor.index, survivor.state == SOUND)));
+    let rows: Vec<_> = survivors.iter().map(Survivor::row).collect();
+    show(report::print(format, &COLUMNS, Count::Many, &rows))?;
+
+    // A single member's JSON report is the input of a later comparison, so it succeeds whatever the member's state.
+    if format == Format::Json && survivors.len() == 1 {
         return Ok(());
     }
-    let Survivor { path, member, .. } = choose(&all).map_err(|why| Failure::new(Exit::Error, why))?;
+    let Survivor { path, member, .. } = choose(&survivors).map_err(|why| Failure::new(Exit::Error, why))?;
     if format == Format::Json {
         return Ok(());
     }
@@ -99,17 +107,18 @@ pub fn survivors(flags: &Flags) -> Outcome {
     )
 }
 
-/// Returns the member to force a new cluster from, given `all` sorted with the newest log first. Fails if the members
-/// belong to different clusters or histories, or if the newest one is damaged or removed.
-fn choose(all: &[Survivor]) -> Result<&Survivor, String> {
-    let newest = all.first().ok_or("the reports list no member")?;
-    let mut pairs = all.iter().flat_map(|one| all.iter().map(move |other| (one, other)));
-    if let Some((one, other)) = pairs.find(|(one, other)| !one.is_comparable_with(other)) {
-        return Err(format!(
-            "{} and {} are of different clusters, or one was restored or forced since, so each may have writes that the other lacks. \
-             Compare only those of the cluster that you want back",
-            one.path, other.path
-        ));
+/// Returns the member to force a new cluster from, given `survivors` sorted with the newest log first. Fails if the
+/// members belong to different clusters or histories, or if the newest one is damaged or removed.
+fn choose(survivors: &[Survivor]) -> Result<&Survivor, String> {
+    let newest = survivors.first().ok_or("the reports list no member")?;
+    for survivor in survivors {
+        if let Some(other) = survivors.iter().find(|other| !survivor.is_comparable_with(other)) {
+            return Err(format!(
+                "{} and {} are of different clusters, or one was restored or forced since, so each may have writes that the other lacks. \
+                 Compare only those of the cluster that you want back",
+                survivor.path, other.path
+            ));
+        }
     }
     if newest.state == SOUND {
         return Ok(newest);
@@ -145,14 +154,18 @@ impl Survivor {
         }
         let identity = wal::identity(&OsDisk, &paths.wal);
         let backend = RocksBackend::open_read_only(&paths.backend, &Default::default());
-        let last = stored::newest_entry(&remains, backend.as_ref().ok().and_then(Option::as_ref));
+        let readable_backend = backend.as_ref().ok().and_then(Option::as_ref);
+        let last = stored::newest_entry(&remains, readable_backend);
+
         let checked = backend.and_then(|backend| {
-            backend.as_ref().map_or(Ok(()), RocksBackend::check_openable)?;
+            if let Some(backend) = &backend {
+                backend.check_openable()?;
+            }
             stored::check_whole(&OsDisk, paths, backend.as_ref())
         });
         let is_removed = remains.entries.range(..=remains.commit).any(|(_, entry)| {
-            matches!(&entry.payload, Payload::Change(Change::Single { step, .. })
-                if step.kind == ChangeKind::Remove && identity.is_some_and(|own| own.node == step.node))
+            let Payload::Change(Change::Single { step, .. }) = &entry.payload else { return false };
+            step.kind == ChangeKind::Remove && identity.is_some_and(|own| own.node == step.node)
         });
         let state = match checked {
             Err(Fault::Io { what, source }) if source.kind() == ErrorKind::PermissionDenied => {
@@ -166,6 +179,7 @@ impl Survivor {
             Ok(()) if is_removed => REMOVED,
             Ok(()) => SOUND,
         };
+
         Ok(Self {
             path: path.into(),
             member: identity.map(|own| own.node.to_string()).unwrap_or_default(),
@@ -177,13 +191,19 @@ impl Survivor {
         })
     }
 
+    /// Returns `false` if the two members are known to belong to different clusters or histories.
     fn is_comparable_with(&self, other: &Self) -> bool {
-        let [own, its] = [self, other].map(|one| one.history.as_deref().and_then(HistoryId::parse));
-        let differ = |(own, its): (HistoryId, HistoryId)| {
-            own.origin.contradicts(its.origin) || own.branch != its.branch
-        };
-        (self.cluster == other.cluster || self.cluster.is_empty() || other.cluster.is_empty())
-            && !own.zip(its).is_some_and(differ)
+        let clusters_are_known = !self.cluster.is_empty() && !other.cluster.is_empty();
+        if clusters_are_known && self.cluster != other.cluster {
+            return false;
+        }
+        let Some(history) = self.history_id() else { return true };
+        let Some(other_history) = other.history_id() else { return true };
+        !history.origin.contradicts(other_history.origin) && history.branch == other_history.branch
+    }
+
+    fn history_id(&self) -> Option<HistoryId> {
+        HistoryId::parse(self.history.as_deref()?)
     }
 
     fn row(&self) -> [Cell; 7] {

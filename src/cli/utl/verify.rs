@@ -22,7 +22,7 @@ use crate::{
         progress::{Counted, Meter},
         takeover::preflight::database_bytes,
     },
-    storage::{DiskFile as _, OsDisk, OsFile, Paths, RocksBackend, index_file, snapshot_file, wal},
+    storage::{DiskFile as _, OsDisk, OsFile, Overlay, Paths, RocksBackend, index_file, snapshot_file, wal},
     types::Index,
 };
 
@@ -40,9 +40,12 @@ pub fn verify(flags: &Flags) -> Outcome {
         directory(&paths, &meter)?
     } else {
         let file = meter.count(open_plain(path, flags)?);
-        let hash = hash(&file, path, &meter)?;
-        [vec![hash], tables(Database::open(file.into_inner(), path), &meter)?].concat()
+        let mut findings = vec![hash(&file, path, &meter)?];
+        let database = Database::open(file.into_inner(), path);
+        findings.extend(tables(database, &meter)?);
+        findings
     };
+
     let rows: Vec<_> = findings
         .iter()
         .map(|Finding { part, result }| {
@@ -113,56 +116,84 @@ fn tables(opened: Result<Database<OsFile>, Fault>, meter: &Meter) -> Result<Vec<
 /// Checks a Kontiki or etcd data directory, and returns the findings for its WAL, snapshot files and backend.
 fn directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
     if !paths.backend.is_dir() {
-        let found = tables(etcd_database(paths), meter)?;
-        let _step = meter.step("checking the WAL against the database", database_bytes(paths));
-        let mut findings = [log_and_snapshots(paths), found].concat();
-        // The WAL and the database may each be intact, and still not belong together.
-        if findings.iter().all(|finding| finding.result.is_ok())
-            && let Err(fault) = interchange::inspect(&meter.count(OsDisk), paths)
-        {
-            findings.push(finding("log and tables", fault)?);
-        }
-        return Ok(findings);
+        return etcd_directory(paths, meter);
     }
     let member = match Stopped::open(paths) {
         Ok(member) => member,
         Err(fault) => {
-            let found = finding("tables", fault)?;
-            return Ok([log_and_snapshots(paths), vec![found]].concat());
+            let backend_finding = finding("tables", fault)?;
+            let mut findings = log_and_snapshots(paths);
+            findings.push(backend_finding);
+            return Ok(findings);
         }
     };
+
     let _step = meter.step("verifying", EXAMINE_PASSES * member.bytes());
     let mut findings = log_and_snapshots(paths);
     let log_is_sound = findings.iter().all(|finding| finding.part != "log" || finding.result.is_ok());
     let flushed = member.flushed();
-    let fits = match log_is_sound.then(|| member.log_unless_installing()) {
-        Some(Ok(Some(log))) => check_newest_snapshot(paths, &log.snapshot_records),
-        // A received snapshot that will be installed at the next start is not damage.
-        Some(Ok(None)) | None => Ok(()),
-        Some(Err(fault)) => Err(fault),
-    };
-    let index = index_file::open(&OsDisk, paths, &flushed)
-        .and_then(|pieces| pieces.into_iter().flatten().try_for_each(|piece| piece.map(drop)));
+    let log_fits = if log_is_sound { check_log_fits_backend(&member, paths) } else { Ok(()) };
+    let key_index = check_key_index(paths, &flushed);
     let checks = [
         ("tables", RocksBackend::check_manifest(&paths.backend)),
         ("tables", member.backend().map_or(Ok(()), RocksBackend::check_openable)),
-        ("log and tables", fits),
-        ("key index", index),
+        ("log and tables", log_fits),
+        ("key index", key_index),
     ];
-    findings.extend(
-        checks.into_iter().filter_map(|(part, checked)| Some(Finding::of(part, Err(checked.err()?)))),
-    );
+    for (part, result) in checks {
+        if let Err(fault) = result {
+            findings.push(Finding::of(part, Err(fault)));
+        }
+    }
+
     findings.extend(examine(&Arc::new(meter.count(flushed))));
     Ok(findings)
+}
+
+/// Checks an etcd data directory, and returns the findings for its WAL, snapshot files and database.
+fn etcd_directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
+    let database_findings = tables(etcd_database(paths), meter)?;
+    let _step = meter.step("checking the WAL against the database", database_bytes(paths));
+    let mut findings = log_and_snapshots(paths);
+    findings.extend(database_findings);
+
+    // The WAL and the database may each be intact, and still not belong together.
+    if findings.iter().all(|finding| finding.result.is_ok())
+        && let Err(fault) = interchange::inspect(&meter.count(OsDisk), paths)
+    {
+        findings.push(finding("log and tables", fault)?);
+    }
+    Ok(findings)
+}
+
+/// Checks that the WAL continues where the backend ends, and that its newest snapshot file is readable.
+fn check_log_fits_backend(member: &Stopped, paths: &Paths) -> Result<(), Fault> {
+    match member.log_unless_installing()? {
+        Some(log) => check_newest_snapshot(paths, &log.snapshot_records),
+        // A received snapshot that will be installed at the next start is not damage.
+        None => Ok(()),
+    }
+}
+
+/// Reads every chunk of the saved key index, if the member has one.
+fn check_key_index(paths: &Paths, backend: &Arc<Overlay>) -> Result<(), Fault> {
+    let Some(chunks) = index_file::open(&OsDisk, paths, backend)? else { return Ok(()) };
+    for chunk in chunks {
+        chunk?;
+    }
+    Ok(())
 }
 
 /// Checks that the `.snap` file for the newest of the WAL's snapshot `records` is readable. Kontiki can start without
 /// that file, but etcd can't.
 pub(super) fn check_newest_snapshot(paths: &Paths, records: &[SnapshotMeta]) -> Result<(), Fault> {
     let newest = records.iter().map(|record| record.last).max_by_key(|last| last.index);
-    let Some(newest) = newest.filter(|last| last.index > Index(0)) else { return Ok(()) };
-    let read = snapshot_file::read_snapshot(&OsDisk, &paths.snap.join(snapshot_file::snapshot_name(newest)));
-    read.map(drop).map_err(|fault| {
+    let Some(newest) = newest else { return Ok(()) };
+    if newest.index == Index(0) {
+        return Ok(());
+    }
+    let path = paths.snap.join(snapshot_file::snapshot_name(newest));
+    snapshot_file::read_snapshot(&OsDisk, &path).map(drop).map_err(|fault| {
         Fault::corrupt(format!(
             "{fault}. No data is lost, and the member writes a new file at its next snapshot. Until then etcd cannot \
              start on an export; it can restore a backup"
@@ -172,24 +203,30 @@ pub(super) fn check_newest_snapshot(paths: &Paths, records: &[SnapshotMeta]) -> 
 
 /// Checks the WAL and the `.snap` files that it refers to, and returns the findings.
 fn log_and_snapshots(paths: &Paths) -> Vec<Finding> {
-    let log = wal::survey(&OsDisk, &paths.wal);
-    let log = log.and_then(|survey| wal::check_end(&OsDisk, paths).map(|()| survey));
+    let log =
+        wal::survey(&OsDisk, &paths.wal).and_then(|survey| wal::check_end(&OsDisk, paths).map(|()| survey));
     let snapshot_records = log.as_ref().map(|survey| survey.snapshot_records.clone()).unwrap_or_default();
     let status = log.map(|survey| match survey.torn {
         None => format!("committed up to index {}", survey.hard_state.commit),
         Some(torn) => format!("committed up to index {}; torn write: {torn}", survey.hard_state.commit),
     });
     let mut findings = vec![Finding::of("log", status)];
-    let files = || -> Result<Vec<Finding>, Fault> {
-        let files = snapshot_file::list_snapshots(&OsDisk, &paths.snap)?;
-        // Check only the snapshot files that the WAL has a record for.
-        let named = files.into_iter().filter(|id| snapshot_records.iter().any(|record| record.last == *id));
-        let read = |id| {
-            let name = snapshot_file::snapshot_name(id);
-            snapshot_file::read_snapshot(&OsDisk, &paths.snap.join(&name)).map(|_| name)
-        };
-        Ok(named.map(|id| Finding::of("snapshot file", read(id))).collect())
+
+    let snapshot_ids = match snapshot_file::list_snapshots(&OsDisk, &paths.snap) {
+        Ok(ids) => ids,
+        Err(fault) => {
+            findings.push(Finding::of("snapshot file", Err(fault)));
+            return findings;
+        }
     };
-    findings.extend(files().unwrap_or_else(|fault| vec![Finding::of("snapshot file", Err(fault))]));
+    for id in snapshot_ids {
+        // Check only the snapshot files that the WAL has a record for.
+        if !snapshot_records.iter().any(|record| record.last == id) {
+            continue;
+        }
+        let name = snapshot_file::snapshot_name(id);
+        let result = snapshot_file::read_snapshot(&OsDisk, &paths.snap.join(&name));
+        findings.push(Finding::of("snapshot file", result.map(|_| name)));
+    }
     findings
 }

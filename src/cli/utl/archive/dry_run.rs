@@ -16,23 +16,23 @@ use crate::{
 /// data and WAL directories are writable and have enough free space for it.
 pub fn make_member(member: NewMember, tables: &RocksBackend, scratch: &Scratch) -> Result<(), Fault> {
     let target = Paths::new(&member.data, member.wal.as_deref());
-    let made = Paths::new(&scratch.path().join("dry-run"), None);
+    let copy = Paths::new(&scratch.path().join("dry-run"), None);
     let has_wal_dir = member.wal.is_some();
-    let member = NewMember { data: made.data.clone(), wal: None, ..member };
+    let member = NewMember { data: copy.data.clone(), wal: None, ..member };
     interchange::make_member(&OsDisk, &member, tables, |dir| RocksBackend::open(dir, &Default::default()))?;
-    let needs = [
-        (&target.member, disk_usage(if has_wal_dir { &made.backend } else { &made.member })),
-        (&target.wal, disk_usage(&made.wal)),
-    ];
+    let member_usage = disk_usage(if has_wal_dir { &copy.backend } else { &copy.member });
+    let wal_usage = disk_usage(&copy.wal);
+
     // Remove the copy before checking free space, because the scratch directory may be on the target's disk.
     OsDisk
-        .remove_dir_all(&made.data)
-        .map_err(|error| Fault::io(format!("remove {}", made.data.display()), error))?;
-    needs.into_iter().try_for_each(|(dir, bytes)| {
-        bytes
+        .remove_dir_all(&copy.data)
+        .map_err(|error| Fault::io(format!("remove {}", copy.data.display()), error))?;
+    for (dir, usage) in [(&target.member, member_usage), (&target.wal, wal_usage)] {
+        usage
             .and_then(|bytes| check_writable(dir, bytes))
-            .map_err(|error| Fault::io(format!("create {}", dir.display()), error))
-    })
+            .map_err(|error| Fault::io(format!("create {}", dir.display()), error))?;
+    }
+    Ok(())
 }
 
 /// Checks that `dir` could be created, and that its file system has `bytes` of free space.

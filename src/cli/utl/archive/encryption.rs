@@ -19,14 +19,14 @@ impl KeyUse {
         let deltas = timeline.deltas.iter().map(|name| (name.key, name.end));
         let mut uses = BTreeMap::new();
         for (key, end) in snapshots.chain(deltas) {
-            let one = uses.entry(key).or_insert(Self { key, objects: 0, last: end });
-            one.objects += 1;
-            if end.index > one.last.index {
-                one.last = end;
+            let key_use = uses.entry(key).or_insert(Self { key, objects: 0, last: end });
+            key_use.objects += 1;
+            if end.index > key_use.last.index {
+                key_use.last = end;
             }
         }
         let mut uses: Vec<Self> = uses.into_values().collect();
-        uses.sort_by_key(|one| one.last.index);
+        uses.sort_by_key(|key_use| key_use.last.index);
         uses
     }
 
@@ -39,5 +39,5 @@ impl KeyUse {
 /// Returns whether the archive has ever been encrypted.
 pub fn is_encrypted(catalog: &Catalog) -> bool {
     let mut uses = catalog.all().flat_map(KeyUse::of);
-    catalog.current_key.is_some() || uses.any(|one| one.key.is_some())
+    catalog.current_key.is_some() || uses.any(|key_use| key_use.key.is_some())
 }

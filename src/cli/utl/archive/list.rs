@@ -90,22 +90,20 @@ const OBJECTS: [Column; 5] = [
 
 /// Returns a report row for each snapshot and delta of `timeline`, ordered by the last Raft index that each contains.
 fn objects(timeline: &Timeline) -> Vec<[Cell; 5]> {
-    let row = |kind: &str, end: Point, bytes, name: String| {
-        (
-            end.index,
-            [
-                Cell::of(kind),
-                Cell::number(end.revision.0),
-                Cell::of(end.time),
-                Cell::size(bytes),
-                Cell::of(name),
-            ],
-        )
-    };
-    let deltas = timeline.deltas.iter().map(|name| row("delta", name.end, name.bytes, name.to_string()));
-    let snapshots =
-        timeline.snapshots.iter().map(|name| row("snapshot", name.at, name.bytes, name.to_string()));
-    let mut rows: Vec<_> = deltas.chain(snapshots).collect();
+    let mut rows = Vec::new();
+    for delta in &timeline.deltas {
+        let row = object_row("delta", delta.end, delta.bytes, delta.to_string());
+        rows.push((delta.end.index, row));
+    }
+    for snapshot in &timeline.snapshots {
+        let row = object_row("snapshot", snapshot.at, snapshot.bytes, snapshot.to_string());
+        rows.push((snapshot.at.index, row));
+    }
     rows.sort_by_key(|(index, _)| *index);
     rows.into_iter().map(|(_, row)| row).collect()
+}
+
+/// Returns the report row for an object that contains the changes up to `end`.
+fn object_row(kind: &str, end: Point, bytes: u64, name: String) -> [Cell; 5] {
+    [Cell::of(kind), Cell::number(end.revision.0), Cell::of(end.time), Cell::size(bytes), Cell::of(name)]
 }

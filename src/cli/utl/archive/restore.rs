@@ -47,6 +47,16 @@ enum Product {
     Nothing,
 }
 
+/// A point of an archive, restored into a scratch directory.
+struct Staged<'a> {
+    /// The timeline that the point was restored from.
+    timeline: &'a Timeline,
+    tables: RocksBackend,
+    restored: Restored,
+    /// The directory that holds the files of `tables`, which must be dropped first.
+    scratch: Scratch,
+}
+
 /// Runs `utl archive restore`, and prints the timeline, revision, time and index that it restored.
 pub fn restore(flags: &Flags) -> Outcome {
     let format = format(flags)?;
@@ -58,7 +68,7 @@ pub fn restore(flags: &Flags) -> Outcome {
     let product = product(flags)?;
     block_on(async {
         let archive = Opened::open(&flags.args[0], flags).await?;
-        let (timeline, scratch, (tables, Restored { at, caveats, .. })) =
+        let Staged { timeline, scratch, tables, restored: Restored { at, caveats, .. } } =
             restore_with_fallback(flags, &archive, target, &product).await?;
         if flags.given("revision") && at.revision.0 != flags.int("revision") {
             let text = format!(
@@ -76,27 +86,19 @@ pub fn restore(flags: &Flags) -> Outcome {
             );
             return Err(Failure::new(Exit::Error, text));
         }
-        caveats.iter().for_each(|caveat| diag!("Warning: {caveat}."));
+
+        for caveat in &caveats {
+            diag!("Warning: {caveat}.");
+        }
         warn_if_suspicious(&archive.catalog, timeline, target, at);
         warn_of_alarms(&tables).map_err(failure)?;
+
         let bump = bump(flags, &archive.catalog, at.revision, &product);
         let again = flags_to_repeat(timeline.id, at, bump);
         match product {
             Product::Member(member) if !flags.on("dry-run") => {
                 let member = NewMember { bump, ..member };
-                let parent = timeline.branch(at, bump, now());
-                let open = |dir: &Path| RocksBackend::open(dir, &Default::default());
-                let meter = progress::meter();
-                let step = meter.step("writing the data directory", tables.size_in_use().unwrap_or(0));
-                interchange::make_member_with(
-                    &OsDisk,
-                    &member,
-                    &meter.count(tables.clone()),
-                    open,
-                    |paths| parent.write(&OsDisk, paths),
-                )
-                .map_err(failure)?;
-                drop(step);
+                create_member(&member, &tables, timeline, at).map_err(failure)?;
                 if member.founders.members().count() > 1 {
                     diag!("All members must hold the same. Restore the others with {again}");
                 }
@@ -121,6 +123,27 @@ pub fn restore(flags: &Flags) -> Outcome {
     })
 }
 
+/// Creates the data directory of `member` from the restored backend `tables`, and records in it that the new cluster
+/// branches off `timeline` at the point `at`.
+fn create_member(
+    member: &NewMember,
+    tables: &RocksBackend,
+    timeline: &Timeline,
+    at: Point,
+) -> Result<(), Fault> {
+    let parent = timeline.branch(at, member.bump, now());
+    let meter = progress::meter();
+    let _step = meter.step("writing the data directory", tables.size_in_use().unwrap_or(0));
+    let counted = meter.count(tables.clone());
+    interchange::make_member_with(
+        &OsDisk,
+        member,
+        &counted,
+        |dir: &Path| RocksBackend::open(dir, &Default::default()),
+        |paths| parent.write(&OsDisk, paths),
+    )
+}
+
 /// Restores `target` from the selected timeline into a new scratch directory. If that timeline is damaged and its
 /// parent contains the same revision, it restores from the parent instead.
 async fn restore_with_fallback<'a>(
@@ -128,20 +151,20 @@ async fn restore_with_fallback<'a>(
     archive: &'a Opened,
     target: Target,
     product: &Product,
-) -> Result<(&'a Timeline, Scratch, (RocksBackend, Restored)), Failure> {
+) -> Result<Staged<'a>, Failure> {
     let (mut timeline, mut target) = archive.meant(flags.text("timeline"), target)?;
     loop {
         let scratch = scratch(flags, product)?;
-        match (
-            archive.restore(timeline, target, &scratch, None).await,
-            archive.catalog.fallback(timeline, target),
-        ) {
-            (Err(Failure { exit: Exit::Error, text: Some(why), .. }), Some(fallback)) => {
-                diag!("Warning: {why}. Taking that revision from the parent.");
-                (timeline, target) = fallback;
-            }
-            (restored, _) => return Ok((timeline, scratch, restored?)),
+        let result = archive.restore(timeline, target, &scratch, None).await;
+        if let Err(Failure { exit: Exit::Error, text: Some(why), .. }) = &result
+            && let Some(fallback) = archive.catalog.fallback(timeline, target)
+        {
+            diag!("Warning: {why}. Taking that revision from the parent.");
+            (timeline, target) = fallback;
+            continue;
         }
+        let (tables, restored) = result?;
+        return Ok(Staged { timeline, tables, restored, scratch });
     }
 }
 
@@ -156,8 +179,10 @@ fn warn_if_suspicious(catalog: &Catalog, timeline: &Timeline, target: Target, at
             "Warning: the archive ends in the future, at {seen}: its times or this machine's clock are wrong."
         );
     }
-    for (other, branch) in catalog.all().filter_map(|other| Some((other.id, other.branch_from_copy()?))) {
+    for candidate in catalog.all() {
+        let Some(branch) = candidate.branch_from_copy() else { continue };
         if branch.timeline == timeline.id && branch.at.index < at.index {
+            let other = candidate.id;
             diag!(
                 "Warning: two copies of this cluster have gone on after {}. The other one is in timeline {other}, and \
                  may be the original.",
@@ -175,9 +200,13 @@ fn save(tables: &RocksBackend, scratch: &Scratch, output: &Path) -> Result<(), F
     let meter = progress::meter();
     let _step = meter.step("writing the snapshot", tables.size_in_use().unwrap_or(0));
     let tables = meter.count(tables.clone());
-    interchange::write_database(OsDisk.open(&path, OpenMode::Truncate).map_err(cannot_write)?, &tables)?;
-    interchange::append_checksum(OsDisk.open(&path, OpenMode::Write).map_err(cannot_write)?, &name)?;
-    OsDisk.rename(&path, output).and_then(|()| OsDisk.sync_parent(output)).map_err(cannot_write)
+
+    let file = OsDisk.open(&path, OpenMode::Truncate).map_err(cannot_write)?;
+    interchange::write_database(file, &tables)?;
+    let file = OsDisk.open(&path, OpenMode::Write).map_err(cannot_write)?;
+    interchange::append_checksum(file, &name)?;
+    OsDisk.rename(&path, output).map_err(cannot_write)?;
+    OsDisk.sync_parent(output).map_err(cannot_write)
 }
 
 /// Returns the amount to add to the `restored` revision, from `--auto-bump` or `--bump-revision`. Warns if clients may
@@ -186,12 +215,15 @@ fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product)
     let safe = catalog.safe_bump(restored);
     let seen = catalog.highest_revision();
     let bump = if flags.on("auto-bump") { safe } else { flags.int("bump-revision").max(0).unsigned_abs() };
-    if let Product::Member(NewMember { founders, .. }) = product
+    if let Product::Member(member) = product
         && flags.on("auto-bump")
-        && founders.members().count() > 1
-        && let Some(earlier) =
-            catalog.all().filter(|one| one.id.cluster == founders.initial_cluster_id()).last()
-        && let Some(parent) = earlier.parent().filter(|parent| parent.at.revision == restored)
+        && member.founders.members().count() > 1
+        && let Some(earlier) = catalog
+            .all()
+            .filter(|timeline| timeline.id.cluster == member.founders.initial_cluster_id())
+            .last()
+        && let Some(parent) = earlier.parent()
+        && parent.at.revision == restored
     {
         diag!(
             "Warning: these members were restored to this revision before, and have begun timeline {}. To join them, \
@@ -200,6 +232,7 @@ fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product)
             parent.bump
         );
     }
+
     let begins = restored.0.saturating_add_unsigned(bump);
     if begins < seen.0 {
         let advice = match product {
@@ -225,7 +258,8 @@ fn target(flags: &Flags) -> Result<Target, Failure> {
     for name in ["revision", "index"].into_iter().filter(|name| flags.given(name)) {
         if flags.given("time") {
             return Err(Failure::args(format!("--{name} and --time are mutually exclusive")));
-        } else if flags.int(name) < 1 {
+        }
+        if flags.int(name) < 1 {
             let text = format!("--{name} must be at least 1; leave it out to restore the end of the archive");
             return Err(Failure::args(text));
         }
@@ -248,29 +282,31 @@ fn product(flags: &Flags) -> Result<Product, Failure> {
             "--auto-bump stands for --bump-revision and --mark-compacted; leave those out",
         ));
     }
-    match (output, flags.text("data-dir")) {
-        ("", "") if flags.on("dry-run") => return described_member(flags).map(|_| Product::Nothing),
-        (output, data) if output.is_empty() == data.is_empty() => {
-            return Err(Failure::args(
-                "give either --data-dir for a member, or --output for a snapshot file",
-            ));
-        }
-        (_, "") if flags.on("auto-bump") => {
-            return Err(Failure::args(
-                "--auto-bump has no meaning for --output; with --dry-run instead, it prints the flags for `snapshot restore`",
-            ));
-        }
-        _ => {}
+    let has_output = !output.is_empty();
+    let has_data_dir = !flags.text("data-dir").is_empty();
+    if !has_output && !has_data_dir && flags.on("dry-run") {
+        // Nothing is created, but the flags that describe the member are still validated.
+        described_member(flags)?;
+        return Ok(Product::Nothing);
+    }
+    if has_output == has_data_dir {
+        return Err(Failure::args("give either --data-dir for a member, or --output for a snapshot file"));
+    }
+    if has_output && flags.on("auto-bump") {
+        return Err(Failure::args(
+            "--auto-bump has no meaning for --output; with --dry-run instead, it prints the flags for `snapshot restore`",
+        ));
     }
     if flags.on("skip-hash-check") {
         diag!("Warning: --skip-hash-check has no effect: all objects of an archive are checked.");
     }
-    if output.is_empty() {
+    if has_data_dir {
         return new_member(flags).map(Product::Member);
     }
-    let mut of_member =
+
+    let mut member_flags =
         RESTORE.iter().filter(|flag| !["skip-hash-check", "backup-key-file"].contains(&flag.name));
-    if let Some(flag) = of_member.find(|flag| flags.given(flag.name)) {
+    if let Some(flag) = member_flags.find(|flag| flags.given(flag.name)) {
         let text = format!(
             "--{} has no meaning for --output: give it to the `snapshot restore` of that file",
             flag.name
@@ -288,29 +324,36 @@ fn product(flags: &Flags) -> Result<Product, Failure> {
             format!("{output} exists already, or names a directory: specify a new file"),
         ));
     }
-    let place = OsDisk.path_for_new_file(Path::new(output));
-    place.map(Product::File).map_err(|error| failure(Fault::io(format!("write {output}"), error)))
+    match OsDisk.path_for_new_file(Path::new(output)) {
+        Ok(path) => Ok(Product::File(path)),
+        Err(error) => Err(failure(Fault::io(format!("write {output}"), error))),
+    }
 }
 
 fn is_within(inner: &Path, outer: &Path) -> bool {
-    matches!((inner.canonicalize(), outer.canonicalize()), (Ok(inner), Ok(outer)) if inner.starts_with(&outer))
+    let Ok(inner) = inner.canonicalize() else { return false };
+    let Ok(outer) = outer.canonicalize() else { return false };
+    inner.starts_with(outer)
 }
 
 /// Creates the scratch directory for a restore: in `--temp-dir`, or else next to the output. The system's temporary
 /// directory is the last choice, because it is often small or in memory.
 fn scratch(flags: &Flags, product: &Product) -> Result<Scratch, Failure> {
-    match (product, flags.text("temp-dir")) {
-        (Product::File(output), _) => Scratch::beside(output),
-        (Product::Member(member), "") => {
-            Scratch::beside(&member.data).or_else(|_| Scratch::within(&std::env::temp_dir()))
-        }
-        (Product::Member(member), dir)
-            if member.wal.iter().chain([&member.data]).any(|own| is_within(Path::new(dir), own)) =>
-        {
-            Err(Failure::args(
-                "--temp-dir must be outside of --data-dir and --wal-dir, which have to stay empty",
-            ))
-        }
-        (Product::Member(_) | Product::Nothing, _) => Scratch::within(&temp_dir(flags)),
+    let member = match product {
+        Product::File(output) => return Scratch::beside(output),
+        Product::Nothing => return Scratch::within(&temp_dir(flags)),
+        Product::Member(member) => member,
+    };
+    if flags.text("temp-dir").is_empty() {
+        return Scratch::beside(&member.data).or_else(|_| Scratch::within(&std::env::temp_dir()));
     }
+
+    let requested = Path::new(flags.text("temp-dir"));
+    let is_in_wal_dir = member.wal.as_ref().is_some_and(|wal| is_within(requested, wal));
+    if is_in_wal_dir || is_within(requested, &member.data) {
+        return Err(Failure::args(
+            "--temp-dir must be outside of --data-dir and --wal-dir, which have to stay empty",
+        ));
+    }
+    Scratch::within(&temp_dir(flags))
 }

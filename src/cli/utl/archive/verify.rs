@@ -47,35 +47,28 @@ pub fn verify(flags: &Flags) -> Outcome {
         } else if timelines.len() > 1 {
             diag!("A restore of the archive's end needs --timeline, as {}.", archive.names());
         }
+
         let mut rows = Vec::new();
         let mut bad = 0;
         for &timeline in &timelines {
-            let (present, damaged) = read(&archive, timeline, &temp_dir, flags.given("temp-dir")).await?;
-            let sound = present.readable_with(&archive.keys);
-            let mut findings = findings(&present, &sound, &damaged);
-            findings.extend(timeline.lost_snapshots().map(|name| Finding::Bad(format!("{name} is missing"))));
-            let fork = archive::find_fork(&*archive.store, &archive.keys, &sound, sound.end().index).await;
-            findings.extend(fork.map(|fork| Finding::Bad(Caveat::TwoHistories(fork).to_string())));
-            if flags.on("replay") {
-                for chain in sound.chains() {
-                    findings.push(match replay(&archive, &sound, chain, &temp_dir).await {
-                        Err(Failure { exit: Exit::Error, text: Some(why), .. }) => Finding::Bad(why),
-                        replayed => replayed?,
-                    });
-                }
-            }
-            for finding in findings.into_iter().chain(age.take()) {
-                bad += usize::from(matches!(finding, Finding::Bad(_)));
-                rows.push(match finding {
-                    Finding::Good(detail) => [Cell::of(timeline.id), Cell::of("good"), Cell::of(detail)],
-                    Finding::Bad(why) => [Cell::of(timeline.id), Cell::of("BAD"), Cell::of(why)],
-                });
+            let mut findings = check_timeline(flags, &archive, timeline, &temp_dir).await?;
+            findings.extend(age.take());
+            for finding in findings {
+                let (state, detail) = match finding {
+                    Finding::Good(detail) => ("good", detail),
+                    Finding::Bad(why) => {
+                        bad += 1;
+                        ("BAD", why)
+                    }
+                };
+                rows.push([Cell::of(timeline.id), Cell::of(state), Cell::of(detail)]);
             }
             warn_of_omissions(timeline);
         }
         let checked: Vec<TimelineId> = timelines.iter().map(|timeline| timeline.id).collect();
         let lacks_keys = add_key_rows(&archive, &checked, &mut rows);
         show(report::print(format, &COLUMNS, Count::Many, &rows))?;
+
         let url = &archive.url;
         if bad > 0 {
             return Err(Failure::error(format!(
@@ -91,6 +84,35 @@ pub fn verify(flags: &Flags) -> Outcome {
     })
 }
 
+/// Reads the objects of `timeline`, replays them if `--replay` is set, and returns the findings.
+async fn check_timeline(
+    flags: &Flags,
+    archive: &Opened,
+    timeline: &Timeline,
+    temp_dir: &Path,
+) -> Result<Vec<Finding>, Failure> {
+    let (present, damaged) = read(archive, timeline, temp_dir, flags.given("temp-dir")).await?;
+    let sound = present.readable_with(&archive.keys);
+    let mut findings = findings(&present, &sound, &damaged);
+    for name in timeline.lost_snapshots() {
+        findings.push(Finding::Bad(format!("{name} is missing")));
+    }
+    if let Some(fork) = archive::find_fork(&*archive.store, &archive.keys, &sound, sound.end().index).await {
+        findings.push(Finding::Bad(Caveat::TwoHistories(fork).to_string()));
+    }
+
+    if flags.on("replay") {
+        for chain in sound.chains() {
+            match replay(archive, &sound, chain, temp_dir).await {
+                Ok(finding) => findings.push(finding),
+                Err(Failure { exit: Exit::Error, text: Some(why), .. }) => findings.push(Finding::Bad(why)),
+                Err(failure) => return Err(failure),
+            }
+        }
+    }
+    Ok(findings)
+}
+
 /// Adds a row for each key that a timeline needs, and for its plain objects, unless the archive has never been
 /// encrypted. Returns whether a key of the `checked` timelines is missing.
 fn add_key_rows(archive: &Opened, checked: &[TimelineId], rows: &mut Vec<[Cell; 3]>) -> bool {
@@ -100,15 +122,15 @@ fn add_key_rows(archive: &Opened, checked: &[TimelineId], rows: &mut Vec<[Cell; 
     let mut lacks_keys = false;
     // Whoever is about to destroy a key must also see the timelines that were not checked.
     for timeline in archive.catalog.all() {
-        for one in KeyUse::of(timeline) {
-            let objects = one.objects();
-            let (state, detail) = match one.key {
+        for key_use in KeyUse::of(timeline) {
+            let objects = key_use.objects();
+            let (state, detail) = match key_use.key {
                 None => ("plain", format!("no key protects {objects}")),
-                Some(key) if checked.contains(&timeline.id) && !archive.keys.can_read(one.key) => {
+                Some(key) if checked.contains(&timeline.id) && !archive.keys.can_read(key_use.key) => {
                     lacks_keys = true;
                     ("BAD", format!("{objects} can't be read without {}", archive.keys.describe_missing(key)))
                 }
-                Some(key) if one.key == archive.catalog.current_key => {
+                Some(key) if key_use.key == archive.catalog.current_key => {
                     ("key", format!("{key} is needed for {objects}, and encrypts the new ones"))
                 }
                 Some(key) => ("key", format!("{key} is needed for {objects}")),
@@ -120,7 +142,8 @@ fn add_key_rows(archive: &Opened, checked: &[TimelineId], rows: &mut Vec<[Cell; 
 }
 
 fn warn_of_omissions(timeline: &Timeline) {
-    if let Some((delta, snapshot)) = timeline.deltas.first().zip(timeline.snapshots.first())
+    if let Some(delta) = timeline.deltas.first()
+        && let Some(snapshot) = timeline.snapshots.first()
         && delta.end.revision < snapshot.at.revision
     {
         diag!(
@@ -136,9 +159,9 @@ fn warn_of_omissions(timeline: &Timeline) {
     }
 }
 
-/// Verifies the objects of `timeline` whose keys are given, and returns the timeline without its damaged objects, and the damage found. If
-/// `temp_dir` is unusable and `needs_files` is false, it checks only the checksums of snapshots instead of opening
-/// them.
+/// Verifies the objects of `timeline` whose keys are given, and returns the timeline without its damaged objects,
+/// and the damage found. If `temp_dir` is unusable and `needs_files` is false, it checks only the checksums of
+/// snapshots instead of opening them.
 async fn read(
     archive: &Opened,
     timeline: &Timeline,
@@ -153,15 +176,10 @@ async fn read(
     let report = |bytes| meter.set(bytes, total);
     let with_files = async {
         let scratch = Scratch::within(temp_dir)?;
-        archive::verify_with(
-            store,
-            &archive.keys,
-            readable,
-            Some((&OsDisk, &scratch.path().join("fetched"))),
-            &report,
-        )
-        .await
-        .map_err(failure)
+        let download_path = scratch.path().join("fetched");
+        archive::verify_with(store, &archive.keys, readable, Some((&OsDisk, &download_path)), &report)
+            .await
+            .map_err(failure)
     };
     let mut damaged = match with_files.await {
         Err(Failure { exit: Exit::Io, text: Some(why), .. }) if !needs_files => {
@@ -170,8 +188,9 @@ async fn read(
             );
             archive::verify_encrypted(store, &archive.keys, readable, &report).await.map_err(failure)?
         }
-        read => read?,
+        result => result?,
     };
+
     let sound = timeline.without(damaged.iter().map(|damage| damage.object.as_str()));
     if !damaged.is_empty() {
         // An object that a running cluster's retention has deleted meanwhile is not damaged. If it is needed, it is
@@ -184,9 +203,13 @@ async fn read(
 
 /// Lists the archive again, and returns the names of the deltas and snapshots that it currently contains.
 async fn names(archive: &Opened) -> Result<BTreeSet<String>, Failure> {
-    let now = Catalog::read(&*archive.store).await.map_err(failure)?.timelines;
-    let deltas = now.iter().flat_map(|now| &now.deltas).map(ToString::to_string);
-    Ok(deltas.chain(now.iter().flat_map(|now| &now.snapshots).map(ToString::to_string)).collect())
+    let catalog = Catalog::read(&*archive.store).await.map_err(failure)?;
+    let mut names = BTreeSet::new();
+    for timeline in &catalog.timelines {
+        names.extend(timeline.deltas.iter().map(ToString::to_string));
+        names.extend(timeline.snapshots.iter().map(ToString::to_string));
+    }
+    Ok(names)
 }
 
 /// Returns the findings for one timeline: its `damaged` objects, the gaps among the others (`present`), and the ranges
@@ -202,12 +225,12 @@ fn findings(present: &Timeline, sound: &Timeline, damaged: &[Damage]) -> Vec<Fin
         for Chain { from, to, .. } in restorable.iter().filter(|part| span.contains(&part.from.index)) {
             findings.push(Finding::Good(format!("each moment from {from} to {to} can be restored")));
         }
-        findings.extend(chain.gap.map(|gap| {
-            Finding::Bad(format!(
+        if let Some(gap) = chain.gap {
+            findings.push(Finding::Bad(format!(
                 "no sound delta has the entries {} to {}; the last moment before them that can be restored is {}",
                 gap.first, gap.last, chain.to
-            ))
-        }));
+            )));
+        }
     }
     findings
 }
@@ -222,9 +245,10 @@ async fn replay(
     temp_dir: &Path,
 ) -> Result<Finding, Failure> {
     let span = chain.from.index..=chain.to.index;
-    let snapshots = || timeline.snapshots.iter().copied().filter(|name| span.contains(&name.at.index));
-    let newest = snapshots().next_back().expect("a chain has no snapshot");
-    let hash = async |snapshot, until| {
+    let snapshots: Vec<_> =
+        timeline.snapshots.iter().copied().filter(|name| span.contains(&name.at.index)).collect();
+    let newest = *snapshots.last().expect("a chain has no snapshot");
+    let restore_and_hash = async |snapshot, until| {
         let mut timeline = timeline.clone();
         let scratch = Scratch::within(temp_dir)?;
         timeline.snapshots = vec![snapshot];
@@ -234,9 +258,10 @@ async fn replay(
             store.hash_kv(Revision(0)).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
         Ok::<_, Failure>(hashed.hash)
     };
-    let by_newest = hash(newest, chain.to.index).await?;
-    for oldest in snapshots().filter(|name| *name != newest) {
-        match hash(oldest, chain.to.index).await {
+
+    let by_newest = restore_and_hash(newest, chain.to.index).await?;
+    for &oldest in snapshots.iter().filter(|name| **name != newest) {
+        match restore_and_hash(oldest, chain.to.index).await {
             Ok(by_oldest) if by_oldest == by_newest => break,
             Ok(_) => {
                 let text = format!("{oldest} and {newest} lead to different keys or values at {}", chain.to);
@@ -247,8 +272,11 @@ async fn replay(
             Err(failure) => return Err(failure),
         }
     }
-    for (snapshot, next) in snapshots().skip(1).zip(snapshots().skip(2)) {
-        if let Err(failure) = hash(snapshot, next.at.index).await
+
+    for pair in snapshots[1..].windows(2) {
+        let snapshot = pair[0];
+        let next = pair[1];
+        if let Err(failure) = restore_and_hash(snapshot, next.at.index).await
             && names(archive).await?.contains(&snapshot.to_string())
         {
             return Err(failure);
@@ -262,7 +290,8 @@ fn check_age(timeline: &Timeline, age_max: Duration) -> Finding {
     let now = now();
     let age = Duration::from_millis(now.0.saturating_sub(seen.0));
     let text = format!("its cluster was last seen at {seen}");
-    if seen.0 > now.0 + SKEW_MS && Duration::from_millis(seen.0 - now.0) > age_max {
+    let is_in_future = seen.0 > now.0 + SKEW_MS;
+    if is_in_future && Duration::from_millis(seen.0 - now.0) > age_max {
         Finding::Bad(format!("{text}, which is in the future: a clock is wrong"))
     } else if age > age_max {
         Finding::Bad(format!("{text}, {} ago, which exceeds --max-age", go::format_duration(age)))

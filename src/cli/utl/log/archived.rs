@@ -5,7 +5,7 @@ use std::path::Path;
 
 use super::lines::{Filter, Outcomes, describe, line};
 use crate::{
-    archive::{Point, Step, TIMELINES, Target, TimelineId},
+    archive::{Step, TIMELINES, Target, TimelineId, UnixMillis},
     cli::{
         archive::{Opened, temp_dir},
         emit,
@@ -28,22 +28,21 @@ use crate::{
 /// WAL directory.
 pub fn is_archive(argument: &str) -> bool {
     let names = OsDisk.list(Path::new(argument)).unwrap_or_default();
+    let is_url = argument.contains("://");
     let is_member = names.iter().any(|name| name == "member" || name.ends_with(".wal"));
-    argument.contains("://")
-        || !is_member && names.iter().any(|name| name == TIMELINES || name.parse::<TimelineId>().is_ok())
+    let has_timelines = names.iter().any(|name| name == TIMELINES || name.parse::<TimelineId>().is_ok());
+    is_url || (has_timelines && !is_member)
 }
 
 fn changed_key(write: &Write) -> Option<KeyRange> {
     let Write::Put(Table::Rev, _, row) = write else { return None };
-    Some(KeyRange::single(row.slice_ref(KvRef::decode(row).ok()?.key)))
+    let kv = KvRef::decode(row).ok()?;
+    Some(KeyRange::single(row.slice_ref(kv.key)))
 }
 
 pub async fn log(flags: &Flags, format: Format, filter: &Filter) -> Outcome {
-    let since = flags
-        .given("since")
-        .then(|| time::parse("since", flags.text("since")))
-        .transpose()?
-        .unwrap_or_default();
+    let since =
+        if flags.given("since") { time::parse("since", flags.text("since"))? } else { UnixMillis::default() };
     let archive = Opened::open(&flags.args[0], flags).await?;
     let (timeline, _) = archive.meant(flags.text("timeline"), Target::End)?;
     if timeline.snapshots.is_empty() {
@@ -55,7 +54,9 @@ pub async fn log(flags: &Flags, format: Format, filter: &Filter) -> Outcome {
     if let Some(parent) = timeline.parent() {
         diag!("The changes up to {} are in --timeline {}.", parent.at, parent.timeline);
     }
-    let unprinted = Mutex::new(None);
+
+    // The callback can stop the replay only with a `Fault`, so it stores the failure of the output here.
+    let output_failure = Mutex::new(None);
     let print = |Step { entry, at, earliest, writes }: Step<'_>| {
         if entry.payload == Payload::Empty || at.time < since {
             return Ok(());
@@ -67,23 +68,31 @@ pub async fn log(flags: &Flags, format: Format, filter: &Filter) -> Outcome {
         if filter.selects(entry, &described)
             && let Err(failure) = emit(line(format, entry, &described, known).into())
         {
-            *lock(&unprinted) = Some(failure);
+            *lock(&output_failure) = Some(failure);
             return Err(Fault::Refused("the output is closed".into()));
         }
         Ok(())
     };
-    let is_skipped = |at: &Point| at.index < filter.from || at.time < since;
-    let start =
-        timeline.snapshots.iter().map(|name| name.at).take_while(is_skipped).last().unwrap_or_default().index;
-    for chain in
-        timeline.chains().into_iter().filter(|chain| chain.to.index >= start && chain.from.index < filter.to)
-    {
+
+    // The replay starts at the newest snapshot before the first entry to print.
+    let start = timeline
+        .snapshots
+        .iter()
+        .map(|name| name.at)
+        .take_while(|at| at.index < filter.from || at.time < since)
+        .last()
+        .unwrap_or_default()
+        .index;
+    for chain in timeline.chains() {
+        if chain.to.index < start || chain.from.index >= filter.to {
+            continue;
+        }
         let rest = timeline.starting_by(start.max(chain.from.index));
         let scratch = Scratch::within(&temp_dir(flags))?;
-        let replayed = archive
-            .restore(&rest, Target::Index(chain.to.index.min(filter.to)), &scratch, Some(&print))
-            .await;
-        replayed.map_err(|failure| lock(&unprinted).take().unwrap_or(failure))?;
+        let target = Target::Index(chain.to.index.min(filter.to));
+        if let Err(failure) = archive.restore(&rest, target, &scratch, Some(&print)).await {
+            return Err(lock(&output_failure).take().unwrap_or(failure));
+        }
         if let Some(gap) = chain.gap {
             diag!("Warning: the archive lacks the entries {} to {}.", gap.first, gap.last);
         }

@@ -78,27 +78,36 @@ fn describe_op(op: &Op, keys: &mut Vec<KeyRange>) -> String {
             format!("delete {}", range_text(&request.range))
         }
         Op::Txn(request) => {
-            let mut list =
-                |ops: &[Op]| ops.iter().map(|op| describe_op(op, keys)).collect::<Vec<_>>().join("; ");
-            let success = list(&request.success);
-            let failure = list(&request.failure);
+            let success = describe_ops(&request.success, keys);
+            let failure = describe_ops(&request.failure, keys);
             format!("if {} hold {{{success}}} else {{{failure}}}", request.compare.len())
         }
         Op::Missing => "nothing".into(),
     }
 }
 
+/// Describes one branch of a transaction.
+fn describe_ops(ops: &[Op], keys: &mut Vec<KeyRange>) -> String {
+    let descriptions: Vec<_> = ops.iter().map(|op| describe_op(op, keys)).collect();
+    descriptions.join("; ")
+}
+
+/// Returns the kind and the detail of a key-value command. The detail does not repeat the kind.
+fn describe_kv(kind: &'static str, op: Op, keys: &mut Vec<KeyRange>) -> (&'static str, String) {
+    let text = describe_op(&op, keys);
+    match text.strip_prefix(kind) {
+        Some(detail) => (kind, detail.trim_start().to_owned()),
+        None => (kind, text),
+    }
+}
+
+/// Returns the kind and the detail of `command`, and adds the ranges that it may change to `keys`.
 fn describe_command(command: &Command, keys: &mut Vec<KeyRange>) -> (&'static str, String) {
-    let op = |kind, op: Op, keys: &mut Vec<KeyRange>| {
-        let text = describe_op(&op, keys);
-        // Do not repeat the kind in the detail.
-        (kind, text.strip_prefix(kind).map_or(text.clone(), |rest| rest.trim_start().to_owned()))
-    };
     match command {
-        Command::Range(request) => op("range", Op::Range(request.clone()), keys),
-        Command::Put(request) => op("put", Op::Put(request.clone()), keys),
-        Command::Delete(request) => op("delete", Op::Delete(request.clone()), keys),
-        Command::Txn(request) => op("txn", Op::Txn(request.clone()), keys),
+        Command::Range(request) => describe_kv("range", Op::Range(request.clone()), keys),
+        Command::Put(request) => describe_kv("put", Op::Put(request.clone()), keys),
+        Command::Delete(request) => describe_kv("delete", Op::Delete(request.clone()), keys),
+        Command::Txn(request) => describe_kv("txn", Op::Txn(request.clone()), keys),
         Command::Compact { revision } => ("compact", format!("revision {revision}")),
         Command::LeaseGrant { id, ttl } => ("lease-grant", format!("{:x} for {ttl}s", id.0)),
         Command::LeaseRevoke { id } => ("lease-revoke", format!("{:x}", id.0)),
@@ -118,8 +127,19 @@ fn describe_command(command: &Command, keys: &mut Vec<KeyRange>) -> (&'static st
 }
 
 fn describe_quota(QuotaChange { prefix, limits }: &QuotaChange) -> String {
-    let limit = |limit: Option<u64>| limit.map_or("unlimited".into(), |limit| limit.to_string());
-    format!("{} to {} bytes and {} keys", go::quote(prefix), limit(limits.bytes), limit(limits.keys))
+    format!(
+        "{} to {} bytes and {} keys",
+        go::quote(prefix),
+        limit_text(limits.bytes),
+        limit_text(limits.keys)
+    )
+}
+
+fn limit_text(limit: Option<u64>) -> String {
+    match limit {
+        Some(limit) => limit.to_string(),
+        None => "unlimited".into(),
+    }
 }
 
 pub fn describe(entry: &Entry) -> Description {
@@ -144,7 +164,10 @@ pub fn describe(entry: &Entry) -> Description {
                 };
                 described.user = request.user;
             }
-            Err(fault) => (described.kind, described.detail) = ("unknown", fault.to_string()),
+            Err(fault) => {
+                described.kind = "unknown";
+                described.detail = fault.to_string();
+            }
         },
     }
     described
@@ -171,12 +194,8 @@ pub struct Filter {
 
 impl Filter {
     pub fn of(flags: &Flags) -> Result<Self, Failure> {
-        let number = |name| {
-            u64::try_from(flags.int(name))
-                .map_err(|_| Failure::args(format!("--{name} must be a non-negative Raft index")))
-        };
-        let from = number("from")?;
-        let to = number("to")?;
+        let from = index_flag(flags, "from")?;
+        let to = index_flag(flags, "to")?;
         let kinds = flags.list("type");
         if let Some(unknown) = kinds.iter().find(|kind| !KINDS.contains(&kind.as_str())) {
             return Err(Failure::args(format!(
@@ -190,10 +209,20 @@ impl Filter {
     }
 
     pub fn selects(&self, entry: &Entry, described: &Description) -> bool {
-        (self.from..=self.to).contains(&entry.index)
-            && (self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == described.kind))
-            && (self.prefix.is_empty() || described.keys.iter().any(|range| touches(range, &self.prefix)))
+        if !(self.from..=self.to).contains(&entry.index) {
+            return false;
+        }
+        let kind_matches = self.kinds.is_empty() || self.kinds.iter().any(|kind| kind == described.kind);
+        let prefix_matches =
+            self.prefix.is_empty() || described.keys.iter().any(|range| touches(range, &self.prefix));
+        kind_matches && prefix_matches
     }
+}
+
+/// Reads the flag `name` as a Raft index.
+fn index_flag(flags: &Flags, name: &str) -> Result<u64, Failure> {
+    u64::try_from(flags.int(name))
+        .map_err(|_| Failure::args(format!("--{name} must be a non-negative Raft index")))
 }
 
 /// Formats a log entry as one line of the `simple` format, without the trailing newline.
@@ -222,18 +251,24 @@ pub fn line(format: Format, entry: &Entry, described: &Description, known: Outco
         let revision = revision.as_deref().unwrap_or("null");
         let detail = string(detail);
         let user = string(user);
-        let times = times.map_or(String::new(), |(earliest, time)| {
-            format!(",\"earliest\":\"{earliest}\",\"time\":\"{time}\"")
-        });
+        let times = match times {
+            Some((earliest, time)) => format!(",\"earliest\":\"{earliest}\",\"time\":\"{time}\""),
+            None => String::new(),
+        };
         return format!(
             "{{\"index\":{index},\"term\":{term},\"committed\":{committed},\"type\":\"{kind}\",\"user\":{user},\"detail\":{detail},\"revision\":{revision}{times}}}\n"
         );
     }
+
     let mut line = format!("{index} {term} {kind}");
-    for (text, before) in [(detail, " "), (user, " by "), (&revision.unwrap_or_default(), " => revision ")] {
-        if !text.is_empty() {
-            let _ = write!(line, "{before}{text}");
-        }
+    if !detail.is_empty() {
+        let _ = write!(line, " {detail}");
+    }
+    if !user.is_empty() {
+        let _ = write!(line, " by {user}");
+    }
+    if let Some(revision) = revision {
+        let _ = write!(line, " => revision {revision}");
     }
     match times {
         Some((earliest, time)) if earliest.0 + SKEW_MS < time.0 => format!("{line} at {time} or earlier\n"),

@@ -34,8 +34,17 @@ impl Candidates {
     /// Returns the bit set of revisions that the store may have had before the entry. The top bit of `wrote` must be
     /// clear, or it would be shifted out.
     fn before(&self) -> u64 {
-        self.idle | self.wrote << 1
+        self.idle | (self.wrote << 1)
     }
+}
+
+/// The result of reading the first key of a range at a past revision.
+enum FirstKey {
+    Found(KeyValue),
+    /// The range had no key at that revision.
+    Absent,
+    /// The store can't read that revision, because it is compacted.
+    Unknown,
 }
 
 /// Returns the store's revision after each of `entries`, or `None` where it can't be inferred with certainty. The last
@@ -44,7 +53,7 @@ pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<O
     let mut earlier = EarlierState::new(machine);
     let mut highest = machine.store().revision();
     let mut possible = 1u64;
-    let mut all = Vec::new();
+    let mut newest_first = Vec::new();
     for entry in entries.iter().rev() {
         let request = match &entry.payload {
             Payload::Command(bytes) => match command::decode(bytes) {
@@ -55,10 +64,18 @@ pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<O
         };
         let mut candidates = Candidates { highest, idle: possible, wrote: 0 };
         if let Some(request) = &request {
-            for bit in (0..u64::BITS).filter(|bit| possible >> bit & 1 == 1) {
+            for bit in 0..u64::BITS {
+                let mask = 1u64 << bit;
+                if possible & mask == 0 {
+                    continue;
+                }
                 let revision = Revision(highest.0 - i64::from(bit));
-                candidates.idle ^= u64::from(earlier.must_write(request, revision)?) << bit;
-                candidates.wrote |= u64::from(earlier.may_have_made(&request.command, revision)?) << bit;
+                if earlier.must_write(request, revision)? {
+                    candidates.idle &= !mask;
+                }
+                if earlier.may_have_made(&request.command, revision)? {
+                    candidates.wrote |= mask;
+                }
             }
             earlier.step_back(&request.command);
         }
@@ -72,14 +89,17 @@ pub fn infer<T: Tables>(machine: &Machine<T>, entries: &[Entry]) -> Result<Vec<O
         }
         highest = Revision(highest.0 - i64::from(before.trailing_zeros()));
         possible = before >> before.trailing_zeros();
-        all.push(candidates);
+        newest_first.push(candidates);
     }
-    let mut revisions = vec![None; entries.len() - all.len()];
-    for candidates in all.iter().rev() {
+
+    // Walk forward again, and keep only the candidates that follow from one that has survived the backward walk.
+    let mut revisions = vec![None; entries.len() - newest_first.len()];
+    for candidates in newest_first.iter().rev() {
         let before = possible << candidates.before().trailing_zeros();
-        possible = (candidates.idle & before) | (candidates.wrote & before >> 1);
+        possible = (candidates.idle & before) | (candidates.wrote & (before >> 1));
         let revision = Revision(candidates.highest.0 - i64::from(possible.trailing_zeros()));
-        revisions.push(possible.is_power_of_two().then_some(revision));
+        let is_certain = possible.is_power_of_two();
+        revisions.push(if is_certain { Some(revision) } else { None });
     }
     Ok(revisions)
 }
@@ -117,7 +137,9 @@ impl<'m, T: Tables> EarlierState<'m, T> {
             Command::Auth(action) if action.changes() && self.machine.auth().enabled() => {
                 self.same_permissions = false
             }
-            Command::LeaseGrant { id, .. } => drop(self.leases.remove(id)),
+            Command::LeaseGrant { id, .. } => {
+                self.leases.remove(id);
+            }
             _ => {}
         }
     }
@@ -131,17 +153,17 @@ impl<'m, T: Tables> EarlierState<'m, T> {
             _ => return Ok(false),
         };
         // The keys attached to a lease at that time are unknown, so require root, who may write all keys.
-        let needs = needs
+        let needs: Vec<_> = needs
             .into_iter()
-            .map(|need| if matches!(need, Need::WriteLeased(_)) { Need::Root } else { need });
+            .map(|need| if matches!(need, Need::WriteLeased(_)) { Need::Root } else { need })
+            .collect();
         let who = Who { user: request.user.clone(), revision: request.auth_revision };
-        let permitted =
-            self.machine.auth().permits(&who, &needs.collect::<Vec<_>>(), self.machine.leases()).is_ok();
-        Ok(self.no_alarm
-            && self.same_permissions
-            && permitted
-            && self.is_valid(&op)
-            && self.writes(&[op], revision)?)
+        let permitted = self.machine.auth().permits(&who, &needs, self.machine.leases()).is_ok();
+        let was_accepted = self.no_alarm && self.same_permissions && permitted && self.is_valid(&op);
+        if !was_accepted {
+            return Ok(false);
+        }
+        self.writes(&[op], revision)
     }
 
     /// Returns whether `op` certainly did not fail because of the store's contents, such as a missing lease or a
@@ -149,9 +171,9 @@ impl<'m, T: Tables> EarlierState<'m, T> {
     fn is_valid(&self, op: &Op) -> bool {
         match op {
             Op::Put(put) => {
-                !put.ignore_value
-                    && !put.ignore_lease
-                    && (put.lease.0 == 0 || self.leases.contains(&put.lease))
+                let needs_existing_key = put.ignore_value || put.ignore_lease;
+                let lease_is_valid = put.lease.0 == 0 || self.leases.contains(&put.lease);
+                !needs_existing_key && lease_is_valid
             }
             Op::Range(range) => range.revision == Revision(0),
             Op::Delete(_) => true,
@@ -166,7 +188,7 @@ impl<'m, T: Tables> EarlierState<'m, T> {
         for op in ops {
             let writes = match op {
                 Op::Put(_) => true,
-                Op::Delete(delete) => matches!(self.first_key(&delete.range, revision)?, Some(Some(_))),
+                Op::Delete(delete) => matches!(self.first_key(&delete.range, revision)?, FirstKey::Found(_)),
                 Op::Txn(txn) => match self.compares_hold(&txn.compare, revision)? {
                     Some(true) => self.writes(&txn.success, revision)?,
                     Some(false) => self.writes(&txn.failure, revision)?,
@@ -185,10 +207,15 @@ impl<'m, T: Tables> EarlierState<'m, T> {
     /// determined.
     fn compares_hold(&self, compares: &[Compare], revision: Revision) -> Result<Option<bool>, Fault> {
         for compare in compares {
-            let single = compare.range.end == RangeEnd::Single;
-            let Some(kv) = self.first_key(&compare.range, revision)?.filter(|_| single) else {
-                return Ok(None);
+            let kv = match self.first_key(&compare.range, revision)? {
+                FirstKey::Found(kv) => Some(kv),
+                FirstKey::Absent => None,
+                FirstKey::Unknown => return Ok(None),
             };
+            // Only the first key has been read, which does not decide a compare of a whole range.
+            if compare.range.end != RangeEnd::Single {
+                return Ok(None);
+            }
             if !mvcc::holds_for_key(compare, kv.as_ref()) {
                 return Ok(Some(false));
             }
@@ -196,53 +223,74 @@ impl<'m, T: Tables> EarlierState<'m, T> {
         Ok(Some(true))
     }
 
-    /// Reads the first key of `range` at `revision`. Returns `Some(None)` if the range was empty, and `None` if the
-    /// revision is compacted.
-    fn first_key(&self, range: &KeyRange, revision: Revision) -> Result<Option<Option<KeyValue>>, Fault> {
+    /// Reads the first key of `range` at `revision`.
+    fn first_key(&self, range: &KeyRange, revision: Revision) -> Result<FirstKey, Fault> {
         let request = RangeRequest { revision, limit: 1, ..RangeRequest::of(range.clone()) };
-        let Ok(response) = mvcc::Error::split(self.machine.store().range(&request))? else { return Ok(None) };
-        Ok(Some(response.kvs.first().map(decode).transpose()?))
+        let Ok(response) = mvcc::Error::split(self.machine.store().range(&request))? else {
+            return Ok(FirstKey::Unknown);
+        };
+        match response.kvs.first() {
+            Some(bytes) => decode(bytes).map(FirstKey::Found),
+            None => Ok(FirstKey::Absent),
+        }
     }
 
+    /// Returns whether `command` may be the one that created `revision`.
     fn may_have_made(&self, command: &Command, revision: Revision) -> Result<bool, Fault> {
+        // An empty store starts at revision 1.
+        if revision <= Revision(1) {
+            return Ok(false);
+        }
         let op = match command {
-            _ if revision <= Revision(1) => return Ok(false),
             Command::Put(put) => Op::Put(put.clone()),
-            // A delete leaves no key in its range, so it can't have created this revision.
-            Command::Delete(delete) if self.first_key(&delete.range, revision)?.flatten().is_some() => {
-                return Ok(false);
+            Command::Delete(delete) => {
+                // A delete leaves no key in its range, so it can't have created a revision that has one.
+                if let FirstKey::Found(_) = self.first_key(&delete.range, revision)? {
+                    return Ok(false);
+                }
+                Op::Delete(delete.clone())
             }
-            Command::Delete(delete) => Op::Delete(delete.clone()),
             Command::Txn(txn) => Op::Txn(txn.clone()),
             Command::LeaseRevoke { id } => return self.may_have_revoked(*id, revision),
             _ => return Ok(false),
         };
         Ok(match self.stored_change(revision)? {
-            Some((kv, deleted)) => explains(&op, &kv, deleted),
+            Some(StoredChange { kv, deleted }) => explains(&op, &kv, deleted),
             None => revision <= self.machine.store().compacted(),
         })
     }
 
     fn may_have_revoked(&self, lease: LeaseId, revision: Revision) -> Result<bool, Fault> {
-        let Some((kv, deleted)) = self.stored_change(revision)? else {
+        let Some(StoredChange { kv, deleted }) = self.stored_change(revision)? else {
             return Ok(revision <= self.machine.store().compacted());
         };
         let before = self.first_key(&KeyRange::single(kv.key), Revision(revision.0 - 1))?;
-        Ok(deleted && before.flatten().is_none_or(|before| before.lease == lease))
+        let may_have_had_lease = match before {
+            FirstKey::Found(before) => before.lease == lease,
+            FirstKey::Absent | FirstKey::Unknown => true,
+        };
+        Ok(deleted && may_have_had_lease)
     }
 
-    /// Returns the first key-value change that the backend still stores for `revision`, and whether it is a deletion.
-    /// Returns `None` if none is stored.
-    fn stored_change(&self, revision: Revision) -> Result<Option<(KeyValue, bool)>, Fault> {
-        let [start, end] = [revision, revision.next()].map(|main| SubRevision { main, sub: 0 }.to_key(false));
+    /// Returns the first key-value change that the backend still stores for `revision`, if any.
+    fn stored_change(&self, revision: Revision) -> Result<Option<StoredChange>, Fault> {
+        let start = SubRevision { main: revision, sub: 0 }.to_key(false);
+        let end = SubRevision { main: revision.next(), sub: 0 }.to_key(false);
         let mut change = None;
         self.machine.tables().scan(Table::Rev, &start, Some(&end), &mut |row, bytes| {
             let deleted = SubRevision::from_key(row).is_some_and(|(_, deleted)| deleted);
-            change = Some((decode(&KvBytes(bytes.to_vec().into()))?, deleted));
+            let kv = decode(&KvBytes(bytes.to_vec().into()))?;
+            change = Some(StoredChange { kv, deleted });
             Ok(Scan::Stop)
         })?;
         Ok(change)
     }
+}
+
+/// One change to a key, as the backend stores it.
+struct StoredChange {
+    kv: KeyValue,
+    deleted: bool,
 }
 
 fn decode(bytes: &KvBytes) -> Result<KeyValue, Fault> {
@@ -255,9 +303,9 @@ fn decode(bytes: &KvBytes) -> Result<KeyValue, Fault> {
 fn explains(op: &Op, kv: &KeyValue, deleted: bool) -> bool {
     match op {
         Op::Put(put) => {
-            let same =
-                (put.ignore_value || put.value == kv.value) && (put.ignore_lease || put.lease == kv.lease);
-            !deleted && put.key == kv.key && same
+            let value_matches = put.ignore_value || put.value == kv.value;
+            let lease_matches = put.ignore_lease || put.lease == kv.lease;
+            !deleted && put.key == kv.key && value_matches && lease_matches
         }
         Op::Delete(delete) => deleted && delete.range.contains(&kv.key),
         Op::Txn(txn) => txn.success.iter().chain(&txn.failure).any(|op| explains(op, kv, deleted)),

@@ -50,30 +50,43 @@ impl Backend {
 pub fn of_log(log: &Recovered, backend: Result<Backend, Fault>) -> Result<Vec<Option<Revision>>, Fault> {
     let opened = backend.and_then(|backend| Ok((open(backend.tables)?, backend.probe)));
     let applied = opened.as_ref().map_or(Index(0), |(machine, _)| machine.applied());
-    let decided = applied.max(log.hard_state.commit);
-    let entries = &log.entries[..log.entries.partition_point(|entry| entry.index <= decided)];
+    let committed = applied.max(log.hard_state.commit);
+    let committed_count = log.entries.partition_point(|entry| entry.index <= committed);
+    let entries = &log.entries[..committed_count];
+
     if begins_empty(log) {
-        let revisions = forward(&mut open(Overlay::new(MemBackend::new()))?, entries)?;
-        let replayed = applied.0.checked_sub(1).and_then(|at| *revisions.get(at as usize)?);
-        let stored = opened.ok().map(|(machine, _)| machine.store().revision());
-        return match replayed.zip(stored) {
-            Some((replayed, stored)) if replayed != stored => Err(mismatch()),
-            Some(_) | None => Ok(revisions),
-        };
+        let mut empty = open(Overlay::new(MemBackend::new()))?;
+        let revisions = forward(&mut empty, entries)?;
+        // Here the backend only serves to check the replay, so it need not be readable.
+        if let Ok((machine, _)) = opened
+            && let Some(position) = applied.0.checked_sub(1)
+            && let Some(&Some(replayed)) = revisions.get(position as usize)
+            && replayed != machine.store().revision()
+        {
+            return Err(mismatch());
+        }
+        return Ok(revisions);
     }
+
     let (mut machine, probe) = opened?;
     if log.snapshot_records.iter().any(|record| record.last.index > applied) {
         return Err(Fault::Refused("the backend is older than the WAL's latest snapshot".into()));
     }
     let (before, after) = entries.split_at(entries.partition_point(|entry| entry.index <= applied));
-    let (index, term) =
-        before.last().map_or((log.start.last.index, log.start.last.term), |last| (last.index, last.term));
+    let (index, term) = match before.last() {
+        Some(last) => (last.index, last.term),
+        None => (log.start.last.index, log.start.last.term),
+    };
     // etcd before 3.5 stores no term.
     if index != applied || ![term, Term(0)].contains(&machine.term()) {
         return Err(mismatch());
     }
-    let revisions = [backward::infer(&machine, before)?, forward(&mut machine, after)?].concat();
-    if probe.map_or(Ok(false), |mut probe| probe.refresh())? {
+
+    let mut revisions = backward::infer(&machine, before)?;
+    revisions.extend(forward(&mut machine, after)?);
+    if let Some(mut probe) = probe
+        && probe.refresh()?
+    {
         return Err(Fault::Refused("etcd has changed its database meanwhile: stop it first".into()));
     }
     Ok(revisions)
@@ -101,7 +114,7 @@ fn begins_empty(log: &Recovered) -> bool {
 fn forward(machine: &mut Machine<Arc<Overlay>>, entries: &[Entry]) -> Result<Vec<Option<Revision>>, Fault> {
     let mut revisions = Vec::new();
     for entry in entries {
-        let matters = match &entry.payload {
+        let may_change_keys = match &entry.payload {
             Payload::Command(bytes) => match command::decode(bytes) {
                 Ok(request) => !matches!(request.command, Command::Nothing),
                 Err(_) => break,
@@ -110,7 +123,7 @@ fn forward(machine: &mut Machine<Arc<Overlay>>, entries: &[Entry]) -> Result<Vec
         };
         // Skip membership changes and v2 requests: they don't affect revisions, and their state in etcd's database may
         // be out of date.
-        let payload = if matters { entry.payload.clone() } else { Payload::Empty };
+        let payload = if may_change_keys { entry.payload.clone() } else { Payload::Empty };
         let (batch, applied) = machine.apply(&[Entry { payload, ..*entry }], &command::decode)?;
         machine.tables().write(batch)?;
         machine.publish();
