@@ -26,27 +26,34 @@ use crate::{
 /// store is also read from `snapshot`.
 pub fn adopt<D: Disk>(disk: &D, database: &Path, snapshot: &Snapshot, body: &Path) -> Result<(), Fault> {
     let name = database.display().to_string();
-    let file = disk.open(database, OpenMode::Read).map_err(|e| Fault::io(format!("open {name}"), e))?;
+    let file =
+        disk.open(database, OpenMode::Read).map_err(|error| Fault::io(format!("open {name}"), error))?;
     let database = Database::open(file, &name)?;
     check_version(&database, &name)?;
-    let at = state::position(&database)?.last.index;
-    let of = snapshot.meta.last.index;
+
+    let applied = state::position(&database)?.last.index;
+    let snapshot_index = snapshot.meta.last.index;
     // etcd does not store the index of an entry that changes nothing. So the database may name an earlier one.
-    if at > of {
-        return Err(Fault::corrupt(format!("{name} is at index {at}, but its snapshot is at {of}")));
+    if applied > snapshot_index {
+        return Err(Fault::corrupt(format!(
+            "{name} is at index {applied}, but its snapshot is at {snapshot_index}"
+        )));
     }
     let members = Roster::from_snapshot(&snapshot.data).map_err(|why| {
-        Fault::corrupt(format!("failed to read the members of the snapshot at index {of}: {why}"))
+        Fault::corrupt(format!("failed to read the members of the snapshot at index {snapshot_index}: {why}"))
     })?;
-    let v2 = v2::Store::from_snapshot(&snapshot.data)
-        .map_err(|why| Fault::corrupt(format!("failed to read the snapshot at index {of}: {why}")))?;
+    let v2 = v2::Store::from_snapshot(&snapshot.data).map_err(|why| {
+        Fault::corrupt(format!("failed to read the snapshot at index {snapshot_index}: {why}"))
+    })?;
     // Validate the leases, users and alarms here, because the server loads them when it installs the snapshot.
     Book::load(&database)?;
     AuthStore::load(&database)?;
     Alarms::load(&database)?;
+
     let compacted = mvcc::compaction_revision(&database, SCHEDULED)?;
-    let rows =
-        iter::once(Ok(v2.to_rows())).chain(RestoreRows::continued(&database, &members, &snapshot.meta)?);
+    let v2_rows = v2.to_rows();
+    let database_rows = RestoreRows::continued(&database, &members, &snapshot.meta)?;
+    let rows = iter::once(Ok(v2_rows)).chain(database_rows);
     snapshot_body::keep_body(disk, body, rows.map(|batch| checked(batch?, compacted, &name)))
 }
 

@@ -59,18 +59,20 @@ pub(crate) fn append_checksum<F: DiskFile>(mut file: F, name: &str) -> Result<()
     let cannot_write = |error| Fault::io(format!("write {name}"), error);
     let length = file.len().map_err(cannot_write)?;
     let hash = digest(&file, length, name)?;
-    file.write_at(length, &hash).and_then(|()| file.sync()).map_err(cannot_write)
+    file.write_at(length, &hash).map_err(cannot_write)?;
+    file.sync().map_err(cannot_write)
 }
 
 /// Returns the SHA-256 of the first `body` bytes of `file`.
 fn digest<F: DiskFile>(file: &F, body: u64, name: &str) -> Result<Vec<u8>, Fault> {
-    let cannot_read = |error| Fault::io(format!("read {name}"), error);
     let mut hash = Sha256::new();
     let mut bytes = vec![0; READ_BYTES];
     let mut offset = 0;
     while offset < body {
-        let part = READ_BYTES.min(usize::try_from(body - offset).unwrap_or(READ_BYTES));
-        let read = file.read_at(offset, &mut bytes[..part]).map_err(cannot_read)?;
+        let chunk_bytes = (body - offset).min(READ_BYTES as u64) as usize;
+        let read = file
+            .read_at(offset, &mut bytes[..chunk_bytes])
+            .map_err(|error| Fault::io(format!("read {name}"), error))?;
         if read == 0 {
             return Err(Fault::corrupt(format!("{name} was truncated while it was being read")));
         }
@@ -98,11 +100,12 @@ pub fn summarize<F: DiskFile>(database: &Database<F>) -> Result<Summary, Fault> 
     let mut summary = Summary { size: database.size(), ..Summary::default() };
     for bucket in database.buckets() {
         summary.hash = crc32c::crc32c_append(summary.hash, bucket);
-        let revisions = bucket == Table::Rev.name().as_bytes();
+        let holds_revisions = bucket == Table::Rev.name().as_bytes();
         database.rows(bucket, b"", &mut |key, value| {
-            summary.hash = crc32c::crc32c_append(crc32c::crc32c_append(summary.hash, key), value);
+            summary.hash = crc32c::crc32c_append(summary.hash, key);
+            summary.hash = crc32c::crc32c_append(summary.hash, value);
             summary.rows += 1;
-            if revisions && let Some((at, _)) = SubRevision::from_key(key) {
+            if holds_revisions && let Some((at, _)) = SubRevision::from_key(key) {
                 summary.revision = at.main;
             }
             Ok(Scan::Continue)
@@ -117,24 +120,30 @@ pub fn check_version<F: DiskFile>(database: &Database<F>, name: &str) -> Result<
     let (major, minor) = NEWEST_VERSION;
     if let Some(version) = database.get(Table::Meta, b"storageVersion")? {
         let text = String::from_utf8_lossy(&version).into_owned();
-        let mut numbers = text.split('.').map(str::parse::<u64>);
-        let known = match (numbers.next(), numbers.next()) {
-            (Some(Ok(of)), Some(Ok(number))) => (of, number) <= NEWEST_VERSION,
-            _ => false,
-        };
-        if !known {
+        if !is_readable_version(&text) {
             return Err(Fault::Refused(format!(
                 "{name} has version {text:?}, and Kontiki reads versions up to {major}.{minor}: convert its data directory \
                  first, with `etcdutl migrate --target-version {major}.{minor}` of the etcd that wrote it"
             )));
         }
     }
-    let known = |bucket: &[u8]| Table::ALL.iter().any(|table| table.name().as_bytes() == bucket);
-    match database.buckets().find(|bucket| !known(bucket)) {
-        Some(bucket) => Err(Fault::Refused(format!(
-            "{name} has a bucket {:?}, which etcd up to {major}.{minor} does not have: another program or a newer version wrote it",
-            String::from_utf8_lossy(bucket)
-        ))),
-        None => Ok(()),
+
+    for bucket in database.buckets() {
+        let is_known = Table::ALL.iter().any(|table| table.name().as_bytes() == bucket);
+        if !is_known {
+            return Err(Fault::Refused(format!(
+                "{name} has a bucket {:?}, which etcd up to {major}.{minor} does not have: another program or a newer version wrote it",
+                String::from_utf8_lossy(bucket)
+            )));
+        }
     }
+    Ok(())
+}
+
+/// Returns whether `version`, such as `3.6.0`, is well-formed and at most [`NEWEST_VERSION`].
+fn is_readable_version(version: &str) -> bool {
+    let mut numbers = version.split('.').map(str::parse::<u64>);
+    let Some(Ok(major)) = numbers.next() else { return false };
+    let Some(Ok(minor)) = numbers.next() else { return false };
+    (major, minor) <= NEWEST_VERSION
 }

@@ -9,7 +9,7 @@ use std::{io, sync::Arc};
 
 use bytes::Bytes;
 
-use super::{BackupRows, bbolt::Writer};
+use super::{BackupRows, bbolt::Writer, write_error};
 use crate::{
     error::Fault,
     mvcc::Store,
@@ -37,14 +37,14 @@ pub struct Plan<V> {
 impl<V: OneMoment> Plan<V> {
     /// Computes the first pages and the length of the database file by reading every row of `view` once.
     pub fn new(view: V) -> Result<Self, Fault> {
-        let (opening, bytes) = measure(&view)?;
+        let Layout { opening, bytes } = measure(&view)?;
         Ok(Self { view, opening, bytes })
     }
 
     /// Like [`Plan::new`], but faster for a `view` of the backend of `store`: it takes the row lengths from the key
     /// index, and reads only the largest revisions. During a compaction it reads all rows.
     pub(crate) fn of_store(view: V, store: &Store<impl Tables>) -> Result<Self, Fault> {
-        let (opening, bytes) = match store.blank(&view)? {
+        let Layout { opening, bytes } = match store.blank(&view)? {
             Some(blank) => measure(&blank)?,
             None => measure(&view)?,
         };
@@ -57,15 +57,26 @@ impl<V: OneMoment> Plan<V> {
     }
 }
 
-/// Returns the first three pages and the length in bytes of the bbolt file that would hold the rows of `tables`,
-/// without writing the file.
-fn measure(tables: &impl Tables) -> Result<(Bytes, u64), Fault> {
+/// What a stream must know about its bbolt file before it sends the first chunk.
+struct Layout {
+    /// The first three pages of the file.
+    opening: Bytes,
+    /// The length of the file.
+    bytes: u64,
+}
+
+/// Returns the layout of the bbolt file that would hold the rows of `tables`, without writing the file.
+fn measure(tables: &impl Tables) -> Result<Layout, Fault> {
     let out = PageSink::default();
-    let fault = |error| Fault::io("create a backup", error);
-    let mut writer = Writer::new(out.clone()).map_err(fault)?.dry();
+    let mut writer = Writer::new(out.clone()).map_err(create_error)?.dry();
     RowCursor::default().put(tables, &mut writer, &mut || false)?;
-    let bytes = writer.finish().map_err(fault)?;
-    Ok((std::mem::take(&mut out.lock().opening).into(), bytes))
+    let bytes = writer.finish().map_err(create_error)?;
+    let opening = std::mem::take(&mut out.lock().opening);
+    Ok(Layout { opening: opening.into(), bytes })
+}
+
+fn create_error(error: io::Error) -> Fault {
+    Fault::io("create a backup", error)
 }
 
 /// A stream that produces an etcd database file from a view of the backend, chunk by chunk from start to end.
@@ -88,23 +99,30 @@ impl<V: OneMoment> BackupStream<V> {
 
     /// Returns the next chunk of the database file, of roughly `bytes_max` bytes, or `None` at the end of the file.
     pub fn next_piece(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Fault> {
-        if !std::mem::replace(&mut self.begun, true) {
+        if !self.begun {
+            self.begun = true;
             return Ok(Some(self.plan.opening.clone()));
         }
         if self.pages.ended() {
             return Ok(None);
         }
-        let piece = self.pages.read(&self.plan.view, bytes_max)?;
+
+        let chunk = self.pages.read(&self.plan.view, bytes_max)?;
         // A client treats the file as complete once it has the announced length, so check before sending the last
         // chunk.
         let is_last = self.pages.ended() || self.pages.bytes() >= self.plan.bytes;
-        if is_last && (self.pages.bytes() != self.plan.bytes || self.pages.opening() != self.plan.opening) {
+        if is_last && !self.matches_plan() {
             return Err(Fault::corrupt(
                 "the backend's rows have other lengths than the key index or an earlier read has found: this machine's \
                  disk or memory is faulty",
             ));
         }
-        Ok(Some(piece))
+        Ok(Some(chunk))
+    }
+
+    /// Returns whether the file produced so far has the length and the first pages that were announced.
+    fn matches_plan(&self) -> bool {
+        self.pages.bytes() == self.plan.bytes && self.pages.opening() == self.plan.opening
     }
 }
 
@@ -132,11 +150,12 @@ impl Reader {
             let out = &self.out;
             // Reserve an eighth more, for the page that crosses the limit.
             out.lock().pages.reserve(bytes_max.min(RESERVED_BYTES_MAX) / 8 * 9);
-            let more = self.rows.put(view, &mut writer, &mut || out.lock().pages.len() >= bytes_max)?;
-            if more {
+            let rows_remain =
+                self.rows.put(view, &mut writer, &mut || out.lock().pages.len() >= bytes_max)?;
+            if rows_remain {
                 self.writer = Some(writer);
             } else {
-                writer.finish().map_err(|error| Fault::io("create a backup", error))?;
+                writer.finish().map_err(create_error)?;
             }
         }
         Ok(std::mem::take(&mut self.out.lock().pages).into())
@@ -224,32 +243,33 @@ pub(super) struct RowCursor {
 }
 
 impl RowCursor {
-    /// Copies the [`BackupRows`] of `view` to `writer` until `enough` returns true, and returns whether rows remain.
+    /// Copies the [`BackupRows`] of `view` to `writer` until `should_pause` returns true, and returns whether rows
+    /// remain.
     pub(super) fn put<F: DiskFile>(
         &mut self,
         view: &impl Tables,
         writer: &mut Writer<F>,
-        enough: &mut dyn FnMut() -> bool,
+        should_pause: &mut dyn FnMut() -> bool,
     ) -> Result<bool, Fault> {
-        let fault = |error: io::Error| Fault::io("write the backup", error);
         while let Some(table) = Table::ALL.get(self.table).copied() {
-            if !std::mem::replace(&mut self.begun, true) {
+            if !self.begun {
+                self.begun = true;
                 writer.begin_bucket(table.name());
             }
-            let mut rest = None;
+            let mut resume_at = None;
             BackupRows(view).scan(table, &self.next, None, &mut |key, value| {
-                if enough() {
-                    rest = Some(key.to_vec());
+                if should_pause() {
+                    resume_at = Some(key.to_vec());
                     return Ok(Scan::Stop);
                 }
-                writer.put(key, value).map_err(fault)?;
+                writer.put(key, value).map_err(write_error)?;
                 Ok(Scan::Continue)
             })?;
-            if let Some(rest) = rest {
-                self.next = rest;
+            if let Some(key) = resume_at {
+                self.next = key;
                 return Ok(true);
             }
-            writer.end_bucket().map_err(fault)?;
+            writer.end_bucket().map_err(write_error)?;
             *self = Self { table: self.table + 1, ..Self::default() };
         }
         Ok(false)

@@ -53,21 +53,27 @@ pub fn examine<T: Tables>(tables: &Arc<T>) -> Vec<Finding> {
         }
         Err(fault) => findings.push(Finding::of("leases", Err(fault))),
     }
-    let on = |auth: AuthStore| format!("authentication is {}", if auth.enabled() { "on" } else { "off" });
-    findings.push(Finding::of("users and roles", AuthStore::load(tables).map(on)));
+
+    let auth = AuthStore::load(tables)
+        .map(|auth| format!("authentication is {}", if auth.enabled() { "on" } else { "off" }));
+    findings.push(Finding::of("users and roles", auth));
     let members = Roster::load(tables).map(|roster| roster.members().count().to_string());
     findings.push(Finding::of("members", members));
     findings.push(Finding::of("alarms", Alarms::load(tables).map(|_| "readable".to_owned())));
-    let v2 = v2::Store::load(tables, true);
-    if !v2.as_ref().is_ok_and(|store| !store.is_written()) {
-        findings.push(Finding::of("v2 keys", v2.map(|store| store.keys().count().to_string())));
+    match v2::Store::load(tables, true) {
+        Ok(store) if !store.is_written() => {}
+        Ok(store) => findings.push(Finding::of("v2 keys", Ok(store.keys().count().to_string()))),
+        Err(fault) => findings.push(Finding::of("v2 keys", Err(fault))),
     }
-    let meta = tables.scan(Table::Meta, b"", None, &mut |_, _| Ok(Scan::Continue));
-    let at = meta
-        .and_then(|()| state::position(tables))
-        .map(|at| format!("index {}, term {}", at.last.index, at.last.term));
-    findings.push(Finding::of("applied", at));
+    findings.push(Finding::of("applied", check_meta(tables)));
     findings
+}
+
+/// Reads every row of the `meta` table, and describes the applied index and term.
+fn check_meta(tables: &impl Tables) -> Result<String, Fault> {
+    tables.scan(Table::Meta, b"", None, &mut |_, _| Ok(Scan::Continue))?;
+    let applied = state::position(tables)?.last;
+    Ok(format!("index {}, term {}", applied.index, applied.term))
 }
 
 /// Validates every revision row in `tables`. Returns findings for the invalid rows, followed by a summary.
@@ -101,28 +107,30 @@ fn revisions(tables: &impl Tables) -> Vec<Finding> {
     findings
 }
 
-/// Validates one revision row with the key `row` and the value `bytes`, and returns its main revision. `compacted` is the
-/// scheduled compaction revision, up to which empty rows are allowed. The error names the client's key if the row can
-/// be decoded.
+/// Validates one revision row with the key `row` and the value `bytes`, and returns its main revision. `compacted` is
+/// the scheduled compaction revision, up to which empty rows are allowed. The error names the client's key if the row
+/// can be decoded.
 pub(super) fn check(row: &[u8], bytes: &[u8], compacted: Revision) -> Result<Revision, String> {
     let (at, tombstone) =
         SubRevision::from_key(row).ok_or_else(|| format!("{row:02x?} is not a valid revision"))?;
     let SubRevision { main, sub } = at;
     let kv = KvRef::decode(bytes).map_err(|error| format!("revision {main}.{sub}: {error}"))?;
-    let wrong =
+    let invalid =
         |why: &str| Err(format!("revision {main}.{sub}, key {:?}: {why}", String::from_utf8_lossy(kv.key)));
+
     // `--bump-revision` leaves an empty row at a compacted revision.
-    if kv.key.is_empty() && !(bytes.is_empty() && main <= compacted) {
-        return wrong("key is empty");
+    let is_bump_row = bytes.is_empty() && main <= compacted;
+    if kv.key.is_empty() && !is_bump_row {
+        return invalid("key is empty");
     }
     if tombstone || bytes.is_empty() {
         return Ok(main);
     }
     if kv.modified != main {
-        return wrong(&format!("stored mod revision is {}", kv.modified));
+        return invalid(&format!("stored mod revision is {}", kv.modified));
     }
     if kv.created.0 < 1 || kv.created > main || kv.version < 1 {
-        return wrong("invalid create revision or version");
+        return invalid("invalid create revision or version");
     }
     Ok(main)
 }

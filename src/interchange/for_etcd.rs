@@ -24,30 +24,28 @@ use crate::{
 /// and expire it early.
 pub(crate) struct ForEtcd<'t, T>(pub &'t T);
 
-fn row(table: Table, value: &[u8]) -> Option<Vec<u8>> {
+/// Returns the row `value` without its lease checkpoint, or `None` if the row needs no change.
+fn cleared_lease(table: Table, value: &[u8]) -> Option<Vec<u8>> {
     if table != Table::Lease {
         return None;
     }
     let (id, ttl, remaining) = codec::decode(value)?;
-    (remaining > 0).then(|| codec::encode(id, ttl, 0))
+    if remaining > 0 { Some(codec::encode(id, ttl, 0)) } else { None }
 }
 
 impl<T: Tables> Tables for ForEtcd<'_, T> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, Fault> {
-        let found = self.0.get(table, key)?;
-        Ok(found.map(|value| row(table, &value).map_or(value, Bytes::from)))
+        let Some(value) = self.0.get(table, key)? else { return Ok(None) };
+        match cleared_lease(table, &value) {
+            Some(cleared) => Ok(Some(cleared.into())),
+            None => Ok(Some(value)),
+        }
     }
 
-    fn scan(
-        &self,
-        table: Table,
-        start: &[u8],
-        end: Option<&[u8]>,
-        take: &mut RowFn<'_>,
-    ) -> Result<(), Fault> {
-        self.0.scan(table, start, end, &mut |key, value| match row(table, value) {
-            Some(changed) => take(key, &changed),
-            None => take(key, value),
+    fn scan(&self, table: Table, start: &[u8], end: Option<&[u8]>, row: &mut RowFn<'_>) -> Result<(), Fault> {
+        self.0.scan(table, start, end, &mut |key, value| match cleared_lease(table, value) {
+            Some(cleared) => row(key, &cleared),
+            None => row(key, value),
         })
     }
 }
@@ -70,29 +68,29 @@ impl<T: Tables> ForEtcd<'_, T> {
     /// set to 0, which means the full TTL. Such entries exist only if the member was killed.
     pub fn rewrite_log<D: Disk>(&self, disk: &D, to: &Paths, log: &Recovered) -> Result<(), Fault> {
         const BATCH_ENTRIES: usize = 1_000;
-        let must_go = |entry: &Entry| match request(entry).map(|request| request.command) {
-            Some(Command::LeaseCheckpoint(leases)) => leases.iter().any(|(_, remaining)| *remaining > 0),
-            Some(Command::SetDowngrade { enabled, .. }) => enabled,
-            _ => false,
-        };
-        if !log.entries.iter().any(must_go) && !v2::Store::load_head(self.0, false)?.is_written() {
+        let needs_rewrite =
+            log.entries.iter().any(is_unsafe_for_etcd) || v2::Store::load_head(self.0, false)?.is_written();
+        if !needs_rewrite {
             return Ok(());
         }
+
         let snapshot = self.snapshot()?;
         let applied = snapshot.meta.last.index;
         wal::remove(disk, &to.wal)?;
         let mut wal = Wal::create(disk.clone(), &to.wal, log.identity, WalOptions::default())?;
-        let hard = HardState { commit: applied, ..log.hard_state };
-        wal.append(&[], Some(HardState { commit: Index(0), ..hard }), false)?;
+        wal.append(&[], Some(HardState { commit: Index(0), ..log.hard_state }), false)?;
         if applied > Index(0) {
             snapshot_file::write_snapshot(disk, &to.snap, &snapshot)?;
-            wal.save_snapshot_record(&snapshot.meta, Some(hard))?;
+            wal.save_snapshot_record(&snapshot.meta, Some(HardState { commit: applied, ..log.hard_state }))?;
         }
-        let tail = log.entries.iter().filter(|entry| entry.index > applied).map(without_checkpoints);
-        for batch in tail.collect::<Vec<_>>().chunks(BATCH_ENTRIES) {
+
+        let tail: Vec<_> =
+            log.entries.iter().filter(|entry| entry.index > applied).map(without_checkpoints).collect();
+        for batch in tail.chunks(BATCH_ENTRIES) {
             wal.append(batch, None, false)?;
         }
-        wal.append(&[], Some(HardState { commit: applied.max(log.hard_state.commit), ..hard }), true)
+        let commit = applied.max(log.hard_state.commit);
+        wal.append(&[], Some(HardState { commit, ..log.hard_state }), true)
     }
 }
 
@@ -105,10 +103,22 @@ fn request(entry: &Entry) -> Option<state::Request> {
     }
 }
 
+/// Returns whether `entry` sets a lease checkpoint or starts a downgrade.
+fn is_unsafe_for_etcd(entry: &Entry) -> bool {
+    let Some(request) = request(entry) else { return false };
+    match request.command {
+        Command::LeaseCheckpoint(leases) => leases.iter().any(|(_, remaining)| *remaining > 0),
+        Command::SetDowngrade { enabled, .. } => enabled,
+        _ => false,
+    }
+}
+
 fn without_checkpoints(entry: &Entry) -> Entry {
     let Some(mut request) = request(entry) else { return entry.clone() };
     let Command::LeaseCheckpoint(leases) = &mut request.command else { return entry.clone() };
-    leases.iter_mut().for_each(|(_, remaining)| *remaining = 0);
+    for (_, remaining) in leases {
+        *remaining = 0;
+    }
     Entry { payload: Payload::Command(command::encode(&request)), ..*entry }
 }
 

@@ -4,7 +4,7 @@
 //! The WAL and the `.snap` files have the same format in both, so they are copied; only the backend is converted. The
 //! source directory is never modified, so the operator can go back to it.
 
-use std::{fmt, path::Path};
+use std::{fmt, io, path::Path};
 
 use super::{ForEtcd, RestoreRows, bbolt::Database, check_version, replay, write_database};
 use crate::{
@@ -71,6 +71,7 @@ pub(super) fn read_etcd_member<D: Disk>(disk: &D, from: &Paths) -> Result<EtcdMe
     let database = newest_database(disk, from, &snapshot_records)?;
     DataDir::of_database(disk, from, &database)?.check_opening(disk, from)?;
     pairing::check_snapshots(disk, from, &snapshot_records)?;
+
     let applied = state::position(&database)?;
     let snapshot = newest_snapshot(disk, from, &snapshot_records, applied.last.index)?;
     let start = snapshot.as_ref().map(|snapshot| snapshot.meta.last).unwrap_or_default();
@@ -84,7 +85,8 @@ pub(super) fn read_etcd_member<D: Disk>(disk: &D, from: &Paths) -> Result<EtcdMe
             applied.last.index
         )));
     }
-    let (Replayed { roster, v2, .. }, at) = replay_until(disk, &log, snapshot.as_ref(), &applied)?;
+
+    let AppliedState { roster, v2, at } = replay_until(disk, &log, snapshot.as_ref(), &applied)?;
     let handed = Handed { node, cluster, applied: at.last.index, last };
     Ok(EtcdMember { database, log, roster, v2, at, handed })
 }
@@ -99,8 +101,9 @@ pub fn take_over<D: Disk, B: Backend>(
 ) -> Result<Handed, Fault> {
     let EtcdMember { database, log, roster, v2, at, handed, .. } = read_etcd_member(disk, from)?;
     drop(log);
-    let fault = |error| Fault::io(format!("create {}", to.member.display()), error);
-    disk.create_dir_all(&to.snap).map_err(fault)?;
+
+    disk.create_dir_all(&to.snap)
+        .map_err(|error| Fault::io(format!("create {}", to.member.display()), error))?;
     let backend = open(&to.backend)?;
     backend.write(v2.to_rows())?;
     for batch in RestoreRows::continued(&database, &roster, &at)? {
@@ -122,10 +125,12 @@ pub fn hand_over<D: Disk>(disk: &D, from: &Paths, to: &Paths, tables: &impl Tabl
     }
     let log = wal::read(disk, &from.wal, None)?;
     let last = log.entries.last().map_or(base, |entry| entry.index);
+
     let path = to.snap.join("db");
-    let fault = |error| Fault::io(format!("create {}", path.display()), error);
-    disk.create_dir_all(&to.snap).map_err(fault)?;
-    write_database(disk.open(&path, OpenMode::Truncate).map_err(fault)?, tables)?;
+    let cannot_create = |error| Fault::io(format!("create {}", path.display()), error);
+    disk.create_dir_all(&to.snap).map_err(cannot_create)?;
+    let file = disk.open(&path, OpenMode::Truncate).map_err(cannot_create)?;
+    write_database(file, tables)?;
     copy_log(disk, from, to)?;
     ForEtcd(tables).rewrite_log(disk, to, &log)?;
     Ok(Handed { node: log.identity.node, cluster: log.identity.cluster, applied, last })
@@ -149,7 +154,8 @@ pub fn caught_up<D: Disk, B: Backend>(
     if applied < log.start.last.index {
         return Err(stale_backend_error(from));
     }
-    replay::replay(copy.clone(), replay::acknowledged(&log.entries, log.hard_state.commit), B::write)?;
+    let entries = replay::acknowledged(&log.entries, log.hard_state.commit);
+    replay::replay(copy.clone(), entries, B::write)?;
     Ok(copy)
 }
 
@@ -167,23 +173,23 @@ fn newest_database<D: Disk>(
     paths: &Paths,
     snapshot_records: &[SnapshotMeta],
 ) -> Result<Database<D::File>, Fault> {
-    let open = |name: &str| {
-        let path = paths.snap.join(name);
-        let text = path.display().to_string();
-        let file = disk.open(&path, OpenMode::Read).map_err(|e| Fault::io(format!("open {text}"), e))?;
-        let database = Database::open(file, &text)?;
-        check_version(&database, &text)?;
-        Ok(database)
-    };
-    let database = open("db")?;
-    let newest = snapshot_file::list_snapshots(disk, &paths.snap)?;
-    let newest = newest.into_iter().find(|id| snapshot_records.iter().any(|record| record.last == *id));
+    let database = open_database(disk, &paths.snap.join("db"))?;
+    let snapshot_ids = snapshot_file::list_snapshots(disk, &paths.snap)?;
+    let newest = snapshot_ids.into_iter().find(|id| snapshot_records.iter().any(|record| record.last == *id));
     let Some(LogId { index, .. }) = newest else { return Ok(database) };
     if state::position(&database)?.last.index >= index {
-        Ok(database)
-    } else {
-        open(&format!("{:016x}.snap.db", index.0))
+        return Ok(database);
     }
+    open_database(disk, &paths.snap.join(format!("{:016x}.snap.db", index.0)))
+}
+
+/// Opens the etcd database at `path`, and checks that Kontiki can read its version.
+fn open_database<D: Disk>(disk: &D, path: &Path) -> Result<Database<D::File>, Fault> {
+    let name = path.display().to_string();
+    let file = disk.open(path, OpenMode::Read).map_err(|error| Fault::io(format!("open {name}"), error))?;
+    let database = Database::open(file, &name)?;
+    check_version(&database, &name)?;
+    Ok(database)
 }
 
 /// Returns the newest readable `.snap` file that has a snapshot record in the WAL and is not past the index `applied`.
@@ -195,14 +201,16 @@ fn newest_snapshot<D: Disk>(
     applied: Index,
 ) -> Result<Option<Snapshot>, Fault> {
     for id in snapshot_file::list_snapshots(disk, &paths.snap)? {
-        if id.index <= applied && snapshot_records.iter().any(|record| record.last == id) {
-            let read = snapshot_file::read_snapshot(disk, &paths.snap.join(snapshot_file::snapshot_name(id)));
-            match read {
-                Ok(snapshot) => return Ok(Some(snapshot)),
-                // This file is corrupt, so try an older snapshot.
-                Err(Fault::Corrupt(_)) => {}
-                Err(fault @ (Fault::Io { .. } | Fault::Refused(_))) => return Err(fault),
-            }
+        let is_recorded = snapshot_records.iter().any(|record| record.last == id);
+        if id.index > applied || !is_recorded {
+            continue;
+        }
+        let path = paths.snap.join(snapshot_file::snapshot_name(id));
+        match snapshot_file::read_snapshot(disk, &path) {
+            Ok(snapshot) => return Ok(Some(snapshot)),
+            // This file is corrupt, so try an older snapshot.
+            Err(Fault::Corrupt(_)) => {}
+            Err(fault @ (Fault::Io { .. } | Fault::Refused(_))) => return Err(fault),
         }
     }
     Ok(None)
@@ -217,57 +225,76 @@ struct Replayed {
     v2: v2::Store,
 }
 
-/// Replays the WAL from `snapshot` up to the applied index of etcd's database. Returns the members and v2 store at that
-/// index, and the entry id and Raft configuration there.
+/// The members and the v2 store at the applied index of etcd's database.
+struct AppliedState {
+    roster: Roster,
+    v2: v2::Store,
+    /// The id of the last applied entry, and the Raft configuration there.
+    at: SnapshotMeta,
+}
+
+/// Replays the WAL from `snapshot` up to the applied index of etcd's database, and returns the state at that index.
 fn replay_until(
     disk: &impl Disk,
     log: &StoredLog,
     snapshot: Option<&Snapshot>,
     database: &SnapshotMeta,
-) -> Result<(Replayed, SnapshotMeta), Fault> {
-    let first = snapshot.map(Replayed::of).transpose()?.unwrap_or_default();
+) -> Result<AppliedState, Fault> {
+    let initial = match snapshot {
+        Some(snapshot) => Replayed::of(snapshot)?,
+        None => Replayed::default(),
+    };
     let applied = database.last.index;
     let term = log.id_at(applied).term;
-    let strange = || {
-        Err(Fault::corrupt(format!(
-            "WAL and database differ at index {applied}: they do not belong to the same data directory"
-        )))
-    };
+
     // Before 3.5, etcd kept no term in the database.
     if database.last.term != Term(0) && database.last.term != term {
-        return strange();
+        return Err(mismatch_error(applied));
     }
-    let with = |learners_max| {
-        let mut state = first.clone();
-        for entry in log.entries_after(disk, log.base()).take((applied.0 - log.base().0) as usize) {
+
+    let replay_with_limit = |learners_max| {
+        let mut state = initial.clone();
+        let count = (applied.0 - log.base().0) as usize;
+        for entry in log.entries_after(disk, log.base()).take(count) {
             state.apply(&entry?, learners_max);
         }
-        let at = SnapshotMeta { last: LogId { term, index: applied }, config: state.config.clone() };
-        Ok::<_, Fault>((state, at))
+        let at = SnapshotMeta { last: LogId { term, index: applied }, config: state.config };
+        Ok::<_, Fault>(AppliedState { roster: state.roster, v2: state.v2, at })
     };
     // An etcd flag limits the number of learners, and its value is not stored. If the limit changes the result, the
     // database's configuration shows which result is right. Otherwise ignore that configuration: after a restore it is
     // the old cluster's.
-    let usual = with(MachineOptions::default().learners_max)?;
-    let unlimited = with(usize::MAX)?;
-    let known = !database.config.incoming().is_empty();
-    if usual.1 == unlimited.1 || !known || usual.1.config == database.config {
-        Ok(usual)
-    } else if unlimited.1.config == database.config {
+    let limited = replay_with_limit(MachineOptions::default().learners_max)?;
+    let unlimited = replay_with_limit(usize::MAX)?;
+    let limit_matters = limited.at != unlimited.at;
+    let database_has_config = !database.config.incoming().is_empty();
+    if !limit_matters || !database_has_config || limited.at.config == database.config {
+        Ok(limited)
+    } else if unlimited.at.config == database.config {
         Ok(unlimited)
     } else {
-        strange()
+        Err(mismatch_error(applied))
     }
+}
+
+fn mismatch_error(applied: Index) -> Fault {
+    Fault::corrupt(format!(
+        "WAL and database differ at index {applied}: they do not belong to the same data directory"
+    ))
+}
+
+fn unreadable_snapshot(part: &str, why: impl fmt::Display) -> Fault {
+    Fault::corrupt(format!("failed to read the snapshot's {part}: {why}"))
 }
 
 impl Replayed {
     fn of(snapshot: &Snapshot) -> Result<Self, Fault> {
-        let unreadable =
-            |part: &str, why| Fault::corrupt(format!("failed to read the snapshot's {part}: {why}"));
         Ok(Self {
-            roster: Roster::from_snapshot(&snapshot.data).map_err(|why| unreadable("members", why))?,
+            roster: Roster::from_snapshot(&snapshot.data)
+                .map_err(|why| unreadable_snapshot("members", why))?,
             config: snapshot.meta.config.clone(),
-            v2: v2::Store::from_snapshot(&snapshot.data).map_err(|why| unreadable("v2 keys", why))?,
+            v2: v2::Store::from_snapshot(&snapshot.data)
+                .map_err(|why| unreadable_snapshot("v2 keys", why))?,
         })
     }
 
@@ -286,9 +313,13 @@ impl Replayed {
                     v2.count_change(&change, unused);
                 }
             }
-            // A request that only etcd can decode is safe to skip: its effect is already in the database.
             Payload::Command(bytes) => {
-                match command::decode(bytes).map_or(Command::Nothing, |request| request.command) {
+                let command = match command::decode(bytes) {
+                    Ok(request) => request.command,
+                    // A request that only etcd can decode is safe to skip: its effect is already in the database.
+                    Err(_) => Command::Nothing,
+                };
+                match command {
                     Command::SetMemberAttributes { id, name, client_urls } => {
                         let is_member = roster.set_attributes(id, &name, &client_urls, &mut unused.batch);
                         if is_member {
@@ -300,9 +331,9 @@ impl Replayed {
                         v2.count(v2::Action::Set, unused);
                     }
                     Command::Nothing => {
-                        v2::Entry::decode(bytes)
-                            .iter()
-                            .for_each(|request| v2.apply(entry.index.0, request, unused));
+                        if let Some(request) = v2::Entry::decode(bytes) {
+                            v2.apply(entry.index.0, &request, unused);
+                        }
                     }
                     _ => {}
                 }
@@ -314,17 +345,20 @@ impl Replayed {
 /// Copies the WAL segments and `.snap` files from the data directory `from` to `to`, and syncs the copies.
 fn copy_log<D: Disk>(disk: &D, from: &Paths, to: &Paths) -> Result<(), Fault> {
     for (source, target, suffix) in [(&from.wal, &to.wal, ".wal"), (&from.snap, &to.snap, ".snap")] {
-        let copy = || {
-            disk.create_dir_all(target)?;
-            for name in disk.list(source)?.iter().filter(|name| name.ends_with(suffix)) {
-                copy_file(disk, &source.join(name), &target.join(name))?;
-            }
-            disk.sync_dir(target)
-        };
-        copy().map_err(|error| {
+        copy_files(disk, source, target, suffix).map_err(|error| {
             Fault::io(format!("copy {} to {}", source.display(), target.display()), error)
         })?;
     }
-    let fault = |error| Fault::io(format!("create {}", to.member.display()), error);
-    disk.sync_dir(&to.member).map_err(fault)
+    disk.sync_dir(&to.member).map_err(|error| Fault::io(format!("create {}", to.member.display()), error))
+}
+
+/// Creates the directory `target`, and durably copies the files of `source` whose names end with `suffix` into it.
+fn copy_files<D: Disk>(disk: &D, source: &Path, target: &Path, suffix: &str) -> io::Result<()> {
+    disk.create_dir_all(target)?;
+    for name in disk.list(source)? {
+        if name.ends_with(suffix) {
+            copy_file(disk, &source.join(&name), &target.join(&name))?;
+        }
+    }
+    disk.sync_dir(target)
 }

@@ -58,11 +58,8 @@ pub struct Inspection {
 /// Reads an etcd data directory in full, without modifying it, and reports its state and any obstacles to a takeover.
 /// Fails if its database and WAL can't be opened, or don't belong together.
 pub fn inspect<D: Disk>(disk: &D, paths: &Paths) -> Result<Inspection, Fault> {
-    let mut read = read_etcd_member(disk, paths);
-    for _ in 1..DIRECTORY_TRIES {
-        read = read.or_else(|_| read_etcd_member(disk, paths));
-    }
-    let EtcdMember { mut database, log, roster, mut v2, handed, .. } = read?;
+    let EtcdMember { mut database, log, roster, mut v2, handed, .. } = read_with_retries(disk, paths)?;
+
     let mut problems = Vec::new();
     if roster.is_removed(handed.node) {
         problems.push(format!(
@@ -85,26 +82,47 @@ pub fn inspect<D: Disk>(disk: &D, paths: &Paths) -> Result<Inspection, Fault> {
             problems.push(problem);
             break;
         }
-        v2_entry(&entry).inspect(|request| v2.apply(entry.index.0, request, &mut v2::Effects::default()));
+        if let Some(request) = v2_entry(&entry) {
+            v2.apply(entry.index.0, &request, &mut v2::Effects::default());
+        }
     }
-    let mut damaged = |part: &str, fault: Fault| {
-        problems.push(format!("failed to read the {part} of etcd's database: {fault}"));
-    };
+
     let mut data_bytes = EMPTY_BYTES + v2.bytes();
     for table in Table::ALL.into_iter().filter(|table| *table != Table::Meta) {
         match check_rows(&mut database, table) {
             Ok(bytes) => data_bytes += bytes,
-            Err(fault) => damaged(&format!("bucket {:?}", table.name()), fault),
+            Err(fault) => problems.push(unreadable(&format!("bucket {:?}", table.name()), fault)),
         }
     }
-    let users =
-        in_one_transaction(&mut database, AuthStore::load).map_err(|fault| damaged("users and roles", fault));
-    let has_auth = users.is_ok_and(|users| users.enabled());
-    let alarms = in_one_transaction(&mut database, Alarms::load).map_err(|fault| damaged("alarms", fault));
-    let alarms = alarms.map(|alarms| alarms.get(AlarmKind::None)).unwrap_or_default();
+    let mut has_auth = false;
+    match in_one_transaction(&mut database, AuthStore::load) {
+        Ok(auth) => has_auth = auth.enabled(),
+        Err(fault) => problems.push(unreadable("users and roles", fault)),
+    }
+    let mut alarms = Vec::new();
+    match in_one_transaction(&mut database, Alarms::load) {
+        Ok(stored) => alarms = stored.get(AlarmKind::None),
+        Err(fault) => problems.push(unreadable("alarms", fault)),
+    }
+
     let v2_keys = v2.keys().map(str::to_owned).collect();
     let has_v2_content = v2.content().next().is_some();
     Ok(Inspection { handed, roster, data_bytes, alarms, v2_keys, has_v2_content, has_auth, problems })
+}
+
+/// Reads etcd's data directory, with up to `DIRECTORY_TRIES` attempts, because a running etcd may remove a file during
+/// one.
+fn read_with_retries<D: Disk>(disk: &D, paths: &Paths) -> Result<EtcdMember<D::File>, Fault> {
+    for _ in 1..DIRECTORY_TRIES {
+        if let Ok(member) = read_etcd_member(disk, paths) {
+            return Ok(member);
+        }
+    }
+    read_etcd_member(disk, paths)
+}
+
+fn unreadable(part: &str, fault: Fault) -> String {
+    format!("failed to read the {part} of etcd's database: {fault}")
 }
 
 /// Returns a message for the operator if Kontiki can't decode `entry`, and would therefore stop when applying it.
@@ -141,22 +159,29 @@ fn check_rows<F: DiskFile>(database: &mut Database<F>, table: Table) -> Result<u
     let mut next = Some(Vec::new());
     let mut total = 0;
     while let Some(start) = next {
-        let (bytes, rest) = in_one_transaction(database, |database| check_chunk(database, table, &start))?;
-        total += bytes;
-        next = rest;
+        let chunk = in_one_transaction(database, |database| check_chunk(database, table, &start))?;
+        total += chunk.bytes;
+        next = chunk.next_key;
     }
     Ok(total)
 }
 
-/// Validates about `CHUNK_BYTES` of the rows in `table`, from the key `start`. Returns their size in bytes, and the key
-/// to resume at (`None` at the end of the table).
-fn check_chunk(tables: &impl Tables, table: Table, start: &[u8]) -> Result<(u64, Option<Vec<u8>>), Fault> {
+/// Consecutive rows of a table that were validated within one etcd transaction.
+struct CheckedChunk {
+    /// The size of the rows, as the backend quota counts it.
+    bytes: u64,
+    /// The key to resume at, or `None` at the end of the table.
+    next_key: Option<Vec<u8>>,
+}
+
+/// Validates about `CHUNK_BYTES` of the rows in `table`, from the key `start`.
+fn check_chunk(tables: &impl Tables, table: Table, start: &[u8]) -> Result<CheckedChunk, Fault> {
     let compacted = mvcc::compaction_revision(tables, SCHEDULED)?;
     let mut bytes = 0;
-    let mut rest = None;
+    let mut next_key = None;
     tables.scan(table, start, None, &mut |key, value| {
         if bytes >= CHUNK_BYTES {
-            rest = Some(key.to_vec());
+            next_key = Some(key.to_vec());
             return Ok(Scan::Stop);
         }
         bytes += row_bytes(key, value);
@@ -167,7 +192,7 @@ fn check_chunk(tables: &impl Tables, table: Table, start: &[u8]) -> Result<(u64,
         }
         Ok(Scan::Continue)
     })?;
-    Ok((bytes, rest))
+    Ok(CheckedChunk { bytes, next_key })
 }
 
 fn v2_entry(entry: &Entry) -> Option<v2::Entry> {

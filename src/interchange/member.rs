@@ -43,13 +43,15 @@ impl NewMember {
             let data = self.data.display().to_string();
             return Err(Fault::Refused(format!("data-dir {data:?} not empty or could not be read")));
         }
-        match &self.wal {
-            Some(wal) if !target.is_wal_dir_vacant() => {
-                let wal = wal.display().to_string();
-                Err(Fault::Refused(format!("wal-dir {wal:?} exists, and is not empty or could not be read")))
-            }
-            _ => Ok(()),
+        if let Some(wal) = &self.wal
+            && !target.is_wal_dir_vacant()
+        {
+            let wal = wal.display().to_string();
+            return Err(Fault::Refused(format!(
+                "wal-dir {wal:?} exists, and is not empty or could not be read"
+            )));
         }
+        Ok(())
     }
 
     /// Returns the point at which the new cluster's log starts: the id of the last entry that adds an initial member,
@@ -82,11 +84,14 @@ pub(crate) fn make_member_with<D: Disk, B: Backend>(
     open: impl FnOnce(&Path) -> Result<B, Fault>,
     add: impl FnOnce(&Paths) -> std::io::Result<()>,
 ) -> Result<(), Fault> {
-    let write = |staged: &Paths| {
-        build(disk, member, staged, source, open)?;
-        add(staged).map_err(|error| Fault::io(format!("write to {}", staged.member.display()), error))
-    };
-    Target::new(disk, &member.data, member.wal.as_deref())?.fill(|| member.check_target(disk), write)
+    let target = Target::new(disk, &member.data, member.wal.as_deref())?;
+    target.fill(
+        || member.check_target(disk),
+        |staged: &Paths| {
+            build(disk, member, staged, source, open)?;
+            add(staged).map_err(|error| Fault::io(format!("write to {}", staged.member.display()), error))
+        },
+    )
 }
 
 /// Writes the restored member's backend, WAL and `.snap` file to `paths`, and syncs them.
@@ -98,8 +103,8 @@ fn build<D: Disk, B: Backend>(
     open: impl FnOnce(&Path) -> Result<B, Fault>,
 ) -> Result<(), Fault> {
     let start = member.start();
-    let io = |error| Fault::io(format!("create {}", paths.member.display()), error);
-    disk.create_dir_all(&paths.snap).map_err(io)?;
+    let cannot_create = |error| Fault::io(format!("create {}", paths.member.display()), error);
+    disk.create_dir_all(&paths.snap).map_err(cannot_create)?;
     let backend = open(&paths.backend)?;
     // A backup file has no v2 store; a data directory does.
     let v2 = v2::Store::load(source, true)?.for_new_cluster(member.founders.members().count());
@@ -112,22 +117,22 @@ fn build<D: Disk, B: Backend>(
 
     let identity = wal::Identity { node: member.me, cluster: member.founders.initial_cluster_id() };
     let mut log = Wal::create(disk.clone(), &paths.wal, identity, WalOptions::default())?;
-    let entry = |(change, index)| Entry {
-        term: start.last.term,
-        index: Index(index),
-        payload: Payload::Change(change),
-    };
-    let entries: Vec<Entry> = member.founders.bootstrap_changes().into_iter().zip(1..).map(entry).collect();
-    let hard = HardState { term: start.last.term, vote: None, commit: start.last.index };
-    log.append(&entries, Some(hard), true)?;
+    let mut entries = Vec::new();
+    for (index, change) in (1..).zip(member.founders.bootstrap_changes()) {
+        entries.push(Entry { term: start.last.term, index: Index(index), payload: Payload::Change(change) });
+    }
+    let hard_state = HardState { term: start.last.term, vote: None, commit: start.last.index };
+    log.append(&entries, Some(hard_state), true)?;
+
     let snapshot = Snapshot { meta: start, data: v2.to_bare_snapshot(&member.founders).into() };
     snapshot_file::write_snapshot(disk, &paths.snap, &snapshot)?;
     log.save_snapshot_record(&snapshot.meta, None)?;
-    SnapDb::write_placeholder(disk, paths).map_err(io)?;
+    SnapDb::write_placeholder(disk, paths).map_err(cannot_create)?;
     if entries.len() > 1 {
         // A member that is restored a second time may have voted since the first restore. This marker makes it check
         // with its peers before it participates.
-        disk.open(&paths.founding, OpenMode::Truncate).and_then(|mut marker| marker.sync()).map_err(io)?;
+        let mut marker = disk.open(&paths.founding, OpenMode::Truncate).map_err(cannot_create)?;
+        marker.sync().map_err(cannot_create)?;
     }
-    disk.sync_dir(&paths.member).map_err(io)
+    disk.sync_dir(&paths.member).map_err(cannot_create)
 }

@@ -63,22 +63,24 @@ pub fn write_database<F: DiskFile>(file: F, view: &impl Tables) -> Result<u64, F
     write_database_within(file, view, &mut || Ok(()))
 }
 
-/// Writes `view` to `file` as an etcd database, like [`write_database`]. Calls `check_space` before each row to check for free
-/// disk space, and aborts with its error if it fails.
+/// Writes `view` to `file` as an etcd database, like [`write_database`]. Calls `check_space` before each row to check
+/// for free disk space, and aborts with its error if it fails.
 pub(crate) fn write_database_within<F: DiskFile>(
     file: F,
     view: &impl Tables,
     check_space: &mut dyn FnMut() -> Result<(), Fault>,
 ) -> Result<u64, Fault> {
-    let fault = |error: io::Error| Fault::io("write the backup", error);
-    let mut writer = bbolt::Writer::new(file).map_err(fault)?;
-    let mut refused = Ok(());
-    let mut full = || {
-        refused = check_space();
-        refused.is_err()
-    };
-    let more = backup_stream::RowCursor::default().put(view, &mut writer, &mut full)?;
-    refused?;
-    assert!(!more, "rows remain after the backup was written");
-    writer.finish().map_err(fault)
+    let mut writer = bbolt::Writer::new(file).map_err(write_error)?;
+    let mut space = Ok(());
+    let rows_remain = backup_stream::RowCursor::default().put(view, &mut writer, &mut || {
+        space = check_space();
+        space.is_err()
+    })?;
+    space?;
+    assert!(!rows_remain, "rows remain after the backup was written");
+    writer.finish().map_err(write_error)
+}
+
+fn write_error(error: io::Error) -> Fault {
+    Fault::io("write the backup", error)
 }

@@ -15,8 +15,12 @@ const BATCH_ENTRIES: usize = 1_000;
 /// Returns the prefix of `entries` to apply to an offline copy of a member. It includes entries after `commit`, up to
 /// the first membership change, because they may have been acknowledged to clients.
 pub(crate) fn acknowledged(entries: &[Entry], commit: Index) -> &[Entry] {
-    let undecided = |entry: &Entry| entry.index > commit && matches!(entry.payload, Payload::Change(_));
-    &entries[..entries.iter().position(undecided).unwrap_or(entries.len())]
+    for (position, entry) in entries.iter().enumerate() {
+        if entry.index > commit && matches!(entry.payload, Payload::Change(_)) {
+            return &entries[..position];
+        }
+    }
+    entries
 }
 
 /// Applies the `entries` after the applied index of `tables`, which they must follow without a gap. Calls `write` to
@@ -31,8 +35,8 @@ pub(crate) fn replay<T: Tables>(
         return Ok(());
     }
     let mut machine = Machine::open(tables, MachineOptions::default())?;
-    for run in entries.chunks(BATCH_ENTRIES) {
-        let (batch, _) = machine.apply(run, &command::decode)?;
+    for chunk in entries.chunks(BATCH_ENTRIES) {
+        let (batch, _) = machine.apply(chunk, &command::decode)?;
         write(machine.tables(), batch)?;
         machine.publish();
     }

@@ -42,8 +42,9 @@ impl<'t, T: Tables> RestoreRows<'t, T> {
         bump: u64,
     ) -> Result<Self, Fault> {
         const BATCH_BYTES: usize = 1 << 20;
-        let compacted =
-            mvcc::compaction_revision(source, SCHEDULED)?.max(mvcc::compaction_revision(source, FINISHED)?);
+        let scheduled = mvcc::compaction_revision(source, SCHEDULED)?;
+        let finished = mvcc::compaction_revision(source, FINISHED)?;
+        let compacted = scheduled.max(finished);
         let newest = SubRevision { main: compacted, sub: 0 };
         let rows = Rows::new(source, BATCH_BYTES);
         Ok(Self { rows, initial_members, at, bump, compacted, newest, hash: Some(Xxh3::new()), ended: false })
@@ -67,7 +68,10 @@ impl<'t, T: Tables> RestoreRows<'t, T> {
             Table::Cluster => return self.hash.is_none(),
             Table::Meta => return key == SCHEDULED || key == FINISHED || key.starts_with(state::QUOTA_ROWS),
             Table::Rev => {
-                let at = SubRevision::from_key(key).map_or(self.newest, |(at, _)| at);
+                let at = match SubRevision::from_key(key) {
+                    Some((at, _)) => at,
+                    None => self.newest,
+                };
                 self.newest = self.newest.max(at);
                 // A compaction may have left different older rows on each member, so the hash leaves them out.
                 if at.main <= self.compacted {
@@ -91,10 +95,13 @@ impl<'t, T: Tables> RestoreRows<'t, T> {
     fn last(&mut self) -> Result<Batch, Fault> {
         let mut batch = Batch::default();
         if self.bump > 0 {
-            let main = i64::try_from(self.bump).ok().and_then(|bump| self.newest.main.0.checked_add(bump));
-            let main = main.ok_or_else(|| {
-                Fault::Refused(format!("revision {} cannot be bumped by {}", self.newest.main, self.bump))
-            })?;
+            let bumped = i64::try_from(self.bump).ok().and_then(|bump| self.newest.main.0.checked_add(bump));
+            let Some(main) = bumped else {
+                return Err(Fault::Refused(format!(
+                    "revision {} cannot be bumped by {}",
+                    self.newest.main, self.bump
+                )));
+            };
             // As in etcd, the row has an empty key, so no request can read it.
             let at = SubRevision { main: Revision(main), ..self.newest };
             batch.put(Table::Rev, at.to_key(false), Bytes::new());

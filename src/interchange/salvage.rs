@@ -40,22 +40,24 @@ impl Salvaged {
         mut lost: Vec<String>,
         log: &SalvagedLog,
     ) -> Result<Self, Fault> {
+        // Scan every table once, so that all unreadable ranges are recorded.
         let readable = Arc::new(Readable { tables, holes: Mutex::default() });
         for table in Table::ALL {
             readable.scan(table, b"", None, &mut |_, _| Ok(Scan::Continue))?;
         }
         let holes = readable.holes().clone();
         let tables = Overlay::new(readable);
+
         // If leases, users or the applied index are missing, applying an entry could have the wrong effect.
         if lost.is_empty() && holes.keys().all(|(table, _)| *table == Table::Rev) {
             let applied = state::position(&tables)?.last.index;
-            let following = log.entries.range(applied.next()..).zip(applied.0 + 1..);
-            let entries: Vec<Entry> = following
-                .map_while(|((index, entry), due)| (index.0 == due).then(|| entry.clone()))
-                .collect();
+            let entries = consecutive_entries(log, applied.next());
             replay(tables.clone(), acknowledged(&entries, log.commit), |to, batch| to.write(batch))?;
         }
-        lost.extend(holes.into_iter().map(|((table, after), next)| describe(table, &after, next)));
+        for ((table, after), next) in holes {
+            lost.push(describe(table, &after, next));
+        }
+
         let mut revision = mvcc::compaction_revision(&tables, SCHEDULED)?.max(Revision(1));
         tables.scan(Table::Rev, b"", None, &mut |row, _| {
             revision = revision.max(main_of(row));
@@ -65,6 +67,17 @@ impl Salvaged {
     }
 }
 
+/// Returns the entries of `log` from the index `first` up to the first gap.
+fn consecutive_entries(log: &SalvagedLog, first: Index) -> Vec<Entry> {
+    let mut entries = Vec::new();
+    let mut index = first;
+    while let Some(entry) = log.entries.get(&index) {
+        entries.push(entry.clone());
+        index = index.next();
+    }
+    entries
+}
+
 fn main_of(row: &[u8]) -> Revision {
     SubRevision::from_key(row).map_or(Revision(0), |(at, _)| at.main)
 }
@@ -72,7 +85,10 @@ fn main_of(row: &[u8]) -> Revision {
 fn describe(table: Table, after: &[u8], next: Option<Revision>) -> String {
     let what = match table {
         Table::Rev => {
-            let until = next.map_or(String::new(), |next| format!(" and before revision {next}"));
+            let until = match next {
+                Some(next) => format!(" and before revision {next}"),
+                None => String::new(),
+            };
             return format!("changes of keys after revision {}{until}", main_of(after));
         }
         Table::Auth => "whether authentication is on: check it before clients connect",
@@ -104,21 +120,31 @@ impl<T: Tables> Readable<T> {
     /// Searches for a revision after `damaged` at which a scan succeeds, and returns `None` if there is none. If only
     /// one range is damaged, the result is the first such revision.
     fn next_readable(&self, damaged: Revision) -> Option<Revision> {
-        let reads =
-            |main| self.tables.scan(Table::Rev, &key_of(main), None, &mut |_, _| Ok(Scan::Stop)).is_ok();
+        // Double the step until a scan succeeds, and then bisect the last step.
         let mut bad = damaged.0;
         let mut step = 1_i64;
         let mut good = loop {
-            match bad.checked_add(step)? {
-                main if reads(main) => break main,
-                main => (bad, step) = (main, step.checked_mul(2)?),
+            let candidate = bad.checked_add(step)?;
+            if self.can_scan_from(candidate) {
+                break candidate;
             }
+            bad = candidate;
+            step = step.checked_mul(2)?;
         };
         while good - bad > 1 {
             let middle = bad.midpoint(good);
-            *(if reads(middle) { &mut good } else { &mut bad }) = middle;
+            if self.can_scan_from(middle) {
+                good = middle;
+            } else {
+                bad = middle;
+            }
         }
         Some(Revision(good))
+    }
+
+    /// Returns whether the first row at or after the main revision `main` is readable.
+    fn can_scan_from(&self, main: i64) -> bool {
+        self.tables.scan(Table::Rev, &key_of(main), None, &mut |_, _| Ok(Scan::Stop)).is_ok()
     }
 }
 
@@ -136,16 +162,20 @@ impl<T: Tables> Tables for Readable<T> {
         let mut from = start.to_vec();
         loop {
             let mut last = from.clone();
-            let mut taken = Ok(());
+            // An error of the callback is kept apart, so that it is not taken for damage of the backend.
+            let mut callback_result = Ok(());
             let read = self.tables.scan(table, &from, end, &mut |key, value| {
                 key.clone_into(&mut last);
-                row(key, value).or_else(|fault| {
-                    taken = Err(fault);
-                    Ok(Scan::Stop)
-                })
+                match row(key, value) {
+                    Ok(scan) => Ok(scan),
+                    Err(fault) => {
+                        callback_result = Err(fault);
+                        Ok(Scan::Stop)
+                    }
+                }
             });
             if read.is_ok() {
-                return taken;
+                return callback_result;
             }
             // Only revision keys are predictable, so only a scan of revisions can resume after the damage.
             let next = if table == Table::Rev { self.next_readable(main_of(&last).next()) } else { None };

@@ -66,6 +66,14 @@ pub(crate) fn databases(disk: &impl Disk, paths: &Paths) -> Vec<PathBuf> {
     names.iter().map(String::as_str).chain([SnapDb::NAME]).map(|name| paths.snap.join(name)).collect()
 }
 
+/// Returns `N` if `name` is `stem-N`, and 1 if it is just `stem`.
+fn sequence_number(name: &str, stem: &str) -> Option<u32> {
+    match name.strip_prefix(stem)? {
+        "" => Some(1),
+        suffix => suffix.strip_prefix('-')?.parse().ok(),
+    }
+}
+
 /// An in-place conversion of etcd's data directory to Kontiki's, run by calling `begin`, `stage` and `finish`. The
 /// caller must keep etcd from running on the directory meanwhile.
 #[doc(hidden)]
@@ -89,9 +97,10 @@ impl<D: Disk> Takeover<D> {
     /// takeover.
     pub fn begin(disk: D, from: Paths) -> Result<Self, Fault> {
         let part = from.data.join(PART);
-        let is_separate =
-            disk.resolve(&from.wal).ok() != disk.resolve(&Paths::new(&from.data, None).wal).ok();
-        let copy = Paths::new(&part, is_separate.then(|| part.join("wal")).as_deref());
+        let default_wal = Paths::new(&from.data, None).wal;
+        let wal_is_separate = disk.resolve(&from.wal).ok() != disk.resolve(&default_wal).ok();
+        let wal_copy = if wal_is_separate { Some(part.join("wal")) } else { None };
+        let copy = Paths::new(&part, wal_copy.as_deref());
         let staged = Paths { backend: from.member.join(PART), ..copy };
         let takeover = Self { disk, from, staged };
         takeover.discard()?;
@@ -107,55 +116,63 @@ impl<D: Disk> Takeover<D> {
     ) -> Result<Handed, Fault> {
         let Self { disk, from, staged } = self;
         let handed = take_over(disk, from, staged, open)?;
-        let keep = || {
-            for file in databases(disk, from) {
-                let kept = staged.snap.join(file.file_name().unwrap_or_default());
-                link(&file, &kept).or_else(|_| copy_file(disk, &file, &kept))?;
-            }
-            disk.sync_dir(&staged.snap)
-        };
-        keep().map_err(|error| {
+        self.stage_databases(link).map_err(|error| {
             Fault::io(format!("keep etcd's database in {}", staged.snap.display()), error)
         })?;
         Ok(handed)
     }
 
+    /// Links or copies etcd's database files into the staged copy of its directory.
+    fn stage_databases(&self, link: impl Fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
+        for file in databases(&self.disk, &self.from) {
+            let copy = self.staged.snap.join(file.file_name().unwrap_or_default());
+            if link(&file, &copy).is_err() {
+                copy_file(&self.disk, &file, &copy)?;
+            }
+        }
+        self.disk.sync_dir(&self.staged.snap)
+    }
+
     /// Completes the takeover, given `staged`, the result of `stage`: moves the staged files into place, or removes
     /// them after a failure. Returns a message for the operator.
     pub fn finish(self, staged: Result<Handed, Fault>) -> Result<String, Fault> {
+        let handed = match staged {
+            Ok(handed) => handed,
+            Err(fault) => return self.abort(fault),
+        };
+        let old = match self.switch() {
+            Ok(old) => old,
+            Err(fault) => return self.abort(fault),
+        };
+        self.remove_databases()?;
+
         let data = self.from.data.display();
-        match staged.and_then(|handed| Ok((handed, self.switch()?))) {
-            Ok((handed, old)) => {
-                self.remove_databases()?;
-                let is_usual = self.from.wal == Paths::new(&self.from.data, None).wal;
-                let wal =
-                    if is_usual { String::new() } else { format!(" --wal-dir {}", self.from.wal.display()) };
-                Ok(format!(
-                    "{data} is Kontiki's now: {handed}. To go back to etcd, stop this member, run `kontiki utl export \
-                     --data-dir {data}{wal} --output-dir NEW`, and start etcd on NEW, which includes the WAL. Never start etcd \
-                     on {}: it is a backup that lacks all later writes",
-                    old.display()
-                ))
-            }
-            Err(fault) => {
-                self.discard()?;
-                Err(Fault::Refused(format!(
-                    "{data} is not taken over, and nothing of etcd's was changed: {fault}"
-                )))
-            }
-        }
+        let wal_is_default = self.from.wal == Paths::new(&self.from.data, None).wal;
+        let wal =
+            if wal_is_default { String::new() } else { format!(" --wal-dir {}", self.from.wal.display()) };
+        Ok(format!(
+            "{data} is Kontiki's now: {handed}. To go back to etcd, stop this member, run `kontiki utl export \
+             --data-dir {data}{wal} --output-dir NEW`, and start etcd on NEW, which includes the WAL. Never start etcd \
+             on {}: it is a backup that lacks all later writes",
+            old.display()
+        ))
+    }
+
+    /// Removes the staged files of a takeover that `fault` has stopped, and returns the error for the operator.
+    fn abort(&self, fault: Fault) -> Result<String, Fault> {
+        self.discard()?;
+        let data = self.from.data.display();
+        Err(Fault::Refused(format!("{data} is not taken over, and nothing of etcd's was changed: {fault}")))
     }
 
     /// Returns an unused path in the data directory: `stem` the first time, and then `stem-N` with a higher `N` than
     /// any existing one.
     fn next_name(&self, stem: &str) -> Result<PathBuf, Fault> {
         let data = &self.from.data;
-        let names = self.disk.list(data).map_err(|e| Fault::io(format!("list {}", data.display()), e))?;
-        let number = |name: &String| match name.strip_prefix(stem)? {
-            "" => Some(1),
-            suffix => suffix.strip_prefix('-')?.parse::<u32>().ok(),
-        };
-        Ok(match names.iter().filter_map(number).max() {
+        let names =
+            self.disk.list(data).map_err(|error| Fault::io(format!("list {}", data.display()), error))?;
+        let highest = names.iter().filter_map(|name| sequence_number(name, stem)).max();
+        Ok(match highest {
             Some(last) => data.join(format!("{stem}-{}", u64::from(last) + 1)),
             None => data.join(stem),
         })
@@ -170,11 +187,11 @@ impl<D: Disk> Takeover<D> {
             return Ok(());
         }
         let to = self.next_name(OUTDATED)?;
-        let fault = |error| Fault::io(format!("move the outdated backend to {}", to.display()), error);
-        let found = disk.list(member).map_err(fault)?;
+        let cannot_move = |error| Fault::io(format!("move the outdated backend to {}", to.display()), error);
+        let found = disk.list(member).map_err(cannot_move)?;
         let names: Vec<_> =
             BACKEND_FILES.into_iter().map(String::from).filter(|name| found.contains(name)).collect();
-        move_entries(disk, member, &to, &names).map_err(fault)
+        move_entries(disk, member, &to, &names).map_err(cannot_move)
     }
 
     /// Renames the staged copy of etcd's files to `etcd.old` (or `etcd.old-N`), then renames the staged backend into
@@ -184,13 +201,15 @@ impl<D: Disk> Takeover<D> {
         self.move_outdated_backend()?;
         let Self { disk, from, staged } = self;
         let old = self.next_name(OLD)?;
-        disk.rename(&staged.data, &old).map_err(|e| Fault::io(format!("make {}", old.display()), e))?;
-        disk.sync_dir(&from.data).and_then(|()| disk.rename(&staged.backend, &from.backend)).map_err(
-            |error| {
-                let _ = disk.rename(&old, &staged.data);
-                Fault::io(format!("make {}", from.backend.display()), error)
-            },
-        )?;
+        disk.rename(&staged.data, &old)
+            .map_err(|error| Fault::io(format!("make {}", old.display()), error))?;
+
+        // The copy must be durable before the second rename commits the takeover.
+        let committed = disk.sync_dir(&from.data).and_then(|()| disk.rename(&staged.backend, &from.backend));
+        if let Err(error) = committed {
+            let _ = disk.rename(&old, &staged.data);
+            return Err(Fault::io(format!("make {}", from.backend.display()), error));
+        }
         Ok(old)
     }
 
@@ -199,21 +218,23 @@ impl<D: Disk> Takeover<D> {
     fn remove_databases(&self) -> Result<(), Fault> {
         let disk = &self.disk;
         let Paths { member, snap, .. } = &self.from;
-        let remove = || {
-            disk.sync_dir(member)?;
-            let mut received =
-                databases(disk, &self.from).into_iter().filter(|file| !file.ends_with(SnapDb::NAME));
-            received.try_for_each(|file| disk.remove_file(&file))?;
-            SnapDb::write_placeholder(disk, &self.from)
-        };
-        remove().map_err(|error| Fault::io(format!("remove etcd's database from {}", snap.display()), error))
+        let cannot_remove =
+            |error| Fault::io(format!("remove etcd's database from {}", snap.display()), error);
+        disk.sync_dir(member).map_err(cannot_remove)?;
+        for file in databases(disk, &self.from) {
+            if !file.ends_with(SnapDb::NAME) {
+                disk.remove_file(&file).map_err(cannot_remove)?;
+            }
+        }
+        SnapDb::write_placeholder(disk, &self.from).map_err(cannot_remove)
     }
 
     fn discard(&self) -> Result<(), Fault> {
         for dir in [&self.staged.data, &self.staged.backend] {
             if self.disk.exists(dir).unwrap_or(false) {
-                let removed = self.disk.remove_dir_all(dir);
-                removed.map_err(|error| Fault::io(format!("remove {}", dir.display()), error))?;
+                self.disk
+                    .remove_dir_all(dir)
+                    .map_err(|error| Fault::io(format!("remove {}", dir.display()), error))?;
             }
         }
         Ok(())

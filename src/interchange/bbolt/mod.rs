@@ -40,8 +40,13 @@ const FREELIST: u16 = 0x10;
 /// The flag that marks a leaf element whose value is a bucket header.
 const BUCKET_ELEMENT: u32 = 0x01;
 
+/// Returns the 64-bit FNV-1a hash of `bytes`, which is the checksum of a meta page.
 fn fnv1a(bytes: &[u8]) -> u64 {
-    bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, &byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3)
-    })
+    const OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+    const PRIME: u64 = 0x0000_0100_0000_01b3;
+    let mut hash = OFFSET_BASIS;
+    for &byte in bytes {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(PRIME);
+    }
+    hash
 }

@@ -14,7 +14,7 @@ fn u32_at(bytes: &[u8], at: usize) -> u32 {
 }
 
 pub(super) fn u64_at(bytes: &[u8], at: usize) -> u64 {
-    u64::from(u32_at(bytes, at)) | u64::from(u32_at(bytes, at + 4)) << 32
+    u64::from(u32_at(bytes, at)) | (u64::from(u32_at(bytes, at + 4)) << 32)
 }
 
 /// The 16-byte header at the start of every bbolt page.
@@ -32,11 +32,11 @@ impl Header {
         if bytes.len() < PAGE_HEADER {
             return Err("page is truncated");
         }
-        let kinds = u32_at(bytes, 8);
+        let kind_and_count = u32_at(bytes, 8);
         Ok(Self {
             id: u64_at(bytes, 0),
-            kind: kinds as u16,
-            count: (kinds >> 16) as usize,
+            kind: kind_and_count as u16,
+            count: (kind_and_count >> 16) as usize,
             overflow: u32_at(bytes, 12).into(),
         })
     }
@@ -58,6 +58,13 @@ pub(super) struct Row<'p> {
     pub bucket: bool,
 }
 
+/// The location of one element's key and value in its page. The value directly follows the key.
+struct Extent {
+    key_offset: u64,
+    key_bytes: u64,
+    value_bytes: u64,
+}
+
 impl Page {
     /// Parses a leaf or branch page from `bytes`, which include the page header. Fails if an element lies outside the
     /// page.
@@ -74,36 +81,41 @@ impl Page {
         }
         let page = Self { bytes, leaf, count };
         for at in 0..count {
-            let (place, key, value) = page.extent(at);
-            if place + key + value > page.bytes.len() as u64 {
+            let Extent { key_offset, key_bytes, value_bytes } = page.extent(at);
+            if key_offset + key_bytes + value_bytes > page.bytes.len() as u64 {
                 return Err("an element extends past the end of the page");
             }
         }
         Ok(page)
     }
 
-    /// Returns the location of element `at` as (offset of its key in the page, key length, value length). The value
-    /// directly follows the key.
-    fn extent(&self, at: usize) -> (u64, u64, u64) {
+    /// Returns the location of the key and value of element `at`.
+    fn extent(&self, at: usize) -> Extent {
         let element = PAGE_HEADER + at * ELEMENT;
-        let number = |field: usize| u64::from(u32_at(&self.bytes, element + 4 * field));
-        match self.leaf {
-            true => (element as u64 + number(1), number(2), number(3)),
-            false => (element as u64 + number(0), number(1), 0),
+        let read_field = |field: usize| u64::from(u32_at(&self.bytes, element + 4 * field));
+        // The key's position is counted from the element's own start. In a leaf, the element's flags precede it.
+        if self.leaf {
+            Extent {
+                key_offset: element as u64 + read_field(1),
+                key_bytes: read_field(2),
+                value_bytes: read_field(3),
+            }
+        } else {
+            Extent { key_offset: element as u64 + read_field(0), key_bytes: read_field(1), value_bytes: 0 }
         }
     }
 
     pub fn key(&self, at: usize) -> &[u8] {
-        let (place, key, _) = self.extent(at);
-        &self.bytes[place as usize..][..key as usize]
+        let Extent { key_offset, key_bytes, .. } = self.extent(at);
+        &self.bytes[key_offset as usize..][..key_bytes as usize]
     }
 
     /// Returns the key and value of element `at`. The page must be a leaf.
     pub fn row(&self, at: usize) -> Row<'_> {
-        let (place, key, value) = self.extent(at);
-        let (key, rest) = self.bytes[place as usize..].split_at(key as usize);
+        let Extent { key_offset, key_bytes, value_bytes } = self.extent(at);
+        let (key, rest) = self.bytes[key_offset as usize..].split_at(key_bytes as usize);
         let flags = u32_at(&self.bytes, PAGE_HEADER + at * ELEMENT);
-        Row { key, value: &rest[..value as usize], bucket: flags & BUCKET_ELEMENT != 0 }
+        Row { key, value: &rest[..value_bytes as usize], bucket: flags & BUCKET_ELEMENT != 0 }
     }
 
     /// Returns the id of the child page that element `at` points to. The page must be a branch.
@@ -118,7 +130,11 @@ impl Page {
         let mut high = self.count;
         while low < high {
             let middle = low + (high - low) / 2;
-            if self.key(middle) < key { low = middle + 1 } else { high = middle }
+            if self.key(middle) < key {
+                low = middle + 1;
+            } else {
+                high = middle;
+            }
         }
         low
     }

@@ -5,7 +5,7 @@
 //! a bucket. A scan reads no more pages than the file has, so page references that form a cycle also result in an
 //! error.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, io};
 
 use bytes::Bytes;
 
@@ -72,24 +72,19 @@ impl<F: DiskFile> Database<F> {
         Ok(changed)
     }
 
+    /// Returns the newer of the file's valid meta pages, after checking that the file has all pages that it counts.
     fn read_meta(file: &F, name: &str, intro: &str) -> Result<Meta, Fault> {
         let cannot_read = |error| Fault::io(format!("read {name}"), error);
-        let read = |offset: u64| {
-            let mut bytes = vec![0; PAGE];
-            file.read_at(offset, &mut bytes).map(|length| {
-                bytes.truncate(length);
-                Meta::read(&bytes)
-            })
-        };
-        let first = read(0).map_err(cannot_read)?;
+        let first = read_meta_at(file, 0).map_err(cannot_read)?;
         let second = match &first {
-            Ok(meta) => read(meta.page_bytes).map_err(cannot_read)?,
+            Ok(meta) => read_meta_at(file, meta.page_bytes).map_err(cannot_read)?,
             // The page size is stored only in the meta pages, so try every size to locate the second one.
             Err(broken) => {
                 let mut found = Err(*broken);
                 for exponent in 10..25 {
-                    let meta = read(1 << exponent).map_err(cannot_read)?;
-                    if meta.is_ok_and(|meta| meta.page_bytes == 1 << exponent) {
+                    let page_bytes = 1 << exponent;
+                    let meta = read_meta_at(file, page_bytes).map_err(cannot_read)?;
+                    if meta.is_ok_and(|meta| meta.page_bytes == page_bytes) {
                         found = meta;
                         break;
                     }
@@ -105,11 +100,12 @@ impl<F: DiskFile> Database<F> {
                 return Err(Fault::corrupt(format!("{intro}{broken}")));
             }
         };
+
         let length = file.len().map_err(cannot_read)?;
-        let due = meta.pages.saturating_mul(meta.page_bytes);
-        if length < due {
+        let expected = meta.pages.saturating_mul(meta.page_bytes);
+        if length < expected {
             return Err(Fault::corrupt(format!(
-                "{name} is truncated: it has {length} bytes, expected {due}"
+                "{name} is truncated: it has {length} bytes, expected {expected}"
             )));
         }
         Ok(meta)
@@ -184,13 +180,13 @@ impl<F: DiskFile> Database<F> {
     ) -> Result<(), Fault> {
         let mut leaves = Leaves { database: self, path: Vec::new(), pages_left: self.meta.pages };
         let mut next = Some(leaves.first(tree, start)?);
-        let mut last: Option<Vec<u8>> = None;
+        let mut last_key: Option<Vec<u8>> = None;
         while let Some(leaf) = next {
             let first = leaf.lower_bound(start);
             for at in first..leaf.count {
                 let found = leaf.row(at);
-                let before = if at > first { Some(leaf.key(at - 1)) } else { last.as_deref() };
-                if before.is_some_and(|before| before >= found.key) {
+                let previous_key = if at > first { Some(leaf.key(at - 1)) } else { last_key.as_deref() };
+                if previous_key.is_some_and(|previous| previous >= found.key) {
                     return Err(self.broken(format!("the key {:02x?}", found.key), "keys are out of order"));
                 }
                 if row(found)? == Scan::Stop {
@@ -198,7 +194,7 @@ impl<F: DiskFile> Database<F> {
                 }
             }
             if leaf.count > first {
-                last = Some(leaf.key(leaf.count - 1).to_vec());
+                last_key = Some(leaf.key(leaf.count - 1).to_vec());
             }
             next = leaves.next()?;
         }
@@ -207,38 +203,53 @@ impl<F: DiskFile> Database<F> {
 
     /// Reads and validates the page `id`, including its overflow pages.
     fn page(&self, id: u64) -> Result<Page, Fault> {
-        let broken = |why| self.broken(format!("page {id}"), why);
-        let read = |bytes: &mut Vec<u8>, length: u64| {
-            let from = bytes.len();
-            bytes.resize(length as usize, 0);
-            let offset = id * self.meta.page_bytes + from as u64;
-            match self.file.read_at(offset, &mut bytes[from..]) {
-                Ok(read) if from + read == bytes.len() => Ok(()),
-                Ok(_) => Err(broken("page is past the end of the file")),
-                Err(error) => Err(Fault::io(format!("read {}", self.name), error)),
-            }
-        };
+        // Pages 0 and 1 are the meta pages.
         if id < 2 || id >= self.meta.pages {
-            return Err(broken("page ID is out of range"));
+            return Err(self.broken_page(id, "page ID is out of range"));
         }
+
         let mut bytes = Vec::new();
-        read(&mut bytes, self.meta.page_bytes)?;
-        let header = Header::read(&bytes).map_err(broken)?;
+        self.read_page_up_to(id, self.meta.page_bytes, &mut bytes)?;
+        let header = Header::read(&bytes).map_err(|why| self.broken_page(id, why))?;
         if header.id != id {
-            return Err(broken("page ID mismatch"));
+            return Err(self.broken_page(id, "page ID mismatch"));
         }
         if header.overflow > 0 {
             if header.overflow >= self.meta.pages - id {
-                return Err(broken("page extends past the end of the file"));
+                return Err(self.broken_page(id, "page extends past the end of the file"));
             }
-            read(&mut bytes, (1 + header.overflow) * self.meta.page_bytes)?;
+            let length = (1 + header.overflow) * self.meta.page_bytes;
+            self.read_page_up_to(id, length, &mut bytes)?;
         }
-        Page::new(bytes.into()).map_err(broken)
+        Page::new(bytes.into()).map_err(|why| self.broken_page(id, why))
     }
 
-    fn broken(&self, place: String, why: PageError) -> Fault {
-        Fault::corrupt(format!("{} is corrupt at {place}: {why}", self.name))
+    /// Extends `bytes`, which holds the start of the page `id`, to the first `length` bytes of that page.
+    fn read_page_up_to(&self, id: u64, length: u64, bytes: &mut Vec<u8>) -> Result<(), Fault> {
+        let from = bytes.len();
+        bytes.resize(length as usize, 0);
+        let offset = id * self.meta.page_bytes + from as u64;
+        match self.file.read_at(offset, &mut bytes[from..]) {
+            Ok(read) if from + read == bytes.len() => Ok(()),
+            Ok(_) => Err(self.broken_page(id, "page is past the end of the file")),
+            Err(error) => Err(Fault::io(format!("read {}", self.name), error)),
+        }
     }
+
+    fn broken_page(&self, id: u64, why: PageError) -> Fault {
+        self.broken(format!("page {id}"), why)
+    }
+
+    fn broken(&self, location: String, why: PageError) -> Fault {
+        Fault::corrupt(format!("{} is corrupt at {location}: {why}", self.name))
+    }
+}
+
+/// Reads the meta page at `offset`. The inner error says why the bytes there are not a valid meta page.
+fn read_meta_at(file: &impl DiskFile, offset: u64) -> io::Result<Result<Meta, PageError>> {
+    let mut bytes = vec![0; PAGE];
+    let length = file.read_at(offset, &mut bytes)?;
+    Ok(Meta::read(&bytes[..length]))
 }
 
 fn bucket_text(name: &[u8]) -> String {
@@ -281,7 +292,7 @@ impl<F: DiskFile> Leaves<'_, F> {
     fn descend(&mut self, mut id: u64, key: &[u8]) -> Result<Page, Fault> {
         loop {
             if self.pages_left == 0 || self.path.len() == DEPTH_MAX {
-                return Err(self.database.broken(format!("page {id}"), "page references form a cycle"));
+                return Err(self.database.broken_page(id, "page references form a cycle"));
             }
             self.pages_left -= 1;
             let page = self.database.page(id)?;

@@ -50,22 +50,24 @@ struct Page {
 #[derive(Default)]
 struct Element {
     flags: u32,
-    /// The length of the element's key in bytes. `value` is the length of its value.
-    key: usize,
-    value: usize,
+    key_bytes: usize,
+    value_bytes: usize,
     child: u64,
 }
 
 impl Page {
     fn push(&mut self, element: Element, key: &[u8], value: &[u8]) {
-        self.bytes += ELEMENT + element.key + element.value;
+        self.bytes += ELEMENT + element.key_bytes + element.value_bytes;
         self.elements.push(element);
         self.data.extend_from_slice(key);
         self.data.extend_from_slice(value);
     }
 
     fn first_key(&self) -> &[u8] {
-        &self.data[..self.elements.first().map_or(0, |first| first.key)]
+        match self.elements.first() {
+            Some(first) => &self.data[..first.key_bytes],
+            None => &[],
+        }
     }
 
     fn clear(&mut self) {
@@ -84,7 +86,8 @@ impl Page {
             return None;
         }
         let elements = self.elements.split_off(self.elements.len() - 2);
-        let data = self.data.split_off(self.data.len() - elements[0].key - elements[1].key);
+        let key_bytes = elements[0].key_bytes + elements[1].key_bytes;
+        let data = self.data.split_off(self.data.len() - key_bytes);
         let bytes = 2 * ELEMENT + data.len();
         self.bytes -= bytes;
         Some(Self { elements, data, bytes })
@@ -98,30 +101,32 @@ impl Page {
     /// Returns whether this leaf should be finished before an element with the given key and value lengths is added. A
     /// leaf grows into overflow pages as long as more than an eighth of it would otherwise stay empty, because 4 KiB
     /// values in leaves of their own would double the file's size.
-    fn ends_before(&self, key: usize, value: usize) -> bool {
-        let taken = (PAGE_HEADER + self.bytes).next_multiple_of(PAGE);
-        let empty = taken - PAGE_HEADER - self.bytes;
-        ELEMENT + key + value > empty && empty * 8 <= taken
+    fn ends_before(&self, key_bytes: usize, value_bytes: usize) -> bool {
+        let capacity = (PAGE_HEADER + self.bytes).next_multiple_of(PAGE);
+        let free_bytes = capacity - PAGE_HEADER - self.bytes;
+        let fits = ELEMENT + key_bytes + value_bytes <= free_bytes;
+        let is_nearly_full = free_bytes * 8 <= capacity;
+        !fits && is_nearly_full
     }
 
     fn encode(&self, id: u64, flags: u16, out: &mut Vec<u8>) {
         out.clear();
         page_header(out, id, flags, self.elements.len() as u16, (self.pages() - 1) as u32);
-        let mut data = ELEMENT * self.elements.len();
-        for (i, element) in self.elements.iter().enumerate() {
+        let mut data_offset = ELEMENT * self.elements.len();
+        for (index, element) in self.elements.iter().enumerate() {
             // Positions are counted from the element's own start.
-            let pos = (data - ELEMENT * i) as u32;
+            let pos = (data_offset - ELEMENT * index) as u32;
             if flags == BRANCH {
                 out.extend(pos.to_le_bytes());
-                out.extend((element.key as u32).to_le_bytes());
+                out.extend((element.key_bytes as u32).to_le_bytes());
                 out.extend(element.child.to_le_bytes());
             } else {
                 out.extend(element.flags.to_le_bytes());
                 out.extend(pos.to_le_bytes());
-                out.extend((element.key as u32).to_le_bytes());
-                out.extend((element.value as u32).to_le_bytes());
+                out.extend((element.key_bytes as u32).to_le_bytes());
+                out.extend((element.value_bytes as u32).to_le_bytes());
             }
-            data += element.key + element.value;
+            data_offset += element.key_bytes + element.value_bytes;
         }
         out.extend_from_slice(&self.data);
         out.resize(self.pages() * PAGE, 0);
@@ -148,11 +153,11 @@ impl<F: DiskFile> Pages<F> {
         let key = page.first_key();
         levels.resize_with(levels.len().max(level + 1), Page::default);
         let parent = &mut levels[level];
-        parent.push(Element { key: key.len(), child, ..Element::default() }, key, &[]);
-        match parent.split_branch() {
-            Some(rest) => self.append_child(&std::mem::replace(parent, rest), level + 1, levels),
-            None => Ok(()),
-        }
+        parent.push(Element { key_bytes: key.len(), child, ..Element::default() }, key, &[]);
+
+        let Some(last_children) = parent.split_branch() else { return Ok(()) };
+        let full_parent = std::mem::replace(parent, last_children);
+        self.append_child(&full_parent, level + 1, levels)
     }
 }
 
@@ -192,8 +197,10 @@ impl<F: DiskFile> Writer<F> {
         if self.leaf.ends_before(key.len(), value.len()) {
             self.flush_leaf()?;
         }
-        let element = Element { key: key.len(), value: value.len(), ..Element::default() };
-        self.leaf.push(element, key, if self.pages.is_dry { &[] } else { value });
+        let element = Element { key_bytes: key.len(), value_bytes: value.len(), ..Element::default() };
+        // A dry run encodes no leaf, so it needs only the length of the value.
+        let value = if self.pages.is_dry { &[] } else { value };
+        self.leaf.push(element, key, value);
         Ok(())
     }
 
@@ -227,10 +234,12 @@ impl<F: DiskFile> Writer<F> {
         for (name, page) in std::mem::take(&mut self.roots) {
             let mut header = page.to_le_bytes().to_vec();
             header.extend(0_u64.to_le_bytes());
-            let element = Element { flags: BUCKET_ELEMENT, key: name.len(), value: header.len(), child: 0 };
+            let element =
+                Element { flags: BUCKET_ELEMENT, key_bytes: name.len(), value_bytes: header.len(), child: 0 };
             root.push(element, name.as_bytes(), &header);
         }
         let root = self.pages.append(&root, LEAF)?;
+
         let Pages { mut file, next, .. } = self.pages;
         let mut freelist = Vec::with_capacity(PAGE);
         page_header(&mut freelist, 2, FREELIST, 0, 0);
@@ -247,13 +256,17 @@ impl<F: DiskFile> Writer<F> {
 
 fn meta_page(txid: u64, root: u64, high_water: u64) -> Vec<u8> {
     let mut meta = Vec::with_capacity(64);
-    for word in [MAGIC, VERSION, PAGE as u32, 0] {
+    let flags = 0;
+    let root_sequence = 0;
+    let freelist_page = 2;
+    for word in [MAGIC, VERSION, PAGE as u32, flags] {
         meta.extend(word.to_le_bytes());
     }
-    for long in [root, 0, 2, high_water, txid] {
+    for long in [root, root_sequence, freelist_page, high_water, txid] {
         meta.extend(long.to_le_bytes());
     }
     meta.extend(fnv1a(&meta).to_le_bytes());
+
     let mut page = Vec::with_capacity(PAGE);
     page_header(&mut page, txid, META, 0, 0);
     page.extend(meta);
