@@ -64,22 +64,26 @@ impl Client {
     /// Reads a key with a linearizable read. Returns `None` if the key does not exist.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Status> {
         let range = RangeRequest { key: copy(key), ..RangeRequest::default() };
-        let found = self.kv().range(self.request(range)).await?.into_inner();
-        let decoded = found.kvs.first().map(|kv| kv.decode_kv()).transpose();
-        decoded.map_err(|_| Status::internal("the response has a malformed key-value"))
+        let response = self.kv().range(self.request(range)).await?.into_inner();
+        let Some(encoded) = response.kvs.first() else { return Ok(None) };
+        let kv =
+            encoded.decode_kv().map_err(|_| Status::internal("the response has a malformed key-value"))?;
+        Ok(Some(kv))
     }
 
     /// Writes a key. Returns the revision of the write.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Status> {
         let put = PutRequest { key: copy(key), value: copy(value), ..PutRequest::default() };
-        let done = self.kv().put(self.request(put)).await?.into_inner();
-        Ok(done.header.ok_or_else(|| Status::internal("the response has no header"))?.revision)
+        let response = self.kv().put(self.request(put)).await?.into_inner();
+        let header = response.header.ok_or_else(|| Status::internal("the response has no header"))?;
+        Ok(header.revision)
     }
 
     /// Deletes a key. Returns whether it existed.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Status> {
         let delete = DeleteRangeRequest { key: copy(key), ..DeleteRangeRequest::default() };
-        Ok(self.kv().delete_range(self.request(delete)).await?.into_inner().deleted > 0)
+        let response = self.kv().delete_range(self.request(delete)).await?.into_inner();
+        Ok(response.deleted > 0)
     }
 
     /// Authenticates as `user`, and returns a client that sends the resulting auth token. Call this again when the

@@ -23,8 +23,7 @@ pub(super) struct Claim(BTreeSet<PathBuf>);
 impl Claim {
     pub fn new(config: &Config) -> Result<Self, Fault> {
         let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
-        let resolve =
-            |dir: &Path| OsDisk.resolve(dir).map_err(|e| Fault::io(format!("resolve {}", dir.display()), e));
+
         let dirs = BTreeSet::from([resolve(&paths.data)?, resolve(&paths.wal)?]);
         let mut in_use = lock(&IN_USE);
         if let Some(dir) = in_use.intersection(&dirs).next() {
@@ -36,6 +35,10 @@ impl Claim {
         in_use.extend(dirs.iter().cloned());
         Ok(Self(dirs))
     }
+}
+
+fn resolve(dir: &Path) -> Result<PathBuf, Fault> {
+    OsDisk.resolve(dir).map_err(|error| Fault::io(format!("resolve {}", dir.display()), error))
 }
 
 impl Drop for Claim {

@@ -80,7 +80,10 @@ pub async fn start_with(mut config: Config, extensions: Extensions) -> Result<Me
         let text = "memory_lock is not supported in an embedded member: call mlockall in your program";
         return Err(Fault::Refused(text.into()).into());
     }
-    config.warnings().iter().for_each(|warning| tracing::warn!("{warning}"));
+    for warning in config.warnings() {
+        tracing::warn!("{warning}");
+    }
+
     let claim = Claim::new(&config)?;
     let (stop, stopped) = oneshot::channel();
     let (connections, accepted) = mpsc::unbounded_channel();
@@ -91,6 +94,7 @@ pub async fn start_with(mut config: Config, extensions: Extensions) -> Result<Me
             Event::Ready => updates.send_modify(|state| state.ready = true),
             Event::Stopping => {}
         });
+        // The directories must be free before `Member::stop` returns.
         drop(claim);
         let ended = match exit {
             Exit::Stopped => Ok(()),
@@ -99,8 +103,11 @@ pub async fn start_with(mut config: Config, extensions: Extensions) -> Result<Me
         };
         updates.send_modify(|state| state.ended = Some(ended));
     };
-    let spawned = thread::Builder::new().name("kontiki".into()).spawn(run);
-    spawned.map_err(|error| Fault::io("start the member's thread", error))?;
+    thread::Builder::new()
+        .name("kontiki".into())
+        .spawn(run)
+        .map_err(|error| Fault::io("start the member's thread", error))?;
+
     let client_urls = wait(&state, |state| state.client_urls.clone()).await?;
     Ok(Member { client_urls, connections, state, stop })
 }
@@ -122,7 +129,7 @@ impl Member {
     /// Waits until the cluster has a leader and this member serves clients. Without a quorum it waits forever, so set a
     /// timeout if you need one. Fails if the member has stopped.
     pub async fn ready(&self) -> Result<(), Error> {
-        wait(&self.state, |state| (state.ready && state.ended.is_none()).then_some(())).await
+        wait(&self.state, |state| if state.ready && state.ended.is_none() { Some(()) } else { None }).await
     }
 
     /// Returns a client with its own in-process connection to this member. The connection needs neither a port nor a
@@ -172,22 +179,28 @@ async fn wait<T>(state: &watch::Receiver<State>, reached: impl Fn(&State) -> Opt
     let mut state = state.clone();
     // An error means that the thread has exited. The last state that it published is used then.
     let _ = state.wait_for(|state| reached(state).is_some() || state.ended.is_some()).await;
-    let gone = state.has_changed().is_err();
+    let thread_has_exited = state.has_changed().is_err();
     let state = state.borrow();
-    let panicked = gone && state.ended.is_none();
-    reached(&state).filter(|_| !panicked).ok_or_else(|| match &state.ended {
-        Some(Err(error)) => error.clone(),
-        Some(Ok(())) | None => embedded::panicked().into(),
-    })
+
+    // Unless it panics, the thread publishes `ended` before it exits.
+    let panicked = thread_has_exited && state.ended.is_none();
+    if !panicked && let Some(value) = reached(&state) {
+        return Ok(value);
+    }
+    match &state.ended {
+        Some(Err(error)) => Err(error.clone()),
+        Some(Ok(())) | None => Err(embedded::panicked().into()),
+    }
 }
 
 fn connect(member: &mpsc::UnboundedSender<UnixStream>) -> io::Result<TokioIo<tokio::net::UnixStream>> {
-    let (ours, theirs) = UnixStream::pair()?;
-    ours.set_nonblocking(true)?;
-    theirs.set_nonblocking(true)?;
-    let stopped = |_| io::Error::new(io::ErrorKind::ConnectionRefused, "the member has stopped");
-    member.send(theirs).map_err(stopped)?;
-    tokio::net::UnixStream::from_std(ours).map(TokioIo::new)
+    let (client_end, member_end) = UnixStream::pair()?;
+    client_end.set_nonblocking(true)?;
+    member_end.set_nonblocking(true)?;
+    if member.send(member_end).is_err() {
+        return Err(io::Error::new(io::ErrorKind::ConnectionRefused, "the member has stopped"));
+    }
+    tokio::net::UnixStream::from_std(client_end).map(TokioIo::new)
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ impl<R: Runtime> Endpoint<R> {
     /// one of the relay's own control requests, such as a probe.
     pub async fn serve_relayed(self, mut request: http::Request<Body>) -> http::Response<Body> {
         relay::headers::receive(&mut request);
-        let answer = match request.uri().path() {
+        let result = match request.uri().path() {
             relay::PROBE_PATH => self.relay.answer_probe(&request.into_parts().0).await,
             relay::WITHDRAW_PATH => self.relay.answer_withdrawal(&request.into_parts().0).await,
             _ => {
@@ -54,7 +54,7 @@ impl<R: Runtime> Endpoint<R> {
             }
         };
         let mut response = http::Response::default();
-        match answer {
+        match result {
             Ok(headers) => *response.headers_mut() = headers,
             Err(status) => *response.status_mut() = status,
         }
@@ -71,6 +71,9 @@ pub fn map_responses<M: MemberApi>(
     Api(Destination::Port(Arc::new(move |request| {
         let api = api.clone();
         let map = map.clone();
-        Box::pin(async move { Ok(api.exchange(request).await?.map(&*map)) })
+        Box::pin(async move {
+            let response = api.exchange(request).await?;
+            Ok(response.map(&*map))
+        })
     })))
 }

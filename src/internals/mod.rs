@@ -93,17 +93,17 @@ pub use crate::server::managed::request::ForceCommand;
 
 pub async fn wait_for_restart<R: Runtime, T: Transport>(
     manager: &Manager<R, T>,
-    is_asked: bool,
+    is_requested: bool,
 ) -> Result<bool, Fault> {
-    manager.wait_for_restart(is_asked).await
+    manager.wait_for_restart(is_requested).await
 }
 
 #[deprecated(note = "use `wait_for_restart`")]
 pub async fn confirm_force<R: Runtime, T: Transport>(
     manager: &Manager<R, T>,
-    is_asked: bool,
+    is_requested: bool,
 ) -> Result<bool, Fault> {
-    wait_for_restart(manager, is_asked).await
+    wait_for_restart(manager, is_requested).await
 }
 
 pub fn starts_over<R: Runtime, T: Transport>(
@@ -159,10 +159,13 @@ impl Backup {
 pub type Quota = (bytes::Bytes, [Option<u64>; 2], [u64; 2]);
 
 pub fn quotas<R: Runtime>(member: &Handle<R>) -> Vec<Quota> {
-    let quotas = member.state().store().quotas().into_iter();
+    let mut quotas = Vec::new();
+    for (prefix, quota) in member.state().store().quotas() {
+        let limits = [quota.limits.keys, quota.limits.bytes];
+        let used = [quota.used.keys, quota.used.bytes];
+        quotas.push((prefix, limits, used));
+    }
     quotas
-        .map(|(prefix, of)| (prefix, [of.limits.keys, of.limits.bytes], [of.used.keys, of.used.bytes]))
-        .collect()
 }
 
 pub fn evict_values<R: Runtime>(member: &Handle<R>, bytes_max: usize) {

@@ -112,12 +112,14 @@ impl Networking {
             metrics_only: false,
         };
         let service = client_router(router, Arc::new(endpoints));
+
         let routes = peer::peer_router(&self.peers, Arc::new(member.clone()));
         listeners.serve_peers(
             Port { listener: peers, secure: None, plain: true, names_are_users: false },
             peer_service(&config, &extensions, routes, &service, &relay, self.peers.clone()),
             CONNECTIONS,
         );
+
         let port =
             Port { listener: clients, secure: Some(Arc::new(Secure)), plain: true, names_are_users: true };
         let options = client_options(&config, CONNECTIONS);
@@ -175,10 +177,9 @@ impl Http2Connection {
         broken: fn() -> Status,
     ) -> Result<http::Response<Body>, Status> {
         let response = self.0.send(request).await.map_err(|_| broken())?;
-        Ok(response.map(|frames| {
-            frames.map_or_else(Body::empty, |frames| {
-                Body::new(StreamBody::new(frames.map_err(move |_| broken())))
-            })
+        Ok(response.map(|frames| match frames {
+            Some(frames) => Body::new(StreamBody::new(frames.map_err(move |_| broken()))),
+            None => Body::empty(),
         }))
     }
 }

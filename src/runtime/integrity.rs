@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
-/// The options of the scrubber and of self-repair. Start from [`IntegrityOptions::default`], which has the defaults of the
-/// flags, and assign to its fields.
+/// The options of the scrubber and of self-repair. Start from [`IntegrityOptions::default`], which has the defaults of
+/// the flags, and assign to its fields.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct IntegrityOptions {

@@ -47,7 +47,11 @@ impl MemoryBudget {
     /// Returns the default budget for a process whose memory is limited to `limit` bytes: half of the limit, but at
     /// most the usual default of 1 GiB.
     pub(crate) fn within(limit: Option<u64>) -> Self {
-        Self::of(limit.map_or(u64::MAX, |limit| limit / 2).min(Self::default().0))
+        let default = Self::default();
+        match limit {
+            Some(limit) => Self::of(default.bytes().min(limit / 2)),
+            None => default,
+        }
     }
 
     /// Returns the total budget in bytes.

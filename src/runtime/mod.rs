@@ -296,7 +296,7 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
     fn ask(
         &self,
         id: NodeId,
-        question: Question,
+        request: Question,
     ) -> impl Future<Output = Option<Result<PeerAnswer, Refusal>>> + Send;
 
     /// Like [`PeerNet::ask`], but with the auth token of the client that made the request. As in etcd, only a promotion
@@ -304,10 +304,10 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
     fn ask_with_token(
         &self,
         id: NodeId,
-        question: Question,
+        request: Question,
         _token: Option<&str>,
     ) -> impl Future<Output = Option<Result<PeerAnswer, Refusal>>> + Send {
-        self.ask(id, question)
+        self.ask(id, request)
     }
 
     /// Asks a leader that runs Kontiki whether a learner is ready to be promoted. Returns `None` if no response

@@ -1,7 +1,10 @@
 //! Helpers for async tasks that work on any `Runtime`, real or simulated: an abortable task handle, a yield, and a
 //! batching worker loop.
 
-use std::future::Future;
+use std::{
+    future::{Future, poll_fn},
+    task::Poll,
+};
 
 use futures_util::future::{AbortHandle, abortable};
 use tokio::sync::oneshot;
@@ -42,14 +45,15 @@ impl Task {
 /// Yields once, so that all other runnable tasks run first: a task that wakes itself goes to the end of the queue.
 pub async fn behind_others() {
     let mut yielded = false;
-    let turn = |context: &mut std::task::Context<'_>| {
-        if std::mem::replace(&mut yielded, true) {
-            return std::task::Poll::Ready(());
+    poll_fn(|context| {
+        if yielded {
+            return Poll::Ready(());
         }
+        yielded = true;
         context.waker().wake_by_ref();
-        std::task::Poll::Pending
-    };
-    std::future::poll_fn(turn).await;
+        Poll::Pending
+    })
+    .await;
 }
 
 /// Runs a worker as an async task: passes the items from `inbox` to `work` in batches of at most `batch_max`, until all

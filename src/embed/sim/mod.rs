@@ -9,7 +9,6 @@ mod runtime;
 mod wake_order;
 
 use std::{
-    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
     sync::Arc,
     time::Duration,
@@ -34,6 +33,7 @@ use crate::{
     },
     storage::{MemBackend, MemDisk},
     sync::{Mutex, MutexGuard, lock},
+    types,
     wire::{etcdserverpb as pb, v3electionpb, v3lockpb},
 };
 
@@ -64,6 +64,25 @@ struct Slot {
     serving: Arc<Mutex<Option<Handle<Simulated>>>>,
 }
 
+/// Who a member that serves clients is, and whom it considers the leader.
+#[derive(Clone, Copy)]
+struct LeaderView {
+    id: types::NodeId,
+    leader: Option<types::NodeId>,
+}
+
+fn ip_of(member: u8) -> IpAddr {
+    IpAddr::from([10, 79, 0, member + 1])
+}
+
+fn name_of(member: u8) -> String {
+    format!("kontiki-{member}")
+}
+
+fn urls(ip: IpAddr, port: u16) -> Vec<String> {
+    vec![format!("http://{ip}:{port}")]
+}
+
 impl Cluster {
     /// Starts a new cluster of `size` members with etcd's defaults. Does not wait for a leader: [`Self::leader`] does.
     pub fn start(size: u8) -> Self {
@@ -74,26 +93,33 @@ impl Cluster {
     /// change limits and timeouts.
     pub fn start_with(size: u8, configure: impl Fn(&mut MemberOptions)) -> Self {
         assert!(size > 0, "a cluster needs a member");
-        let ips: BTreeMap<u8, IpAddr> = (0..size).map(|n| (n, IpAddr::from([10, 79, 0, n + 1]))).collect();
-        let urls = |ip: &IpAddr, port: u16| vec![format!("http://{ip}:{port}")];
-        let name = |n: &u8| format!("kontiki-{n}");
-        let slot = |(n, ip): (&u8, &IpAddr)| {
+        let mut members = Vec::new();
+        for member in 0..size {
+            let ip = ip_of(member);
+            let name = name_of(member);
             let mut options = MemberOptions {
-                cluster: ips.iter().map(|(n, ip)| (name(n), urls(ip, PEER_PORT))).collect(),
+                cluster: (0..size).map(|peer| (name_of(peer), urls(ip_of(peer), PEER_PORT))).collect(),
                 peer_urls: urls(ip, PEER_PORT),
                 client_urls: urls(ip, CLIENT_PORT),
                 // The simulated disk keeps a whole segment in memory.
                 segment_bytes: 1 << 20,
-                ..MemberOptions::new(&name(n), "/data".into())
+                ..MemberOptions::new(&name, "/data".into())
             };
             configure(&mut options);
-            let node = Simulation::current().create_node().name(name(n)).ip(*ip).build();
-            let (disk, backend, serving) = Default::default();
-            let slot = Slot { node: node.id(), ip: *ip, options, disk, backend, serving };
+
+            let node = Simulation::current().create_node().name(name).ip(ip).build();
+            let slot = Slot {
+                node: node.id(),
+                ip,
+                options,
+                disk: MemDisk::default(),
+                backend: Mutex::default(),
+                serving: Arc::default(),
+            };
             slot.boot(&node);
-            slot
-        };
-        Self { members: ips.iter().map(slot).collect() }
+            members.push(slot);
+        }
+        Self { members }
     }
 
     /// Returns the URL at which `member` serves etcd's gRPC API, for use with madsim's version of tonic.
@@ -117,18 +143,24 @@ impl Cluster {
     /// number. Right after a partition or a crash this is still the old leader, unless that leader has crashed.
     pub async fn leader(&self) -> usize {
         loop {
-            let view =
-                |slot: &Slot| lock(&slot.serving).as_ref().map(|m| (m.header().member, m.status().leader));
-            let views: Vec<_> = self.members.iter().map(view).collect();
-            let followers = |id| views.iter().flatten().filter(|(_, leader)| *leader == Some(id)).count();
-            let leads = |view: &Option<_>| {
-                view.is_some_and(|(id, leader)| leader == Some(id) && 2 * followers(id) > views.len())
-            };
-            if let Some(leader) = views.iter().position(leads) {
+            if let Some(leader) = self.agreed_leader() {
                 return leader;
             }
             madsim::time::sleep(POLL).await;
         }
+    }
+
+    /// Returns the number of the member that a majority, including that member, currently considers the leader.
+    fn agreed_leader(&self) -> Option<usize> {
+        let views: Vec<_> = self.members.iter().map(Slot::leader_view).collect();
+        for (member, view) in views.iter().enumerate() {
+            let Some(LeaderView { id, leader }) = *view else { continue };
+            let supporters = views.iter().flatten().filter(|other| other.leader == Some(id)).count();
+            if leader == Some(id) && 2 * supporters > views.len() {
+                return Some(member);
+            }
+        }
+        None
     }
 
     /// Cuts the links in both directions between the members in `side` and all other members. Clients still reach every
@@ -147,7 +179,9 @@ impl Cluster {
     pub fn heal(&self) {
         let net = NetSim::current();
         for from in &self.members {
-            self.members.iter().for_each(|to| net.unclog_link(from.node, to.node));
+            for to in &self.members {
+                net.unclog_link(from.node, to.node);
+            }
         }
     }
 
@@ -156,10 +190,10 @@ impl Cluster {
         let slot = &self.members[member];
         Simulation::current().kill(slot.node);
         lock(&slot.serving).take();
-        let choose = |outcomes: u64| runtime::Seeded.next_u64() % outcomes;
-        slot.disk.crash(choose);
+        slot.disk.crash(random_below);
         let mut backend = lock(&slot.backend);
-        *backend = backend.crash(choose(backend.unflushed() as u64 + 1) as usize);
+        let surviving_batches = random_below(backend.unflushed() as u64 + 1);
+        *backend = backend.crash(surviving_batches as usize);
     }
 
     /// Restarts `member` from the data on its disk. If the member is still running, it is crashed first.
@@ -172,14 +206,27 @@ impl Cluster {
     }
 }
 
+/// Returns a number in `0..bound` that the simulation's seed determines.
+fn random_below(bound: u64) -> u64 {
+    runtime::Seeded.next_u64() % bound
+}
+
 impl Slot {
+    /// Returns `None` if the member does not serve clients.
+    fn leader_view(&self) -> Option<LeaderView> {
+        let serving = lock(&self.serving);
+        let handle = serving.as_ref()?;
+        Some(LeaderView { id: handle.header().member, leader: handle.status().leader })
+    }
+
+    /// Starts the member on `node`, from the data on its disk.
     fn boot(&self, node: &NodeHandle) {
         let ip = self.ip;
         let options = self.options.clone();
         let serving = Arc::clone(&self.serving);
         let disk = self.disk.clone();
         let backend = lock(&self.backend).clone();
-        let member = move |order: WakeOrder| async move {
+        let run_member = move |order: WakeOrder| async move {
             let name = options.name.clone();
             let port = PeerPort::bind(SocketAddr::new(ip, PEER_PORT)).await;
             let runtime = Simulated::new(disk, backend, port, order.clone());
@@ -187,6 +234,7 @@ impl Slot {
                 .await
                 .map_err(StopReason::into_fault);
             let mut running = started.unwrap_or_else(|fault| panic!("{name} failed to start: {fault}"));
+
             let handle = running.handle.clone();
             let clients = async {
                 handle.ready().await;
@@ -204,7 +252,7 @@ impl Slot {
         };
         node.spawn(async move {
             let order = WakeOrder::start();
-            order.clone().run(member(order)).await;
+            order.clone().run(run_member(order)).await;
         });
     }
 }

@@ -141,8 +141,14 @@ pub(super) struct Peers {
 struct Table {
     addresses: BTreeMap<NodeId, SocketAddr>,
     removed: BTreeSet<NodeId>,
-    /// For each peer, the arrival times of the first and the latest ping since the peer last became connected.
-    pings: BTreeMap<NodeId, (Instant, Instant)>,
+    pings: BTreeMap<NodeId, Pings>,
+}
+
+/// The arrival times of a peer's first and latest ping since it last became connected.
+#[derive(Clone, Copy)]
+struct Pings {
+    first: Instant,
+    latest: Instant,
 }
 
 impl Peers {
@@ -175,7 +181,7 @@ impl Peers {
     fn record_ping(&self, from: NodeId) -> bool {
         let since = self.active_since(from).unwrap_or_else(now);
         let mut table = self.table();
-        table.pings.insert(from, (since, now()));
+        table.pings.insert(from, Pings { first: since, latest: now() });
         !table.removed.contains(&from)
     }
 
@@ -189,15 +195,17 @@ impl Peers {
     async fn receive_snapshot(&self, message: Message, body: &[u8], tag: u64) -> bool {
         let Message { from, term, body: Body::Snapshot(snapshot), .. } = message else { return false };
         let name = Paths::received_name(snapshot.meta.last.index);
-        let store = || {
-            let mut file = StagedFile::create(self.disk.clone(), &self.local.snap_dir, &name, tag)?;
-            file.write(body)?;
-            file.sync()?;
-            file.keep()
-        };
-        let Ok(body) = store() else { return false };
+        let Some(body) = self.store_snapshot(&name, body, tag) else { return false };
         self.deliver(PeerEvent::SnapshotReceived { from, term, snapshot, body }).await;
         true
+    }
+
+    /// Writes `body` durably to the file `name` in the snapshot directory. Returns its path, or `None` on an error.
+    fn store_snapshot(&self, name: &str, body: &[u8], tag: u64) -> Option<PathBuf> {
+        let mut file = StagedFile::create(self.disk.clone(), &self.local.snap_dir, name, tag).ok()?;
+        file.write(body).ok()?;
+        file.sync().ok()?;
+        file.keep().ok()
     }
 }
 
@@ -232,24 +240,28 @@ async fn handle<R: Runtime<PeerNet = Peers>>(member: Handle<R>, packet: Packet, 
             let roster = &member.view().roster;
             let is_absent = cluster == peers.local.cluster && roster.member(id).is_none();
             let absence = if roster.is_removed(id) { Absence::Removed } else { Absence::Unknown };
-            port.send(from, tag, is_absent.then_some(absence)).await;
+            let response = if is_absent { Some(absence) } else { None };
+            port.send(from, tag, response).await;
         }
         Packet::Request(tag, Request::LinearizableRead) => {
             let is_served = member.read_barrier().await.is_ok();
             port.send(from, tag, is_served).await;
         }
-        Packet::Request(tag, Request::Forwarded(question)) => {
-            port.send(from, tag, member.answer_as_leader(&question).await).await;
+        Packet::Request(tag, Request::Forwarded(request)) => {
+            let response = member.answer_as_leader(&request).await;
+            port.send(from, tag, response).await;
         }
         Packet::Request(tag, Request::Call(call)) => {
-            port.send(from, tag, member.answer_member(&call).await).await
+            let response = member.answer_member(&call).await;
+            port.send(from, tag, response).await;
         }
         Packet::Request(tag, Request::HashKv(at)) => {
             let hash = member.hash_kv(at, Connection::default()).await.ok();
             port.send(from, tag, hash.map(|hash| (hash.hash, hash.compacted))).await;
         }
         Packet::Request(tag, Request::Snapshot(message, body)) => {
-            port.send(from, tag, peers.receive_snapshot(message, &body, tag).await).await;
+            let is_stored = peers.receive_snapshot(message, &body, tag).await;
+            port.send(from, tag, is_stored).await;
         }
     }
 }
@@ -300,8 +312,11 @@ impl PeerNet for Peers {
     }
 
     fn active_since(&self, id: NodeId) -> Option<Instant> {
-        let (first, last) = self.table().pings.get(&id).copied()?;
-        (now().since(last) <= SILENCE_MS_MAX).then_some(first)
+        let pings = self.table().pings.get(&id).copied()?;
+        if now().since(pings.latest) > SILENCE_MS_MAX {
+            return None;
+        }
+        Some(pings.first)
     }
 
     /// Always returns false: datagrams give no "connection refused", so this transport can't detect that a peer's
@@ -324,8 +339,8 @@ impl PeerNet for Peers {
         BTreeMap::new()
     }
 
-    async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {
-        self.port.call(self.address_of(id)?, Request::Forwarded(question)).await
+    async fn ask(&self, id: NodeId, request: Question) -> Option<Result<PeerAnswer, Refusal>> {
+        self.port.call(self.address_of(id)?, Request::Forwarded(request)).await
     }
 
     async fn hash_kv(&self, id: NodeId, at: Revision) -> Option<(u32, Revision)> {
@@ -337,10 +352,10 @@ impl PeerNet for Peers {
     async fn ask_with_token(
         &self,
         id: NodeId,
-        question: Question,
+        request: Question,
         _: Option<&str>,
     ) -> Option<Result<PeerAnswer, Refusal>> {
-        self.ask(id, question).await
+        self.ask(id, request).await
     }
 
     async fn check_promotion(&self, _: NodeId, _: NodeId) -> Option<Result<(), Refusal>> {
@@ -367,7 +382,10 @@ impl PeerNet for Peers {
 /// Returns the simulated time in milliseconds, or 0 outside a simulation, because destructors may call this after the
 /// simulation has ended.
 pub(super) fn now() -> Instant {
-    Instant(TimeHandle::try_current().map_or(0, |time| time.elapsed().as_millis() as u64))
+    match TimeHandle::try_current() {
+        Some(time) => Instant(time.elapsed().as_millis() as u64),
+        None => Instant(0),
+    }
 }
 
 fn address(url: &str) -> Option<SocketAddr> {

@@ -119,8 +119,8 @@ impl Clock for Seeded {
     }
 
     fn unix_millis(&self) -> u64 {
-        let since = TimeHandle::current().now_time().duration_since(std::time::UNIX_EPOCH);
-        since.map_or(0, |since| since.as_millis() as u64)
+        let since_epoch = TimeHandle::current().now_time().duration_since(std::time::UNIX_EPOCH);
+        since_epoch.unwrap_or_default().as_millis() as u64
     }
 
     async fn sleep(&self, duration: Duration) {

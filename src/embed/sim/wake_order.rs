@@ -44,7 +44,9 @@ impl WakeOrder {
         madsim::task::spawn(poll_fn(move |context| {
             queue.dispatcher.register(context.waker());
             let woken = std::mem::take(&mut *lock(&queue.woken));
-            woken.into_values().for_each(Waker::wake);
+            for waker in woken.into_values() {
+                waker.wake();
+            }
             Poll::<()>::Pending
         }));
         order
@@ -54,7 +56,11 @@ impl WakeOrder {
     pub async fn run<F: Future>(self, future: F) -> F::Output {
         let relay = self.relay();
         let mut future = pin!(future);
-        poll_fn(|context| future.as_mut().poll(&mut Context::from_waker(&relay.waker(context)))).await
+        poll_fn(|context| {
+            let waker = relay.waker(context);
+            future.as_mut().poll(&mut Context::from_waker(&waker))
+        })
+        .await
     }
 
     /// Wraps a gRPC service so that its handlers and response streams are woken through this queue, in a deterministic
@@ -117,11 +123,17 @@ where
     fn call(&mut self, request: R) -> S::Future {
         let response = self.order.clone().run(self.service.call(request));
         let relay = self.order.relay();
-        let order = move |mut messages: BoxMessageStream| -> BoxMessageStream {
-            Box::pin(stream::poll_fn(move |context| {
-                messages.poll_next_unpin(&mut Context::from_waker(&relay.waker(context)))
-            }))
-        };
-        Box::pin(async move { Ok(response.await?.map(order)) })
+        Box::pin(async move {
+            let response = response.await?;
+            Ok(response.map(|messages| ordered_stream(messages, relay)))
+        })
     }
+}
+
+/// Returns a stream of `messages` whose wake-ups go through `relay`.
+fn ordered_stream(mut messages: BoxMessageStream, relay: Arc<OrderedWaker>) -> BoxMessageStream {
+    Box::pin(stream::poll_fn(move |context| {
+        let waker = relay.waker(context);
+        messages.poll_next_unpin(&mut Context::from_waker(&waker))
+    }))
 }
