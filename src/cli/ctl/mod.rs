@@ -47,6 +47,8 @@ mod watch;
 
 use std::pin::Pin;
 
+use tokio::signal::unix::{Signal, SignalKind, signal};
+
 use self::{
     client::{CallError, Client, Retry},
     globals::Settings,
@@ -199,6 +201,11 @@ fn help(flags: &Flags) -> Outcome {
     }
 }
 
+/// Returns a stream of the signal `kind`. From then on, that signal no longer terminates the process.
+fn listen_for(kind: SignalKind) -> Result<Signal, Failure> {
+    signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()))
+}
+
 /// The parsed flags and arguments of a command, before the environment is read and a connection is made.
 struct Context {
     flags: Flags,
@@ -233,7 +240,8 @@ struct Session {
 
 impl Session {
     async fn connect(settings: Settings, printer: Box<dyn Printer>) -> Result<Self, Failure> {
-        Ok(Self { client: Client::connect(&settings, Logger::Command).await?, settings, printer })
+        let client = Client::connect(&settings, Logger::Command).await?;
+        Ok(Self { client, settings, printer })
     }
 
     /// Sends a unary request, with `--command-timeout` as the deadline for all attempts.
@@ -243,7 +251,9 @@ impl Session {
 
     /// Prints `reply` in the `--write-out` format. Fails if that format does not support this kind of reply.
     fn print(&self, reply: &Reply) -> Outcome {
-        emit(self.printer.print(reply).map_err(|unsupported| Failure::new(Exit::BadFeature, unsupported.0))?)
+        let output =
+            self.printer.print(reply).map_err(|unsupported| Failure::new(Exit::BadFeature, unsupported.0))?;
+        emit(output)
     }
 
     /// Requests the cluster's member list.

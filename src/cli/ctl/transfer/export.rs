@@ -126,8 +126,12 @@ impl Output {
                 path.display()
             )));
         }
-        let target = path.canonicalize().or_else(|_| OsDisk.path_for_new_file(path));
-        let target = target.map_err(|error| private_file::cannot_write(path, &error))?;
+        let target = match path.canonicalize() {
+            Ok(existing) => existing,
+            Err(_) => {
+                OsDisk.path_for_new_file(path).map_err(|error| private_file::cannot_write(path, &error))?
+            }
+        };
         Ok(Self { file: Some(PrivateFile::begin(&target)?), bytes: 0 })
     }
 

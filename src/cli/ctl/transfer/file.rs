@@ -87,9 +87,10 @@ pub fn parse(bytes: Vec<u8>) -> Result<KeyFile, Failure> {
     }
     let json: Json<'_> = serde_json::from_str(text)
         .map_err(|error| invalid(format!("the file is not the right JSON ({error}). {SHAPE}")))?;
-    if !text.starts_with('{') || json.kvs.is_none() && json.header.is_none() {
+    if !text.starts_with('{') || (json.kvs.is_none() && json.header.is_none()) {
         return Err(invalid(format!("the file has no \"kvs\". {SHAPE}")));
     }
+
     let mut items = Vec::new();
     let mut numbers = BTreeMap::new();
     for (number, entry) in (1..).zip(json.kvs.unwrap_or_default()) {
@@ -105,6 +106,7 @@ pub fn parse(bytes: Vec<u8>) -> Result<KeyFile, Failure> {
     if items.is_empty() {
         return Err(invalid("the file has no keys".into()));
     }
+
     let mut warnings = Vec::new();
     if json.more == Some(Value::Bool(true)) {
         warnings.push("the file is incomplete: it was written with a limit, and more keys had its prefix");
@@ -170,14 +172,12 @@ pub fn may_be_plain(bytes: &[u8]) -> bool {
     let Ok(text) = str::from_utf8(bytes) else { return true };
     let field = STANDARD.encode(bytes);
     let letters = field.trim_end_matches(|letter: char| letter.is_ascii_digit());
-    let is_lower = |word: &str| word.bytes().all(|byte| byte.is_ascii_lowercase());
     if letters.is_empty() || is_lower(&field) {
         return true;
     }
     // "UTF8" gives "Q1|", but "MTA0" is how 104 is encoded.
-    let is_word =
-        is_lower(letters.strip_prefix(|letter: char| letter.is_ascii_uppercase()).unwrap_or(letters))
-            || letters.bytes().all(|byte| byte.is_ascii_uppercase());
+    let after_capital = letters.strip_prefix(|letter: char| letter.is_ascii_uppercase()).unwrap_or(letters);
+    let is_word = is_lower(after_capital) || letters.bytes().all(|byte| byte.is_ascii_uppercase());
     if is_word && !text.chars().all(|letter| letter.is_ascii_alphanumeric() || "_ ./:-".contains(letter)) {
         return true;
     }
@@ -186,6 +186,11 @@ pub fn may_be_plain(bytes: &[u8]) -> bool {
         return text.chars().any(|letter| letter != '\n' && !(' '..='~').contains(&letter));
     }
     text.chars().any(|letter| letter.is_control() && !"\t\r\n".contains(letter))
+}
+
+/// Returns whether `word` has only lowercase ASCII letters.
+fn is_lower(word: &str) -> bool {
+    word.bytes().all(|byte| byte.is_ascii_lowercase())
 }
 
 #[cfg(test)]

@@ -43,9 +43,11 @@ pub async fn import(context: Context) -> Outcome {
     for warning in &file.warnings {
         diag!("Warning: {warning}.");
     }
-    let [is_dry_run, is_confirmed, with_leased, is_base64, lists_all] =
-        ["dry-run", "yes", "with-leased", "base64", "list-all"].map(|name| flags.on(name));
-    let listed_max = if lists_all { usize::MAX } else { LISTED_MAX };
+    let is_dry_run = flags.on("dry-run");
+    let is_confirmed = flags.on("yes");
+    let with_leased = flags.on("with-leased");
+    let is_base64 = flags.on("base64");
+    let listed_max = if flags.on("list-all") { usize::MAX } else { LISTED_MAX };
 
     let session = context.connect().await?;
     let cluster = Cluster::reach(&session, &KeyRange::single(file.items[0].key.clone())).await?;
@@ -59,10 +61,9 @@ pub async fn import(context: Context) -> Outcome {
     if !is_base64 {
         check_encoding(&writes)?;
     }
-    let permitted = steps::check_permission(&cluster, &writes).await;
-    permitted.map_err(|error| {
-        Failure::error(format!("the keys can't be written ({error}). Nothing was changed"))
-    })?;
+    if let Err(error) = steps::check_permission(&cluster, &writes).await {
+        return Err(Failure::error(format!("the keys can't be written ({error}). Nothing was changed")));
+    }
     if is_dry_run {
         return emit("Dry run: nothing was written.\n".to_owned().into());
     }
@@ -123,9 +124,14 @@ fn check_prefix(items: &[Item], prefix: &[u8]) -> Outcome {
 fn check_encoding(writes: &[Write]) -> Outcome {
     let mut doubts: Vec<(&Bytes, &Bytes)> = Vec::new();
     for write in writes {
-        let new_key = if write.seen == Revision(0) { Some(&write.key) } else { None };
-        let field = new_key.into_iter().chain(&write.value).find(|field| file::may_be_plain(field));
-        doubts.extend(field.map(|field| (&write.key, field)));
+        let is_new = write.seen == Revision(0);
+        if is_new && file::may_be_plain(&write.key) {
+            doubts.push((&write.key, &write.key));
+        } else if let Some(value) = &write.value
+            && file::may_be_plain(value)
+        {
+            doubts.push((&write.key, value));
+        }
     }
     let Some((key, field)) = doubts.iter().min_by_key(|(_, field)| field.len()) else { return Ok(()) };
     let start = &field[..field.len().min(18)];

@@ -76,7 +76,8 @@ async fn read(cluster: &Cluster, writes: &[Write]) -> Result<Vec<Option<KeyValue
     let mut found = Vec::new();
     let mut keys_max = writes.len();
     while found.len() < writes.len() {
-        let part = &writes[found.len()..writes.len().min(found.len() + keys_max)];
+        let unread = &writes[found.len()..];
+        let part = &unread[..unread.len().min(keys_max)];
         let response = match part {
             [_] => cluster.call(batch::read(part)).await.map(Some),
             _ => cluster.call_bounded(batch::read(part)).await,
@@ -108,8 +109,10 @@ pub async fn check_permission(cluster: &Cluster, writes: &[Write]) -> Result<(),
     let mut keys_max = batch::OPS_MAX;
     while !rest.is_empty() {
         let (part, later) = rest.split_at(rest.len().min(keys_max));
-        let probe = |write: &Write| Write { seen: Revision(-1), value: Some(Bytes::new()), ..write.clone() };
-        let probes: Vec<Write> = part.iter().map(probe).collect();
+        let probes: Vec<Write> = part
+            .iter()
+            .map(|write| Write { seen: Revision(-1), value: Some(Bytes::new()), ..write.clone() })
+            .collect();
         match cluster.call(batch::compare_and_swap(&probes)).await {
             Err(error) if is_oversized(&error) && part.len() > 1 => keys_max = part.len() / 2,
             Err(error) => return Err(error),
@@ -136,7 +139,9 @@ pub async fn write(cluster: &Cluster, writes: Vec<Write>, written: &mut Written)
                 let before = part.len();
                 part = without_changed(cluster, part, written).await?;
                 if part.len() < before {
-                    parts.extend((!part.is_empty()).then_some(part));
+                    if !part.is_empty() {
+                        parts.push(part);
+                    }
                     continue;
                 }
                 // A key was created and deleted again.

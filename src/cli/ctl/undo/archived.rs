@@ -59,6 +59,7 @@ impl Archived {
         let archive = Opened::open(flags.text("archive"), flags).await?;
         let catalog = &archive.catalog;
         let name = format!("the archive {}", archive.url);
+
         let own = owner
             .and_then(|owner| catalog.owned(owner).ok_or_else(|| "it backs up to another archive".into()));
         let chosen = match (&own, timeline) {
@@ -89,8 +90,8 @@ impl Archived {
         let mut restore = self.archive.plan(timeline, target, &|_| {}).map_err(failure)?;
         let at = restore.locate(time).await.map_err(failure)?;
         for caveat in restore.caveats().iter().filter(|caveat| **caveat != Caveat::V2Keys) {
-            if matches!(caveat, Caveat::AfterEnd(_, seen) if *seen < time) && self.is_own && at.revision < now
-            {
+            let ends_before_time = matches!(caveat, Caveat::AfterEnd(_, seen) if *seen < time);
+            if ends_before_time && self.is_own && at.revision < now {
                 let text = format!(
                     "{time} lies between revision {} and revision {now}, which {} does not have yet: try again when \
                      the backup has caught up",
@@ -139,8 +140,10 @@ impl Archived {
     /// Returns the last revision that can be restored from the timeline. Fails if the timeline has no snapshot yet.
     pub fn end(&self) -> Result<Revision, Failure> {
         let end = self.timeline.chains().last().map(|chain| chain.to.revision);
-        let text = || format!("timeline {} of {} has no snapshot yet", self.timeline.id, self.name);
-        end.ok_or_else(|| Failure::new(Exit::Error, text()))
+        end.ok_or_else(|| {
+            let text = format!("timeline {} of {} has no snapshot yet", self.timeline.id, self.name);
+            Failure::new(Exit::Error, text)
+        })
     }
 
     /// Searches the archive for deletions of keys in `range`, from revision `since` on. It replays the archived log and
@@ -163,9 +166,9 @@ impl Archived {
                 .retain(|snapshot| snapshot.at.index <= chain.from.index || snapshot.at.revision < since);
             let scratch = scratch()?;
             let search = Search { range, since, name: &self.name, before: found.take() };
-            found = Some(
-                search.run(&self.archive, &timeline, chain.to.revision, &scratch).await.map_err(failure)?,
-            );
+            let deletions =
+                search.run(&self.archive, &timeline, chain.to.revision, &scratch).await.map_err(failure)?;
+            found = Some(deletions);
         }
         Ok(found.unwrap_or_else(|| Deletions::new(since..=since)))
     }
@@ -205,7 +208,10 @@ impl Search<'_> {
         let mut restore = archive.plan(timeline, Target::Revision(end), &report)?;
         let snapshot = restore.fetch(&OsDisk, &scratch.path().join("fetched")).await?;
         let tables = RocksBackend::open(&scratch.path().join("tables"), &Default::default())?;
-        Rows::new(&snapshot, COPY_BYTES).try_for_each(|batch| tables.write(batch?))?;
+        for batch in Rows::new(&snapshot, COPY_BYTES) {
+            tables.write(batch?)?;
+        }
+
         let snapshot = Stored::new(snapshot, self.name.into())?;
         let (start, next, mut deletions) = match self.before {
             Some(before) => (*before.searched.start(), before.searched.end().next(), before),
@@ -216,6 +222,7 @@ impl Search<'_> {
         };
         deletions.searched = start..=end;
         snapshot.find_deletions(self.range, next, &mut deletions)?;
+
         let deletions = Mutex::new(deletions);
         let write = |tables: &RocksBackend, batch: Batch| {
             let mut deletions = lock(&deletions);
@@ -234,6 +241,10 @@ impl Search<'_> {
 /// Returns the revision and the deleted key if the backend write `write` stores an MVCC tombstone.
 fn deleted(write: &Write) -> Option<(Revision, &[u8])> {
     let Write::Put(Table::Rev, row, bytes) = write else { return None };
-    let (at, _) = SubRevision::from_key(row).filter(|(_, tombstone)| *tombstone)?;
-    Some((at.main, KvRef::decode(bytes).ok()?.key))
+    let (at, is_tombstone) = SubRevision::from_key(row)?;
+    if !is_tombstone {
+        return None;
+    }
+    let kv = KvRef::decode(bytes).ok()?;
+    Some((at.main, kv.key))
 }

@@ -42,11 +42,15 @@ impl Limits {
     /// fitting, however large it is.
     pub fn fit(&self, writes: &VecDeque<Write>) -> usize {
         let mut bytes = 0;
-        let fitting = writes.iter().take(self.ops).take_while(|write| {
+        let mut count = 0;
+        for write in writes.iter().take(self.ops) {
             bytes += size(write);
-            bytes <= self.bytes
-        });
-        fitting.count().max(1).min(writes.len())
+            if bytes > self.bytes {
+                break;
+            }
+            count += 1;
+        }
+        count.max(1).min(writes.len())
     }
 
     /// Lowers the limit on operations to half the length of `batch`, which the server rejected for having too many.
@@ -59,38 +63,51 @@ impl Limits {
     /// limit.
     pub fn refused_bytes(&mut self, batch: &[Write]) {
         let sum = batch.iter().map(size).sum::<usize>();
-        let largest = batch.iter().map(size).max();
-        self.bytes = self.bytes.min((sum / 2).max(largest.unwrap_or(0)));
+        let largest = batch.iter().map(size).max().unwrap_or(0);
+        let lowered = (sum / 2).max(largest);
+        self.bytes = self.bytes.min(lowered);
     }
 }
 
 /// Builds a transaction that applies all writes in `batch` if every key still has the mod revision that the plan saw,
 /// and none of them otherwise.
 pub fn compare_and_swap(batch: &[Write]) -> pb::TxnRequest {
-    let compare = |write: &Write| pb::Compare {
+    let compare = batch.iter().map(comparison).collect();
+    let success = batch.iter().map(operation).collect();
+    pb::TxnRequest { compare, success, failure: Vec::new() }
+}
+
+/// Builds a comparison that succeeds if the key of `write` still has the mod revision that the plan saw.
+fn comparison(write: &Write) -> pb::Compare {
+    pb::Compare {
         key: write.key.clone(),
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
         target_union: Some(TargetUnion::ModRevision(write.seen.0)),
         ..Default::default()
-    };
-    let op = |Write { key, value, lease, .. }: Write| match value {
+    }
+}
+
+/// Builds the put or the delete that applies `write`.
+fn operation(write: &Write) -> pb::RequestOp {
+    let Write { key, value, lease, .. } = write.clone();
+    let request = match value {
         Some(value) => {
             Request::RequestPut(pb::PutRequest { key, value, lease: lease.0, ..Default::default() })
         }
         None => Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() }),
     };
-    let success = batch.iter().map(|write| pb::RequestOp { request: Some(op(write.clone())) }).collect();
-    pb::TxnRequest { compare: batch.iter().map(compare).collect(), success, failure: Vec::new() }
+    pb::RequestOp { request: Some(request) }
 }
 
 /// Builds a transaction that reads the current state of each key in `batch`.
 pub fn read(batch: &[Write]) -> pb::TxnRequest {
-    let op = |write: &Write| {
+    let mut success = Vec::with_capacity(batch.len());
+    for write in batch {
         let range = pb::RangeRequest { key: write.key.clone(), ..Default::default() };
-        pb::RequestOp { request: Some(Request::RequestRange(range)) }
-    };
-    pb::TxnRequest { success: batch.iter().map(op).collect(), ..Default::default() }
+        success.push(pb::RequestOp { request: Some(Request::RequestRange(range)) });
+    }
+    pb::TxnRequest { success, ..Default::default() }
 }
 
 #[cfg(test)]

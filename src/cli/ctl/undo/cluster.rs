@@ -67,19 +67,18 @@ impl Cluster {
     /// Like [`Self::call`], for a read of several keys. Returns `None` if the response would exceed
     /// `RESPONSE_BYTES_MAX` or another size limit.
     pub async fn call_bounded<M: Unary + Clone>(&self, request: M) -> Result<Option<M::Answer>, CallError> {
-        match self.repeat(&self.client.clone().decoding_at_most(RESPONSE_BYTES_MAX), request).await {
+        let client = self.client.clone().decoding_at_most(RESPONSE_BYTES_MAX);
+        match self.repeat(&client, request).await {
             Err(error) if error.is_too_large() => Ok(None),
             response => response.map(Some),
         }
     }
 
     async fn repeat<M: Unary + Clone>(&self, client: &Client, request: M) -> Result<M::Answer, CallError> {
-        let passing =
-            |error: &CallError| matches!(error, CallError::Deadline) || error.says(Refusal::TooManyRequests);
         let mut attempts = 1;
         loop {
             match client.call(Some(self.timeout), Retry::Repeatable, request.clone()).await {
-                Err(error) if passing(&error) && attempts < ATTEMPTS_MAX => attempts += 1,
+                Err(error) if is_transient(&error) && attempts < ATTEMPTS_MAX => attempts += 1,
                 response => return response,
             }
             tokio::time::sleep(RETRY_PAUSE).await;
@@ -100,6 +99,11 @@ impl Cluster {
             response => Ok(response?.ttl >= 0),
         }
     }
+}
+
+/// Returns whether a request that failed with `error` may succeed after a pause.
+fn is_transient(error: &CallError) -> bool {
+    matches!(error, CallError::Deadline) || error.says(Refusal::TooManyRequests)
 }
 
 /// Builds a Range request for `range` at `revision`, where 0 means the latest revision.
@@ -145,6 +149,7 @@ impl Pages {
     pub async fn next(&mut self, cluster: &Cluster) -> Result<Page, CallError> {
         let response = loop {
             let request = pb::RangeRequest { limit: self.limit, ..request(&self.unread, self.revision) };
+            // A page can't be smaller than one key, so that is read whatever its size.
             if self.limit == 1 {
                 break cluster.call(request).await?;
             }
@@ -153,11 +158,13 @@ impl Pages {
                 None => self.limit = (self.limit / 16).max(1),
             }
         };
+
         let bytes: usize = response.kvs.iter().map(|raw| raw.0.len()).sum();
         let fitting = (PAGE_BYTES * response.kvs.len() / bytes.max(1)) as i64;
         self.limit = fitting.min(4 * self.limit).clamp(1, PAGE_KEYS_MAX);
-        let page =
-            Page { keys: response.kvs.iter().map(decode).collect::<Result<_, _>>()?, last: !response.more };
+
+        let keys = response.kvs.iter().map(decode).collect::<Result<_, _>>()?;
+        let page = Page { keys, last: !response.more };
         if let Some(last) = page.keys.back() {
             self.unread.start = [&last.key[..], b"\0"].concat().into();
         }
@@ -176,8 +183,11 @@ impl Leases {
     pub async fn learn(&mut self, cluster: &Cluster, leases: BTreeSet<LeaseId>) -> Result<(), CallError> {
         self.clear_if_full();
         let unknown = leases.into_iter().filter(|lease| !self.lost.contains_key(lease));
-        let ask = async |lease| cluster.is_alive(lease).await.map(|alive| (lease, !alive));
-        let learnt: Vec<_> = stream::iter(unknown).map(ask).buffered(LEASES_IN_FLIGHT).try_collect().await?;
+        let learnt: Vec<_> = stream::iter(unknown)
+            .map(async |lease| cluster.is_alive(lease).await.map(|alive| (lease, !alive)))
+            .buffered(LEASES_IN_FLIGHT)
+            .try_collect()
+            .await?;
         self.lost.extend(learnt);
         Ok(())
     }

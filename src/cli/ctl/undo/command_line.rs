@@ -1,8 +1,6 @@
 //! Builds the shell commands that `ctl undo` suggests to the operator as a next step. They repeat the arguments of the
 //! current invocation, quoted for a shell and without passwords or tokens.
 
-use std::fmt::Write as _;
-
 use crate::cli::{
     ctl::tree::{GLOBAL_FLAGS, undo::UNDO_FLAGS},
     gnu_flags::{Flags, Kind},
@@ -31,23 +29,32 @@ impl CommandLine {
         let mut ctl = format!("{}{}", quote(program), if is_link { "" } else { " ctl" });
         let mut start = format!("{ctl} undo");
         let args: String = flags.args.iter().map(|arg| format!(" {}", quote(arg))).collect();
-        let like_flags = flags.args.iter().any(|arg| arg.starts_with('-'));
-        let end = if like_flags { format!(" --{args}") } else { String::new() };
-        start.push_str(if like_flags { "" } else { &args });
+        let mut end = String::new();
+        // Arguments that look like flags must come last, after `--`.
+        if flags.args.iter().any(|arg| arg.starts_with('-')) {
+            end = format!(" --{args}");
+        } else {
+            start.push_str(&args);
+        }
+
         for flag in UNDO_FLAGS.iter().chain(GLOBAL_FLAGS) {
             let name = flag.name;
-            let value = flags.text(flag.name);
-            let before = start.len();
-            let _ = match flag.kind {
-                _ if !flags.given(name) || LEFT_OUT.contains(&name) => Ok(()),
-                Kind::Bool if flags.on(name) => write!(start, " --{name}"),
+            if !flags.given(name) || LEFT_OUT.contains(&name) {
+                continue;
+            }
+            let value = flags.text(name);
+            let word = match flag.kind {
+                Kind::Bool if flags.on(name) => format!(" --{name}"),
+                // Without `--password`, what follows a colon in `--user` is the password.
                 _ if name == "user" && !flags.given("password") => {
-                    write!(start, " --user={}", quote(value.split(':').next().unwrap_or_default()))
+                    let user = value.split(':').next().unwrap_or_default();
+                    format!(" --user={}", quote(user))
                 }
-                _ => write!(start, " --{name}={}", quote(value)),
+                _ => format!(" --{name}={}", quote(value)),
             };
+            start.push_str(&word);
             if GLOBAL_FLAGS.iter().any(|global| global.name == name) {
-                ctl.push_str(&start[before..]);
+                ctl.push_str(&word);
             }
         }
         Self { start, end, ctl }

@@ -35,7 +35,9 @@ impl Deletions {
 
     /// Records that `revision` deleted `key`. Calls must be in order of revision.
     pub fn add(&mut self, revision: Revision, key: &[u8]) {
-        if let Some(deletion) = self.latest.back_mut().filter(|deletion| deletion.revision == revision) {
+        if let Some(deletion) = self.latest.back_mut()
+            && deletion.revision == revision
+        {
             deletion.keys += 1;
             key.clone_into(&mut deletion.last);
             return;

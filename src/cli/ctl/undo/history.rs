@@ -46,11 +46,9 @@ pub async fn search(
     since: Revision,
     now: Revision,
 ) -> Result<Search, CallError> {
-    let version = cluster.call(pb::StatusRequest {}).await.map(|status| status.version);
-    let settle = if version.is_ok_and(|version| reports_progress_early(&version)) {
-        SETTLE_TIME
-    } else {
-        Duration::ZERO
+    let settle = match cluster.call(pb::StatusRequest {}).await {
+        Ok(status) if reports_progress_early(&status.version) => SETTLE_TIME,
+        Ok(_) | Err(_) => Duration::ZERO,
     };
     let mut search = Search { deletions: Deletions::new(since..=now), compacted: None, complete: false };
     while let Some(compacted) = watch(cluster, range, settle, &mut search).await? {
@@ -97,11 +95,13 @@ async fn watch(
         let request = cluster.client.stream_request(&picked, requests).await;
         WatchClient::new(picked.channel).max_decoding_message_size(usize::MAX).watch(request).await
     };
-    let silence = IDLE_TIMEOUT.max(cluster.timeout);
-    let mut responses = timeout(silence, open).await.map_err(|_| CallError::Deadline)??.into_inner();
+    let idle_timeout = IDLE_TIMEOUT.max(cluster.timeout);
+    let opened = timeout(idle_timeout, open).await.map_err(|_| CallError::Deadline)?;
+    let mut responses = opened?.into_inner();
+
     let mut last_event = Instant::now();
-    while let Ok(response) = timeout(silence, responses.message()).await {
-        let response = response?.ok_or_else(|| Status::unavailable("the server has ended the watch"))?;
+    while let Ok(result) = timeout(idle_timeout, responses.message()).await {
+        let response = result?.ok_or_else(|| Status::unavailable("the server has ended the watch"))?;
         if response.compact_revision > since.0 {
             return Ok(Some(Revision(response.compact_revision)));
         }
@@ -115,9 +115,10 @@ async fn watch(
                 last_event = Instant::now();
             }
         }
-        let progress = !response.created && response.events.is_empty();
+
+        let is_progress = !response.created && response.events.is_empty();
         let reached = response.header.map_or(0, |header| header.revision);
-        if progress && reached >= now.0 && last_event.elapsed() >= settle {
+        if is_progress && reached >= now.0 && last_event.elapsed() >= settle {
             search.complete = true;
             break;
         }

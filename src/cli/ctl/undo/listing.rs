@@ -43,7 +43,9 @@ impl Listing<'_> {
                 let end = archived.end()?;
                 let since = self.start(end);
                 let deletions = archived.deletions(self.range, since).await?;
-                let oldest = Some(*deletions.searched.start()).filter(|start| *start > since);
+                // If the search began later than requested, the archive has nothing older.
+                let start = *deletions.searched.start();
+                let oldest = if start > since { Some(start) } else { None };
                 self.list(&deletions, &archived.name, oldest)?;
                 if end < cluster.revision {
                     self.after(end)?;
@@ -77,10 +79,12 @@ impl Listing<'_> {
         self.since.unwrap_or(Revision(end.0 - SEARCHED_REVISIONS)).min(end).max(Revision(1))
     }
 
+    /// Prints how to search the revisions before `since`, if there are any.
     fn before(&self, since: Revision) -> Outcome {
         if since.0 > 1 { self.report.say("\nTo search further back, use --since=REVISION.") } else { Ok(()) }
     }
 
+    /// Prints the command for keys that were deleted after the backup's last revision, `end`.
     fn after(&self, end: Revision) -> Outcome {
         let command = self.line.with(&format!("--rev={end}"));
         self.report.say(&format!(
@@ -88,12 +92,12 @@ impl Listing<'_> {
         ))
     }
 
-    /// Prints `deletions` and the command that undoes the largest one. `place` names the history or backup that was
+    /// Prints `deletions` and the command that undoes the largest one. `source` names the history or backup that was
     /// searched, and `oldest` is the first revision that it still contains, if known.
-    fn list(&self, deletions: &Deletions, place: &str, oldest: Option<Revision>) -> Outcome {
+    fn list(&self, deletions: &Deletions, source: &str, oldest: Option<Revision>) -> Outcome {
         let Self { subject, report, .. } = self;
         let (from, to) = deletions.searched.clone().into_inner();
-        let scope = format!("for {subject} in revisions {from} to {to} of {place}");
+        let scope = format!("for {subject} in revisions {from} to {to} of {source}");
         let Some(largest) = deletions.largest() else {
             let advice = if self.range.end == RangeEnd::Single {
                 " Add --prefix for the keys that begin with it."
@@ -109,10 +113,11 @@ impl Listing<'_> {
             report.say(&format!("The latest and the largest of {} deletions {scope}:\n", deletions.count))?;
         }
         report.deletions(deletions)?;
+
         let revision = largest.revision;
         let before = Revision(largest.revision.0 - 1);
         if oldest.is_some_and(|oldest| before < oldest) {
-            return report.say(&format!("\nThe largest needs revision {before}, which is not in {place}."));
+            return report.say(&format!("\nThe largest needs revision {before}, which is not in {source}."));
         }
         let command = self.line.with(&format!("--rev={before}"));
         let later = if listed[0] == largest { "" } else { " and all later deletions in the range" };

@@ -29,7 +29,7 @@ mod writer;
 use std::io::IsTerminal as _;
 
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::signal::unix::SignalKind;
 
 use self::{
     cluster::{Cluster, Leases, Pages, unread},
@@ -42,7 +42,7 @@ use self::{
     spool::Spool,
     writer::Writer,
 };
-use super::{Context, Session, globals, kv};
+use super::{Context, Session, globals, kv, listen_for};
 use crate::{
     cli::{
         fail::{Exit, Failure, Outcome},
@@ -59,8 +59,11 @@ pub async fn undo(mut context: Context) -> Outcome {
     let range = range(flags)?;
     let policy = policy(flags)?;
     check_mode(flags)?;
-    let time = flags.given("time").then(|| time::parse("time", flags.text("time"))).transpose()?;
-    let line = CommandLine::new(&std::env::args_os().next().map(words::text).unwrap_or_default(), flags);
+    let time = if flags.given("time") { Some(time::parse("time", flags.text("time"))?) } else { None };
+    let program = std::env::args_os().next().map(words::text).unwrap_or_default();
+    // This must precede `resolve`, which applies the `ETCDCTL_*` variables to the flags.
+    let line = CommandLine::new(&program, flags);
+
     let (mut settings, printer) = globals::resolve(&mut context.flags, &[]).await?;
     let flags = &context.flags;
     if !matches!(printer.format(), Format::Simple | Format::Json) {
@@ -76,13 +79,16 @@ pub async fn undo(mut context: Context) -> Outcome {
         list_all: flags.on("list-all"),
         values: flags.on("show-values"),
     };
+
     let session = Session::connect(settings, printer).await?;
     let cluster = Cluster::reach(&session, &range).await?;
     let subject = subject(flags, &range, &report);
     let run = async {
-        let mut revision = flags.given("rev").then(|| Revision(flags.int("rev")));
+        let mut revision = revision_flag(flags, "rev");
         let backup = Backup::open(flags, &cluster).await?;
-        if let (Some(time), Some(Backup::Archive(archived))) = (time, &backup) {
+        if let Some(time) = time
+            && let Some(Backup::Archive(archived)) = &backup
+        {
             revision = Some(archived.revision_at(time, cluster.revision).await?);
         }
         if let Some(revision) = revision {
@@ -97,7 +103,7 @@ pub async fn undo(mut context: Context) -> Outcome {
             };
             return undo.go_back(revision, backup, &session.settings.endpoints).await;
         }
-        let since = flags.given("since").then(|| Revision(flags.int("since")));
+        let since = revision_flag(flags, "since");
         let listing = Listing { range: &range, subject: &subject, since, report: &report, line };
         listing.show(&cluster, backup).await
     };
@@ -108,9 +114,8 @@ pub async fn undo(mut context: Context) -> Outcome {
 /// Runs `work`, but cancels it and fails on SIGINT or SIGTERM. After this call, those signals no longer terminate the
 /// process.
 pub(super) async fn until_interrupted(work: impl Future<Output = Outcome>) -> Outcome {
-    let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen_for(SignalKind::interrupt())?;
+    let mut terminate = listen_for(SignalKind::terminate())?;
     tokio::select! {
         biased;
         outcome = work => return outcome,
@@ -118,6 +123,11 @@ pub(super) async fn until_interrupted(work: impl Future<Output = Outcome>) -> Ou
         _ = terminate.recv() => {}
     }
     Err(Failure::new(Exit::Interrupted, "interrupted"))
+}
+
+/// Returns the revision in the flag `name`, or `None` if the flag was not given.
+fn revision_flag(flags: &Flags, name: &str) -> Option<Revision> {
+    if flags.given(name) { Some(Revision(flags.int(name))) } else { None }
 }
 
 fn range(flags: &Flags) -> Result<KeyRange, Failure> {
@@ -136,26 +146,32 @@ fn policy(flags: &Flags) -> Result<Policy, Failure> {
     let substitute = match flags.text("lost-lease") {
         "skip" => None,
         "detach" => Some(LeaseId(0)),
-        id => Some(go::parse_int(id, 16).map(LeaseId).map_err(|_| {
-            let id = go::quote(id.as_bytes());
-            Failure::args(format!(
-                "--lost-lease {id} is invalid; expected skip, detach or a lease ID in hexadecimal"
-            ))
-        })?),
+        text => {
+            let Ok(id) = go::parse_int(text, 16) else {
+                let id = go::quote(text.as_bytes());
+                return Err(Failure::args(format!(
+                    "--lost-lease {id} is invalid; expected skip, detach or a lease ID in hexadecimal"
+                )));
+            };
+            Some(LeaseId(id))
+        }
     };
     Ok(Policy { overwrite: flags.on("overwrite"), delete_new: flags.on("delete-new"), substitute })
 }
 
 fn check_mode(flags: &Flags) -> Outcome {
+    for name in ["rev", "since"] {
+        if flags.given(name) && flags.int(name) < 1 {
+            return Err(Failure::args(format!("--{name} must be a revision, which is 1 or more")));
+        }
+    }
+    for name in ["snapshot", "archive"] {
+        if flags.given(name) && flags.text(name).is_empty() {
+            return Err(Failure::args(format!("--{name} must not be empty")));
+        }
+    }
+
     let given = |name| flags.given(name);
-    if let Some(name) = ["rev", "since"].into_iter().find(|name| given(name) && flags.int(name) < 1) {
-        return Err(Failure::args(format!("--{name} must be a revision, which is 1 or more")));
-    }
-    if let Some(name) =
-        ["snapshot", "archive"].into_iter().find(|name| given(name) && flags.text(name).is_empty())
-    {
-        return Err(Failure::args(format!("--{name} must not be empty")));
-    }
     let has_target = given("rev") || given("time");
     let mistakes = [
         (flags.on("yes") && flags.on("dry-run"), "--yes and --dry-run exclude each other"),
@@ -166,7 +182,12 @@ fn check_mode(flags: &Flags) -> Outcome {
         (given("snapshot") && given("archive"), "--snapshot and --archive exclude each other"),
         (given("timeline") && !given("archive"), "--timeline needs --archive"),
     ];
-    mistakes.into_iter().find(|(made, _)| *made).map_or(Ok(()), |(_, text)| Err(Failure::args(text)))
+    for (is_made, text) in mistakes {
+        if is_made {
+            return Err(Failure::args(text));
+        }
+    }
+    Ok(())
 }
 
 /// Describes `range` as a noun phrase for messages, such as `the prefix "/a"` or `all keys`.
@@ -187,6 +208,11 @@ fn progress(template: &str) -> ProgressBar {
         .with_style(ProgressStyle::with_template(template).expect("invalid progress bar template"))
 }
 
+/// Returns the failure for a plan that the cluster would reject for `reasons`.
+fn refusal(reasons: &[String]) -> Failure {
+    Failure::error(format!("the plan can't be completed, and nothing was changed.\n{}", reasons.join("\n")))
+}
+
 struct Undo<'a> {
     cluster: &'a Cluster,
     flags: &'a Flags,
@@ -199,13 +225,15 @@ struct Undo<'a> {
 
 impl Undo<'_> {
     async fn go_back(&self, revision: Revision, backup: Option<Backup>, endpoints: &[String]) -> Outcome {
-        if let Some(lease) = self.policy.substitute.filter(|lease| *lease != LeaseId(0))
+        if let Some(lease) = self.policy.substitute
+            && lease != LeaseId(0)
             && !self.cluster.is_alive(lease).await?
         {
             let text =
                 format!("--lost-lease: lease {:016x} does not exist; `lease grant` makes one", lease.0);
             return Err(Failure::new(Exit::Error, text));
         }
+
         let mut source = Source::open(self.cluster, backup, self.range, revision).await?;
         let Self { subject, report, .. } = self;
         let now = self.cluster.revision;
@@ -218,6 +246,7 @@ impl Undo<'_> {
         report.plan(&totals, &self.policy, revision, source.kind)?;
         let from_history = source.kind == "history";
         drop(source);
+
         if totals.of(Fate::Restore) == 0 {
             self.hint(&totals, revision, from_history).await?;
         }
@@ -228,19 +257,15 @@ impl Undo<'_> {
         if self.flags.on("dry-run") {
             return report.say("Dry run: nothing was changed.");
         }
-        self.confirm(&format!("Change {} at {}?", keys(totals.writes(), ""), endpoints.join(","))).await?;
+
+        let prompt = format!("Change {} at {}?", keys(totals.writes(), ""), endpoints.join(","));
+        self.confirm(&prompt).await?;
         self.write(spool, totals.writes(), &preflight).await
     }
 
     /// Fails if a quota or an alarm would stop the plan's writes partway. If the cluster would reject only individual
     /// keys, a dry run fails, but a real run warns and continues so that the other keys are restored.
     async fn check(&self, preflight: &Preflight) -> Outcome {
-        let refusal = |reasons: &[String]| {
-            Failure::error(format!(
-                "the plan can't be completed, and nothing was changed.\n{}",
-                reasons.join("\n")
-            ))
-        };
         let obstacles = preflight.obstacles(&self.line);
         if !obstacles.is_empty() {
             return Err(refusal(&obstacles));
@@ -274,21 +299,24 @@ impl Undo<'_> {
             if now.needs_refill() {
                 now = pages.next(self.cluster).await.map_err(unread)?;
             }
+
             let pairs = plan::join(&mut then, &mut now);
-            leases
-                .learn(self.cluster, pairs.iter().filter_map(Pair::former_lease).collect())
-                .await
-                .map_err(unread)?;
+            let former_leases = pairs.iter().filter_map(Pair::former_lease).collect();
+            leases.learn(self.cluster, former_leases).await.map_err(unread)?;
+
             bar.inc(pairs.len() as u64);
-            bar.suspend(|| {
-                pairs.into_iter().try_for_each(|pair| {
+            bar.suspend(|| -> Outcome {
+                for pair in pairs {
                     let lost = pair.former_lease().is_some_and(|lease| leases.is_lost(lease));
                     let step = self.policy.decide(pair, lost);
                     totals.add(&step);
                     preflight.add(&step);
                     self.report.step(&step, &totals)?;
-                    step.write.iter().try_for_each(|write| spool.push(write))
-                })
+                    if let Some(write) = &step.write {
+                        spool.push(write)?;
+                    }
+                }
+                Ok(())
             })?;
         }
         Ok((totals, spool))
@@ -346,11 +374,12 @@ impl Undo<'_> {
         let outcome = until_interrupted(writer.write_all(spool)).await;
         bar.finish_and_clear();
         self.report.written(&writer.written, planned)?;
-        outcome.map_err(|failure| {
+
+        if let Err(failure) = outcome {
             let text =
                 failure.text.as_ref().map(|why| format!("{why}. Run the same command again to continue"));
-            Failure { text, ..failure }
-        })?;
+            return Err(Failure { text, ..failure });
+        }
         match writer.written.missed() {
             0 => Ok(()),
             missed => {

@@ -54,7 +54,8 @@ impl Pair {
     /// Whether the key can be restored depends on whether that lease still exists.
     pub fn former_lease(&self) -> Option<LeaseId> {
         let lease = self.then()?.lease;
-        (lease != LeaseId(0) && self.now().is_none_or(|now| now.lease != lease)).then_some(lease)
+        let is_unchanged = self.now().is_some_and(|now| now.lease == lease);
+        if lease == LeaseId(0) || is_unchanged { None } else { Some(lease) }
     }
 }
 
@@ -63,10 +64,14 @@ impl Pair {
 pub fn join(then: &mut Page, now: &mut Page) -> Vec<Pair> {
     let mut pairs = Vec::new();
     while !then.needs_refill() && !now.needs_refill() {
-        let keys = [&*then, &*now].map(|page| page.keys.front().map(|kv| &kv.key));
-        let least = keys.into_iter().flatten().min().cloned();
-        let take = |page: &mut Page| page.keys.pop_front_if(|kv| Some(&kv.key) == least.as_ref());
-        pairs.push(match (take(then), take(now)) {
+        let least = match (then.keys.front(), now.keys.front()) {
+            (Some(then), Some(now)) => Ord::min(&then.key, &now.key).clone(),
+            (Some(only), None) | (None, Some(only)) => only.key.clone(),
+            (None, None) => break,
+        };
+        let past = then.keys.pop_front_if(|kv| kv.key == least);
+        let current = now.keys.pop_front_if(|kv| kv.key == least);
+        pairs.push(match (past, current) {
             (Some(then), Some(now)) => Pair::Both { then, now },
             (Some(then), None) => Pair::Deleted { then },
             (None, Some(now)) => Pair::Created { now },
@@ -145,7 +150,11 @@ impl Write {
     /// Returns whether the key's current state `now` is already what this write would produce. `None` means that the
     /// key does not exist.
     pub fn is_done(&self, now: Option<&KeyValue>) -> bool {
-        now.map(|now| (&now.value, now.lease)) == self.value.as_ref().map(|value| (value, self.lease))
+        match (now, &self.value) {
+            (Some(now), Some(value)) => now.value == *value && now.lease == self.lease,
+            (None, None) => true,
+            (Some(_), None) | (None, Some(_)) => false,
+        }
     }
 }
 
@@ -178,8 +187,12 @@ impl Policy {
             Pair::Both { .. } => Fate::Revert,
             Pair::Deleted { .. } => Fate::Restore,
         };
+        if !fate.writes() {
+            return Step { pair, fate, lease_lost, write: None };
+        }
+
         let lease = if lease_lost { self.substitute } else { pair.then().map(|then| then.lease) };
-        let write = fate.writes().then(|| Write {
+        let write = Some(Write {
             key: pair.key().clone(),
             seen: pair.now().map_or(Revision(0), |now| now.modified),
             value: pair.then().map(|then| then.value.clone()),

@@ -63,26 +63,45 @@ impl PrefixUsage {
             return;
         }
         let PrefixQuota { max_bytes, max_keys, used_bytes, used_keys, .. } = self.quota;
-        let reserve = |max| if fate == Fate::Revert { max / RESERVE_PART } else { 0 };
-        self.lacks_bytes |= max_bytes.is_some_and(|max| used_bytes + self.added.bytes > max + reserve(max));
-        self.lacks_keys |= fate == Fate::Restore
-            && max_keys.is_some_and(|max| used_keys + self.added.keys > max + self.deleted_keys);
+        if let Some(max) = max_bytes {
+            // A quota has a reserve for writes that only update keys.
+            let reserve = if fate == Fate::Revert { max / RESERVE_PART } else { 0 };
+            self.lacks_bytes |= used_bytes + self.added.bytes > max + reserve;
+        }
+        if fate == Fate::Restore
+            && let Some(max) = max_keys
+        {
+            self.lacks_keys |= used_keys + self.added.keys > max + self.deleted_keys;
+        }
     }
 
     /// Returns a message for each limit of the quota that the plan would exceed, with the command that raises it. The
     /// suggested limit leaves other clients as much free space as they currently have.
-    fn obstacles(&self, line: &CommandLine) -> impl Iterator<Item = String> {
+    fn obstacles(&self, line: &CommandLine) -> Vec<String> {
         let Self { quota, added, .. } = self;
-        let limits = [
-            ("bytes", quota.max_bytes.filter(|_| self.lacks_bytes), quota.used_bytes, added.bytes),
-            ("keys", quota.max_keys.filter(|_| self.lacks_keys), quota.used_keys, added.keys),
-        ];
-        limits.into_iter().filter_map(move |(unit, limit, used, added)| {
-            let limit = limit?;
-            let prefix = go::quote(&quota.prefix);
-            let command = line.other(&format!("quota set --{unit}={} -- {}", limit.max(used) + added, quote_bytes(&quota.prefix)));
-            Some(format!("The prefix {prefix} uses {used} of {limit} {unit}, and the plan adds {added}. Raise its quota:\n  {command}"))
-        })
+        let mut obstacles = Vec::new();
+        if self.lacks_bytes
+            && let Some(limit) = quota.max_bytes
+        {
+            obstacles.push(self.obstacle(line, "bytes", limit, quota.used_bytes, added.bytes));
+        }
+        if self.lacks_keys
+            && let Some(limit) = quota.max_keys
+        {
+            obstacles.push(self.obstacle(line, "keys", limit, quota.used_keys, added.keys));
+        }
+        obstacles
+    }
+
+    /// Returns the message for one exceeded limit. `unit` is `bytes` or `keys`, which is also the name of its flag.
+    fn obstacle(&self, line: &CommandLine, unit: &str, limit: u64, used: u64, added: u64) -> String {
+        let prefix = go::quote(&self.quota.prefix);
+        let raised = limit.max(used) + added;
+        let command =
+            line.other(&format!("quota set --{unit}={raised} -- {}", quote_bytes(&self.quota.prefix)));
+        format!(
+            "The prefix {prefix} uses {used} of {limit} {unit}, and the plan adds {added}. Raise its quota:\n  {command}"
+        )
     }
 }
 
@@ -112,13 +131,10 @@ impl Preflight {
     pub async fn new(cluster: &Cluster) -> Self {
         let (quotas, unlisted) = match cluster.call(QuotaListRequest {}).await {
             Ok(listed) => (listed.quotas, None),
-            Err(error) => (Vec::new(), Some(error).filter(|error| error.code() != Code::Unimplemented)),
+            Err(error) if error.code() == Code::Unimplemented => (Vec::new(), None),
+            Err(error) => (Vec::new(), Some(error)),
         };
-        let writable = cluster.call(WhoAmIRequest {}).await.ok().filter(|user| !user.is_root).map(|user| {
-            let permissions =
-                user.permissions.into_iter().filter(|permission| permission.perm_type() != Type::Read);
-            permissions.map(|permission| KeyRange::from_wire(permission.key, permission.range_end)).collect()
-        });
+        let writable = writable_ranges(cluster).await;
         let status = cluster.call(pb::StatusRequest {}).await.unwrap_or_default();
         let prefixes = quotas.into_iter().map(|quota| PrefixUsage { quota, ..Default::default() }).collect();
         Self { status, prefixes, writable, revision: cluster.revision, unlisted, ..Self::default() }
@@ -128,27 +144,36 @@ impl Preflight {
     /// may not write the key.
     pub fn add(&mut self, step: &Step) {
         let Some(write) = &step.write else { return };
-        if self.writable.as_ref().is_some_and(|ranges| !ranges.iter().any(|range| range.contains(&write.key)))
+        if let Some(ranges) = &self.writable
+            && !ranges.iter().any(|range| range.contains(&write.key))
         {
             self.denied += 1;
             return;
         }
+
         self.revision = self.revision.next();
         let mut kv = KvRef { key: &write.key, ..KvRef::default() };
         if let Some(value) = &write.value {
-            let (created, version) =
-                step.pair.now().map_or((self.revision, 1), |now| (now.created, now.version + 1));
+            let (created, version) = match step.pair.now() {
+                Some(now) => (now.created, now.version + 1),
+                None => (self.revision, 1),
+            };
             kv = KvRef { created, modified: self.revision, version, value, lease: write.lease, ..kv };
             self.puts += 1;
         }
         let row = SubRevision { main: self.revision, sub: 0 }.to_key(write.value.is_none());
         let amount =
             Amount { keys: (step.fate == Fate::Restore).into(), bytes: row_bytes(&row, &kv.encode().0) };
+
         self.added += amount;
-        for prefix in self.prefixes.iter_mut().filter(|prefix| write.key.starts_with(&prefix.quota.prefix)) {
-            prefix.add(step.fate, amount);
+        for prefix in &mut self.prefixes {
+            if write.key.starts_with(&prefix.quota.prefix) {
+                prefix.add(step.fate, amount);
+            }
         }
-        if batch::size(write) > self.largest.as_ref().map_or(PROBED_BYTES_MIN, batch::size) {
+
+        let largest_bytes = self.largest.as_ref().map_or(PROBED_BYTES_MIN, batch::size);
+        if batch::size(write) > largest_bytes {
             self.largest = Some(write.clone());
         }
     }
@@ -156,8 +181,7 @@ impl Preflight {
     /// Returns a message for each alarm or quota that would stop the plan's writes partway. Each message includes its
     /// remedy, and they are in the order in which to apply the remedies.
     pub fn obstacles(&self, line: &CommandLine) -> Vec<String> {
-        let has_alarm = |name| self.status.errors.iter().any(|error| error.contains(name));
-        if has_alarm("alarm:CORRUPT") {
+        if self.has_alarm("alarm:CORRUPT") {
             return vec!["The alarm CORRUPT stops all writes until the cluster is repaired.".into()];
         }
         let mut obstacles = Vec::new();
@@ -170,11 +194,16 @@ impl Preflight {
                 self.raise_store_quota()
             ));
         }
-        if self.puts > 0 && has_alarm("alarm:NOSPACE") {
+        if self.puts > 0 && self.has_alarm("alarm:NOSPACE") {
             obstacles.push(format!("{DISARM}."));
         }
         obstacles.extend(self.prefixes.iter().flat_map(|prefix| prefix.obstacles(line)));
         obstacles
+    }
+
+    /// Returns whether the member's status lists the alarm `name`, such as `alarm:NOSPACE`.
+    fn has_alarm(&self, name: &str) -> bool {
+        self.status.errors.iter().any(|error| error.contains(name))
     }
 
     /// Returns a message, with a remedy, for each reason why the cluster would reject individual keys of the plan:
@@ -227,11 +256,8 @@ impl Preflight {
     }
 
     fn raise_store_quota(&self) -> String {
-        let bytes = self
-            .status
-            .db_size_quota
-            .max(self.status.db_size)
-            .saturating_add_unsigned(PAGE_FACTOR * self.store_bytes() + REWRITTEN_PAGES_BYTES);
+        let current = self.status.db_size_quota.max(self.status.db_size);
+        let bytes = current.saturating_add_unsigned(PAGE_FACTOR * self.store_bytes() + REWRITTEN_PAGES_BYTES);
         format!(
             "Do not compact before the keys are back. Raise quota-backend-bytes to {bytes} in each member's flags or configuration \
              file, and restart one member at a time"
@@ -239,10 +265,25 @@ impl Preflight {
     }
 }
 
+/// Returns the key ranges that the user may write, or `None` if the user is root or the server does not report them.
+async fn writable_ranges(cluster: &Cluster) -> Option<Vec<KeyRange>> {
+    let user = cluster.call(WhoAmIRequest {}).await.ok()?;
+    if user.is_root {
+        return None;
+    }
+    let mut ranges = Vec::new();
+    for permission in user.permissions {
+        if permission.perm_type() != Type::Read {
+            ranges.push(KeyRange::from_wire(permission.key, permission.range_end));
+        }
+    }
+    Some(ranges)
+}
+
 /// Returns the server's error message without its advice if `error` reports an exceeded prefix quota, and `None` for
 /// any other error.
 pub fn exceeded_prefix_quota(error: &CallError) -> Option<&str> {
     let CallError::Status(status) = error else { return None };
     let (cause, _) = status.message().rsplit_once(", and the write adds ")?;
-    (status.code() == Code::ResourceExhausted).then_some(cause)
+    if status.code() == Code::ResourceExhausted { Some(cause) } else { None }
 }

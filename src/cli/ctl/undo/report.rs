@@ -54,7 +54,9 @@ impl Written {
 
     /// Counts one write that was not applied for the reason `missed`, and returns the total for that reason so far.
     pub fn miss(&mut self, missed: Missed) -> u64 {
-        *self.missed.entry(missed).and_modify(|count| *count += 1).or_insert(1)
+        let count = self.missed.entry(missed).or_default();
+        *count += 1;
+        *count
     }
 
     pub fn missed(&self) -> u64 {
@@ -108,6 +110,7 @@ impl Report {
         if self.hex { bytes.iter().map(|byte| format!("\\x{byte:02x}")).collect() } else { go::quote(bytes) }
     }
 
+    /// Returns whether the key that is number `count` of its kind is still listed.
     fn lists(&self, count: u64) -> bool {
         self.json || self.list_all || count <= LISTED_MAX
     }
@@ -159,15 +162,25 @@ impl Report {
                 Fate::ALL.map(|fate| (name(fate).into(), totals.of(fate).into())).into_iter().collect();
             return print(&json!({"type": "plan", "revision": revision.0, "source": source, "keys": counts}));
         }
+
+        let mut differing = 0;
+        let mut unlisted = 0;
+        for fate in Fate::ALL {
+            if fate == Fate::Same {
+                continue;
+            }
+            let count = totals.of(fate);
+            differing += count;
+            if !self.lists(count) {
+                unlisted += count - LISTED_MAX;
+            }
+        }
+
         let mut text = String::new();
-        let differing =
-            || Fate::ALL.into_iter().filter(|fate| *fate != Fate::Same).map(|fate| totals.of(fate));
-        let unlisted: u64 =
-            differing().filter(|count| !self.lists(*count)).map(|count| count - LISTED_MAX).sum();
         if unlisted > 0 {
             let _ = writeln!(text, "  and {}; --list-all lists them", keys(unlisted, "more "));
         }
-        text.push_str(if differing().any(|count| count > 0) { "\nPlan:\n" } else { "Plan:\n" });
+        text.push_str(if differing > 0 { "\nPlan:\n" } else { "Plan:\n" });
         for fate in Fate::ALL.into_iter().filter(|fate| totals.of(*fate) > 0) {
             let _ = writeln!(text, "  {}", intent(fate, totals.of(fate), revision));
         }
@@ -178,21 +191,19 @@ impl Report {
                 keys(totals.leased, "")
             );
         }
-        let _ = match policy
-            .substitute
-            .filter(|_| totals.substituted > 0)
-            .map(|lease| (lease, keys(totals.substituted, "")))
+        if totals.substituted > 0
+            && let Some(LeaseId(id)) = policy.substitute
         {
-            Some((LeaseId(0), keys)) => {
-                writeln!(text, "  write {keys} whose lease is gone without a lease, never to expire")
+            let keys = keys(totals.substituted, "");
+            if id == 0 {
+                let _ = writeln!(text, "  write {keys} whose lease is gone without a lease, never to expire");
+            } else {
+                let _ = writeln!(text, "  attach {keys} whose lease is gone to lease {id:016x}");
             }
-            Some((LeaseId(id), keys)) => {
-                writeln!(text, "  attach {keys} whose lease is gone to lease {id:016x}")
-            }
-            None => Ok(()),
-        };
-        let any = Fate::ALL.into_iter().any(|fate| totals.of(fate) > 0);
-        if any { emit(text.into()) } else { Ok(()) }
+        }
+
+        let has_keys = Fate::ALL.into_iter().any(|fate| totals.of(fate) > 0);
+        if has_keys { emit(text.into()) } else { Ok(()) }
     }
 
     /// Prints that `key` was not written, and why. `count` is the number of keys missed for this reason so far,
@@ -211,31 +222,42 @@ impl Report {
     }
 
     pub fn written(&self, written: &Written, planned: u64) -> Outcome {
-        let done = [(Fate::Restore, "restored"), (Fate::Revert, "reverted"), (Fate::Delete, "deleted")];
-        let done = done.map(|(fate, name)| (name, written.done.get(&fate).copied().unwrap_or(0)));
-        let missed =
-            Missed::ALL.map(|(one, name, text)| (name, text, written.missed.get(&one).copied().unwrap_or(0)));
+        const ACTIONS: [(Fate, &str); 3] =
+            [(Fate::Restore, "restored"), (Fate::Revert, "reverted"), (Fate::Delete, "deleted")];
+        let done = ACTIONS.map(|(fate, name)| (name, written.done.get(&fate).copied().unwrap_or(0)));
+        let missed = Missed::ALL
+            .map(|(reason, name, text)| (name, text, written.missed.get(&reason).copied().unwrap_or(0)));
         let remaining = planned - written.total();
+
         if self.json {
-            let counts = done
-                .into_iter()
-                .chain(missed.map(|(name, _, count)| (name, count)))
-                .chain([("remaining", remaining)]);
-            let counts: Map<_, _> = counts.map(|(name, count)| (name.into(), count.into())).collect();
+            let mut counts = Map::new();
+            for (name, count) in done {
+                counts.insert(name.into(), count.into());
+            }
+            for (name, _, count) in missed {
+                counts.insert(name.into(), count.into());
+            }
+            counts.insert("remaining".into(), remaining.into());
             return print(&json!({"type": "result", "revision": written.revision, "keys": counts}));
         }
-        let done = done
-            .iter()
-            .filter(|(_, count)| *count > 0)
-            .map(|(name, count)| format!("{name} {}", keys(*count, "")));
-        let done = Some(done.collect::<Vec<_>>().join(", ")).filter(|done| !done.is_empty());
+
+        let mut phrases = Vec::new();
+        for (name, count) in done {
+            if count > 0 {
+                phrases.push(format!("{name} {}", keys(count, "")));
+            }
+        }
+        let summary =
+            if phrases.is_empty() { "no key is known to be written".to_owned() } else { phrases.join(", ") };
         let start = if remaining > 0 { "Stopped" } else { "Done" };
-        let mut text = format!("{start}: {}.", done.as_deref().unwrap_or("no key is known to be written"));
+        let mut text = format!("{start}: {summary}.");
         if let Some(revision) = written.revision {
             let _ = write!(text, " The last write has revision {revision}.");
         }
-        for (_, why, count) in missed.into_iter().filter(|(.., count)| *count > 0) {
-            let _ = write!(text, "\nNot written: {} {why}.", keys(count, ""));
+        for (_, why, count) in missed {
+            if count > 0 {
+                let _ = write!(text, "\nNot written: {} {why}.", keys(count, ""));
+            }
         }
         self.say(&text)
     }

@@ -115,46 +115,64 @@ impl Source {
         range: &KeyRange,
         revision: Revision,
     ) -> Result<Self, Failure> {
-        let kept = cluster.count(range, revision).await?.is_some();
-        let of = |stored: Stored, kind, _scratch| {
-            let name = stored.name.clone();
-            Self {
-                pages: PageReader::Stored(StoredPages::new(stored, range, revision)),
-                revision,
-                kind,
-                name,
-                _scratch,
-            }
-        };
+        let in_history = cluster.count(range, revision).await?.is_some();
         let lacking = match backup {
             Some(Backup::Snapshot(stored)) if stored.revisions.contains(&revision) => {
-                return Ok(of(stored, "snapshot", None));
+                return Ok(Self::from_backup(stored, range, revision, "snapshot", None));
             }
             Some(Backup::Snapshot(stored)) => Some(explain_missing(&stored, revision)),
-            Some(Backup::Archive(archived)) if !(kept && archived.is_own) => {
+            Some(Backup::Archive(archived)) if !(in_history && archived.is_own) => {
                 match archived.restore(revision).await? {
-                    Ok((stored, scratch)) => return Ok(of(stored, "archive", Some(scratch))),
-                    Err(why) => Some((why, "choose another revision, timeline or backup".into())),
+                    Ok((stored, scratch)) => {
+                        return Ok(Self::from_backup(stored, range, revision, "archive", Some(scratch)));
+                    }
+                    Err(fact) => Some(MissingRevision {
+                        fact,
+                        remedy: "choose another revision, timeline or backup".into(),
+                    }),
                 }
             }
             Some(Backup::Archive(_)) | None => None,
         };
+
+        if in_history {
+            if let Some(MissingRevision { fact, .. }) = lacking {
+                diag!("Warning: {fact}. The cluster's history is used instead.");
+            }
+            let pages = PageReader::History(Pages::new(range, revision));
+            return Ok(Self {
+                pages,
+                revision,
+                kind: "history",
+                name: "the cluster's history".into(),
+                _scratch: None,
+            });
+        }
+
         let (why, remedy) = if revision > cluster.revision {
             let why = format!("the cluster is only at revision {}", cluster.revision);
             (why, "leave out --rev to list the deletions and their revisions")
         } else {
             (format!("the cluster's history of revision {revision} is compacted"), USE_A_BACKUP)
         };
-        match lacking {
-            Some((fact, _)) if kept => diag!("Warning: {fact}. The cluster's history is used instead."),
-            Some((fact, remedy)) => {
-                return Err(Failure::new(Exit::Error, format!("{fact}, and {why}: {remedy}")));
-            }
-            None if kept => {}
-            None => return Err(Failure::new(Exit::Error, format!("{why}: {remedy}"))),
-        }
-        let pages = PageReader::History(Pages::new(range, revision));
-        Ok(Self { pages, revision, kind: "history", name: "the cluster's history".into(), _scratch: None })
+        let text = match lacking {
+            Some(MissingRevision { fact, remedy }) => format!("{fact}, and {why}: {remedy}"),
+            None => format!("{why}: {remedy}"),
+        };
+        Err(Failure::new(Exit::Error, text))
+    }
+
+    /// Returns a source that reads the backup `stored`. `scratch` is the temporary directory that holds it, if any.
+    fn from_backup(
+        stored: Stored,
+        range: &KeyRange,
+        revision: Revision,
+        kind: &'static str,
+        scratch: Option<Scratch>,
+    ) -> Self {
+        let name = stored.name.clone();
+        let pages = PageReader::Stored(StoredPages::new(stored, range, revision));
+        Self { pages, revision, kind, name, _scratch: scratch }
     }
 
     pub async fn next(&mut self, cluster: &Cluster) -> Result<Page, Failure> {
@@ -174,19 +192,25 @@ impl Source {
     }
 }
 
-/// Returns an explanation of why the snapshot `stored` does not contain `revision`, and the remedy to suggest.
-fn explain_missing(stored: &Stored, revision: Revision) -> (String, String) {
+/// Why a backup does not contain the requested revision, and the remedy to suggest.
+struct MissingRevision {
+    fact: String,
+    remedy: String,
+}
+
+/// Explains why the snapshot `stored` does not contain `revision`.
+fn explain_missing(stored: &Stored, revision: Revision) -> MissingRevision {
     let name = &stored.name;
     let (oldest, newest) = stored.revisions.clone().into_inner();
     if revision > newest {
         let remedy = format!(
             "use a newer backup, or --rev={newest} to get the keys without their changes after {newest}"
         );
-        (format!("{name} ends at revision {newest}, before {revision}"), remedy)
+        MissingRevision { fact: format!("{name} ends at revision {newest}, before {revision}"), remedy }
     } else {
-        (
-            format!("{name} has only revisions {oldest} to {newest}, not {revision}"),
-            "use an older backup".into(),
-        )
+        MissingRevision {
+            fact: format!("{name} has only revisions {oldest} to {newest}, not {revision}"),
+            remedy: "use an older backup".into(),
+        }
     }
 }

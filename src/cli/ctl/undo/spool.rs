@@ -78,7 +78,10 @@ impl Spool {
     pub fn into_writes(self) -> io::Result<impl Iterator<Item = io::Result<Write>>> {
         let memory = Cursor::new(self.memory);
         let mut bytes: Box<dyn Read> = match self.file {
-            Some(mut file) => Box::new(file.rewind().map(|()| BufReader::new(file))?.chain(memory)),
+            Some(mut file) => {
+                file.rewind()?;
+                Box::new(BufReader::new(file).chain(memory))
+            }
             None => Box::new(memory),
         };
         Ok((0..self.count).map(move |_| read(&mut bytes)))
@@ -91,7 +94,8 @@ fn read(from: &mut impl Read) -> io::Result<Write> {
     let mut bytes = vec![0; usize::from_ne_bytes(length)];
     from.read_exact(&mut bytes)?;
     let kv = KvBytes(bytes.into()).decode().map_err(io::Error::other)?;
-    Ok(Write { key: kv.key, seen: kv.modified, value: (kv.version > 0).then_some(kv.value), lease: kv.lease })
+    let value = if kv.version > 0 { Some(kv.value) } else { None };
+    Ok(Write { key: kv.key, seen: kv.modified, value, lease: kv.lease })
 }
 
 /// Creates a temporary file and unlinks it at once. The values written to it may be secrets, so it must not be

@@ -31,8 +31,10 @@ pub struct Stored {
 
 impl Stored {
     pub fn new(tables: impl Tables + 'static, name: String) -> Result<Self, Fault> {
-        let compacted = |key| mvcc::compaction_revision(&tables, key);
-        let oldest = compacted(SCHEDULED)?.max(compacted(FINISHED)?).max(Revision(1));
+        let scheduled = mvcc::compaction_revision(&tables, SCHEDULED)?;
+        let finished = mvcc::compaction_revision(&tables, FINISHED)?;
+        let oldest = scheduled.max(finished).max(Revision(1));
+
         let mut stored = Self { tables: Box::new(tables), name, revisions: oldest..=oldest };
         let mut newest = oldest;
         stored.changes(oldest..=Revision(i64::MAX), &mut |at, _, _| newest = at.main)?;
@@ -44,7 +46,9 @@ impl Stored {
     pub fn members(&self) -> Result<Vec<NodeId>, Fault> {
         let mut members = Vec::new();
         self.tables.scan(Table::Members, b"", None, &mut |id, _| {
-            members.extend(String::from_utf8_lossy(id).parse::<NodeId>());
+            if let Ok(id) = String::from_utf8_lossy(id).parse::<NodeId>() {
+                members.push(id);
+            }
             Ok(Scan::Continue)
         })?;
         Ok(members)
@@ -57,7 +61,8 @@ impl Stored {
         since: Revision,
         deletions: &mut Deletions,
     ) -> Result<(), Fault> {
-        self.changes(since.max(*self.revisions.start())..=*self.revisions.end(), &mut |at, key, deleted| {
+        let first = since.max(*self.revisions.start());
+        self.changes(first..=*self.revisions.end(), &mut |at, key, deleted| {
             if deleted && range.contains(key) {
                 deletions.add(at.main, key);
             }
@@ -73,9 +78,8 @@ impl Stored {
     ) -> Result<(), Fault> {
         let start = SubRevision { main: *revisions.start(), sub: 0 }.to_key(false);
         self.tables.scan(Table::Rev, &start, None, &mut |row, bytes| {
-            let (Some((at, deleted)), Ok(kv)) = (SubRevision::from_key(row), KvRef::decode(bytes)) else {
-                return Err(self.unreadable(row));
-            };
+            let (at, deleted) = SubRevision::from_key(row).ok_or_else(|| self.unreadable(row))?;
+            let kv = KvRef::decode(bytes).map_err(|_| self.unreadable(row))?;
             if at.main > *revisions.end() {
                 return Ok(Scan::Stop);
             }
@@ -131,8 +135,9 @@ impl StoredPages {
         Ok(page)
     }
 
+    /// Scans the snapshot once, and fills `index` with as many of the lowest keys of `range` as fit. Sets `unread` to
+    /// the rest of the range.
     fn pass(&mut self, range: KeyRange) -> Result<(), Fault> {
-        let size = |key: &[u8]| key.len() + INDEX_ENTRY_BYTES;
         let index = &mut self.index;
         let bytes_max = self.index_bytes_max;
         // This key and those after it are left to the next pass.
@@ -143,21 +148,29 @@ impl StoredPages {
                 return;
             }
             if deleted {
-                bytes -= index.remove(key).map_or(0, |_| size(key));
+                if index.remove(key).is_some() {
+                    bytes -= entry_bytes(key);
+                }
             } else if index.insert(key.into(), at).is_none() {
-                bytes += size(key);
+                bytes += entry_bytes(key);
             }
+            // One key always stays, so that each pass makes progress.
             while bytes > bytes_max
                 && index.len() > 1
                 && let Some((last, _)) = index.pop_last()
             {
-                bytes -= size(&last);
+                bytes -= entry_bytes(&last);
                 deferred = Some(last);
             }
         })?;
         self.unread = deferred.map(|start| KeyRange { start: start.into(), ..range });
         Ok(())
     }
+}
+
+/// Returns the estimated memory that `key` takes in the key index, in bytes.
+fn entry_bytes(key: &[u8]) -> usize {
+    key.len() + INDEX_ENTRY_BYTES
 }
 
 #[cfg(test)]

@@ -56,31 +56,28 @@ impl<'a> Writer<'a> {
         preflight: &'a Preflight,
         substitute: Option<LeaseId>,
     ) -> Self {
-        let (limits, leases, parts, written) = Default::default();
         Self {
             cluster,
             report,
             bar,
             preflight,
             substitute,
-            limits,
-            leases,
-            parts,
+            limits: Limits::default(),
+            leases: Leases::default(),
+            parts: Vec::new(),
             denied: 0,
             failed_compares: 0,
-            written,
+            written: Written::default(),
         }
     }
 
     /// Applies all writes in `plan` in batches. Keys that fail individually are reported and skipped; any other error
     /// stops the run.
     pub async fn write_all(&mut self, plan: Spool) -> Outcome {
-        let unreadable = |error| {
-            Failure::new(Exit::Io, format!("failed to read the plan's file: {}", go::io_text(&error)))
-        };
         let mut writes = plan.into_writes().map_err(unreadable)?;
         let mut queue = VecDeque::new();
         loop {
+            // Read ahead until the queue holds more than one transaction takes.
             while self.limits.fit(&queue) == queue.len()
                 && let Some(write) = writes.next()
             {
@@ -89,7 +86,9 @@ impl<'a> Writer<'a> {
             if queue.is_empty() {
                 return Ok(());
             }
-            self.parts.push(queue.drain(..self.limits.fit(&queue)).collect());
+
+            let count = self.limits.fit(&queue);
+            self.parts.push(queue.drain(..count).collect());
             while let Some(part) = self.parts.pop() {
                 self.send(part).await?;
                 self.bar.set_position(self.written.total());
@@ -104,7 +103,9 @@ impl<'a> Writer<'a> {
         }
         match self.cluster.call(batch::compare_and_swap(&batch)).await {
             Ok(response) if response.succeeded => {
-                batch.iter().for_each(|write| self.written.add(write));
+                for write in &batch {
+                    self.written.add(write);
+                }
                 self.written.revision = response.header.map(|header| header.revision);
                 self.denied = 0;
                 self.failed_compares = 0;
@@ -120,12 +121,14 @@ impl<'a> Writer<'a> {
     fn with_live_leases(&mut self, part: Vec<Write>) -> Result<Vec<Write>, Failure> {
         let mut live = Vec::new();
         for write in part {
-            let mut leases = [Some(write.lease), self.substitute].into_iter().flatten();
-            match leases.find(|lease| !self.leases.is_lost(*lease)) {
-                Some(lease) => live.push(Write { lease, ..write }),
-                None => {
-                    self.miss(&write, Missed::LostLease, "its lease has ended since the plan was made")?
-                }
+            if !self.leases.is_lost(write.lease) {
+                live.push(write);
+            } else if let Some(lease) = self.substitute
+                && !self.leases.is_lost(lease)
+            {
+                live.push(Write { lease, ..write });
+            } else {
+                self.miss(&write, Missed::LostLease, "its lease has ended since the plan was made")?;
             }
         }
         Ok(live)
@@ -141,12 +144,13 @@ impl<'a> Writer<'a> {
         let Some(read) = read.filter(|read| read.responses.len() == batch.len()) else {
             return self.split(batch, Missed::Conflict, CHANGED);
         };
-        let mut due = Vec::new();
+
+        let mut unchanged = Vec::new();
         let before = batch.len();
         for (write, response) in batch.into_iter().zip(&read.responses) {
             let now = key_in(response)?;
             if write.is_applicable(now.as_ref()) {
-                due.push(write);
+                unchanged.push(write);
             } else if write.is_done(now.as_ref()) {
                 // Already written, by an attempt whose response was lost or by another run.
                 self.written.add(&write);
@@ -154,15 +158,18 @@ impl<'a> Writer<'a> {
                 self.miss(&write, Missed::Conflict, CHANGED)?;
             }
         }
-        self.failed_compares = if due.len() < before { 0 } else { self.failed_compares + 1 };
+
+        self.failed_compares = if unchanged.len() < before { 0 } else { self.failed_compares + 1 };
         if self.failed_compares >= COMPARE_ATTEMPTS_MAX {
             self.failed_compares = 0;
-            return self.split(due, Missed::Conflict, CHANGED);
+            return self.split(unchanged, Missed::Conflict, CHANGED);
         }
-        self.parts.push(due);
+        self.parts.push(unchanged);
         Ok(())
     }
 
+    /// Handles a batch that the cluster rejected with `error`. If some of its keys may be the cause, splits it to find
+    /// them. Any other error stops the run.
     fn refused(&mut self, batch: Vec<Write>, error: CallError) -> Outcome {
         if error.says(Refusal::TooManyOps) && batch.len() > 1 {
             self.limits.refused_ops(&batch);
@@ -176,7 +183,9 @@ impl<'a> Writer<'a> {
                 return Ok(());
             }
         } else if error.says(Refusal::PermissionDenied) {
-            self.denied += u32::from(batch.len() == 1);
+            if batch.len() == 1 {
+                self.denied += 1;
+            }
             if self.denied > DENIED_MAX {
                 let text = format!("{error} for {DENIED_MAX} keys in a row: {USE_ANOTHER_USER}");
                 return Err(Failure::new(Exit::Error, text));
@@ -184,7 +193,8 @@ impl<'a> Writer<'a> {
         } else if exceeded_prefix_quota(&error).is_some()
             && batch.iter().any(|write| write.fate() != batch[0].fate())
         {
-            // The halves may fit: a quota credits a deletion only after its transaction, and has a reserve for those that only update.
+            // The halves may fit: a quota credits a deletion only after its transaction, and has a reserve for those
+            // that only update.
         } else {
             return Err(self.preflight.explain(error));
         }
@@ -209,6 +219,11 @@ impl<'a> Writer<'a> {
 }
 
 const CHANGED: &str = "it has changed since the plan was made";
+
+/// Returns the failure for an error in reading the spooled plan.
+fn unreadable(error: std::io::Error) -> Failure {
+    Failure::new(Exit::Io, format!("failed to read the plan's file: {}", go::io_text(&error)))
+}
 
 fn key_in(response: &pb::ResponseOp) -> Result<Option<KeyValue>, CallError> {
     match &response.response {
