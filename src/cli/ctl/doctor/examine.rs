@@ -34,20 +34,27 @@ pub struct Examination {
     pub obstacle: Option<Obstacle>,
 }
 
+impl Examination {
+    /// Returns the examination of an endpoint that gave no overview because of `obstacle`.
+    fn failed(endpoint: &str, obstacle: Obstacle) -> Self {
+        Self { endpoint: endpoint.into(), overview: None, obstacle: Some(obstacle) }
+    }
+}
+
 /// Examines `endpoint`. `certificate` is the path in `--cert`, or empty.
 pub async fn examine(settings: &Settings, endpoint: &str, certificate: &str) -> Examination {
-    let failed =
-        |obstacle| Examination { endpoint: endpoint.into(), overview: None, obstacle: Some(obstacle) };
     if let Err(failure) = settings.security.diagnose(endpoint, settings.dial_timeout).await {
-        return failed(of_connection(failure, certificate));
+        return Examination::failed(endpoint, of_connection(failure, certificate));
     }
+
     // The members may not accept each other's tokens, so each endpoint gets a login of its own.
     let client = Client::open_eager(settings, endpoint, Logger::Silent);
+    // After a failed login, the member still shows what needs no login.
     let login = client.log_in().await;
     let request = pb::OverviewRequest::default();
     let overview = match client.call(Some(settings.command_timeout), Retry::Once, request).await {
         Ok(overview) => overview,
-        Err(error) => return failed(of_request(&error, settings)),
+        Err(error) => return Examination::failed(endpoint, of_request(&error, settings)),
     };
     let obstacle = if overview.restricted { Some(of_login(login.err(), &overview)) } else { None };
     Examination { endpoint: endpoint.into(), overview: Some(overview), obstacle }

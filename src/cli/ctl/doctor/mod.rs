@@ -70,27 +70,40 @@ fn other_cluster(header: &ResponseHeader) -> Obstacle {
     }
 }
 
+/// Appends one problem or obstacle to the text output, escaped for a terminal.
+fn write_finding(text: &mut String, heading: &str, summary: &str, advice: &str) {
+    let _ = writeln!(text, "{}: {}\n  {}", escape(heading), escape(summary), escape(advice));
+}
+
 /// The examinations of all endpoints.
-struct Diagnosis(Vec<Examination>);
+struct Diagnosis {
+    examinations: Vec<Examination>,
+}
 
 impl Diagnosis {
     /// Combines the `examinations`, and adds what only a comparison of the endpoints shows.
     fn of(examinations: Vec<Examination>) -> Self {
-        let mut diagnosis = Self(examinations);
+        let mut diagnosis = Self { examinations };
         let Some(best) = diagnosis.best().cloned() else { return diagnosis };
         let mut running = Vec::new();
-        for examination in &mut diagnosis.0 {
+        for examination in &mut diagnosis.examinations {
             let header = examination.overview.as_ref().and_then(|overview| overview.header.as_ref());
             match header {
                 Some(header) if is_of_cluster(header, &best) => running.push(header.member_id),
                 Some(header) => examination.obstacle = Some(other_cluster(header)),
                 // During a move from etcd, some members have no list, and the others' lists cover them.
                 None => {
-                    _ = examination.obstacle.take_if(|obstacle| obstacle.is_unsupported && !best.restricted)
+                    let is_unsupported =
+                        examination.obstacle.as_ref().is_some_and(|obstacle| obstacle.is_unsupported);
+                    if is_unsupported && !best.restricted {
+                        examination.obstacle = None;
+                    }
                 }
             }
         }
-        let overviews = diagnosis.0.iter_mut().filter_map(|examination| examination.overview.as_mut());
+
+        let overviews =
+            diagnosis.examinations.iter_mut().filter_map(|examination| examination.overview.as_mut());
         for problem in overviews.flat_map(|overview| &mut overview.problems) {
             if problem.kind == "unreachable" && running.contains(&problem.member_id) {
                 problem.advice =
@@ -102,7 +115,9 @@ impl Diagnosis {
 
     /// Returns the overview of the member that knows most: a whole list with the most members' reports.
     fn best(&self) -> Option<&OverviewResponse> {
-        let overviews = self.0.iter().rev().filter_map(|examination| examination.overview.as_ref());
+        // `max_by_key` returns the last of equals, so in reverse order the first endpoint wins a tie.
+        let overviews =
+            self.examinations.iter().rev().filter_map(|examination| examination.overview.as_ref());
         overviews.max_by_key(|overview| {
             let reports = overview.members.iter().filter(|member| member.report.is_some()).count();
             (!overview.restricted, reports, overview.leader_id != 0)
@@ -119,7 +134,7 @@ impl Diagnosis {
 
     fn exit(&self) -> Exit {
         let has_problem = self.problems().iter().any(|problem| problem.severity() > Severity::Notice);
-        let has_obstacle = self.0.iter().any(|examination| examination.obstacle.is_some());
+        let has_obstacle = self.examinations.iter().any(|examination| examination.obstacle.is_some());
         if !self.is_complete() {
             Exit::BadConnection
         } else if has_problem || has_obstacle {
@@ -131,19 +146,14 @@ impl Diagnosis {
 
     fn text(&self) -> String {
         let mut text = String::new();
-        let mut add = |heading: String, summary: &str, advice: &str| {
-            let _ = writeln!(text, "{}: {}\n  {}", escape(&heading), escape(summary), escape(advice));
-        };
         for problem in self.problems() {
-            add(
-                format!("{} {}", problem.severity().as_str_name(), problem.kind),
-                &problem.summary,
-                &problem.advice,
-            );
+            let heading = format!("{} {}", problem.severity().as_str_name(), problem.kind);
+            write_finding(&mut text, &heading, &problem.summary, &problem.advice);
         }
-        for Examination { endpoint, obstacle, .. } in &self.0 {
+        for Examination { endpoint, obstacle, .. } in &self.examinations {
             if let Some(obstacle) = obstacle {
-                add(format!("FAILED {} at {endpoint}", obstacle.step), &obstacle.summary, obstacle.advice);
+                let heading = format!("FAILED {} at {endpoint}", obstacle.step);
+                write_finding(&mut text, &heading, &obstacle.summary, obstacle.advice);
             }
         }
         match self.best() {
@@ -155,7 +165,7 @@ impl Diagnosis {
     }
 
     fn json(&self) -> String {
-        let endpoints = self.0.iter().map(|Examination { endpoint, overview, obstacle }| {
+        let endpoints = self.examinations.iter().map(|Examination { endpoint, overview, obstacle }| {
             let header = overview.as_ref().and_then(|overview| overview.header.as_ref());
             json!({
                 "endpoint": endpoint,

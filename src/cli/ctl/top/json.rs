@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::{source::Sample, tables, text};
 use crate::{go, wire::kontikipb as pb};
@@ -68,17 +68,19 @@ fn list<T>(items: &[T], each: impl Fn(&T) -> Value) -> Value {
 
 /// Merges the fields of all `objects` into one JSON object.
 fn merged<const N: usize>(objects: [Value; N]) -> Value {
-    let fields = objects.into_iter().filter_map(|object| match object {
-        Value::Object(fields) => Some(fields),
-        _ => None,
-    });
-    Value::Object(fields.flatten().collect())
+    let mut all = Map::new();
+    for object in objects {
+        if let Value::Object(fields) = object {
+            all.extend(fields);
+        }
+    }
+    Value::Object(all)
 }
 
 /// Formats a member id in hexadecimal, as `member remove` accepts it, or returns `None` for 0. It is a string because
 /// many JSON parsers would round a 64-bit number.
 pub fn id(id: u64) -> Option<String> {
-    (id != 0).then(|| format!("{id:x}"))
+    if id == 0 { None } else { Some(format!("{id:x}")) }
 }
 
 fn key(name: &str, key: &[u8]) -> Value {

@@ -64,7 +64,10 @@ async fn run(mut source: Source, mut screen: Screen, interval: Duration) -> io::
             Some(sample) = samples.next() => match sample {
                 Err(denied @ Error::Denied(_)) => return Ok(Err(denied.into())),
                 _ if screen.paused => {}
-                Ok(sample) => (screen.sample, screen.error) = (sample, None),
+                Ok(sample) => {
+                    screen.sample = sample;
+                    screen.error = None;
+                }
                 Err(error) => screen.error = Some(error.sentence()),
             },
         }

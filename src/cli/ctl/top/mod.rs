@@ -62,6 +62,7 @@ pub async fn top(mut context: Context) -> Outcome {
     if !matches!(format, Format::Simple | Format::Table | Format::Json) {
         return Err(Failure::new(Exit::BadFeature, Unsupported::format(flags.text("write-out")).0));
     }
+
     let mut source = Source::open(&settings, prefix);
     let sample = source.sample().await?;
     if format != Format::Json && !flags.on("once") && terminal::is_interactive() {
@@ -71,5 +72,8 @@ pub async fn top(mut context: Context) -> Outcome {
         Format::Json => json::print(&sample).into(),
         _ => screen::plain(&sample, limit, terminal::width(), flags.on("hex")).into(),
     })?;
-    sample.sizes.map(drop).map_err(|why| Failure::new(Exit::Error, text::escape(&why)))
+    match sample.sizes {
+        Ok(_) => Ok(()),
+        Err(why) => Err(Failure::new(Exit::Error, text::escape(&why))),
+    }
 }

@@ -9,7 +9,7 @@ use super::{
     tables,
     text::{self, Line, Tone},
 };
-use crate::wire::kontikipb::{Problem, problem::Severity};
+use crate::wire::kontikipb::problem::Severity;
 
 /// The maximum number of lines that alerts take at the top of the screen, and separately that an update error takes.
 /// The Members view lists all alerts.
@@ -117,7 +117,10 @@ impl Screen {
             Key::Tab | Key::ArrowRight => self.switch(self.view + 1),
             Key::BackTab | Key::ArrowLeft => self.switch(self.view + VIEWS.len() - 1),
             Key::Escape => self.switch(if self.help { self.view } else { 0 }),
-            Key::Char('?' | 'h') => (self.help, self.scroll) = (!self.help, 0),
+            Key::Char('?' | 'h') => {
+                self.help = !self.help;
+                self.scroll = 0;
+            }
             Key::ArrowDown | Key::Char('j') => self.scroll = self.scroll.saturating_add(1),
             Key::ArrowUp | Key::Char('k') => self.scroll = self.scroll.saturating_sub(1),
             Key::PageDown | Key::Char(' ') => self.scroll = self.scroll.saturating_add(self.page),
@@ -128,7 +131,10 @@ impl Screen {
                 self.sorts[self.view] = self.table(VIEWS[self.view]).and_then(|table| table.next_sort());
                 self.scroll = 0;
             }
-            Key::Char('a') => (self.all, self.scroll) = (!self.all, 0),
+            Key::Char('a') => {
+                self.all = !self.all;
+                self.scroll = 0;
+            }
             Key::Char('p') => self.paused = !self.paused,
             _ => {}
         }
@@ -162,17 +168,20 @@ impl Screen {
         let mut lines = self.head(width);
         // In a small terminal, the title and alerts may take at most half of the lines.
         lines.truncate((height / 2).max(1));
-        let mut room = height.saturating_sub(lines.len() + 1);
-        let mut body = self.body(width, room);
+
+        let mut body_height = height.saturating_sub(lines.len() + 1);
+        let mut body = self.body(width, body_height);
         let one_table = !self.help && !matches!(VIEWS[self.view], View::Summary | View::Members);
-        if one_table && room > 1 && body[0].tone == Tone::Header {
+        // A single table's header stays in place while its rows scroll.
+        if one_table && body_height > 1 && body[0].tone == Tone::Header {
             lines.push(body.remove(0));
-            room -= 1;
+            body_height -= 1;
         }
-        self.page = room.max(1);
-        self.scroll = self.scroll.min(body.len().saturating_sub(room));
-        let more = self.scroll + room < body.len();
-        lines.extend(body.into_iter().skip(self.scroll).take(room));
+
+        self.page = body_height.max(1);
+        self.scroll = self.scroll.min(body.len().saturating_sub(body_height));
+        let more = self.scroll + body_height < body.len();
+        lines.extend(body.into_iter().skip(self.scroll).take(body_height));
         lines.resize(height.saturating_sub(1).max(1), Line::blank());
         lines.push(self.foot(width, more));
         lines.truncate(height);
@@ -200,71 +209,96 @@ impl Screen {
         lines
     }
 
-    fn body(&self, width: usize, room: usize) -> Vec<Line> {
+    fn body(&self, width: usize, body_height: usize) -> Vec<Line> {
         if self.help {
             return HELP.lines().map(|line| Line::new(Tone::Plain, line, width)).collect();
         }
         let view = VIEWS[self.view];
-        let Some(table) = self.table(view) else { return self.summary(width, room) };
+        let Some(table) = self.table(view) else { return self.summary(width, body_height) };
         let mut lines = if view == View::Members { alerts_in_full(&self.sample, width) } else { Vec::new() };
-        let rows = if view.is_tree() && !self.all { room.saturating_sub(1).max(1) } else { usize::MAX };
+        let rows =
+            if view.is_tree() && !self.all { body_height.saturating_sub(1).max(1) } else { usize::MAX };
         lines.extend(table.lines(Layout { width, rows, details: true }));
         lines
     }
 
-    /// Renders the Summary view: the top rows of every table. The `room` available lines are shared out among the
-    /// tables in turn.
-    fn summary(&self, width: usize, room: usize) -> Vec<Line> {
+    /// Renders the Summary view: the top rows of every table. The `body_height` available lines are shared out
+    /// among the tables in turn.
+    fn summary(&self, width: usize, body_height: usize) -> Vec<Line> {
         let mut tables = all_tables(&self.sample, self.hex);
         for (view, table) in &mut tables {
             table.sort = self.sorts[*view as usize].or(table.sort);
         }
-        let lines = |table: &Table, rows| table.lines(Layout { width, rows, details: false });
-        let mut rows: Vec<usize> = (tables.iter())
-            .map(|(view, table)| match view {
+
+        let mut rows = Vec::with_capacity(tables.len());
+        let mut used = 0;
+        for (view, table) in &tables {
+            let minimum = match view {
                 View::Members => table.rows.len(),
                 // The first row of a prefix tree is the total, so show one more.
                 View::Sizes | View::Load => 2,
                 _ => 1,
-            })
-            .collect();
-        let used: usize = tables.iter().zip(&rows).map(|((_, table), rows)| lines(table, *rows).len()).sum();
-        let mut spare = room.saturating_sub(used);
+            };
+            used += table.lines(Layout { width, rows: minimum, details: false }).len();
+            rows.push(minimum);
+        }
+
+        let mut spare = body_height.saturating_sub(used);
         let spaced = spare >= 3 * tables.len();
-        spare -= if spaced { tables.len() } else { 0 };
+        if spaced {
+            spare -= tables.len();
+        }
         for _ in 0..spare {
-            let growing = (0..rows.len()).filter(|at| rows[*at] < tables[*at].1.rows.len());
-            // Prefix trees get twice the share, because they need more rows to be useful.
-            let share = |at: &usize| rows[*at] * if tables[*at].0.is_tree() { 1 } else { 2 };
-            let Some(shortest) = growing.min_by_key(share) else { break };
+            let Some(shortest) = next_to_grow(&tables, &rows) else { break };
             rows[shortest] += 1;
         }
-        let section = |((_, table), rows): (&(View, Table), usize)| {
-            spaced.then(Line::blank).into_iter().chain(lines(table, rows))
-        };
-        tables.iter().zip(rows).flat_map(section).collect()
+
+        let mut lines = Vec::new();
+        for ((_, table), rows) in tables.iter().zip(rows) {
+            if spaced {
+                lines.push(Line::blank());
+            }
+            lines.extend(table.lines(Layout { width, rows, details: false }));
+        }
+        lines
     }
 
     /// Renders the footer, which lists the views and the main keyboard shortcuts in the longest form that fits `width`.
     /// `more` adds a hint that the user can scroll down.
     fn foot(&self, width: usize, more: bool) -> Line {
-        let tab = |(at, view): (usize, &View)| match at == self.view {
-            true => format!("[{} {view:?}]", at + 1),
-            false => format!("{} {view:?}", at + 1),
-        };
-        let tabs: Vec<String> = VIEWS.iter().enumerate().map(tab).collect();
+        let mut tabs = Vec::with_capacity(VIEWS.len());
+        for (index, view) in VIEWS.iter().enumerate() {
+            let label = format!("{} {view:?}", index + 1);
+            tabs.push(if index == self.view { format!("[{label}]") } else { label });
+        }
         let all = tabs.join("  ");
         let current = &tabs[self.view];
-        let more = if more { "↓ more  " } else { "" };
-        let more = format!("{more}{}", if VIEWS[self.view].is_tree() { "a all  " } else { "" });
+        let more_hint = if more { "↓ more  " } else { "" };
+        let all_hint = if VIEWS[self.view].is_tree() { "a all  " } else { "" };
         let forms = [
-            format!("{all}   {more}s sort  ? help  q quit"),
-            format!("{current}  1-9 or Tab views  {more}s sort  ? help  q quit"),
+            format!("{all}   {more_hint}{all_hint}s sort  ? help  q quit"),
+            format!("{current}  1-9 or Tab views  {more_hint}{all_hint}s sort  ? help  q quit"),
             format!("{current}  ? help  q quit"),
         ];
         let fitting = forms.iter().find(|form| measure_text_width(form) <= width);
         Line::new(Tone::Header, fitting.map_or("? help  q quit", String::as_str), width)
     }
+}
+
+/// Returns the index of the table that gets the next spare line of the Summary view, or `None` if all are shown in
+/// full. `rows` has the number of rows that each table shows so far.
+fn next_to_grow(tables: &[(View, Table)], rows: &[usize]) -> Option<usize> {
+    let mut shortest = None;
+    let mut least_share = usize::MAX;
+    for (index, (view, table)) in tables.iter().enumerate() {
+        // Prefix trees get twice the share, because they need more rows to be useful.
+        let share = if view.is_tree() { rows[index] } else { 2 * rows[index] };
+        if rows[index] < table.rows.len() && share < least_share {
+            shortest = Some(index);
+            least_share = share;
+        }
+    }
+    shortest
 }
 
 /// Renders `sample` as plain text for non-interactive output: the title, the alerts and all tables. Every table except
@@ -273,13 +307,14 @@ pub fn plain(sample: &Sample, rows: usize, width: usize, hex: bool) -> String {
     let mut lines = Line::wrapped(Tone::Title, 0, &title(sample), width);
     lines.push(Line::blank());
     lines.extend(alerts_in_full(sample, width));
-    let mut lines = vec![lines];
     for (view, table) in all_tables(sample, hex) {
         let rows = if view == View::Members { usize::MAX } else { rows };
-        let gap = (view != View::Members).then(Line::blank);
-        lines.push(gap.into_iter().chain(table.lines(Layout { width, rows, details: true })).collect());
+        if view != View::Members {
+            lines.push(Line::blank());
+        }
+        lines.extend(table.lines(Layout { width, rows, details: true }));
     }
-    lines.iter().flatten().map(|line| format!("{}\n", line.text())).collect()
+    lines.iter().map(|line| format!("{}\n", line.text())).collect()
 }
 
 fn all_tables(sample: &Sample, hex: bool) -> Vec<(View, Table)> {
@@ -314,21 +349,22 @@ struct Alert<'s> {
 }
 
 fn alerts(sample: &Sample) -> Vec<Alert<'_>> {
-    fn of_problem(problem: &Problem) -> Alert<'_> {
+    let mut alerts = Vec::new();
+    for problem in &sample.overview.problems {
         let tone = match problem.severity() {
             Severity::Notice => Tone::Plain,
             Severity::Warning => Tone::Warning,
             Severity::Critical => Tone::Critical,
         };
         let text = format!("{}: {}", problem.severity().as_str_name(), problem.summary);
-        Alert { tone, text, advice: &problem.advice }
+        alerts.push(Alert { tone, text, advice: &problem.advice });
     }
-    let absent = sample.absent().into_iter().map(|absent| {
+    for absent in sample.absent() {
         let name = sample.member(absent.member_id);
         let text = format!("The clients of {name} are not counted: {}.", absent.reason);
-        Alert { tone: Tone::Warning, text, advice: "" }
-    });
-    sample.overview.problems.iter().map(of_problem).chain(absent).collect()
+        alerts.push(Alert { tone: Tone::Warning, text, advice: "" });
+    }
+    alerts
 }
 
 /// Renders every alert of `sample` with its advice, followed by a blank line. Returns no lines if there are no alerts.
@@ -340,6 +376,8 @@ fn alerts_in_full(sample: &Sample, width: usize) -> Vec<Line> {
             lines.extend(Line::wrapped(Tone::Plain, 2, alert.advice, width));
         }
     }
-    lines.extend((!lines.is_empty()).then(Line::blank));
+    if !lines.is_empty() {
+        lines.push(Line::blank());
+    }
     lines
 }

@@ -43,7 +43,10 @@ impl Sample {
     /// Returns the name of the member `id`, or the id in hexadecimal if the member has no known name.
     pub fn member(&self, id: u64) -> String {
         let named = self.overview.members.iter().find(|member| member.id == id && !member.name.is_empty());
-        named.map_or_else(|| format!("{id:x}"), |member| member.name.clone())
+        match named {
+            Some(member) => member.name.clone(),
+            None => format!("{id:x}"),
+        }
     }
 
     /// Returns the members that did not report their load or their watches, so that their clients are missing from the
@@ -124,13 +127,13 @@ impl Source {
             if index != among[0] {
                 tokio::time::sleep(HEAD_START).await;
             }
-            let client = &self.endpoints[index].1;
+            let (_, client) = &self.endpoints[index];
             (index, client.call(Some(self.timeout), Retry::Once, pb::WhoAmIRequest {}).await)
         };
         let mut probes: FuturesUnordered<_> = among.iter().copied().map(probe).collect();
         let mut failures = Vec::new();
-        while let Some((index, answer)) = probes.next().await {
-            match answer.map_err(|error| self.explain(index, &error)) {
+        while let Some((index, result)) = probes.next().await {
+            match result.map_err(|error| self.explain(index, &error)) {
                 Ok(_) => return Ok(Some(index)),
                 Err(Error::Unavailable(more)) => failures.extend(more),
                 Err(denied) => return Err(denied),
@@ -155,8 +158,10 @@ impl Source {
         let timeout = Some(self.timeout);
         // Send this request first, because it fails on a stale token and so renews it. The overview would instead
         // succeed with restricted content.
-        let load = client.call(timeout, Retry::Once, pb::LoadRequest::default()).await;
-        let load = load.map_err(|error| self.explain(index, &error))?;
+        let load = client
+            .call(timeout, Retry::Once, pb::LoadRequest::default())
+            .await
+            .map_err(|error| self.explain(index, &error))?;
         let (overview, sizes, watches) = tokio::join!(
             client.call(timeout, Retry::Once, pb::OverviewRequest::default()),
             client.call(timeout, Retry::Once, pb::SizesRequest { prefix: self.prefix.clone() }),

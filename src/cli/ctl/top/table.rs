@@ -111,41 +111,37 @@ impl Table {
         if self.rows.is_empty() {
             return Line::wrapped(Tone::Faint, 0, &self.empty, layout.width);
         }
+
         let shown = self.largest(layout.rows);
-        let titles: Vec<String> = (self.columns.iter().enumerate())
-            .map(|(at, column)| format!("{}{}", if self.sort == Some(at) { "↓" } else { "" }, column.0))
-            .collect();
-        let indent = |depth: usize| GAP.repeat(depth.min(DEPTH_MAX));
-        let longest = shown
-            .iter()
-            .map(|(at, depth)| indent(*depth).len() + measure_text_width(&self.rows[*at].name))
-            .max();
-        let reserved = longest.unwrap_or(0).min(layout.width / 2).max(NAME_WIDTH_MIN);
-        let widths = self.widths(&titles, &shown, layout.width.saturating_sub(reserved));
-        let room = layout.width.saturating_sub(widths.iter().map(|(_, width)| width + GAP.len()).sum());
-        let names =
-            text::abbreviate(shown.iter().map(|(at, depth)| {
-                (self.rows[*at].name.as_str(), room.saturating_sub(indent(*depth).len()))
-            }));
-        let line = |tone, texts: Vec<&str>, name: &str| {
-            let cells = widths.iter().map(|&(at, width)| {
-                let is_figure = self.rows[0].cells[at].value.is_some();
-                let alignment = if is_figure { Alignment::Right } else { Alignment::Left };
-                format!("{}{GAP}", pad_str(texts[at], width, alignment, None))
-            });
-            Line::new(tone, &(cells.collect::<String>() + name), layout.width)
-        };
+        let mut titles = Vec::with_capacity(self.columns.len());
+        for (index, Column(title, _)) in self.columns.iter().enumerate() {
+            let arrow = if self.sort == Some(index) { "↓" } else { "" };
+            titles.push(format!("{arrow}{title}"));
+        }
+
+        let longest_name =
+            shown.iter().map(|entry| entry.indent().len() + measure_text_width(&entry.row.name)).max();
+        let reserved = longest_name.unwrap_or(0).min(layout.width / 2).max(NAME_WIDTH_MIN);
+        let columns = self.fitting_columns(&titles, &shown, layout.width.saturating_sub(reserved));
+        let name_width = layout.width.saturating_sub(total_width(&columns));
+        let names = text::abbreviate(
+            shown
+                .iter()
+                .map(|entry| (entry.row.name.as_str(), name_width.saturating_sub(entry.indent().len()))),
+        );
+
         let mut title = self.title.clone();
         if shown.len() < self.rows.len() {
             title = format!("{title} ({} of {})", shown.len(), self.rows.len());
         }
-        let mut lines = vec![line(Tone::Header, titles.iter().map(String::as_str).collect(), &title)];
-        for ((at, depth), name) in shown.into_iter().zip(names) {
-            let row = &self.rows[at];
-            let name = indent(depth) + &name;
-            lines.push(line(row.tone, row.cells.iter().map(|cell| cell.text.as_str()).collect(), &name));
+        let header = self.join_cells(&columns, |column| &titles[column]) + &title;
+        let mut lines = vec![Line::new(Tone::Header, &header, layout.width)];
+        for (entry, name) in shown.iter().zip(names) {
+            let row = entry.row;
+            let cells = self.join_cells(&columns, |column| &row.cells[column].text);
+            lines.push(Line::new(row.tone, &format!("{cells}{}{name}", entry.indent()), layout.width));
             if layout.details {
-                for detail in row.details.iter() {
+                for detail in &row.details {
                     lines.extend(Line::wrapped(Tone::Faint, 4, detail, layout.width));
                 }
             }
@@ -153,46 +149,103 @@ impl Table {
         lines
     }
 
-    /// Returns the index and nesting depth of the `count` top rows by the sort column, in display order: parents before
-    /// their children, and siblings in descending order.
-    fn largest(&self, count: usize) -> Vec<(usize, usize)> {
+    /// Returns the part of a line before the name. `text_of` maps the index of each of `columns` to the text in it.
+    fn join_cells<'t>(&self, columns: &[ShownColumn], text_of: impl Fn(usize) -> &'t String) -> String {
+        let mut line = String::new();
+        for column in columns {
+            let is_figure = self.rows[0].cells[column.index].value.is_some();
+            let alignment = if is_figure { Alignment::Right } else { Alignment::Left };
+            line.push_str(&pad_str(text_of(column.index), column.width, alignment, None));
+            line.push_str(GAP);
+        }
+        line
+    }
+
+    /// Returns the `count` top rows by the sort column, in display order: parents before their children, and siblings
+    /// in descending order.
+    fn largest(&self, count: usize) -> Vec<ShownRow<'_>> {
         let mut order: Vec<usize> = (0..self.rows.len()).collect();
         if let Some(column) = self.sort {
-            let value = |at: &usize| self.rows[*at].cells[column].value.unwrap_or_default();
-            order.sort_by(|a, b| value(b).total_cmp(&value(a)));
+            let sort_value = |index: &usize| self.rows[*index].cells[column].value.unwrap_or_default();
+            order.sort_by(|a, b| sort_value(b).total_cmp(&sort_value(a)));
         }
         let mut chosen = vec![false; order.len()];
-        order.iter().take(count).for_each(|at| chosen[*at] = true);
+        for &index in order.iter().take(count) {
+            chosen[index] = true;
+        }
+
+        // Rows are pushed in reverse order, so that the largest is popped first.
         let mut stack = Vec::new();
         let mut children = vec![Vec::new(); order.len()];
-        for &at in order.iter().rev() {
-            match self.rows[at].parent {
-                Some(parent) => children[parent].push(at),
-                None => stack.push((at, 0)),
+        for &index in order.iter().rev() {
+            match self.rows[index].parent {
+                Some(parent) => children[parent].push(index),
+                None => stack.push((index, 0)),
             }
         }
+
         let mut shown = Vec::new();
-        while let Some((at, depth)) = stack.pop() {
-            shown.extend(chosen[at].then_some((at, depth)));
-            stack.extend(children[at].iter().map(|child| (*child, depth + usize::from(chosen[at]))));
+        while let Some((index, depth)) = stack.pop() {
+            let mut child_depth = depth;
+            if chosen[index] {
+                shown.push(ShownRow { row: &self.rows[index], depth });
+                child_depth += 1;
+            }
+            stack.extend(children[index].iter().map(|child| (*child, child_depth)));
         }
         shown
     }
 
-    /// Returns the index and width of each column to show for the rows `shown`. Optional columns are dropped until the
-    /// total width fits `room`.
-    fn widths(&self, titles: &[String], shown: &[(usize, usize)], room: usize) -> Vec<(usize, usize)> {
-        let widest = |column: usize| {
-            let texts = shown.iter().map(|(at, _)| &self.rows[*at].cells[column].text);
-            texts.chain([&titles[column]]).map(|text| measure_text_width(text)).max().unwrap_or(0)
-        };
-        let mut widths: Vec<_> = (0..titles.len()).map(|column| (column, widest(column))).collect();
-        while widths.iter().map(|(_, width)| width + GAP.len()).sum::<usize>() > room {
-            let optional = widths.iter().map(|(column, _)| *column);
-            let optional = optional.filter(|at| self.columns[*at].1 > 0 && self.sort != Some(*at));
-            let Some(least) = optional.max_by_key(|at| self.columns[*at].1) else { break };
-            widths.retain(|(column, _)| *column != least);
+    /// Returns the columns to show for the rows `shown`. Optional columns are dropped until the total width is at most
+    /// `width_max`.
+    fn fitting_columns(
+        &self,
+        titles: &[String],
+        shown: &[ShownRow<'_>],
+        width_max: usize,
+    ) -> Vec<ShownColumn> {
+        let mut columns = Vec::with_capacity(titles.len());
+        for (index, title) in titles.iter().enumerate() {
+            let mut width = measure_text_width(title);
+            for entry in shown {
+                width = width.max(measure_text_width(&entry.row.cells[index].text));
+            }
+            let Column(_, drop_rank) = self.columns[index];
+            columns.push(ShownColumn { index, width, drop_rank });
         }
-        widths
+
+        while total_width(&columns) > width_max {
+            let optional =
+                columns.iter().filter(|column| column.drop_rank > 0 && self.sort != Some(column.index));
+            let Some(&dropped) = optional.max_by_key(|column| column.drop_rank) else { break };
+            columns.retain(|column| column.index != dropped.index);
+        }
+        columns
     }
+}
+
+/// A row that is shown, and the number of shown rows under which it is nested.
+struct ShownRow<'t> {
+    row: &'t Row,
+    depth: usize,
+}
+
+impl ShownRow<'_> {
+    /// Returns the spaces before the row's name.
+    fn indent(&self) -> String {
+        GAP.repeat(self.depth.min(DEPTH_MAX))
+    }
+}
+
+/// A column that is shown, with its index in the table and its width on the terminal.
+#[derive(Clone, Copy)]
+struct ShownColumn {
+    index: usize,
+    width: usize,
+    drop_rank: u8,
+}
+
+/// Returns the width of `columns` on the terminal, with the gap after each.
+fn total_width(columns: &[ShownColumn]) -> usize {
+    columns.iter().map(|column| column.width + GAP.len()).sum()
 }

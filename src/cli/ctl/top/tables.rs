@@ -44,17 +44,14 @@ fn member_row(sample: &Sample, member: &pb::MemberState) -> Row {
         _ => member.kontiki_version.clone(),
     };
     let report = member.report.as_ref();
-    let quota = |report: &pb::MemberReport| {
-        let used = report.used_bytes as f64;
-        let quota = report.quota_bytes as f64;
-        Cell::figure(text::percent(used, quota), if quota > 0.0 { used / quota } else { 0.0 })
-    };
+    let mut state_and_alarms = vec![state.to_owned()];
+    state_and_alarms.extend_from_slice(&member.alarms);
     let fsync = report.and_then(|report| report.fsync.as_ref()).filter(|fsync| fsync.count > 0);
     let cells = vec![
-        Cell::text(&[&[state.to_owned()][..], &member.alarms].concat().join(" ")),
+        Cell::text(&state_and_alarms.join(" ")),
         if member.lag_known { Cell::count(member.lag_entries) } else { Cell::unknown() },
         report.map_or_else(Cell::unknown, |report| Cell::size(report.used_bytes)),
-        report.map_or_else(Cell::unknown, quota),
+        report.map_or_else(Cell::unknown, quota_cell),
         fsync.map_or_else(Cell::unknown, |fsync| Cell::seconds(fsync.p99_seconds)),
         report.map_or_else(Cell::unknown, |report| Cell::seconds(report.uptime_seconds as f64)),
         Cell::text(&version),
@@ -67,6 +64,14 @@ fn member_row(sample: &Sample, member: &pb::MemberState) -> Row {
         row.tone = Tone::Critical;
     }
     row
+}
+
+/// Returns the cell that shows how much of its storage quota a member uses.
+fn quota_cell(report: &pb::MemberReport) -> Cell {
+    let used = report.used_bytes as f64;
+    let quota = report.quota_bytes as f64;
+    let ratio = if quota > 0.0 { used / quota } else { 0.0 };
+    Cell::figure(text::percent(used, quota), ratio)
 }
 
 pub fn sizes(sample: &Sample, hex: bool) -> Table {
@@ -113,7 +118,8 @@ pub fn quotas(sample: &Sample, hex: bool) -> Table {
         Column("KEYS", 2),
         Column("MAX KEYS", 2),
     ];
-    let row = |quota: &pb::PrefixQuota| {
+    let mut rows = Vec::with_capacity(sample.overview.quotas.len());
+    for quota in &sample.overview.quotas {
         let cells = vec![
             Cell::figure(text::percent(quota.ratio(), 1.0), quota.ratio()),
             Cell::size(quota.used_bytes),
@@ -121,12 +127,9 @@ pub fn quotas(sample: &Sample, hex: bool) -> Table {
             Cell::count(quota.used_keys),
             quota.max_keys.map_or_else(Cell::unknown, Cell::count),
         ];
-        Row::new(
-            cells,
-            if quota.prefix.is_empty() { "(all keys)".into() } else { text::key(&quota.prefix, hex) },
-        )
-    };
-    let rows = sample.overview.quotas.iter().map(row).collect();
+        let name = if quota.prefix.is_empty() { "(all keys)".into() } else { text::key(&quota.prefix, hex) };
+        rows.push(Row::new(cells, name));
+    }
     let empty = "No quotas: see `ctl quota set`.".into();
     Table { columns: COLUMNS, title: "QUOTA BY PREFIX".into(), rows, sort: Some(0), empty }
 }
@@ -137,17 +140,17 @@ pub fn prefixes(sample: &Sample, hex: bool) -> Table {
         is_key: load.is_key,
         figures: rate_figures(load.rates),
     });
-    let rows =
-        prefixes::rows(nodes.filter(|node| node.figures.iter().any(|rate| *rate > 0.0)), rate_cells, hex);
+    let active = nodes.filter(|node| node.figures.iter().any(|rate| *rate > 0.0));
+    let rows = prefixes::rows(active, rate_cells, hex);
     load_table("LOAD BY PREFIX", rows, "No requests for keys.")
 }
 
 pub fn users(sample: &Sample) -> Table {
-    let name = |caller: &pb::Caller| match caller.user.as_str() {
+    let rows = caller_rows(&sample.load.users, |caller| match caller.user.as_str() {
         "" => "(no user)".into(),
         user => user.into(),
-    };
-    load_table("LOAD BY USER", caller_rows(&sample.load.users, name), "No requests by users.")
+    });
+    load_table("LOAD BY USER", rows, "No requests by users.")
 }
 
 pub fn clients(sample: &Sample) -> Table {
@@ -159,12 +162,16 @@ fn load_table(title: &str, rows: Vec<Row>, empty: &str) -> Table {
     Table { columns: RATES, title: title.into(), rows, sort: Some(0), empty: empty.into() }
 }
 
-fn caller_rows(loads: &[pb::CallerLoad], name: impl Fn(&pb::Caller) -> String) -> Vec<Row> {
-    let row = |load: &pb::CallerLoad| {
-        let name = load.caller.as_ref().map_or_else(|| "(all others)".into(), &name);
-        Row::new(rate_cells(rate_figures(load.rates)), name)
-    };
-    loads.iter().map(row).collect()
+fn caller_rows(loads: &[pb::CallerLoad], name_of: impl Fn(&pb::Caller) -> String) -> Vec<Row> {
+    let mut rows = Vec::with_capacity(loads.len());
+    for load in loads {
+        let name = match &load.caller {
+            Some(caller) => name_of(caller),
+            None => "(all others)".into(),
+        };
+        rows.push(Row::new(rate_cells(rate_figures(load.rates)), name));
+    }
+    rows
 }
 
 pub fn requests(rates: &pb::Rates) -> f64 {
@@ -225,7 +232,11 @@ pub fn watches(sample: &Sample, all: bool, hex: bool) -> Table {
         Column("MEMBER", 4),
         Column("CLIENT", 1),
     ];
-    let row = |watch: &pb::WatchInfo| {
+    let mut rows = Vec::new();
+    for watch in &sample.watches.watches {
+        if !all && !is_lagging(watch) {
+            continue;
+        }
         let cells = vec![
             Cell::seconds(watch.lag_seconds),
             Cell::count(watch.lag_revisions.try_into().unwrap_or(0)),
@@ -235,9 +246,8 @@ pub fn watches(sample: &Sample, all: bool, hex: bool) -> Table {
             Cell::text(&text::caller(watch.caller.as_ref())),
         ];
         let tone = if all && is_lagging(watch) { Tone::Warning } else { Tone::Plain };
-        Row { tone, ..Row::new(cells, watched(watch, hex)) }
-    };
-    let rows = sample.watches.watches.iter().filter(|watch| all || is_lagging(watch)).map(row).collect();
+        rows.push(Row { tone, ..Row::new(cells, watched(watch, hex)) });
+    }
     let title = if all { "WATCH" } else { "LAGGING WATCH" };
     let empty = if sample.watches.count == 0 { "No watches." } else { "No watch lags." };
     Table { columns: COLUMNS, title: title.into(), rows, sort: Some(0), empty: empty.into() }
@@ -258,13 +268,12 @@ fn watched(watch: &pb::WatchInfo, hex: bool) -> String {
 /// Returns a one-line summary of the cluster's request rate, traffic and watches, for the title of `top`.
 pub fn totals(sample: &Sample) -> String {
     let rates = sample.load.total.unwrap_or_default();
-    let bytes = |rate: f64| go::human_size(rate.round() as u64);
     format!(
         "{} req/s ({} failing), {}/s in, {}/s out; watches: {} ({} lagging)",
         text::rate(requests(&rates)),
         text::rate(rates.errors),
-        bytes(rates.received_bytes),
-        bytes(rates.sent_bytes),
+        go::human_size(rates.received_bytes.round() as u64),
+        go::human_size(rates.sent_bytes.round() as u64),
         text::count(sample.watches.count),
         text::count(sample.watches.lagging),
     )

@@ -63,13 +63,14 @@ impl Terminal {
 
     /// Redraws the screen with `lines` in a single write, to avoid flicker.
     pub fn draw(&self, lines: &[Line], width: usize) -> io::Result<()> {
-        let draw = |(at, line): (usize, &Line)| {
+        let mut frame = String::new();
+        for (index, line) in lines.iter().enumerate() {
             let width = if line.tone == Tone::Header { width } else { 0 };
             let text = pad_str(line.text(), width, Alignment::Left, None);
             // Moves to the line, and clears it.
-            format!("\x1b[{};1H\x1b[K{}", at + 1, style(line.tone).apply_to(text))
-        };
-        write(&lines.iter().enumerate().map(draw).collect::<String>())
+            frame += &format!("\x1b[{};1H\x1b[K{}", index + 1, style(line.tone).apply_to(text));
+        }
+        write(&frame)
     }
 }
 
@@ -94,5 +95,6 @@ fn style(tone: Tone) -> Style {
 
 fn write(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes()).and_then(|()| out.flush())
+    out.write_all(text.as_bytes())?;
+    out.flush()
 }

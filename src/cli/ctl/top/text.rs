@@ -87,20 +87,26 @@ pub fn abbreviate<'n>(names: impl Iterator<Item = (&'n str, usize)>) -> Vec<Stri
         names.iter().zip(&widths).map(|(name, width)| cut_middle(name, *width)).collect();
     for _ in 0..ROUNDS_MAX {
         let mut alike = BTreeMap::<String, Vec<usize>>::new();
-        short.iter().enumerate().for_each(|(at, text)| alike.entry(text.clone()).or_default().push(at));
+        for (index, text) in short.iter().enumerate() {
+            alike.entry(text.clone()).or_default().push(index);
+        }
         for group in alike.into_values() {
             let first = &names[group[0]];
-            let others = group.iter().map(|at| &names[*at]).filter(|name| *name != first);
-            let common =
-                others.map(|name| name.chars().zip(first.chars()).take_while(|(a, b)| a == b).count());
-            let Some(common) = common.min() else { continue };
-            for at in group {
-                let rest: String = names[at].chars().skip(common.saturating_sub(widths[at] / 8)).collect();
-                short[at] = cut_middle(&format!("…{rest}"), widths[at]);
+            let others = group.iter().map(|index| &names[*index]).filter(|name| *name != first);
+            let Some(common) = others.map(|name| common_prefix_chars(name, first)).min() else { continue };
+            for index in group {
+                let skipped = common.saturating_sub(widths[index] / 8);
+                let rest: String = names[index].chars().skip(skipped).collect();
+                short[index] = cut_middle(&format!("…{rest}"), widths[index]);
             }
         }
     }
     short
+}
+
+/// Returns the number of characters with which both `first` and `second` begin.
+fn common_prefix_chars(first: &str, second: &str) -> usize {
+    first.chars().zip(second.chars()).take_while(|(a, b)| a == b).count()
 }
 
 fn cut_middle(text: &str, width: usize) -> String {

@@ -53,8 +53,10 @@ pub struct Job {
 impl Job {
     /// Reads the job from the environment. Returns `None` if this process is not the child of a `ctl trial`.
     pub fn inherited() -> Result<Option<Self>, Failure> {
-        let job = env::var(JOB).ok().map(|json| serde_json::from_str(&json)).transpose();
-        job.map_err(|_| Failure::args(format!("{JOB} is for the command's own use: unset it")))
+        let Ok(json) = env::var(JOB) else { return Ok(None) };
+        let job: Self = serde_json::from_str(&json)
+            .map_err(|_| Failure::args(format!("{JOB} is for the command's own use: unset it")))?;
+        Ok(Some(job))
     }
 
     /// Builds a command that runs this process's executable and arguments again, with this job in its environment.
@@ -74,7 +76,10 @@ fn ignore(kind: SignalKind) {
 
 pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
     // A service manager signals both processes. Ignore that here: the parent then makes this process leave, or dies.
-    [SignalKind::terminate(), SignalKind::interrupt(), SignalKind::hangup()].into_iter().for_each(ignore);
+    ignore(SignalKind::terminate());
+    ignore(SignalKind::interrupt());
+    ignore(SignalKind::hangup());
+
     if !job.orphaned {
         let ended = serve(&job, options, &session).await.transpose();
         // The parent may also have died while the learner was leaving, which can take seconds.
@@ -85,7 +90,9 @@ pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
         }
         job.orphaned = true;
         // `exec` kills the learner's threads at once. If it fails, the learner stops when it is removed.
-        let _ = job.command().map(|mut command| command.exec());
+        if let Ok(mut command) = job.command() {
+            let _ = command.exec();
+        }
     }
     let removed = membership::remove(&session, &job.voters, job.id).await;
     scratch::remove_abandoned(&options.dir);
@@ -104,6 +111,7 @@ async fn serve(job: &Job, options: &Options, session: &Session) -> Result<Option
         let set_level = set_level.clone();
         move || trial::run(config, extensions, set_level, sender)
     });
+
     let mut handle = None;
     let measure = async {
         handle = started.recv().await;
@@ -114,7 +122,11 @@ async fn serve(job: &Job, options: &Options, session: &Session) -> Result<Option
     };
     let outcome = tokio::select! {
         biased;
-        asked = spawn_blocking(|| io::stdin().read_exact(&mut [0]).ok()) => Ok(asked.ok().flatten()),
+        // A byte is the parent's request to stop. The end of the input means that the parent has died.
+        read = spawn_blocking(|| io::stdin().read_exact(&mut [0])) => match read {
+            Ok(Ok(())) => Ok(Some(())),
+            Ok(Err(_)) | Err(_) => Ok(None),
+        },
         exit = &mut learner => return Err(Failure::error(match exit {
             Ok(Exit::Fault(fault)) => format!("the learner failed: {fault}"),
             Ok(Exit::Removed) => "the learner was removed from the cluster before the trial's end".into(),
@@ -123,6 +135,7 @@ async fn serve(job: &Job, options: &Options, session: &Session) -> Result<Option
         })),
         outcome = measure => outcome.map(Some),
     };
+
     // Otherwise the learner would log warnings about its planned removal and the peer streams that close as a result.
     set_level("error");
     let is_voting = || !learner.is_finished() && handle.as_ref().is_some_and(is_voter);

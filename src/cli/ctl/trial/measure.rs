@@ -49,6 +49,13 @@ pub struct Trial<'a> {
     learner: Handle<Production>,
 }
 
+/// A voter that has responded to a Status request.
+struct Responder<'v> {
+    voter: &'v Voter,
+    client: &'v Client,
+    status: pb::StatusResponse,
+}
+
 impl<'a> Trial<'a> {
     pub fn new(
         session: &'a Session,
@@ -103,23 +110,38 @@ impl<'a> Trial<'a> {
         let after = self.scrape().await;
         let seconds = began.elapsed().as_secs_f64();
         let entries = self.learner.applied().0 - first.0;
-        let role = |voter| if self.leads(voter) { "leader" } else { "follower" };
-        let names =
-            self.voters.iter().map(|voter| (voter.name.as_str(), role(voter))).chain([(NAME, "learner")]);
-        let members = names.zip(before.iter().zip(&after));
-        let members = members
-            .map(|((name, role), (before, after))| Usage::of(name, role, before, after, seconds))
-            .collect();
+        let members = self.usages(&before, &after, seconds);
+
         let step = meter.step("comparing the hashes", 0);
         let hashes = self.hashes().await;
         drop(step);
-        let hashes = hashes
-            .inspect_err(|failure| {
-                failure.text.iter().for_each(|text| diag!("Failed to compare the hashes: {text}"))
-            })
-            .ok();
+        if let Err(Failure { text: Some(text), .. }) = &hashes {
+            diag!("Failed to compare the hashes: {text}");
+        }
+
         let elections = self.learner.status().term.0.saturating_sub(term);
-        Ok(Report { hashes, join_seconds, seconds, entries, elections, lag: Lag::of(lags), members })
+        Ok(Report {
+            hashes: hashes.ok(),
+            join_seconds,
+            seconds,
+            entries,
+            elections,
+            lag: Lag::of(lags),
+            members,
+        })
+    }
+
+    /// Returns the resource use of each voter and of the learner, from two results of [`Self::scrape`] that were taken
+    /// `seconds` apart.
+    fn usages(&self, before: &[String], after: &[String], seconds: f64) -> Vec<Usage> {
+        let mut usages = Vec::new();
+        for (index, voter) in self.voters.iter().enumerate() {
+            let role = if self.leads(voter) { "leader" } else { "follower" };
+            usages.push(Usage::of(&voter.name, role, &before[index], &after[index], seconds));
+        }
+        let learner = self.voters.len();
+        usages.push(Usage::of(NAME, "learner", &before[learner], &after[learner], seconds));
+        usages
     }
 
     fn leads(&self, voter: &Voter) -> bool {
@@ -135,15 +157,12 @@ impl<'a> Trial<'a> {
 
     /// Requests the status of each of `voters` in order, and returns the first voter that responds, with its client and
     /// status.
-    async fn responding<'v>(
-        &self,
-        voters: Vec<(&'v Voter, &'v Client)>,
-    ) -> Result<(&'v Voter, &'v Client, pb::StatusResponse), Failure> {
+    async fn responding<'v>(&self, voters: Vec<(&'v Voter, &'v Client)>) -> Result<Responder<'v>, Failure> {
         let limit = self.session.settings.command_timeout;
         let mut cause = String::new();
         for (voter, client) in voters {
             match call(client, limit, pb::StatusRequest {}).await {
-                Ok(status) => return Ok((voter, client, status)),
+                Ok(status) => return Ok(Responder { voter, client, status }),
                 Err(error) => cause = error.to_string(),
             }
         }
@@ -151,7 +170,8 @@ impl<'a> Trial<'a> {
     }
 
     async fn status(&self) -> Result<pb::StatusResponse, Failure> {
-        Ok(self.responding(self.in_order(true)).await?.2)
+        let responder = self.responding(self.in_order(true)).await?;
+        Ok(responder.status)
     }
 
     /// Waits until the learner has applied all entries that are committed at the time of the call, and returns how long
@@ -185,39 +205,44 @@ impl<'a> Trial<'a> {
     /// Returns the Prometheus metrics text of each voter, followed by that of the learner. The text is empty for a
     /// voter whose metrics can't be fetched.
     async fn scrape(&self) -> Vec<String> {
-        let settings = &self.session.settings;
-        let get = async |voter: &Voter| {
-            let page =
-                timeout(settings.command_timeout, settings.security.get(&voter.endpoint, "/metrics")).await;
-            page.ok().and_then(Result::ok).unwrap_or_default()
-        };
-        let mut pages = join_all(self.voters.iter().map(get)).await;
+        let mut pages = join_all(self.voters.iter().map(|voter| self.scrape_voter(voter))).await;
         pages.push(String::from_utf8_lossy(&self.learner.metrics().render()).into_owned());
         pages
     }
 
+    /// Returns the Prometheus metrics text of `voter`, or an empty text if it can't be fetched in time.
+    async fn scrape_voter(&self, voter: &Voter) -> String {
+        let settings = &self.session.settings;
+        match timeout(settings.command_timeout, settings.security.get(&voter.endpoint, "/metrics")).await {
+            Ok(Ok(page)) => page,
+            Ok(Err(_)) | Err(_) => String::new(),
+        }
+    }
+
     async fn hashes(&self) -> Result<Hashes, Failure> {
         for _ in 0..HASH_ATTEMPTS {
-            let (voter, client, _) = self.responding(self.in_order(false)).await?;
-            let theirs = call(client, self.options.join_timeout, pb::HashKvRequest { revision: 0 }).await?;
+            // A follower is preferred, because a member may apply no writes while it computes the hash.
+            let Responder { voter, client, .. } = self.responding(self.in_order(false)).await?;
+            let voter_hash =
+                call(client, self.options.join_timeout, pb::HashKvRequest { revision: 0 }).await?;
             // etcd 3.5 has the hashed revision in the header only.
-            let revision = match theirs.hash_revision {
-                0 => theirs.header.map_or(0, |header| header.revision),
+            let revision = match voter_hash.hash_revision {
+                0 => voter_hash.header.map_or(0, |header| header.revision),
                 revision => revision,
             };
             self.catch_up().await?;
             // HashKV at the compacted revision would return the hash from before that compaction, so use 0 (the
             // latest).
-            let at = if revision == theirs.compact_revision { 0 } else { revision };
+            let at = if revision == voter_hash.compact_revision { 0 } else { revision };
             match self.learner.hash_kv(Revision(at), Connection::default()).await {
-                Ok(own) if (own.revision.0, own.compacted.0) == (revision, theirs.compact_revision) => {
-                    let agree = own.hash == theirs.hash;
+                Ok(own) if own.revision.0 == revision && own.compacted.0 == voter_hash.compact_revision => {
+                    let agree = own.hash == voter_hash.hash;
                     let member = voter.name.clone();
                     return Ok(Hashes {
                         agree,
                         revision,
                         member,
-                        member_hash: theirs.hash,
+                        member_hash: voter_hash.hash,
                         learner_hash: own.hash,
                     });
                 }

@@ -33,10 +33,8 @@ pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64,
     let urls = vec![url.to_string()];
     let began = Instant::now();
     let error = loop {
-        match session
-            .call(Retry::Once, pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true })
-            .await
-        {
+        let request = pb::MemberAddRequest { peer_ur_ls: urls.clone(), is_learner: true };
+        match session.call(Retry::Once, request).await {
             Ok(response) => {
                 let id = response.member.map_or(0, |member| member.id);
                 return Ok((id, initial_cluster(id, &response.members)));
@@ -45,6 +43,7 @@ pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64,
             Err(error) => break error,
         }
     };
+
     let mut text = format!("failed to add the learner: {error}");
     if may_have_applied(&error) {
         let members = session.member_list(true).await.map(|list| list.members).unwrap_or_default();
@@ -78,11 +77,14 @@ fn may_have_applied(error: &CallError) -> bool {
 /// Builds the `--initial-cluster` value for the learner. The other members are named by their ids, because names need
 /// not be unique and may contain commas.
 fn initial_cluster(learner: u64, members: &[pb::Member]) -> String {
-    let pairs = members.iter().flat_map(|member| {
+    let mut pairs = Vec::new();
+    for member in members {
         let name = if member.id == learner { NAME.into() } else { NodeId(member.id).to_string() };
-        member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
-    });
-    pairs.collect::<Vec<_>>().join(",")
+        for url in &member.peer_ur_ls {
+            pairs.push(format!("{name}={url}"));
+        }
+    }
+    pairs.join(",")
 }
 
 /// Removes the learner `id` from the cluster, trying the voters in turn for up to `REMOVE_TIMEOUT`. Succeeds if the

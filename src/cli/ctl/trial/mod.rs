@@ -65,6 +65,7 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
         let client = Client::open(&settings, Logger::Command);
         return child::run(job, &options, Session { client, settings, printer }).await;
     }
+
     let session = Session::connect(settings, printer).await?;
     let mut interrupted = pin!(async {
         tokio::select! { biased; _ = signals() => {}, Some(()) = hangup() => {} }
@@ -74,7 +75,8 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
         let scratch = Scratch::for_trial(&options.dir)?;
         let plan = plan::make(&session, &options, scratch.path()).await?;
         diag!("{}", plan.text(&options));
-        confirm(&flags).await.map(|()| (scratch, plan))
+        confirm(&flags).await?;
+        Ok::<_, Failure>((scratch, plan))
     };
     let (scratch, plan) = tokio::select! {
         biased;
@@ -85,6 +87,7 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
         diag!("Dry run: nothing was changed.");
         return Ok(());
     }
+
     // From here on, a signal interrupts only the wait for the child, so the cleanup always runs.
     let (id, initial_cluster) = membership::add(&session, &plan.voters, &options.peer_url).await?;
     diag!("Added learner {id:x}, with its data in {}.", scratch.path().display());
@@ -92,9 +95,13 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
     let parent = std::process::id();
     let job = Job { id, initial_cluster, voters: plan.voters, dir, parent, orphaned: false };
     let outcome = supervise(&session, &job, typed_password(&flags, &session), interrupted).await;
+
     drop(scratch);
     let removed = membership::remove(&session, &job.voters, id).await;
-    if let (Err(_), Err(Failure { text: Some(text), .. })) = (&removed, &outcome) {
+    // Only one failure can be returned, so if both steps failed, the trial's is printed here.
+    if removed.is_err()
+        && let Err(Failure { text: Some(text), .. }) = &outcome
+    {
         diag!("Error: {text}");
     }
     removed.and(outcome)
@@ -107,7 +114,8 @@ async fn hangup() -> Option<()> {
     const SIGHUP_BIT: u64 = 1;
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
-    if u64::from_str_radix(ignored.trim(), 16).ok()? & SIGHUP_BIT != 0 {
+    let ignored_mask = u64::from_str_radix(ignored.trim(), 16).ok()?;
+    if ignored_mask & SIGHUP_BIT != 0 {
         return None;
     }
     signal(SignalKind::hangup()).ok()?.recv().await
@@ -132,7 +140,8 @@ async fn confirm(flags: &Flags) -> Outcome {
 /// on.
 fn typed_password<'s>(flags: &Flags, session: &'s Session) -> Option<&'s str> {
     let (_, password) = session.settings.user.as_ref()?;
-    (flags.text("password").is_empty() && !flags.text("user").contains(':')).then_some(password)
+    let is_in_flags = !flags.text("password").is_empty() || flags.text("user").contains(':');
+    if is_in_flags { None } else { Some(password) }
 }
 
 /// Spawns the child process that runs the learner, and waits for it. Stops the child early on an interrupt or if the
@@ -143,15 +152,15 @@ async fn supervise(
     password: Option<&str>,
     interrupted: impl Future<Output = Failure>,
 ) -> Outcome {
-    let failed = |error| Failure::error(format!("failed to run the learner: {}", go::io_text(&error)));
-    let mut command = job.command().map_err(failed)?;
+    let mut command = job.command().map_err(cannot_run)?;
     // In its own process group, the child does not receive signals sent to the shell's job.
-    command
-        .process_group(0)
-        .stdin(Stdio::piped())
-        .envs(password.map(|password| ("ETCDCTL_PASSWORD", password)));
-    let mut child = tokio::process::Command::from(command).spawn().map_err(failed)?;
+    command.process_group(0).stdin(Stdio::piped());
+    if let Some(password) = password {
+        command.env("ETCDCTL_PASSWORD", password);
+    }
+    let mut child = tokio::process::Command::from(command).spawn().map_err(cannot_run)?;
     let mut pipe = child.stdin.take().expect("the child has no pipe");
+
     let failure = tokio::select! {
         biased;
         failure = interrupted => failure,
@@ -160,10 +169,11 @@ async fn supervise(
             Ok(status) if status.success() => return Ok(()),
             Ok(status) if status.code().is_some() => Failure::silent(Exit::Error),
             Ok(status) => Failure::error(format!("the learner was ended by {status}")),
-            Err(error) => failed(error),
+            Err(error) => cannot_run(error),
         },
     };
-    // The child may have exited already.
+
+    // The byte makes the child leave the cluster. The child may have exited already.
     let _ = pipe.write_all(&[0]).await;
     let evict = async {
         tokio::time::sleep(LEAVE_TIMEOUT).await;
@@ -171,6 +181,11 @@ async fn supervise(
     };
     tokio::select! { biased; _ = child.wait() => {}, () = evict => drop(child.kill().await) }
     Err(failure)
+}
+
+/// Returns the failure for an error in starting the child process, or in waiting for it.
+fn cannot_run(error: std::io::Error) -> Failure {
+    Failure::error(format!("failed to run the learner: {}", go::io_text(&error)))
 }
 
 async fn disk_full(dir: &Path) -> Failure {

@@ -50,15 +50,18 @@ impl Options {
         if flags.before_dash.unwrap_or(flags.args.len()) > 0 {
             return Err(Failure::args("trial takes no arguments; flags for the learner follow --"));
         }
-        flags.args.iter().try_for_each(|word| check_server_flag(word))?;
-        let peer_url = match flags.text("peer-url") {
+        for word in &flags.args {
+            check_server_flag(word)?;
+        }
+
+        let parsed = match flags.text("peer-url") {
             "" => {
                 Err("give a URL of this machine that the members can reach, such as https://10.0.0.9:2390"
                     .into())
             }
             text => Url::parse(text).map_err(|why| why.to_string()),
         };
-        let peer_url = peer_url.map_err(|why| Failure::args(format!("--peer-url: {why}")))?;
+        let peer_url = parsed.map_err(|why| Failure::args(format!("--peer-url: {why}")))?;
         if peer_url.scheme().is_unix()
             || peer_url.port() == "0"
             || address(&peer_url).is_some_and(|ip| ip.is_unspecified())
@@ -67,17 +70,12 @@ impl Options {
                 "--peer-url: give the host and the TCP port that the members are to connect to",
             ));
         }
-        let duration = |name| match flags.duration(name) {
-            given if given < Duration::from_secs(1) => {
-                Err(Failure::args(format!("--{name} must be at least 1s")))
-            }
-            given => Ok(given),
-        };
+
         Ok(Self {
             peer_url,
             dir: flags.text("dir").into(),
-            duration: duration("duration")?,
-            join_timeout: duration("join-timeout")?,
+            duration: duration_flag(flags, "duration")?,
+            join_timeout: duration_flag(flags, "join-timeout")?,
             server_flags: flags.args.clone(),
         })
     }
@@ -86,9 +84,10 @@ impl Options {
     /// variables are ignored, because they may be meant for a real member.
     pub fn learner(&self, dir: &Path) -> Result<(Config, Extensions), Failure> {
         let url = &self.peer_url;
-        let listen = match address(url).is_some() || url.host() == "localhost" {
-            true => url.to_string(),
-            false => format!("{}://0.0.0.0:{}", url.scheme().name(), url.port()),
+        let listen = if address(url).is_some() || url.host() == "localhost" {
+            url.to_string()
+        } else {
+            format!("{}://0.0.0.0:{}", url.scheme().name(), url.port())
         };
         let mut args = vec![
             format!("--name={NAME}"),
@@ -106,14 +105,26 @@ impl Options {
     }
 }
 
+/// Returns the duration in the flag `name`, which must be at least a second.
+fn duration_flag(flags: &Flags, name: &str) -> Result<Duration, Failure> {
+    let duration = flags.duration(name);
+    if duration < Duration::from_secs(1) {
+        return Err(Failure::args(format!("--{name} must be at least 1s")));
+    }
+    Ok(duration)
+}
+
 fn address(url: &Url) -> Option<IpAddr> {
     url.host().trim_matches(['[', ']']).parse().ok()
 }
 
 fn check_server_flag(word: &str) -> Result<(), Failure> {
     let name = word.trim_start_matches('-').split('=').next().unwrap_or_default();
-    let matches = |flag: &str| flag.strip_suffix('*').map_or(flag == name, |prefix| name.starts_with(prefix));
-    if !word.starts_with('-') || SERVER_FLAGS.into_iter().any(matches) {
+    let is_allowed = SERVER_FLAGS.into_iter().any(|pattern| match pattern.strip_suffix('*') {
+        Some(prefix) => name.starts_with(prefix),
+        None => name == pattern,
+    });
+    if !word.starts_with('-') || is_allowed {
         return Ok(());
     }
     Err(Failure::args(format!(

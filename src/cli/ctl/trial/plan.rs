@@ -54,13 +54,16 @@ pub struct Plan {
 pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Plan, Failure> {
     let (config, _) = options.learner(dir)?;
     check_user(session).await?;
-    let failed = |error| Failure::error(format!("failed to list the members: {error}"));
-    let members = session.member_list(true).await.map_err(failed)?.members;
+    let members = match session.member_list(true).await {
+        Ok(response) => response.members,
+        Err(error) => return Err(Failure::error(format!("failed to list the members: {error}"))),
+    };
     check_members(&members, options, config.learners_max)?;
     let tls = trial::check(&config)
         .await
         .map_err(|fault| Failure::error(format!("the learner can't start: {fault}")))?;
     check_certificate(&tls, &options.peer_url)?;
+
     let mut found = BTreeMap::new();
     for endpoint in &session.settings.endpoints {
         // The member may still respond at its own client URLs.
@@ -72,19 +75,23 @@ pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Pl
         let (endpoint, status) = healthy_status(session, member, &mut found).await?;
         check_peer(session, &tls, member).await?;
         voters.push(Voter { id: member.id, name: member.name.escape_debug().to_string(), endpoint });
-        leader = leader.or((status.leader == member.id).then_some(status));
+        if leader.is_none() && status.leader == member.id {
+            leader = Some(status);
+        }
     }
     let leader = leader.ok_or_else(|| Failure::error("the leader has just changed: try again"))?;
     voters.sort_by_key(|voter| (voter.id != leader.leader, voter.name.clone()));
+
     let disk_bytes = leader.db_size.unsigned_abs().saturating_mul(COPIES).saturating_add(SPARE_BYTES);
-    let place = options.dir.display();
+    let parent_dir = options.dir.display();
     let free = OsDisk
         .room(dir)
-        .map_err(|error| Failure::error(format!("statfs {place}: {}", go::io_text(&error))))?;
+        .map_err(|error| Failure::error(format!("statfs {parent_dir}: {}", go::io_text(&error))))?;
     if free < disk_bytes {
-        let [needed, free] = [disk_bytes, free].map(go::human_size);
+        let needed = go::human_size(disk_bytes);
+        let free = go::human_size(free);
         return Err(Failure::error(format!(
-            "the learner needs up to {needed}, and {place} has {free} free: give another --dir"
+            "the learner needs up to {needed}, and {parent_dir} has {free} free: give another --dir"
         )));
     }
     Ok(Plan { voters, leader, members: members.len(), disk_bytes })
@@ -119,7 +126,9 @@ fn check_members(members: &[pb::Member], options: &Options, learners_max: usize)
     for member in members {
         let id = member.id;
         let has_url = member.peer_ur_ls.contains(&url);
-        let problem = if member.is_learner && (member.name == NAME || member.name.is_empty() && has_url) {
+        // A learner that has not started yet has no name, so only its URL identifies it.
+        let is_of_trial = member.name == NAME || (member.name.is_empty() && has_url);
+        let problem = if member.is_learner && is_of_trial {
             format!(
                 "learner {id:x} belongs to another trial; unless that still runs, run `member remove {id:x}`"
             )
@@ -164,7 +173,8 @@ async fn healthy_status(
     found: &mut Found,
 ) -> Result<(String, pb::StatusResponse), Failure> {
     let name = member.name.escape_debug();
-    let mut cause = member.client_ur_ls.is_empty().then(|| "it has published none".to_owned());
+    let mut cause =
+        if member.client_ur_ls.is_empty() { Some("it has published none".to_owned()) } else { None };
     // A member's own URLs are preferred: a given endpoint may be a load balancer.
     for url in &member.client_ur_ls {
         cause = probe(session, url, found).await.err().and_then(|failure| failure.text);
@@ -215,9 +225,11 @@ async fn check_peer(session: &Session, tls: &Arc<Tls>, member: &pb::Member) -> O
 /// Returns advice for the user when the peer URLs of `member` did not respond: to supply peer certificates if a TLS
 /// port accepts TCP connections, and otherwise to allow the connection.
 async fn peer_remedy(session: &Session, member: &pb::Member) -> &'static str {
-    for url in
-        member.peer_ur_ls.iter().filter_map(|url| Url::parse(url).ok()).filter(|url| url.scheme().is_tls())
-    {
+    for text in &member.peer_ur_ls {
+        let Ok(url) = Url::parse(text) else { continue };
+        if !url.scheme().is_tls() {
+            continue;
+        }
         let connect = Socket::connect(url.host_port(), false, None);
         if let Ok(Ok(_)) = timeout(session.settings.dial_timeout, connect).await {
             return "Give --peer-cert-file, --peer-key-file and --peer-trusted-ca-file after --, from the members' CA";
@@ -231,9 +243,10 @@ impl Plan {
         let leader = &self.voters[0].name;
         let version = self.leader.version.escape_debug();
         let url = &options.peer_url;
-        let [size, used, disk] =
-            [self.leader.db_size.unsigned_abs(), self.leader.db_size_in_use.unsigned_abs(), self.disk_bytes]
-                .map(go::human_size);
+        let size = go::human_size(self.leader.db_size.unsigned_abs());
+        let used = go::human_size(self.leader.db_size_in_use.unsigned_abs());
+        let disk = go::human_size(self.disk_bytes);
+        // 1 Gbit/s is 125 MB/s.
         let seconds = self.leader.db_size.unsigned_abs().div_ceil(125_000_000);
         let duration = go::format_duration(options.duration);
         let members = self.members;

@@ -69,13 +69,12 @@ impl Usage {
     pub fn of(name: &str, role: &'static str, before: &str, after: &str, seconds: f64) -> Self {
         let growth = |metric| Some(value(after, metric)? - value(before, metric)?);
         let restarted = growth("process_start_time_seconds").is_some_and(|later| later > 1.0);
+        let cpu_seconds = if restarted { None } else { growth("process_cpu_seconds_total") };
         Self {
             name: name.into(),
             role,
             resident_bytes: value(after, "process_resident_memory_bytes").map(|bytes| bytes as u64),
-            cpu_percent: growth("process_cpu_seconds_total")
-                .filter(|_| !restarted)
-                .map(|used| 100.0 * used / seconds),
+            cpu_percent: cpu_seconds.map(|used| 100.0 * used / seconds),
         }
     }
 
@@ -96,13 +95,15 @@ impl Report {
             return go::json(self) + "\n";
         }
         let Self { join_seconds, seconds, entries, elections, lag: Lag { median_ms, max_ms }, .. } = self;
-        let hashes = self.hashes.as_ref().map_or("not compared".into(), |hashes| {
-            let Hashes { agree, revision, member, member_hash, learner_hash } = hashes;
-            let verdict = if *agree { "agree" } else { "DIFFER" };
-            format!(
-                "{verdict} at revision {revision}: {member} has {member_hash}, the learner {learner_hash}"
-            )
-        });
+        let hashes = match &self.hashes {
+            None => "not compared".into(),
+            Some(Hashes { agree, revision, member, member_hash, learner_hash }) => {
+                let verdict = if *agree { "agree" } else { "DIFFER" };
+                format!(
+                    "{verdict} at revision {revision}: {member} has {member_hash}, the learner {learner_hash}"
+                )
+            }
+        };
         let table =
             table::draw(["MEMBER", "ROLE", "RESIDENT MEMORY", "CPU"], self.members.iter().map(Usage::row));
         format!(
