@@ -28,23 +28,25 @@ pub async fn snapshot(context: Context) -> Outcome {
             "archive snapshot takes no arguments: the member writes to its --backup-url",
         ));
     }
-    let limited = context.flags.given("command-timeout");
+    let has_timeout = context.flags.given("command-timeout");
     let session = context.connect().await?;
     // Send a short request first, so that an unreachable endpoint fails within the command timeout.
     session.member_list(false).await?;
-    let timeout = limited.then_some(session.settings.command_timeout);
-    let taken = match session.client.call(timeout, Retry::Once, ArchiveSnapshotRequest {}).await {
+
+    let timeout = if has_timeout { Some(session.settings.command_timeout) } else { None };
+    let response = match session.client.call(timeout, Retry::Once, ArchiveSnapshotRequest {}).await {
         Err(error) if error.code() == Code::Unimplemented => {
             let text = "this endpoint is etcd, a proxy or an older release of Kontiki; use the endpoint of a member with --backup-url";
             return Err(Failure::new(Exit::BadFeature, text));
         }
-        taken => taken?,
+        result => result?,
     };
+
     let row = [
-        Cell::of(taken.timeline),
-        Cell::number(taken.revision),
-        Cell::size(taken.size_bytes),
-        Cell::of(taken.name),
+        Cell::of(response.timeline),
+        Cell::number(response.revision),
+        Cell::size(response.size_bytes),
+        Cell::of(response.name),
     ];
     let printed = report::print(session.printer.format(), &COLUMNS, Count::One, &[row]);
     emit(printed.map_err(|unsupported| Failure::new(Exit::BadFeature, unsupported.0))?)

@@ -26,9 +26,9 @@ pub async fn enable(context: Context) -> Outcome {
             Err(error) if error.says(Refusal::RootRoleMissing) => {}
             Err(error) => return Err(error.into()),
         }
-        let root = || "root".to_owned();
-        session.call(Retry::Once, pb::AuthRoleAddRequest { name: root() }).await?;
-        session.call(Retry::Once, pb::AuthUserGrantRoleRequest { user: root(), role: root() }).await?;
+        session.call(Retry::Once, pb::AuthRoleAddRequest { name: "root".into() }).await?;
+        let grant = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
+        session.call(Retry::Once, grant).await?;
     }
 }
 

@@ -11,7 +11,7 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::{
-    signal::unix::{SignalKind, signal},
+    signal::unix::SignalKind,
     time::{Instant, sleep_until},
 };
 
@@ -20,6 +20,7 @@ use super::{
     client::{CallError, Client, Retry},
     emit,
     fail::{Exit, Failure, Outcome},
+    listen_for,
     progress::Progress,
 };
 use crate::{cli::words, go, types::prefix_end, wire::etcdserverpb as pb};
@@ -58,7 +59,10 @@ const DATASCALE: [Load; 4] = [
 
 /// The sizes in bytes of a test key (excluding the prefix) and of its value.
 #[derive(Clone, Copy)]
-struct Sizes(usize, usize);
+struct Sizes {
+    key: usize,
+    value: usize,
+}
 
 /// The latencies and errors of the writes of a check.
 #[derive(Default)]
@@ -91,22 +95,21 @@ impl Tally {
         let squares: f64 = self.seconds.iter().map(|second| (second - mean).powi(2)).sum();
         let deviation = (squares / count.max(1.0)).sqrt();
         let slowest = self.seconds.iter().copied().fold(0.0, f64::max);
-        let checks = [
-            (throughput / rate as f64 > THROUGHPUT_MIN, "Throughput is", "FAIL: Throughput too low:"),
-            (slowest <= SLOWEST_MAX, "Slowest request took", "Slowest request took too long:"),
-            (deviation <= DEVIATION_MAX, "Stddev is", "Stddev too high:"),
-        ];
-        let figures = [
-            format!("{} writes/s", throughput as u64 + 1),
-            format!("{slowest:.6}s"),
-            format!("{deviation:.6}s"),
-        ];
-        let passed = self.errors.is_empty() && checks.iter().all(|(passed, ..)| *passed);
+
+        let throughput_ok = throughput / rate as f64 > THROUGHPUT_MIN;
+        let slowest_ok = slowest <= SLOWEST_MAX;
+        let deviation_ok = deviation <= DEVIATION_MAX;
+        let passed = self.errors.is_empty() && throughput_ok && slowest_ok && deviation_ok;
+
         let mut text = self.errors();
-        for ((passed, good, bad), figure) in checks.iter().zip(figures) {
-            text += &if *passed { format!("PASS: {good} {figure}\n") } else { format!("{bad} {figure}\n") };
-        }
-        (text + if passed { "PASS\n" } else { "FAIL\n" }, passed)
+        text += if throughput_ok { "PASS: Throughput is" } else { "FAIL: Throughput too low:" };
+        text += &format!(" {} writes/s\n", throughput as u64 + 1);
+        text += if slowest_ok { "PASS: Slowest request took" } else { "Slowest request took too long:" };
+        text += &format!(" {slowest:.6}s\n");
+        text += if deviation_ok { "PASS: Stddev is" } else { "Stddev too high:" };
+        text += &format!(" {deviation:.6}s\n");
+        text += if passed { "PASS\n" } else { "FAIL\n" };
+        (text, passed)
     }
 }
 
@@ -136,17 +139,19 @@ impl Check {
         let is_default = !flags.given("prefix");
         let compact = flags.on("auto-compact");
         let defrag = flags.on("auto-defrag");
+
         let session = context.connect().await?;
         let (key, range_end) = range(&prefix);
         let request = pb::RangeRequest { key, range_end, limit: 1, ..Default::default() };
-        let there = session.client.call(None, Retry::Repeatable, request);
-        if !there.await?.kvs.is_empty() {
+        let existing = session.client.call(None, Retry::Repeatable, request).await?;
+        if !existing.kvs.is_empty() {
             let shown = go::quote(&prefix);
             let command = format!("{quote}etcdctl del --prefix {}{quote}", prefix.escape_ascii());
             // Only the keys under the default prefix are known to be left over from a check.
-            let text = match is_default {
-                true => format!("prefix {shown} has keys. Delete with {command} first"),
-                false => format!("prefix {shown} has keys. Give a --prefix that has none"),
+            let text = if is_default {
+                format!("prefix {shown} has keys. Delete with {command} first")
+            } else {
+                format!("prefix {shown} has keys. Give a --prefix that has none")
             };
             return Err(Failure::new(Exit::BadInput, text));
         }
@@ -163,28 +168,29 @@ impl Check {
         due: impl Fn(u64) -> Option<Instant>,
         watch: impl Future<Output = Outcome>,
     ) -> Result<bool, Failure> {
-        let next = Cell::new(0);
-        let value = Bytes::from(vec![0; sizes.1]);
-        let next = &next;
-        let value = &value;
+        // The writers share these, so each `async move` block takes references.
+        let next = &Cell::new(0);
+        let value = &Bytes::from(vec![0; sizes.value]);
         let due = &due;
         let writers = self.clients.iter().map(|client| async move {
-            while let Some(due) = due(next.get()) {
-                let key = self.key(next.replace(next.get() + 1), sizes.0);
-                sleep_until(due).await;
+            while let Some(due_at) = due(next.get()) {
+                let number = next.get();
+                next.set(number + 1);
+                let key = self.key(number, sizes.key);
+                sleep_until(due_at).await;
+
                 let request = pb::PutRequest { key, value: value.clone(), ..Default::default() };
                 let start = Instant::now();
-                let done = client.call(None, Retry::Once, request);
-                let done = done.await;
+                let result = client.call(None, Retry::Once, request).await;
                 let mut tally = tally.borrow_mut();
-                match done {
+                match result {
                     Ok(_) => tally.seconds.push(start.elapsed().as_secs_f64()),
                     Err(error) => *tally.errors.entry(error.to_string()).or_default() += 1,
                 }
             }
         });
-        let mut interrupt =
-            signal(SignalKind::interrupt()).map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
+
+        let mut interrupt = listen_for(SignalKind::interrupt())?;
         tokio::select! {
             biased;
             _ = interrupt.recv() => Ok(false),
@@ -207,8 +213,8 @@ impl Check {
     async fn delete(&self) -> Result<i64, CallError> {
         let (key, range_end) = range(&self.prefix);
         let request = pb::DeleteRangeRequest { key, range_end, ..Default::default() };
-        let deleted = self.session.client.call(Some(CLEANUP_MAX), Retry::Once, request);
-        Ok(deleted.await?.header.map_or(0, |header| header.revision))
+        let response = self.session.client.call(Some(CLEANUP_MAX), Retry::Once, request).await?;
+        Ok(response.header.map_or(0, |header| header.revision))
     }
 
     /// Compacts up to `revision` if `--auto-compact` is set, then defragments each endpoint if `--auto-defrag` is set.
@@ -218,8 +224,7 @@ impl Check {
         {
             emit(format!("Compacting with revision {revision}\n").into())?;
             let request = pb::CompactionRequest { revision, physical: true };
-            let compacted = self.session.client.call(Some(CLEANUP_MAX), Retry::Once, request);
-            compacted.await?;
+            self.session.client.call(Some(CLEANUP_MAX), Retry::Once, request).await?;
             emit(format!("Compacted with revision {revision}\n").into())?;
         }
         if self.defrag {
@@ -227,9 +232,7 @@ impl Check {
                 let shown = go::quote(endpoint.as_bytes());
                 emit(format!("Defragmenting {shown}\n").into())?;
                 let client = self.session.client.only(endpoint);
-                let request = pb::DefragmentRequest {};
-                let done = client.call(Some(CLEANUP_MAX), Retry::Once, request);
-                done.await?;
+                client.call(Some(CLEANUP_MAX), Retry::Once, pb::DefragmentRequest {}).await?;
                 emit(format!("Defragmented {shown}\n").into())?;
             }
         }
@@ -240,21 +243,23 @@ impl Check {
     /// or "after", for the error message.
     async fn memory(&self, when: &str) -> Result<f64, Failure> {
         let endpoint = self.session.settings.endpoints.first().expect("session has no endpoints");
-        let read = self.session.settings.security.get(endpoint, "/metrics").await;
-        let found = read.map_err(|error| format!("fetch error: {error}")).and_then(|text| {
-            let resident = text.lines().find_map(|line| line.strip_prefix("process_resident_memory_bytes "));
-            let number = resident.and_then(|number| number.trim().parse::<f64>().ok());
-            number.ok_or_else(|| "could not find: process_resident_memory_bytes".to_owned())
-        });
-        match found {
-            Ok(bytes) => Ok(bytes),
-            Err(why) => {
-                let what = "FAIL: Could not read process_resident_memory_bytes";
-                emit(format!("{why}\n{what} {when} the put operations.\n").into())?;
-                Err(Failure::silent(Exit::Error))
-            }
-        }
+        let why = match self.session.settings.security.get(endpoint, "/metrics").await {
+            Ok(metrics) => match resident_bytes(&metrics) {
+                Some(bytes) => return Ok(bytes),
+                None => "could not find: process_resident_memory_bytes".to_owned(),
+            },
+            Err(error) => format!("fetch error: {error}"),
+        };
+        let what = "FAIL: Could not read process_resident_memory_bytes";
+        emit(format!("{why}\n{what} {when} the put operations.\n").into())?;
+        Err(Failure::silent(Exit::Error))
     }
+}
+
+/// Returns the process's resident memory from a page of Prometheus `metrics`.
+fn resident_bytes(metrics: &str) -> Option<f64> {
+    let number = metrics.lines().find_map(|line| line.strip_prefix("process_resident_memory_bytes "))?;
+    number.trim().parse().ok()
 }
 
 /// Returns the key and range end that cover all keys with `prefix`.
@@ -270,17 +275,19 @@ pub async fn perf(context: Context) -> Outcome {
     let start = Instant::now();
     let due = |number| {
         let after = Duration::from_secs_f64(number as f64 / check.amount as f64);
-        (after < PERF_TIME).then(|| start + after)
+        if after < PERF_TIME { Some(start + after) } else { None }
     };
-    let seconds = || progress.elapsed().as_secs().min(PERF_TIME.as_secs());
-    check.write(Sizes(256, 1024), &tally, due, progress.show(seconds)).await?;
+    let show_progress = progress.show(|| progress.elapsed().as_secs().min(PERF_TIME.as_secs()));
+    check.write(Sizes { key: 256, value: 1024 }, &tally, due, show_progress).await?;
     let took = progress.elapsed();
     progress.finish(PERF_TIME.as_secs())?;
+
     let deleted = check.delete().await;
     if let Err(error) = &deleted {
         emit(format!("FAIL: Cleanup failed during key deletion: ERROR({error})\n").into())?;
     }
     check.compact_and_defrag(deleted.ok()).await?;
+
     let (text, passed) = tally.borrow().verdict(took, check.amount);
     emit(text.into())?;
     if passed { Ok(()) } else { Err(Failure::silent(Exit::Error)) }
@@ -290,23 +297,27 @@ pub async fn perf(context: Context) -> Outcome {
 /// first endpoint grew.
 pub async fn datascale(context: Context) -> Outcome {
     let check = Check::begin(context, &DATASCALE, "").await?;
-    let sizes = Sizes(512, 512);
+    let sizes = Sizes { key: 512, value: 512 };
     let before = check.memory("before").await?;
     let keys = check.amount;
     let clients = check.clients.len();
-    let bytes = sizes.0 + sizes.1;
+    let bytes = sizes.key + sizes.value;
     let load = format!("{keys} key-value pairs, {bytes} bytes per key-value, {clients} concurrent clients");
     emit(format!("Start data scale check for work load [{load}].\n").into())?;
+
     let tally = RefCell::<Tally>::default();
     let progress = Progress::start(keys);
-    let count = || tally.borrow().count();
-    let due = |number| (number < keys).then(Instant::now);
-    let whole = check.write(sizes, &tally, due, progress.show(count)).await?;
-    progress.finish(count())?;
+    let writes_done = || tally.borrow().count();
+    let due = |number| if number < keys { Some(Instant::now()) } else { None };
+    let completed = check.write(sizes, &tally, due, progress.show(writes_done)).await?;
+    progress.finish(writes_done())?;
+
+    // A failure to read the memory is returned only below, so that the test keys are deleted first.
     let after = check.memory("after").await;
     let revision = check.delete().await?;
     check.compact_and_defrag(Some(revision)).await?;
-    if !whole {
+
+    if !completed {
         return Err(Failure::new(Exit::Error, "interrupted; the test keys were deleted"));
     }
     let errors = tally.borrow().errors();

@@ -100,7 +100,10 @@ impl From<Status> for CallError {
             // This is tonic's error when the deadline that was sent along has passed.
             Code::Cancelled if status.message() == "Timeout expired" => Self::Deadline,
             // etcd's Lock and Election services drop the error code, so recover it from the message.
-            Code::Unknown => Self::Status(Refusal::of_text(status.message()).map_or(status, Status::from)),
+            Code::Unknown => match Refusal::of_text(status.message()) {
+                Some(refusal) => Self::Status(Status::from(refusal)),
+                None => Self::Status(status),
+            },
             _ => Self::Status(status),
         }
     }
@@ -132,6 +135,13 @@ fn rpc_text(code: Code, message: &str) -> String {
         other => format!("{other:?}"),
     };
     format!("rpc error: code = {code} desc = {message}")
+}
+
+/// Why one attempt of a call failed.
+struct FailedAttempt {
+    error: CallError,
+    /// Whether the request is known not to have reached a server.
+    unsent: bool,
 }
 
 /// A gRPC client for one or more etcd endpoints, with load balancing, retries and authentication. Clones share the
@@ -175,8 +185,7 @@ impl Client {
     /// Creates a client like [`Self::open`], and authenticates if `settings` has a user.
     pub async fn connect(settings: &Settings, logger: Logger) -> Result<Self, Failure> {
         let client = Self::open(settings, logger);
-        let bad_connection = |error: CallError| Failure::new(Exit::BadConnection, error.to_string());
-        client.log_in().await.map_err(bad_connection)?;
+        client.log_in().await.map_err(|error| Failure::new(Exit::BadConnection, error.to_string()))?;
         Ok(client)
     }
 
@@ -217,12 +226,13 @@ impl Client {
         let Some((name, password)) = self.settings.user.clone() else { return Ok(()) };
         let request = pb::AuthenticateRequest { name, password };
         let deadline = Some(Instant::now() + self.pool.reach().dial_timeout);
-        let request = request.encode_to_vec().into();
+        let message = request.encode_to_vec().into();
         let path = pb::AuthenticateRequest::PATH;
-        let answer = self.tries(deadline, Retry::Once, path, &request, &mut 0, first).await;
-        let token = match answer {
-            Ok(response) => {
-                AsciiMetadataValue::try_from(decoded::<pb::AuthenticateResponse>(response)?.token).ok()
+        let result = self.tries(deadline, Retry::Once, path, &message, &mut 0, first).await;
+        let token = match result {
+            Ok(encoded) => {
+                let response: pb::AuthenticateResponse = decoded(encoded)?;
+                AsciiMetadataValue::try_from(response.token).ok()
             }
             Err(error) if error.says(Refusal::AuthNotEnabled) => None,
             Err(error) => return Err(error),
@@ -239,7 +249,12 @@ impl Client {
     /// Returns the last connection error if no endpoint is connected. Returns `None` if an endpoint is connected, or if
     /// no connection attempt has failed yet.
     pub fn connection_error(&self) -> Option<String> {
-        Some(self.pool.last_error()).filter(|why| !why.is_empty() && self.pick().now_or_never().is_none())
+        let error = self.pool.last_error();
+        if error.is_empty() {
+            return None;
+        }
+        let is_connected = self.pick().now_or_never().is_some();
+        if is_connected { None } else { Some(error) }
     }
 
     /// Marks a picked channel as broken, so that it is opened again before its next use.
@@ -294,7 +309,8 @@ impl Client {
         retry: Retry,
         message: M,
     ) -> Result<M::Answer, CallError> {
-        decoded(self.call_encoded(timeout, retry, M::PATH, message.encode_to_vec().into()).await?)
+        let response = self.call_encoded(timeout, retry, M::PATH, message.encode_to_vec().into()).await?;
+        decoded(response)
     }
 
     /// Runs `attempt` at one more endpoint every `HEDGE_DELAY`, and returns the first result that is not a transient
@@ -304,7 +320,7 @@ impl Client {
         &self,
         attempt: impl AsyncFn(Picked) -> Result<T, CallError>,
     ) -> Result<T, CallError> {
-        let logged_in = async |picked: Picked| match attempt(picked.clone()).await {
+        let attempt_with_login = async |picked: Picked| match attempt(picked.clone()).await {
             Err(error) if self.is_stale(&error) => {
                 self.log_in_at(Some(picked.clone())).await?;
                 attempt(picked).await
@@ -330,7 +346,7 @@ impl Client {
                 picked = next => {
                     let index = picked.index;
                     busy.push(index);
-                    attempts.push(logged_in(picked).map(move |result| (index, result)));
+                    attempts.push(attempt_with_login(picked).map(move |result| (index, result)));
                     due = Some(Instant::now() + HEDGE_DELAY);
                 }
             }
@@ -345,7 +361,7 @@ impl Client {
         }
         matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
             || error.says(Refusal::TooManyRequests)
-            || error.says(Refusal::AuthOldRevision) && self.settings.user.is_some()
+            || (error.says(Refusal::AuthOldRevision) && self.settings.user.is_some())
     }
 
     /// Sends a unary request to one endpoint after another until one responds (see [`Self::hedged`]). The request may
@@ -356,8 +372,13 @@ impl Client {
 
     /// Makes one attempt of a call at `picked`, without a timeout.
     pub async fn call_at<M: Unary>(&self, picked: Picked, message: &M) -> Result<M::Answer, CallError> {
-        let answer = self.attempt(None, M::PATH, message.encode_to_vec().into(), Some(picked)).await;
-        decoded(answer.map_err(|(error, _)| error).inspect_err(|error| self.log_failure(0, error))?)
+        match self.attempt(None, M::PATH, message.encode_to_vec().into(), Some(picked)).await {
+            Ok(response) => decoded(response),
+            Err(FailedAttempt { error, .. }) => {
+                self.log_failure(0, &error);
+                Err(error)
+            }
+        }
     }
 
     async fn call_encoded(
@@ -367,35 +388,39 @@ impl Client {
         path: &'static str,
         message: Bytes,
     ) -> Result<Bytes, CallError> {
-        let (request_max, answer_max) = self.settings.bytes_max;
-        let within = |what: &str, bytes: &Bytes, max: usize| {
-            if bytes.len() <= max {
-                return Ok(());
-            }
-            let text = format!("{what} message larger than max ({} vs. {max})", bytes.len());
-            let error = CallError::Status(Status::resource_exhausted(text));
-            self.log_failure(0, &error);
-            Err(error)
-        };
-        within("trying to send", &message, request_max)?;
+        let (request_max, response_max) = self.settings.bytes_max;
+        self.check_size("trying to send", &message, request_max)?;
+
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
         let mut attempt = 0;
         let mut issuer = None;
         loop {
-            let answer = self.tries(deadline, retry, path, &message, &mut attempt, issuer.take()).await;
-            match answer {
+            let result = self.tries(deadline, retry, path, &message, &mut attempt, issuer.take()).await;
+            match result {
                 Err(error) if self.is_stale(&error) && attempt < TRIES_MAX => {
+                    // The retry goes to the endpoint that issues the new token, because the others may not accept it.
                     issuer = self.pick().now_or_never();
                     self.log_in_at(issuer.clone()).await?;
                     self.pause(attempt).await;
                 }
-                Ok(answer) => {
-                    within("grpc: received", &answer, answer_max)?;
-                    return Ok(answer);
+                Ok(response) => {
+                    self.check_size("grpc: received", &response, response_max)?;
+                    return Ok(response);
                 }
                 Err(error) => return Err(error),
             }
         }
+    }
+
+    /// Logs and returns an error if `message` has more than `max` bytes. The error's text begins with `what`.
+    fn check_size(&self, what: &str, message: &Bytes, max: usize) -> Result<(), CallError> {
+        if message.len() <= max {
+            return Ok(());
+        }
+        let text = format!("{what} message larger than max ({} vs. {max})", message.len());
+        let error = CallError::Status(Status::resource_exhausted(text));
+        self.log_failure(0, &error);
+        Err(error)
     }
 
     /// Returns whether `error` means that the auth token is missing or outdated, so that logging in again may fix it.
@@ -421,22 +446,24 @@ impl Client {
         loop {
             let error = match self.attempt(deadline, path, message.clone(), first.take()).await {
                 Ok(response) => return Ok(response),
-                Err((error, true)) if error.code() == Code::Unavailable => {
+                // No server has seen the request, so even a write is safe to send again.
+                Err(FailedAttempt { error, unsent: true }) if error.code() == Code::Unavailable => {
                     tokio::time::sleep(TRY_PAUSE).await;
                     continue;
                 }
-                Err((error, _)) => error,
+                Err(FailedAttempt { error, .. }) => error,
             };
             self.log_failure(*attempt, &error);
             *attempt += 1;
+
             // Another endpoint may be a voter.
-            let learner =
+            let reached_learner =
                 self.pool.reach().endpoints.len() > 1 && error.says(Refusal::NotSupportedForLearner);
             let is_redirected =
                 matches!(&error, CallError::Status(status) if status.message() == redirect::TEXT);
-            let again =
-                learner || is_redirected || (retry == Retry::Repeatable && error.code() == Code::Unavailable);
-            if !again || *attempt >= TRIES_MAX {
+            let may_repeat = retry == Retry::Repeatable && error.code() == Code::Unavailable;
+            let should_retry = reached_learner || is_redirected || may_repeat;
+            if !should_retry || *attempt >= TRIES_MAX {
                 return Err(error);
             }
             self.pause(*attempt).await;
@@ -452,15 +479,14 @@ impl Client {
         }
     }
 
-    /// Makes one attempt of a call on `picked`, or on the next connected channel. The `bool` in the error is `true` if
-    /// the request never reached a server.
+    /// Makes one attempt of a call on `picked`, or on the next connected channel.
     async fn attempt(
         &self,
         deadline: Option<Instant>,
         path: &'static str,
         message: Bytes,
         picked: Option<Picked>,
-    ) -> Result<Bytes, (CallError, bool)> {
+    ) -> Result<Bytes, FailedAttempt> {
         let mut request = self.request(message);
         if self.pool.reach().endpoints.len() > 1 {
             request.metadata_mut().insert(redirect::ACCEPTED_KEY, AsciiMetadataValue::from_static("true"));
@@ -473,16 +499,16 @@ impl Client {
                 Some(picked) => picked,
                 None => self.pick().await,
             };
-            let answer = unary::call(picked.channel.clone(), path, request, self.decoded_bytes_max).await;
-            answer.map_err(|status| {
+            let result = unary::call(picked.channel.clone(), path, request, self.decoded_bytes_max).await;
+            result.map_err(|status| {
                 let unsent = is_unsent(&status);
-                (self.failed(&picked, status), unsent)
+                FailedAttempt { error: self.failed(&picked, status), unsent }
             })
         };
         match deadline {
             Some(deadline) => match tokio::time::timeout_at(deadline, call).await {
-                Ok(answer) => answer,
-                Err(_) => Err((CallError::Deadline, false)),
+                Ok(result) => result,
+                Err(_) => Err(FailedAttempt { error: CallError::Deadline, unsent: false }),
             },
             None => call.await,
         }
@@ -506,8 +532,8 @@ impl Client {
     }
 }
 
-fn decoded<A: Message + Default>(answer: Bytes) -> Result<A, CallError> {
-    A::decode(answer).map_err(|error| Status::internal(error.to_string()).into())
+fn decoded<A: Message + Default>(response: Bytes) -> Result<A, CallError> {
+    A::decode(response).map_err(|error| Status::internal(error.to_string()).into())
 }
 
 #[cfg(test)]

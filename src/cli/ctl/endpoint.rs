@@ -8,7 +8,7 @@ use tonic::Code;
 use super::{
     Context, Session,
     ask::{self, endpoints, status_of},
-    client::Retry,
+    client::{Client, Retry},
     fail::{Exit, Failure, Outcome},
     log::Logger,
     output::{Health, Reply, alarm_text},
@@ -18,18 +18,18 @@ use crate::wire::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 pub async fn status(context: Context) -> Outcome {
     let cluster = context.flags.on("cluster");
     let session = context.connect().await?;
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     let mut failed = false;
     for endpoint in endpoints(&session, cluster).await? {
         match status_of(&session, &session.client.only(&endpoint)).await {
-            Ok(status) => answers.push((endpoint, status)),
+            Ok(status) => results.push((endpoint, status)),
             Err(error) => {
                 diag!("Failed to get the status of endpoint {endpoint} ({error})");
                 failed = true;
             }
         }
     }
-    session.print(&Reply::Status(answers))?;
+    session.print(&Reply::Status(results))?;
     if failed { Err(Failure::silent(Exit::Error)) } else { Ok(()) }
 }
 
@@ -37,23 +37,22 @@ pub async fn hash_kv(context: Context) -> Outcome {
     let cluster = context.flags.on("cluster");
     let revision = context.flags.int("rev");
     let session = context.connect().await?;
-    let mut answers = Vec::new();
-    let mut last = Ok(());
+    let mut results = Vec::new();
+    let mut outcome = Ok(());
     for endpoint in endpoints(&session, cluster).await? {
         let timeout = Some(session.settings.command_timeout);
         let client = session.client.only(&endpoint);
         let request = pb::HashKvRequest { revision };
-        let answer = client.call(timeout, Retry::Repeatable, request).await;
-        match answer {
-            Ok(hash) => answers.push((endpoint, hash)),
+        match client.call(timeout, Retry::Repeatable, request).await {
+            Ok(hash) => results.push((endpoint, hash)),
             Err(error) => {
                 diag!("Failed to get the hash of endpoint {endpoint} ({error})");
-                last = Err(error.into());
+                outcome = Err(error.into());
             }
         }
     }
-    session.print(&Reply::HashKv(answers))?;
-    last
+    session.print(&Reply::HashKv(results))?;
+    outcome
 }
 
 /// Runs `endpoint health`: checks all endpoints concurrently, and prints the results in the order in which they arrive.
@@ -63,13 +62,13 @@ pub async fn health(context: Context) -> Outcome {
     let endpoints = endpoints(&session, cluster).await?;
     let mut checks: FuturesUnordered<_> =
         endpoints.into_iter().map(|endpoint| check(&session, endpoint)).collect();
-    let mut answers = Vec::new();
+    let mut results = Vec::new();
     while let Some(health) = checks.next().await {
-        answers.push(health);
+        results.push(health);
     }
-    let well = answers.iter().all(|health| health.error.is_none());
-    session.print(&Reply::Health(answers))?;
-    if well { Ok(()) } else { Err(Failure::new(Exit::Error, "unhealthy cluster")) }
+    let all_healthy = results.iter().all(|health| health.error.is_none());
+    session.print(&Reply::Health(results))?;
+    if all_healthy { Ok(()) } else { Err(Failure::new(Exit::Error, "unhealthy cluster")) }
 }
 
 /// Checks the health of `endpoint`. An endpoint is healthy if it serves a linearizable read and no alarm is active.
@@ -84,22 +83,29 @@ async fn check(session: &Session, endpoint: String) -> Health {
     let read = client.call(timeout, Retry::Repeatable, request).await;
     let took = Some(start.elapsed());
     let error = match read {
-        // A user without permission for the key has still got an answer, so the endpoint is healthy.
+        // A user without permission for the key has still got a response, so the endpoint is healthy.
         Err(error) if error.code() != Code::PermissionDenied => Some(error.to_string()),
-        Ok(_) | Err(_) => {
-            let any = pb::AlarmMember::default();
-            match ask::alarm(session, &client, AlarmAction::Get, any).await {
-                Ok(response) if response.alarms.is_empty() => None,
-                Ok(response) => {
-                    let names = response.alarms.iter().map(|alarm| {
-                        // Only the alarm's type, with the space after it.
-                        alarm_text(alarm).rsplit_once("alarm:").map_or(String::new(), |(_, name)| name.into())
-                    });
-                    Some(format!("Active Alarm(s): {}", names.collect::<String>()))
-                }
-                Err(_) => Some("Unable to fetch the alarm list".into()),
-            }
-        }
+        Ok(_) | Err(_) => alarm_error(session, &client).await,
     };
     Health { endpoint, took, error }
+}
+
+/// Lists the alarms through `client`. Returns the error to report if an alarm is active, or if the request fails.
+async fn alarm_error(session: &Session, client: &Client) -> Option<String> {
+    let any = pb::AlarmMember::default();
+    let Ok(response) = ask::alarm(session, client, AlarmAction::Get, any).await else {
+        return Some("Unable to fetch the alarm list".into());
+    };
+    if response.alarms.is_empty() {
+        return None;
+    }
+
+    let mut names = String::new();
+    for alarm in &response.alarms {
+        // Only the alarm's type, with the space after it.
+        if let Some((_, name)) = alarm_text(alarm).rsplit_once("alarm:") {
+            names.push_str(name);
+        }
+    }
+    Some(format!("Active Alarm(s): {names}"))
 }

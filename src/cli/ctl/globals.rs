@@ -70,6 +70,11 @@ fn variable(flag: &str) -> String {
     format!("{PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 
+/// Returns the names of the flags that an `ETCDCTL_*` variable can set.
+fn flags_with_variables() -> impl Iterator<Item = &'static str> {
+    GLOBAL_FLAGS.iter().map(|flag| flag.name).chain(["cluster"])
+}
+
 /// A problem with an environment variable.
 #[derive(Debug, PartialEq, Eq)]
 enum Env {
@@ -82,11 +87,10 @@ enum Env {
 /// Sets each global flag that was not given from its `ETCDCTL_*` variable, skipping values of the wrong type. Returns
 /// the conflicting and the unknown variables, except for the unknown ones in `ignore`.
 fn apply(flags: &mut Flags, environment: &[(String, String)], ignore: &[&str]) -> Vec<Env> {
-    let names = || GLOBAL_FLAGS.iter().map(|flag| flag.name).chain(["cluster"]);
     let mut notes = Vec::new();
-    let given: Vec<&str> = names().filter(|name| flags.given(name)).collect();
+    let given: Vec<&str> = flags_with_variables().filter(|name| flags.given(name)).collect();
     for (key, value) in environment.iter().filter(|(key, _)| key.starts_with(PREFIX)) {
-        match names().find(|name| variable(name) == *key) {
+        match flags_with_variables().find(|name| variable(name) == *key) {
             Some(name) if given.contains(&name) => notes.push(Env::Conflict(key.clone())),
             Some(name) if !value.is_empty() => {
                 flags.set_from(name, value);
@@ -104,7 +108,7 @@ fn apply(flags: &mut Flags, environment: &[(String, String)], ignore: &[&str]) -
 /// reads itself.
 pub async fn resolve(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Box<dyn Printer>), Failure> {
     let environment: Vec<(String, String)> = std::env::vars_os()
-        .filter_map(|(k, v)| Some((k.into_string().ok()?, v.into_string().ok()?)))
+        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
     for note in apply(flags, &environment, ignore) {
         match note {
@@ -118,9 +122,11 @@ pub async fn resolve(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Bo
     if flags.on("debug") {
         diag!("{}", debug_text(flags).trim_end());
     }
+
     let format = Format::parse(flags.text("write-out"))
         .ok_or_else(|| Failure::new(Exit::BadFeature, "unsupported output format"))?;
     let security = security(flags)?;
+
     let domain = flags.text("discovery-srv");
     let suffix = flags.text("discovery-srv-name");
     let discovered = endpoints::discover(domain, suffix, flags.on("insecure-discovery")).await;
@@ -131,9 +137,13 @@ pub async fn resolve(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Bo
     if endpoints.is_empty() {
         return Err(Failure::new(Exit::BadConnection, "etcdclient: no available endpoints"));
     }
-    let token = flags.text("auth-jwt-token");
-    let ask = || prompt::password("Password: ");
-    let user = if token.is_empty() { user(flags.text("user"), flags.text("password"), ask)? } else { None };
+
+    let token = jwt_token(flags)?;
+    let user = match token {
+        Some(_) => None,
+        None => user(flags.text("user"), flags.text("password"), || prompt::password("Password: "))?,
+    };
+
     let settings = Settings {
         endpoints,
         security,
@@ -146,16 +156,29 @@ pub async fn resolve(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Bo
         keepalive_timeout: flags.duration("keepalive-timeout"),
         bytes_max: (limit(flags, "max-request-bytes", 2 << 20), limit(flags, "max-recv-bytes", usize::MAX)),
         user,
-        token: (!token.is_empty()).then(|| token.parse()).transpose().map_err(|_| {
-            Failure::args("--auth-jwt-token contains characters that are invalid in a header")
-        })?,
+        token,
     };
     Ok((settings, output::printer(format, flags.on("hex"))))
 }
 
-/// Returns the byte limit set by the flag `name`, or `usual` if the flag is absent or not positive.
-fn limit(flags: &Flags, name: &str, usual: usize) -> usize {
-    usize::try_from(flags.int(name)).ok().filter(|limit| *limit > 0).unwrap_or(usual)
+/// Returns `--auth-jwt-token` as a header value, or `None` if the flag is empty.
+fn jwt_token(flags: &Flags) -> Result<Option<AsciiMetadataValue>, Failure> {
+    let text = flags.text("auth-jwt-token");
+    if text.is_empty() {
+        return Ok(None);
+    }
+    match text.parse() {
+        Ok(token) => Ok(Some(token)),
+        Err(_) => Err(Failure::args("--auth-jwt-token contains characters that are invalid in a header")),
+    }
+}
+
+/// Returns the byte limit set by the flag `name`, or `default` if the flag is absent or not positive.
+fn limit(flags: &Flags, name: &str, default: usize) -> usize {
+    match usize::try_from(flags.int(name)) {
+        Ok(limit) if limit > 0 => limit,
+        _ => default,
+    }
 }
 
 /// The practically infinite timeout that is used for `--dial-timeout=0`.
@@ -183,11 +206,11 @@ fn security(flags: &Flags) -> Result<Security, Failure> {
 }
 
 /// Returns the user name and password, or `None` if either is empty. The password is `password` if that is set,
-/// otherwise the part of `user` after the first colon, otherwise the result of the prompt `ask`.
+/// otherwise the part of `user` after the first colon, otherwise the result of `prompt`.
 pub fn user(
     user: &str,
     password: &str,
-    ask: impl FnOnce() -> Result<String, Failure>,
+    prompt: impl FnOnce() -> Result<String, Failure>,
 ) -> Result<Option<(String, String)>, Failure> {
     let [user, password] = [user, password].map(|word| words::utf8(word).unwrap_or_else(|_| word.into()));
     Ok(match (user.as_str(), password.as_str()) {
@@ -195,7 +218,7 @@ pub fn user(
         (user, "") => match user.split_once(':') {
             Some((_, "")) => None,
             Some((name, password)) => Some((name.into(), password.into())),
-            None => match ask()? {
+            None => match prompt()? {
                 // An empty password counts as none, as on the command line.
                 password if password.is_empty() => None,
                 password => Some((user.into(), password)),
@@ -208,8 +231,11 @@ pub fn user(
 /// Returns one line `ETCDCTL_<FLAG>=<value>` for each global flag, as `--debug` prints them.
 fn debug_text(flags: &Flags) -> String {
     let mut out = String::new();
-    // etcdctl 3.5 has no `--max-*` flags, so they are printed only if given.
-    for flag in GLOBAL_FLAGS.iter().filter(|flag| !flag.name.starts_with("max-") || flags.given(flag.name)) {
+    for flag in GLOBAL_FLAGS {
+        // etcdctl 3.5 has no `--max-*` flags, so they are printed only if given.
+        if flag.name.starts_with("max-") && !flags.given(flag.name) {
+            continue;
+        }
         let value = match flag.kind {
             Kind::List => format!("[{}]", flags.list(flag.name).join(",")),
             Kind::Duration => go::format_duration(flags.duration(flag.name)),

@@ -41,14 +41,17 @@ fn range_of(flags: &Flags) -> Result<(Bytes, Bytes), Failure> {
         }
         return Ok((key, words::bytes(end)));
     }
-    let key_or_first =
-        if key.is_empty() && (prefix || from_key) { Bytes::from_static(b"\0") } else { key.clone() };
-    let end = match (prefix, from_key) {
-        (true, _) if !key.is_empty() => prefix_end(&key),
-        (true, _) | (_, true) => Bytes::from_static(b"\0"),
-        (false, false) => Bytes::new(),
-    };
-    Ok((key_or_first, end))
+    if !prefix && !from_key {
+        return Ok((key, Bytes::new()));
+    }
+
+    // As a key, `\0` is the lowest possible one. As a range end, it means that the range has no end.
+    let zero = Bytes::from_static(b"\0");
+    if key.is_empty() {
+        return Ok((zero.clone(), zero));
+    }
+    let end = if prefix { prefix_end(&key) } else { zero };
+    Ok((key, end))
 }
 
 /// Returns `true` for `--consistency=s` (serializable) and `false` for `--consistency=l` (linearizable).
@@ -78,6 +81,7 @@ pub fn range_request(flags: &Flags) -> Result<pb::RangeRequest, Failure> {
             "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
         ));
     }
+
     let serializable = serializable(flags)?;
     let (key, range_end) = range_of(flags)?;
     let order = match flags.text("order").to_uppercase().as_str() {

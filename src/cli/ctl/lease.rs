@@ -95,34 +95,39 @@ pub async fn keep_alive(context: Context) -> Outcome {
     let once = context.flags.on("once");
     let session = context.connect().await?;
     if once {
-        let (_, response) = renew_once(&session.client, id).await.map_err(bad_connection)?;
-        return session.print(&Reply::KeepAlive(response));
+        let renewal = renew_once(&session.client, id).await.map_err(bad_connection)?;
+        return session.print(&Reply::KeepAlive(renewal.response));
     }
     renew(&session, id).await?;
     super::emit(format!("lease {id:016x} expired or revoked.\n").into())
 }
 
-/// The time at which a lease renewal was sent, and the response to it. The lease lasts for at least its TTL from that
-/// time.
-type Renewal = (Instant, pb::LeaseKeepAliveResponse);
+/// A successful renewal of a lease.
+pub(super) struct Renewal {
+    /// When the request was sent. The lease lasts for at least its TTL from that time.
+    pub(super) sent_at: Instant,
+    response: pb::LeaseKeepAliveResponse,
+}
 
 /// Renews a lease once, at whichever endpoint responds.
 async fn renew_once(client: &Client, id: i64) -> Result<Renewal, CallError> {
-    let renew = async |picked: Picked| {
-        let (once, _guard) = held_open(pb::LeaseKeepAliveRequest { id });
-        let sent = Instant::now();
-        let answer =
-            match LeaseClient::new(picked.channel.clone()).lease_keep_alive(client.request(once)).await {
-                Ok(stream) => stream.into_inner().message().await,
-                Err(status) => Err(status),
-            };
-        match answer.map_err(|status| client.failed(&picked, status))? {
-            Some(response) if response.ttl > 0 => Ok((sent, response)),
-            Some(_) => Err(Status::from(Refusal::LeaseNotFound).into()),
-            None => Err(Status::unavailable("the stream ended without a response").into()),
-        }
-    };
-    client.hedged(renew).await
+    client.hedged(async |picked| renew_at(client, picked, id).await).await
+}
+
+/// Makes one attempt to renew a lease at the endpoint `picked`.
+async fn renew_at(client: &Client, picked: Picked, id: i64) -> Result<Renewal, CallError> {
+    let (requests, _guard) = held_open(pb::LeaseKeepAliveRequest { id });
+    let sent_at = Instant::now();
+    let result =
+        match LeaseClient::new(picked.channel.clone()).lease_keep_alive(client.request(requests)).await {
+            Ok(stream) => stream.into_inner().message().await,
+            Err(status) => Err(status),
+        };
+    match result.map_err(|status| client.failed(&picked, status))? {
+        Some(response) if response.ttl > 0 => Ok(Renewal { sent_at, response }),
+        Some(_) => Err(Status::from(Refusal::LeaseNotFound).into()),
+        None => Err(Status::unavailable("the stream ended without a response").into()),
+    }
 }
 
 /// Renews the lease `id` once, retrying after errors. Returns `None` if the lease does not exist, or if `deadline`
@@ -144,11 +149,11 @@ pub(super) async fn renew_before(client: &Client, id: i64, deadline: Instant) ->
 /// could not be renewed within its TTL.
 async fn renew(session: &Session, id: i64) -> Outcome {
     let mut deadline = Instant::now() + FIRST_RENEWAL;
-    while let Some((sent, response)) = renew_before(&session.client, id, deadline).await {
+    while let Some(Renewal { sent_at, response }) = renew_before(&session.client, id, deadline).await {
         let ttl = Duration::from_secs(response.ttl.unsigned_abs());
         deadline = Instant::now() + ttl;
         session.print(&Reply::KeepAlive(response))?;
-        tokio::time::sleep_until(sent + ttl / 3).await;
+        tokio::time::sleep_until(sent_at + ttl / 3).await;
     }
     Ok(())
 }

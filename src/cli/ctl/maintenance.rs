@@ -34,12 +34,12 @@ pub async fn alarm_disarm(context: Context) -> Outcome {
     let session = context.connect().await?;
     let any = pb::AlarmMember::default();
     let listed = alarm(&session, &session.client, AlarmAction::Get, any).await?;
-    let mut gone = pb::AlarmResponse::default();
-    for one in listed.alarms {
-        let answer = alarm(&session, &session.client, AlarmAction::Deactivate, one).await?;
-        gone.alarms.extend(answer.alarms);
+    let mut disarmed = pb::AlarmResponse::default();
+    for active in listed.alarms {
+        let response = alarm(&session, &session.client, AlarmAction::Deactivate, active).await?;
+        disarmed.alarms.extend(response.alarms);
     }
-    session.print(&Reply::Alarms(gone))
+    session.print(&Reply::Alarms(disarmed))
 }
 
 /// Runs `defrag`, which defragments the endpoints one at a time. The output is the same for every `--write-out` format.
@@ -53,9 +53,8 @@ pub async fn defrag(context: Context) -> Outcome {
     let mut failed = false;
     for endpoint in ask::endpoints(&session, cluster).await? {
         let client = session.client.only(&endpoint);
-        let answer =
-            client.call(Some(session.settings.command_timeout), Retry::Once, pb::DefragmentRequest {}).await;
-        match answer {
+        let timeout = Some(session.settings.command_timeout);
+        match client.call(timeout, Retry::Once, pb::DefragmentRequest {}).await {
             Ok(_) => super::emit(format!("Finished defragmenting etcd member[{endpoint}]\n").into())?,
             Err(error) => {
                 diag!("Failed to defragment etcd member[{endpoint}] ({error})");
@@ -103,6 +102,6 @@ pub async fn downgrade(context: Context, action: DowngradeAction) -> Outcome {
     };
     let request = pb::DowngradeRequest { action: action as i32, version: version.to_owned() };
     let session = context.connect().await?;
-    let answer = session.call(Retry::Once, request);
-    session.print(&Reply::Downgrade(name, answer.await?))
+    let response = session.call(Retry::Once, request).await?;
+    session.print(&Reply::Downgrade(name, response))
 }

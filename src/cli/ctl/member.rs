@@ -52,20 +52,20 @@ pub async fn add(context: Context) -> Outcome {
 
 /// Returns the `ETCD_*` environment variables that `member add` prints, with which the user starts the new member.
 fn startup_env(name: &str, id: u64, members: &[pb::Member], urls: &str) -> String {
-    let cluster: Vec<String> = members
-        .iter()
-        .flat_map(|member| {
-            let name = if member.id == id { name } else { &member.name };
-            member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
-        })
-        .collect();
-    let quoted = |text: &str| go::quote(text.as_bytes());
+    let mut cluster = Vec::new();
+    for member in members {
+        // The cluster learns the new member's name only when that member starts.
+        let member_name = if member.id == id { name } else { &member.name };
+        for url in &member.peer_ur_ls {
+            cluster.push(format!("{member_name}={url}"));
+        }
+    }
     format!(
         "\nETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"\n",
-        quoted(name),
-        quoted(&cluster.join(",")),
-        quoted(urls)
+        go::quote(name.as_bytes()),
+        go::quote(cluster.join(",").as_bytes()),
+        go::quote(urls.as_bytes())
     )
 }
 

@@ -68,26 +68,28 @@ pub async fn make_mirror(context: Context) -> Outcome {
         let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
         return Err(Failure::args(text));
     }
-    let text = |name: &str| words::bytes(flags.text(name));
-    let prefix = text("prefix");
-    let destination_prefix = match text("dest-prefix") {
-        own if flags.on("no-dest-prefix") || !own.is_empty() => own,
-        _ => prefix.clone(),
-    };
+
+    let prefix = words::bytes(flags.text("prefix"));
+    let mut destination_prefix = words::bytes(flags.text("dest-prefix"));
+    if destination_prefix.is_empty() && !flags.on("no-dest-prefix") {
+        destination_prefix = prefix.clone();
+    }
     let files = ["dest-cert", "dest-key", "dest-cacert"].map(|name| flags.text(name));
     let security =
         Security::new(files, false, !flags.on("dest-insecure-transport")).map_err(Failure::args)?;
-    let ask = || prompt::password("Destination Password: ");
-    let user = globals::user(flags.text("dest-user"), flags.text("dest-password"), ask)?;
+    let user = globals::user(flags.text("dest-user"), flags.text("dest-password"), || {
+        prompt::password("Destination Password: ")
+    })?;
     let endpoints = vec![destination.clone()];
-    let ops_max = flags.int("max-txn-ops").max(1);
-    let revision = flags.int("rev");
+    let ops_max = usize::try_from(flags.int("max-txn-ops").max(1)).unwrap_or(usize::MAX);
+    let start_revision = flags.int("rev");
+
     let source = context.connect().await?;
     // `--auth-jwt-token` is a credential for the source, which the destination must not see.
     let settings = super::Settings { endpoints, security, user, token: None, ..source.settings.clone() };
     let destination = Client::connect(&settings, Logger::Command).await?;
-    let ops_max = usize::try_from(ops_max).unwrap_or(usize::MAX);
-    let revision = (revision - 1).max(0);
+
+    let revision = (start_revision - 1).max(0);
     let mirrored = Arc::<AtomicU64>::default();
     let count = Arc::clone(&mirrored);
     let mirror = Mirror { source, destination, prefix, destination_prefix, ops_max, revision, mirrored };
@@ -154,6 +156,7 @@ impl Mirror {
             if !page.more {
                 return Ok(());
             }
+            // The next page starts at the lowest key after `last`.
             key = [&last[..], b"\0"].concat().into();
         }
     }
@@ -168,16 +171,17 @@ impl Mirror {
         let (key, range_end) = self.range();
         let start_revision = self.revision + 1;
         let create = WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
-        let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let first_request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let picked = self.source.client.pick().await;
-        let (once, _guard) = held_open(create);
-        let mut request = self.source.client.stream_request(&picked, once).await;
+        let (requests, _guard) = held_open(first_request);
+        let mut request = self.source.client.stream_request(&picked, requests).await;
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         let mut client = WatchClient::new(picked.channel.clone()).max_decoding_message_size(usize::MAX);
         let Ok(stream) = client.watch(request).await else {
             self.source.client.broken(&picked);
             return Ok(());
         };
+
         let mut stream = stream.into_inner();
         while let Ok(Some(response)) = stream.message().await {
             if response.canceled {
@@ -185,17 +189,20 @@ impl Mirror {
                 let why = if compacted { Refusal::Compacted.to_string() } else { response.cancel_reason };
                 return Err(Failure::new(Exit::Error, why));
             }
-            self.take(response).await?;
+            self.copy_events(response).await?;
         }
         self.source.client.broken(&picked);
         Ok(())
     }
 
-    async fn take(&mut self, response: pb::WatchResponse) -> Outcome {
+    /// Writes the events of `response` to the destination, in one transaction for each revision. A revision with more
+    /// than `ops_max` events takes several.
+    async fn copy_events(&mut self, response: pb::WatchResponse) -> Outcome {
         let mut ops = Vec::new();
         for event in &response.events {
             let Some(found) = event.kv.as_ref().and_then(|raw| raw.decode_kv().ok()) else { continue };
-            if (found.modified.0 != self.revision && !ops.is_empty()) || ops.len() == self.ops_max {
+            let begins_revision = found.modified.0 != self.revision;
+            if (begins_revision && !ops.is_empty()) || ops.len() == self.ops_max {
                 self.send(std::mem::take(&mut ops)).await?;
             }
             self.revision = found.modified.0;

@@ -48,10 +48,11 @@ impl Progress {
 fn line(done: u64, total: u64, elapsed: Duration) -> String {
     let percent = 100.0 * done as f64 / total as f64;
     let time = if done >= total {
-        format!(" {}", go::format_duration(Duration::from_secs(elapsed.as_secs_f64().round() as u64)))
+        let rounded = Duration::from_secs(elapsed.as_secs_f64().round() as u64);
+        format!(" {}", go::format_duration(rounded))
     } else {
-        let left = elapsed.as_secs_f64() * (total - done) as f64 / done.max(1) as f64;
-        match left as u64 {
+        let remaining = elapsed.as_secs_f64() * (total - done) as f64 / done.max(1) as f64;
+        match remaining as u64 {
             0 => String::new(),
             _ if done == 0 => String::new(),
             seconds => format!(" {:02}m{:02}s", seconds / 60, seconds % 60),

@@ -47,48 +47,82 @@ fn failure(error: CallError) -> Failure {
 }
 
 fn print(format: Format, count: Count, quotas: &[PrefixQuota]) -> Outcome {
-    let row = |quota: &PrefixQuota| {
-        [
-            Cell::text(&quota.prefix),
-            Cell::size(quota.used_bytes),
-            quota.max_bytes.map_or_else(Cell::none, Cell::size),
-            Cell::number(quota.used_keys),
-            quota.max_keys.map_or_else(Cell::none, Cell::number),
-        ]
-    };
-    let printed = report::print(format, &COLUMNS, count, &quotas.iter().map(row).collect::<Vec<_>>());
+    let rows: Vec<_> = quotas.iter().map(row).collect();
+    let printed = report::print(format, &COLUMNS, count, &rows);
     emit(printed.map_err(|unsupported| Failure::new(Exit::BadFeature, unsupported.0))?)
 }
 
-pub async fn set(context: Context) -> Outcome {
-    let limit = |flag: &str, parse: fn(&str) -> Option<u64>, example: &str| {
+/// Returns the cells of `quota`, in the order of [`COLUMNS`].
+fn row(quota: &PrefixQuota) -> [Cell; 5] {
+    [
+        Cell::text(&quota.prefix),
+        Cell::size(quota.used_bytes),
+        quota.max_bytes.map_or_else(Cell::none, Cell::size),
+        Cell::number(quota.used_keys),
+        quota.max_keys.map_or_else(Cell::none, Cell::number),
+    ]
+}
+
+/// What `--bytes` or `--keys` of `quota set` does to its limit.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum LimitChange {
+    /// The flag was not given.
+    Keep,
+    Remove,
+    Set(u64),
+}
+
+impl LimitChange {
+    /// Reads the flag named `flag`, whose numbers `parse` understands. `example` shows valid numbers in the error.
+    fn of_flag(
+        context: &Context,
+        flag: &str,
+        parse: fn(&str) -> Option<u64>,
+        example: &str,
+    ) -> Result<Self, Failure> {
+        if !context.flags.given(flag) {
+            return Ok(Self::Keep);
+        }
         let text = context.flags.text(flag);
-        let invalid =
-            || Failure::args(format!("--{flag} {text:?} is neither a number such as {example}, nor none"));
-        let parse = || {
-            if matches!(text, "none" | "-" | "null") {
-                Ok(None)
-            } else {
-                parse(text).map(Some).ok_or_else(invalid)
-            }
-        };
-        context.flags.given(flag).then(parse).transpose()
-    };
+        if matches!(text, "none" | "-" | "null") {
+            return Ok(Self::Remove);
+        }
+        match parse(text) {
+            Some(limit) => Ok(Self::Set(limit)),
+            None => Err(Failure::args(format!(
+                "--{flag} {text:?} is neither a number such as {example}, nor none"
+            ))),
+        }
+    }
+
+    /// Returns the limit that replaces `current`. `None` means no limit.
+    fn apply(self, current: Option<u64>) -> Option<u64> {
+        match self {
+            Self::Keep => current,
+            Self::Remove => None,
+            Self::Set(limit) => Some(limit),
+        }
+    }
+}
+
+pub async fn set(context: Context) -> Outcome {
     let prefix = prefix(&context, "set")?;
-    let bytes = limit("bytes", size::parse, "1000000, 1.5GB or 2GiB")?;
-    let keys = limit("keys", |text| text.parse().ok(), "50000")?;
-    if bytes.or(keys).is_none() {
+    let bytes = LimitChange::of_flag(&context, "bytes", size::parse, "1000000, 1.5GB or 2GiB")?;
+    let keys = LimitChange::of_flag(&context, "keys", |text| text.parse().ok(), "50000")?;
+    if bytes == LimitChange::Keep && keys == LimitChange::Keep {
         return Err(Failure::args("quota set needs --bytes, --keys or both"));
     }
+
     let session = context.connect().await?;
     let timeout = Some(session.settings.command_timeout);
     let listed = session.client.call(timeout, Retry::Once, QuotaListRequest {}).await.map_err(failure)?;
     let before = listed.quotas.into_iter().find(|quota| quota.prefix == prefix).unwrap_or_default();
-    let max_bytes = bytes.unwrap_or(before.max_bytes);
-    let max_keys = keys.unwrap_or(before.max_keys);
-    if max_bytes.or(max_keys).is_none() {
+    let max_bytes = bytes.apply(before.max_bytes);
+    let max_keys = keys.apply(before.max_keys);
+    if max_bytes.is_none() && max_keys.is_none() {
         return Err(Failure::args("this would leave the quota without a limit: use quota remove"));
     }
+
     let request = QuotaSetRequest { prefix, max_bytes, max_keys };
     let quota = session.client.call(timeout, Retry::Once, request).await.map_err(failure)?;
     if quota.ratio() >= 1.0 {
@@ -102,9 +136,8 @@ pub async fn list(context: Context) -> Outcome {
         return Err(Failure::args("quota list takes no arguments"));
     }
     let session = context.connect().await?;
-    let listed =
-        session.client.call(Some(session.settings.command_timeout), Retry::Once, QuotaListRequest {}).await;
-    print(session.printer.format(), Count::Many, &listed.map_err(failure)?.quotas)
+    let listed = session.call(Retry::Once, QuotaListRequest {}).await.map_err(failure)?;
+    print(session.printer.format(), Count::Many, &listed.quotas)
 }
 
 pub async fn remove(context: Context) -> Outcome {

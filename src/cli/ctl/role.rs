@@ -49,7 +49,8 @@ pub async fn delete(context: Context) -> Outcome {
 
 pub async fn get(context: Context) -> Outcome {
     let role = only(&context, "role get command requires role name as its argument")?;
-    show(&context.connect().await?, role).await
+    let session = context.connect().await?;
+    show(&session, role).await
 }
 
 /// Fetches `role` from the cluster, and prints it with its permissions.
@@ -72,24 +73,33 @@ pub async fn list(context: Context) -> Outcome {
 fn range_of(flags: &Flags, words: &[String]) -> Result<(Bytes, Bytes), Failure> {
     let prefix = flags.on("prefix");
     let from_key = flags.on("from-key");
-    let both = || Err(Failure::args("--from-key and --prefix flags are mutually exclusive"));
     let key = words::bytes(&words[0]);
-    let end = match (words.get(1), prefix, from_key) {
-        (_, true, true) if key.is_empty() => return both(),
-        // An empty key is replaced by the lowest possible key, `\0`.
-        (_, prefix, from_key) if key.is_empty() => {
-            let end = if prefix || from_key { OPEN } else { b"" };
-            return Ok((Bytes::from_static(OPEN), Bytes::from_static(end)));
+    if !key.is_empty()
+        && let Some(end) = words.get(1)
+    {
+        if prefix {
+            return Err(Failure::args("unexpected endkey argument with --prefix flag"));
         }
-        (None, true, true) => return both(),
-        (None, true, false) => prefix_end(&key),
-        (None, false, true) => Bytes::from_static(OPEN),
-        (None, false, false) => Bytes::new(),
-        (Some(_), true, _) => return Err(Failure::args("unexpected endkey argument with --prefix flag")),
-        (Some(_), false, true) => {
+        if from_key {
             return Err(Failure::args("unexpected endkey argument with --from-key flag"));
         }
-        (Some(end), false, false) => words::bytes(end),
+        return Ok((key, words::bytes(end)));
+    }
+
+    if prefix && from_key {
+        return Err(Failure::args("--from-key and --prefix flags are mutually exclusive"));
+    }
+    if key.is_empty() {
+        // An empty key is replaced by the lowest possible key, `\0`.
+        let end = if prefix || from_key { OPEN } else { b"" };
+        return Ok((Bytes::from_static(OPEN), Bytes::from_static(end)));
+    }
+    let end = if prefix {
+        prefix_end(&key)
+    } else if from_key {
+        Bytes::from_static(OPEN)
+    } else {
+        Bytes::new()
     };
     Ok((key, end))
 }

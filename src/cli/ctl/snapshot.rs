@@ -46,14 +46,14 @@ pub async fn save(context: Context) -> Outcome {
         return Err(Failure::args("snapshot save expects one argument"));
     };
     let path = path.clone();
-    let limited = context.flags.given("command-timeout");
+    let has_timeout = context.flags.given("command-timeout");
     let key = backup_key::public_key(&context.flags)?;
     backup_key::check_is_no_key_file(Path::new(&path), &context.flags)?;
     if path == "-" && std::io::stdout().is_terminal() {
         return Err(Failure::args("standard output is a terminal, and a snapshot is no text"));
     }
+
     let session = context.connect().await?;
-    let failed = |text: String| Failure::new(Exit::Interrupted, text);
     let [endpoint] = session.settings.endpoints.as_slice() else {
         let endpoints = session.settings.endpoints.join(" ");
         return Err(failed(format!(
@@ -62,7 +62,7 @@ pub async fn save(context: Context) -> Outcome {
     };
     let download = async |output| {
         let fetched = fetch(&session, endpoint, SnapshotWriter::new(output, key.as_ref())?);
-        if !limited {
+        if !has_timeout {
             return fetched.await;
         }
         let limit = session.settings.command_timeout;
@@ -71,24 +71,19 @@ pub async fn save(context: Context) -> Outcome {
     if path == "-" {
         return download(Output::Stdout).await.map_err(failed);
     }
-    let place = OsDisk
+
+    let target = OsDisk
         .path_for_new_file(Path::new(&path))
         .map_err(|error| failed(format!("could not open {path} ({})", go::io_text(&error))))?;
-    let part = format!("{}.part", place.display());
+    let part = format!("{}.part", target.display());
     let file = OsDisk
         .open(Path::new(&part), OpenMode::Truncate)
         .map_err(|error| failed(format!("could not open {part} (open {part}: {})", go::io_text(&error))))?;
     log::info(None, "created temporary db file", &[("path", &part)]);
+
     let fetched = download(Output::File { file, offset: 0 }).await;
-    let named = fetched.and_then(|()| {
-        OsDisk
-            .rename(Path::new(&part), &place)
-            .map_err(|error| format!("could not rename {part} to {path} ({})", go::io_text(&error)))?;
-        OsDisk
-            .sync_parent(&place)
-            .map_err(|error| format!("could not sync the directory of {path} ({})", go::io_text(&error)))
-    });
-    if let Err(text) = named {
+    let saved = fetched.and_then(|()| rename_durably(&part, &target, &path));
+    if let Err(text) = saved {
         // If this fails, the file stays, but its `.part` suffix marks it as incomplete.
         let _ = OsDisk.remove_file(Path::new(&part));
         return Err(failed(text));
@@ -97,20 +92,38 @@ pub async fn save(context: Context) -> Outcome {
     emit(format!("Snapshot saved at {path}\n").into())
 }
 
+/// Returns the failure of a snapshot that could not be saved.
+fn failed(text: String) -> Failure {
+    Failure::new(Exit::Interrupted, text)
+}
+
+/// Renames the file `part` to `target`, and syncs the directory. Errors name the target by `path`, as the user gave it.
+fn rename_durably(part: &str, target: &Path, path: &str) -> Result<(), String> {
+    OsDisk
+        .rename(Path::new(part), target)
+        .map_err(|error| format!("could not rename {part} to {path} ({})", go::io_text(&error)))?;
+    OsDisk
+        .sync_parent(target)
+        .map_err(|error| format!("could not sync the directory of {path} ({})", go::io_text(&error)))
+}
+
+/// Logs that the snapshot stream failed with `status`, and returns the text of the error.
+fn call_failed(status: tonic::Status) -> String {
+    let text = CallError::from(status).to_string();
+    log::warn(Some("client"), "failed to receive from snapshot stream; closing", &[("error", &text)]);
+    text
+}
+
 /// Downloads the snapshot of the member at `endpoint` into `writer`, and completes that.
 async fn fetch(session: &Session, endpoint: &str, mut writer: SnapshotWriter) -> Result<(), String> {
     let start = tokio::time::Instant::now();
     // etcdctl waits for a slow name server here, and scheduled backups rely on that.
     discovery::look_up_ahead(&[session.settings.security.origin(endpoint)]).await;
     let dial = session.settings.dial_timeout;
-    let picked = tokio::time::timeout(dial, session.client.pick()).await;
-    let picked = picked
-        .map_err(|_| format!("could not connect to {endpoint} within {}", go::format_duration(dial)))?;
-    let call_failed = |status| {
-        let text = CallError::from(status).to_string();
-        log::warn(Some("client"), "failed to receive from snapshot stream; closing", &[("error", &text)]);
-        text
+    let Ok(picked) = tokio::time::timeout(dial, session.client.pick()).await else {
+        return Err(format!("could not connect to {endpoint} within {}", go::format_duration(dial)));
     };
+
     // etcdctl logs these lines before the server has responded.
     log::info(Some("client"), "opened snapshot stream; downloading", &[]);
     log::info(None, "fetching snapshot", &[("endpoint", endpoint)]);
@@ -119,8 +132,8 @@ async fn fetch(session: &Session, endpoint: &str, mut writer: SnapshotWriter) ->
     });
     let step = meter.step("saving the snapshot", 0);
     let request = session.client.request(pb::SnapshotRequest {});
-    let answer = MaintenanceClient::new(picked.channel).snapshot(request).await.map_err(call_failed)?;
-    let mut stream = answer.into_inner();
+    let response = MaintenanceClient::new(picked.channel).snapshot(request).await.map_err(call_failed)?;
+    let mut stream = response.into_inner();
     let mut size = 0;
     while let Some(message) = stream.message().await.map_err(call_failed)? {
         size += message.blob.len() as u64;
@@ -130,6 +143,7 @@ async fn fetch(session: &Session, endpoint: &str, mut writer: SnapshotWriter) ->
     drop(step);
     log::info(Some("client"), "completed snapshot read; closing", &[]);
     writer.finish()?;
+
     let took = match start.elapsed().as_secs() {
         0 => "now".to_owned(),
         1 => "1 second ago".to_owned(),
@@ -170,7 +184,8 @@ impl SnapshotWriter {
     /// Verifies the snapshot's trailing checksum, and syncs the file. After an error, an encrypted output lacks its end,
     /// so that nobody can take it for whole.
     fn finish(mut self) -> Result<(), String> {
-        std::mem::replace(&mut self.hash, TrailingHash::new()).finish().map_err(|error| match error {
+        let hash = std::mem::replace(&mut self.hash, TrailingHash::new());
+        hash.finish().map_err(|error| match error {
             HashError::Missing(bytes) => format!("sha256 checksum not found [bytes: {bytes}]"),
             HashError::Wrong => "snapshot corrupted in transit: its sha256 differs from the server's".into(),
         })?;

@@ -31,7 +31,7 @@ pub fn classified(status: Status) -> Status {
 fn error_page(status: &Status) -> Option<StatusCode> {
     let (_, rest) = status.message().split_once(" while receiving response with status: ")?;
     let http: StatusCode = rest.get(..3)?.parse().ok()?;
-    (status.code() == Code::Internal && http != StatusCode::OK).then_some(http)
+    if status.code() == Code::Internal && http != StatusCode::OK { Some(http) } else { None }
 }
 
 #[cfg(test)]

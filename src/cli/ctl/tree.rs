@@ -426,32 +426,36 @@ pub fn usage(found: &Found) -> String {
     let command = found.command();
     let root = found.path.len() == 1;
     let mut out = String::new();
-    let mut block = |header: &str, lines: &[String]| {
+    let mut write_section = |header: &str, lines: &[String]| {
         let _ = writeln!(out, "{header}:");
         for line in lines {
             let _ = writeln!(out, "\t{line}");
         }
         out.push('\n');
     };
+
     let name = if root { ROOT.name.to_string() } else { found.name() };
-    block("NAME", &[format!("{name} - {}", command.about)]);
-    let words = ["etcdctl", &found.name(), command.form, "[flags]"].map(str::to_string);
-    block("USAGE", &[words.into_iter().filter(|word| !word.is_empty()).collect::<Vec<_>>().join(" ")]);
+    write_section("NAME", &[format!("{name} - {}", command.about)]);
+    let full_name = found.name();
+    let mut words = vec!["etcdctl", &full_name, command.form, "[flags]"];
+    words.retain(|word| !word.is_empty());
+    write_section("USAGE", &[words.join(" ")]);
     if root {
-        block("VERSION", &[VERSION.into()]);
+        write_section("VERSION", &[VERSION.into()]);
     }
     if command.action.is_none() {
-        block("API VERSION", &[API_VERSION.into()]);
+        write_section("API VERSION", &[API_VERSION.into()]);
         let rows = if root {
             leaves()
         } else {
             rows(command.children.iter().map(|child| (child.name, child.about)))
         };
-        block("COMMANDS", &columns(&rows));
+        write_section("COMMANDS", &columns(&rows));
     }
     if !command.more.is_empty() {
-        block("DESCRIPTION", &command.more.lines().map(String::from).collect::<Vec<_>>());
+        write_section("DESCRIPTION", &command.more.lines().map(String::from).collect::<Vec<_>>());
     }
+
     let help = Flag::switch("help", "show this help").short('h');
     let own = command.flags.iter().chain(command.shared).copied().chain([help]);
     let _ = writeln!(out, "OPTIONS:\n{}", flag_lines(own));
@@ -503,7 +507,10 @@ fn rows(pairs: impl Iterator<Item = (&'static str, &'static str)>) -> Vec<(Strin
 }
 
 fn flag_form(flag: &Flag) -> String {
-    let short = flag.short.map_or_else(|| "     ".into(), |short| format!(" -{short},"));
+    let short = match flag.short {
+        Some(short) => format!(" -{short},"),
+        None => "     ".into(),
+    };
     let value = match flag.kind {
         Kind::Bool => format!("[={}]", flag.default),
         Kind::Text => format!("=\"{}\"", flag.default),
@@ -516,9 +523,14 @@ fn flag_form(flag: &Flag) -> String {
 /// Formats each pair in `rows` as a line of two columns, with tabs to align the second column.
 fn columns(rows: &[(String, String)]) -> Vec<String> {
     const TAB: usize = 8;
-    let width = rows.iter().map(|(first, _)| first.len() + 1).max().unwrap_or(0).div_ceil(TAB) * TAB;
-    let fill = |first: &str| "\t".repeat((width - first.len()).div_ceil(TAB));
-    rows.iter().map(|(first, second)| format!("{first}{}{second}", fill(first))).collect()
+    let widest = rows.iter().map(|(first, _)| first.len() + 1).max().unwrap_or(0);
+    let width = widest.next_multiple_of(TAB);
+    let mut lines = Vec::with_capacity(rows.len());
+    for (first, second) in rows {
+        let tabs = "\t".repeat((width - first.len()).div_ceil(TAB));
+        lines.push(format!("{first}{tabs}{second}"));
+    }
+    lines
 }
 
 #[cfg(test)]

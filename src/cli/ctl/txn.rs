@@ -48,12 +48,12 @@ pub async fn txn(context: Context) -> Outcome {
 /// Reads a transaction from `input`: the comparisons, the success operations and the failure operations. With `prompt`,
 /// prints a heading before each block.
 fn read(input: &mut dyn BufRead, prompt: bool) -> Result<pb::TxnRequest, Failure> {
-    let ask = |text: &str| if prompt { super::emit(format!("{text}:\n").into()) } else { Ok(()) };
-    ask("compares")?;
+    let print_heading = |text: &str| if prompt { super::emit(format!("{text}:\n").into()) } else { Ok(()) };
+    print_heading("compares")?;
     let compare = block(input, parse_compare)?;
-    ask("success requests (get, put, del)")?;
+    print_heading("success requests (get, put, del)")?;
     let success = block(input, parse_op)?;
-    ask("failure requests (get, put, del)")?;
+    print_heading("failure requests (get, put, del)")?;
     let failure = block(input, parse_op)?;
     Ok(pb::TxnRequest { compare, success, failure })
 }
@@ -80,19 +80,18 @@ fn block<T>(input: &mut dyn BufRead, parse: impl Fn(&str) -> Result<T, Failure>)
 /// Parses a comparison of the form `TARGET("KEY") OP "VALUE"`. Trailing text is ignored, unless it looks like more of
 /// the value or another comparison, which is an error.
 fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
-    let bad = |text: String| Failure::new(Exit::BadInput, text);
     let Some((target, rest)) = line.split_once('(') else {
         return Err(bad(format!("malformed comparison: {line}")));
     };
-    let (key, op, value) = scan(rest);
+    let ComparisonParts { key, op, value } = scan(rest);
     let Some((value, rest)) = value else {
-        let key = go::quote(&key.unwrap_or_default());
-        let op = op.unwrap_or_default();
+        let key = go::quote(&key);
         return Err(bad(format!("malformed comparison: {line}; got {target}({key}) {op} \"\"")));
     };
     if rest.starts_with(char::is_alphanumeric) || rest.contains('"') {
         return Err(bad(format!("malformed comparison: {line} (text follows the value)")));
     }
+
     let number = |base| {
         let text = String::from_utf8_lossy(&value);
         go::parse_int(&text, base).map_err(|_| bad(format!("invalid txn compare request: {line}")))
@@ -106,7 +105,7 @@ fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
         other => return Err(bad(format!("malformed comparison: {line} (unknown target {other})"))),
     };
-    let result = match op.unwrap_or_default() {
+    let result = match op {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,
         ">" => CompareResult::Greater,
@@ -117,28 +116,40 @@ fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
     Ok(pb::Compare {
         result: result as i32,
         target: target as i32,
-        key: key.unwrap_or_default().into(),
+        key: key.into(),
         range_end: Bytes::new(),
         target_union: Some(union),
     })
 }
 
-/// Parses `"KEY") OP "VALUE"`, the part of a comparison after the opening parenthesis. Returns the key, the operator,
-/// and the value with the text after it; parts from the first invalid one on are `None`.
-#[allow(clippy::type_complexity)]
-fn scan(text: &str) -> (Option<Vec<u8>>, Option<&str>, Option<(Vec<u8>, &str)>) {
-    let Some((key, rest)) = words::unquote(text.trim_start()) else { return (None, None, None) };
+/// Returns the failure for a line of input that is invalid.
+fn bad(text: String) -> Failure {
+    Failure::new(Exit::BadInput, text)
+}
+
+/// The parts of a comparison. Those from the first invalid one on are empty.
+#[derive(Default)]
+struct ComparisonParts<'a> {
+    key: Vec<u8>,
+    op: &'a str,
+    /// The value, and the text after it.
+    value: Option<(Vec<u8>, &'a str)>,
+}
+
+/// Parses `"KEY") OP "VALUE"`, the part of a comparison after the opening parenthesis.
+fn scan(text: &str) -> ComparisonParts<'_> {
+    let Some((key, rest)) = words::unquote(text.trim_start()) else { return ComparisonParts::default() };
     let Some(rest) = rest.strip_prefix(')').filter(|rest| rest.starts_with(char::is_whitespace)) else {
-        return (Some(key), None, None);
+        return ComparisonParts { key, ..Default::default() };
     };
     let rest = rest.trim_start();
     let (op, rest) = rest.split_at(rest.find(char::is_whitespace).unwrap_or(rest.len()));
-    (Some(key), Some(op), words::unquote(rest.trim_start()))
+    ComparisonParts { key, op, value: words::unquote(rest.trim_start()) }
 }
 
 /// Parses one `get`, `put` or `del` operation of a transaction, which has the same syntax as on the command line.
 fn parse_op(line: &str) -> Result<pb::RequestOp, Failure> {
-    let bad = |kind: &str| Failure::new(Exit::BadInput, format!("invalid txn {kind}: {line}"));
+    let invalid = |kind: &str| bad(format!("invalid txn {kind}: {line}"));
     let mut words = split_words(line.trim_end())?;
     // Trailing non-ASCII white space may belong to the last word, but must not become a separate word, which would be
     // read as a range end.
@@ -146,11 +157,12 @@ fn parse_op(line: &str) -> Result<pb::RequestOp, Failure> {
         words = untrimmed.into_iter().take(words.len()).collect();
     }
     if words.len() < 2 {
-        return Err(bad("compare request"));
+        return Err(invalid("compare request"));
     }
-    let found = tree::find(&words).map_err(|_| bad("request"))?;
+
+    let found = tree::find(&words).map_err(|_| invalid("request"))?;
     let flags = Flags::parse(found.flags(), &found.line).map_err(|refused| match refused {
-        Refused::Help | Refused::Text(_) => bad("request"),
+        Refused::Help | Refused::Text(_) => invalid("request"),
     })?;
     let request = match found.command().action {
         Some(Action::Get) => Request::RequestRange(kv::range_request(&flags)?),
@@ -163,32 +175,44 @@ fn parse_op(line: &str) -> Result<pb::RequestOp, Failure> {
         }
         Some(Action::Put) => Request::RequestPut(kv::put_request(&flags, &mut std::io::empty())?),
         Some(Action::Del) => Request::RequestDeleteRange(kv::delete_request(&flags)?),
-        _ => return Err(bad("request")),
+        _ => return Err(invalid("request")),
     };
     Ok(pb::RequestOp { request: Some(request) })
 }
 
 /// Splits a line at ASCII white space. Quotes keep a word together: `"…"` with Go's escapes, or `'…'`.
 pub fn split_words(line: &str) -> Result<Vec<String>, Failure> {
-    let bad = |why: &str| Failure::new(Exit::BadInput, format!("invalid syntax: {line} ({why})"));
-    let is_space = |letter: char| letter.is_ascii_whitespace();
+    let syntax_error = |why: &str| bad(format!("invalid syntax: {line} ({why})"));
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
-    while let Some(first) = rest.chars().next() {
-        let owned = |(word, after)| (String::from(word), after);
-        let split = match first {
-            '"' => words::unquote(rest).map(|(word, after)| (words::of_bytes(&word), after)),
-            '\'' => rest[1..].split_once('\'').map(owned),
-            _ => Some(owned(rest.split_at(rest.find(is_space).unwrap_or(rest.len())))),
+    while !rest.is_empty() {
+        let Some((word, after)) = first_word(rest) else {
+            return Err(syntax_error("an unclosed quote or an unknown escape"));
         };
-        let (word, after) = split.ok_or_else(|| bad("an unclosed quote or an unknown escape"))?;
         if !after.is_empty() && !after.starts_with(is_space) {
-            return Err(bad("no space after a closing quote"));
+            return Err(syntax_error("no space after a closing quote"));
         }
         words.push(word);
         rest = after.trim_ascii_start();
     }
     Ok(words)
+}
+
+/// Splits `text` into its first word, without quotes, and the text after it. Returns `None` if the quoting is invalid.
+fn first_word(text: &str) -> Option<(String, &str)> {
+    if text.starts_with('"') {
+        let (word, after) = words::unquote(text)?;
+        return Some((words::of_bytes(&word), after));
+    }
+    let (word, after) = match text.strip_prefix('\'') {
+        Some(quoted) => quoted.split_once('\'')?,
+        None => text.split_at(text.find(is_space).unwrap_or(text.len())),
+    };
+    Some((word.to_owned(), after))
+}
+
+fn is_space(letter: char) -> bool {
+    letter.is_ascii_whitespace()
 }
 
 #[cfg(test)]

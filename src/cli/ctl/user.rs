@@ -2,7 +2,7 @@
 //! through etcd's Auth service. As in etcdctl, these calls have no timeout.
 
 use super::{
-    Context, Session,
+    Context,
     client::Retry,
     fail::{Failure, Outcome},
     output::Reply,
@@ -85,9 +85,10 @@ pub async fn list(context: Context) -> Outcome {
 
 pub async fn passwd(context: Context) -> Outcome {
     let name = only(&context, "user passwd command requires user name as its argument")?;
-    let password = match context.flags.on("interactive") {
-        true => prompt::new_password(&name)?,
-        false => prompt::piped_password()?,
+    let password = if context.flags.on("interactive") {
+        prompt::new_password(&name)?
+    } else {
+        prompt::piped_password()?
     };
     let session = context.connect().await?;
     let request = pb::AuthUserChangePasswordRequest { name, password, ..Default::default() };
@@ -95,18 +96,17 @@ pub async fn passwd(context: Context) -> Outcome {
     session.print(&Reply::Changed("Password updated".to_owned(), response.header))
 }
 
-/// Connects, and returns the session with the user and role arguments of `user grant-role` or `user revoke-role`. Fails
-/// with the message `missing` unless there are exactly two arguments.
-async fn user_and_role(context: Context, missing: &str) -> Result<(Session, String, String), Failure> {
+/// Returns the user and role arguments of `user grant-role` or `user revoke-role`. Fails with the message `missing`
+/// unless there are exactly two arguments.
+fn user_and_role(context: &Context, missing: &str) -> Result<(String, String), Failure> {
     let [user, role] = context.flags.args.as_slice() else { return Err(Failure::args(missing)) };
-    let user = user.clone();
-    let role = role.clone();
-    Ok((context.connect().await?, user, role))
+    Ok((user.clone(), role.clone()))
 }
 
 pub async fn grant_role(context: Context) -> Outcome {
     let missing = "user grant command requires user name and role name as its argument";
-    let (session, user, role) = user_and_role(context, missing).await?;
+    let (user, role) = user_and_role(&context, missing)?;
+    let session = context.connect().await?;
     let text = format!("Role {role} is granted to user {user}");
     let request = pb::AuthUserGrantRoleRequest { user, role };
     let response = session.client.call(None, Retry::Once, request).await?;
@@ -115,7 +115,8 @@ pub async fn grant_role(context: Context) -> Outcome {
 
 pub async fn revoke_role(context: Context) -> Outcome {
     let missing = "user revoke-role requires user name and role name as its argument";
-    let (session, name, role) = user_and_role(context, missing).await?;
+    let (name, role) = user_and_role(&context, missing)?;
+    let session = context.connect().await?;
     let text = format!("Role {role} is revoked from user {name}");
     let request = pb::AuthUserRevokeRoleRequest { name, role };
     let response = session.client.call(None, Retry::Once, request).await?;

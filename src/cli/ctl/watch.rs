@@ -81,19 +81,22 @@ fn spec(flags: &Flags, key: &str, range_end: &str) -> Result<WatchSpec, String> 
     if flags.before_dash.is_some() && command.is_empty() {
         return Err("bad number of arguments (found separator --, but no commands)".into());
     }
+
     let (key, end) = match (words, key) {
         ([], "") => return Err("bad number of arguments".into()),
-        ([], key) => (key, Some(range_end).filter(|end| !end.is_empty())),
+        ([], key) if range_end.is_empty() => (key, None),
+        ([], key) => (key, Some(range_end)),
         ([key, end], "") => (key.as_str(), Some(end.as_str())),
         // With more than two arguments, etcdctl uses only the first.
         ([key, ..], "") => (key.as_str(), None),
         ([_, ..], _) => return Err("bad number of arguments (found conflicting environment key)".into()),
     };
-    let (key, range_end) = match (end, flags.on("prefix")) {
+    let key = words::bytes(key);
+    let range_end = match (end, flags.on("prefix")) {
         (Some(_), true) => return Err("`range_end` and `--prefix` are mutually exclusive".into()),
-        (Some(end), false) => (words::bytes(key), words::bytes(end)),
-        (None, true) => (words::bytes(key), prefix_end(&words::bytes(key))),
-        (None, false) => (words::bytes(key), Default::default()),
+        (Some(end), false) => words::bytes(end),
+        (None, true) => prefix_end(&key),
+        (None, false) => Default::default(),
     };
     let key = if key.is_empty() { "\0".into() } else { key };
     let request = WatchCreateRequest {
@@ -272,7 +275,7 @@ impl Hub {
     /// Makes one step of progress: opens the watch stream if it is closed, or else waits for one response and handles
     /// it.
     async fn step(&mut self) -> Outcome {
-        let answer = match &mut self.stream {
+        let result = match &mut self.stream {
             Stream::Open { responses, .. } => responses.next().await,
             Stream::Closed => {
                 let picked = self.session.client.pick().await;
@@ -280,8 +283,8 @@ impl Hub {
                 return Ok(());
             }
         };
-        match answer.map_err(classified) {
-            Ok(Some(response)) => self.answer(response).await,
+        match result.map_err(classified) {
+            Ok(Some(response)) => self.dispatch(response).await,
             Ok(None) => self.reopen().await,
             Err(status) if is_transient(&status) => self.reopen().await,
             Err(status) => {
@@ -296,17 +299,18 @@ impl Hub {
     async fn open(&mut self, picked: Picked) -> Stream {
         let (requests, receiver) = mpsc::unbounded_channel();
         let mut pending = VecDeque::new();
-        for (at, watcher) in self.watchers.iter_mut().enumerate() {
+        for (index, watcher) in self.watchers.iter_mut().enumerate() {
             watcher.id = None;
             // Sending can't fail: the receiver still exists.
             let _ = requests.send(create(watcher));
-            pending.push_back(at);
+            pending.push_back(index);
         }
         if self.progress_due {
             let _ = requests.send(progress_request());
         }
         let mut request =
             self.session.client.stream_request(&picked, UnboundedReceiverStream::new(receiver)).await;
+        // This is cleared only after the await, at which `step` may be cancelled.
         self.progress_due = false;
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         let mut client = WatchClient::new(picked.channel.clone()).max_decoding_message_size(usize::MAX);
@@ -324,11 +328,11 @@ impl Hub {
 
     /// Dispatches a watch response to the watchers that it applies to. Records the ids of created watches, and removes
     /// cancelled ones.
-    async fn answer(&mut self, response: pb::WatchResponse) -> Outcome {
+    async fn dispatch(&mut self, response: pb::WatchResponse) -> Outcome {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.created
             && let Stream::Open { pending, .. } = &mut self.stream
-            && let Some(watcher) = pending.pop_front().and_then(|at| self.watchers.get_mut(at))
+            && let Some(watcher) = pending.pop_front().and_then(|index| self.watchers.get_mut(index))
         {
             watcher.id = Some(response.watch_id);
             if watcher.spec.request.start_revision == 0 {
@@ -339,12 +343,12 @@ impl Hub {
                 return Ok(());
             }
         }
-        for at in 0..self.watchers.len() {
-            let watcher = &self.watchers[at];
+        for index in 0..self.watchers.len() {
+            let watcher = &self.watchers[index];
             if watcher.id != Some(response.watch_id) && response.watch_id != EVERY_WATCH {
                 continue;
             }
-            self.show(at, &response).await?;
+            self.show(index, &response).await?;
         }
         if response.canceled {
             self.watchers.retain(|watcher| watcher.id != Some(response.watch_id));
@@ -357,9 +361,9 @@ impl Hub {
         Ok(())
     }
 
-    /// Prints `response` for the watcher at index `at`, advances the revision from which it would resume, and runs its
+    /// Prints `response` for the watcher at `index`, advances the revision from which it would resume, and runs its
     /// command for each event.
-    async fn show(&mut self, at: usize, response: &pb::WatchResponse) -> Outcome {
+    async fn show(&mut self, index: usize, response: &pb::WatchResponse) -> Outcome {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if response.canceled {
             diag!("watch was canceled ({})", cancel_text(response));
@@ -367,13 +371,18 @@ impl Hub {
             super::emit(format!("progress notify: {revision}\n").into())?;
         }
         self.session.print(&Reply::Watch(response.clone()))?;
-        let request = &mut self.watchers[at].spec.request;
-        if let Some(last) = response.events.last().and_then(|event| event.kv.as_ref()?.decode_kv().ok()) {
+
+        let request = &mut self.watchers[index].spec.request;
+        if let Some(event) = response.events.last()
+            && let Some(raw) = &event.kv
+            && let Ok(last) = raw.decode_kv()
+        {
             request.start_revision = last.modified.0 + 1;
         } else if !response.canceled {
             request.start_revision = request.start_revision.max(revision + 1);
         }
-        let command = &self.watchers[at].spec.command;
+
+        let command = &self.watchers[index].spec.command;
         if !command.is_empty() {
             for event in response.events.iter() {
                 run(command, revision, event).await?;
@@ -386,9 +395,10 @@ impl Hub {
 /// Returns whether a watch stream that failed with `status` should be reopened. A "no leader" error is final, as in
 /// etcdctl.
 fn is_transient(status: &Status) -> bool {
-    Refusal::of_text(status.message()) != Some(Refusal::NoLeader)
-        && (matches!(status.code(), Code::Unavailable | Code::Internal)
-            || std::error::Error::source(status).is_some())
+    if Refusal::of_text(status.message()) == Some(Refusal::NoLeader) {
+        return false;
+    }
+    matches!(status.code(), Code::Unavailable | Code::Internal) || std::error::Error::source(status).is_some()
 }
 
 /// Returns the reason why the server cancelled a watch, worded as in etcdctl.

@@ -35,6 +35,7 @@ use crate::{
     error::Refusal,
     go,
     server::net::Security,
+    types::KeyValue,
     wire::etcdserverpb::{
         self as pb,
         compare::{CompareResult, CompareTarget, TargetUnion},
@@ -92,6 +93,7 @@ pub async fn copy_v2(mut context: Context) -> Outcome {
              for root. To copy some, pass their paths."
         );
     }
+
     let copier = Copier {
         session,
         prefix: words::bytes(flags.text("dest-prefix")),
@@ -100,6 +102,7 @@ pub async fn copy_v2(mut context: Context) -> Outcome {
     };
     let mut counts = BTreeMap::from(Fate::ALL.map(|fate| (fate, 0)));
     let copied = copier.copy_all(&source, &mut counts).await;
+    // The summary is printed after a failure too.
     emit(copier.summary(&source, &counts).into())?;
     copied?;
     match (counts[&Fate::Conflicting], counts[&Fate::Refused]) {
@@ -144,11 +147,12 @@ impl Copier {
     /// specific to one key.
     async fn copy_all(&self, source: &Source, counts: &mut BTreeMap<Fate, usize>) -> Outcome {
         let lists_keys = self.dry_run && self.session.printer.format() == Format::Simple;
-        let copies = stream::iter(&source.keys).map(|(path, key)| async move {
-            let name = Bytes::from([&self.prefix[..], path.as_bytes()].concat());
-            (go::quote(&name), self.copy(name, key).await)
-        });
-        let mut copies = copies.buffered(KEYS_IN_FLIGHT);
+        let mut copies = stream::iter(&source.keys)
+            .map(|(path, key)| async move {
+                let name = Bytes::from([&self.prefix[..], path.as_bytes()].concat());
+                (go::quote(&name), self.copy(name, key).await)
+            })
+            .buffered(KEYS_IN_FLIGHT);
         while let Some((name, copied)) = copies.next().await {
             let fate = match copied {
                 Ok(fate) => fate,
@@ -178,13 +182,18 @@ impl Copier {
     async fn copy(&self, name: Bytes, key: &Key) -> Result<Fate, CallError> {
         for _ in 0..ATTEMPTS_MAX {
             let range = pb::RangeRequest { key: name.clone(), ..Default::default() };
-            let found =
-                self.session.call(Retry::Repeatable, range).await?.kvs.first().map(|raw| raw.decode_kv());
-            let found = found.transpose().map_err(|error| tonic::Status::internal(error.to_string()))?;
+            let response = self.session.call(Retry::Repeatable, range).await?;
+            let found = match response.kvs.first() {
+                Some(raw) => {
+                    Some(raw.decode_kv().map_err(|error| tonic::Status::internal(error.to_string()))?)
+                }
+                None => None,
+            };
             if key.expiry.as_ref().is_some_and(|expiry| expiry.at <= Instant::now()) {
                 return Ok(Fate::Expired);
             }
-            let fate = self.decide(key, found.as_ref().map(|found| (&found.value[..], found.lease.0 != 0)));
+
+            let fate = self.decide(key, found.as_ref());
             if !matches!(fate, Fate::Created | Fate::Overwritten) {
                 return Ok(fate);
             }
@@ -192,7 +201,9 @@ impl Copier {
                 // No key has this revision, so nothing is written. The server still checks the size and the permission.
                 return self.put(&name, key, -1).await.map(|_| fate);
             }
-            match self.put(&name, key, found.map_or(0, |found| found.modified.0)).await {
+
+            let mod_revision = found.map_or(0, |found| found.modified.0);
+            match self.put(&name, key, mod_revision).await {
                 Ok(true) => return Ok(fate),
                 Ok(false) => {}
                 Err(error) if error.says(Refusal::LeaseNotFound) => return Ok(Fate::Expired),
@@ -202,18 +213,17 @@ impl Copier {
         Ok(Fate::Conflicting)
     }
 
-    /// Decides whether to create, overwrite or skip the v3 copy of `key`. `found` holds the value of the existing v3
-    /// key, and whether that key has a lease.
-    fn decide(&self, key: &Key, found: Option<(&[u8], bool)>) -> Fate {
+    /// Decides whether to create, overwrite or skip the v3 copy of `key`. `found` is the existing v3 key, if any.
+    fn decide(&self, key: &Key, found: Option<&KeyValue>) -> Fate {
+        let Some(found) = found else { return Fate::Created };
         let expires = key.expiry.is_some();
-        match found.map(|found| found == (key.value.as_bytes(), expires)) {
-            None => Fate::Created,
-            // The v2 key's TTL may have been refreshed since the last copy.
-            Some(true) if self.overwrite && expires => Fate::Overwritten,
-            Some(true) => Fate::Unchanged,
-            Some(false) if self.overwrite => Fate::Overwritten,
-            Some(false) => Fate::Conflicting,
+        let has_lease = found.lease.0 != 0;
+        let is_same = found.value[..] == *key.value.as_bytes() && has_lease == expires;
+        if !is_same {
+            return if self.overwrite { Fate::Overwritten } else { Fate::Conflicting };
         }
+        // The v2 key's TTL may have been refreshed since the last copy.
+        if self.overwrite && expires { Fate::Overwritten } else { Fate::Unchanged }
     }
 
     /// Writes the v3 key `name` if its mod revision is still `revision` (0 for a key that does not exist). Returns
@@ -243,8 +253,8 @@ impl Copier {
 
     /// Grants a lease that expires no earlier than `expiry`. If the request is retried, the extra lease simply expires.
     async fn grant(&self, expiry: &Expiry) -> Result<i64, CallError> {
-        let left = expiry.at.saturating_duration_since(Instant::now());
-        let ttl = left.as_secs_f64().ceil() as i64;
+        let remaining = expiry.at.saturating_duration_since(Instant::now());
+        let ttl = remaining.as_secs_f64().ceil() as i64;
         Ok(self.session.call(Retry::Repeatable, pb::LeaseGrantRequest { ttl, id: 0 }).await?.id)
     }
 

@@ -54,10 +54,10 @@ impl Source {
         for path in paths.iter().map(|path| v2::clean(path)) {
             let mut inherited = None;
             for (end, _) in path.match_indices('/').skip(1) {
-                let (directory, _) = get(client, &path[..end], false).await?;
+                let directory = get(client, &path[..end], false).await?.node;
                 inherited = first_expiry(inherited, &directory, Instant::now());
             }
-            let (node, has_hidden_keys) = get(client, &path, true).await?;
+            let Listing { node, has_hidden_keys } = get(client, &path, true).await?;
             source.lacks_hidden_keys |= node.dir && !has_hidden_keys;
             source.add(node, inherited, Instant::now());
         }
@@ -82,20 +82,28 @@ impl Source {
     }
 }
 
+/// Returns the earlier of `inherited` and the expiry of `node`, whose TTL counts from `now`.
 fn first_expiry(inherited: Option<Rc<Expiry>>, node: &Node, now: Instant) -> Option<Rc<Expiry>> {
+    if node.expiration.is_none() {
+        return inherited;
+    }
     // Use the TTL, not the expiration time, because this machine's clock may differ from the member's.
-    let own = node.expiration.map(|_| now + Duration::from_secs(node.ttl.clamp(0, TTL_MAX).cast_unsigned()));
-    match own {
-        Some(at) if inherited.as_ref().is_none_or(|inherited| at < inherited.at) => {
-            Some(Rc::new(Expiry { at, lease: OnceCell::new() }))
-        }
-        _ => inherited,
+    let at = now + Duration::from_secs(node.ttl.clamp(0, TTL_MAX).cast_unsigned());
+    match inherited {
+        Some(inherited) if inherited.at <= at => Some(inherited),
+        Some(_) | None => Some(Rc::new(Expiry { at, lease: OnceCell::new() })),
     }
 }
 
-/// Reads the v2 key or directory at `path` with a quorum read. The `bool` is `true` if the member included hidden keys
-/// in the listing.
-async fn get(client: &Client, path: &str, recursive: bool) -> Result<(Node, bool), String> {
+/// A v2 key or directory, as a member has returned it.
+struct Listing {
+    node: Node,
+    /// Whether the member included hidden keys.
+    has_hidden_keys: bool,
+}
+
+/// Reads the v2 key or directory at `path` with a quorum read.
+async fn get(client: &Client, path: &str, recursive: bool) -> Result<Listing, String> {
     let query = [("quorum", true), ("recursive", recursive), (HIDDEN_FIELD, recursive)];
     let read = request(Method::GET, path, query.map(|(name, on)| (name, on.to_string())));
     let failed = |why: &str| {
@@ -103,7 +111,9 @@ async fn get(client: &Client, path: &str, recursive: bool) -> Result<(Node, bool
     };
     let response = client.send(&read).await.map_err(|error| failed(&error.to_string()))?;
     match Reply::of(&response) {
-        Ok(reply) => Ok((reply.node, response.headers().contains_key(HIDDEN_HEADER))),
+        Ok(reply) => {
+            Ok(Listing { node: reply.node, has_hidden_keys: response.headers().contains_key(HIDDEN_HEADER) })
+        }
         Err(Error::InvalidJson) if response.status() == StatusCode::NOT_FOUND => Err(failed(
             "the member does not serve it; set --v2-endpoints to a member that runs with --enable-v2",
         )),

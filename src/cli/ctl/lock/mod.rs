@@ -20,7 +20,7 @@ use std::{
 use rustix::process::Signal as Signals;
 use tokio::{
     process::Command,
-    signal::unix::{Signal, SignalKind, signal},
+    signal::unix::{Signal, SignalKind},
     time::Instant,
 };
 use tonic::{Code, Streaming};
@@ -29,7 +29,7 @@ use super::{
     Context, Session,
     client::{CallError, Client},
     fail::{Exit, Failure, Outcome, exec_text},
-    lease,
+    lease, listen_for,
     log::Logger,
     output::Reply,
 };
@@ -67,15 +67,15 @@ impl<'s> Participant<'s> {
         let request = pb::LeaseGrantRequest { ttl, id: 0 };
         // The TTL counts from the attempt that succeeds. Leases of other attempts have no keys, and expire.
         let grant = async |picked| {
-            let asked = Instant::now();
-            Ok((asked, session.client.call_at(picked, &request).await?))
+            let requested_at = Instant::now();
+            let response = session.client.call_at(picked, &request).await?;
+            Ok((requested_at, response))
         };
-        let (asked, granted) = session.client.hedged(grant).await?;
+        let (requested_at, granted) = session.client.hedged(grant).await?;
         let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
         // From here on, an interrupt makes the process leave the queue instead of killing it.
-        let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
-        let interrupts = [listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?];
-        Ok(Self { session, lease: granted.id, ttl, until: Cell::new(asked + ttl), interrupts })
+        let interrupts = [listen_for(SignalKind::interrupt())?, listen_for(SignalKind::terminate())?];
+        Ok(Self { session, lease: granted.id, ttl, until: Cell::new(requested_at + ttl), interrupts })
     }
 
     /// Runs `work` while renewing the lease. Fails if the lease may have expired, and returns `None` after SIGINT or
@@ -109,9 +109,9 @@ impl<'s> Participant<'s> {
         let session = self.session;
         let (held, response) = self.acquire(name, value).await?;
         session.print(&Reply::Get { response, value_only: false })?;
-        self.while_renewing::<()>(async { Err(wait_for_deletion(&session.client, &held).await) })
-            .await
-            .map(drop)
+        let fail_on_deletion = async { Err(wait_for_deletion(&session.client, &held).await) };
+        self.while_renewing::<()>(fail_on_deletion).await?;
+        Ok(())
     }
 
     /// Acquires the lock `name` and holds it while `program` runs, terminating the program if the lock is lost.
@@ -119,13 +119,16 @@ impl<'s> Participant<'s> {
     async fn run(&mut self, name: &str, program: &str, arguments: &[String]) -> Outcome {
         let (held, response) = self.acquire(name, String::new()).await?;
         let revision = response.header.map_or(0, |header| header.revision);
+
         let mut command = Command::new(words::path(program));
-        // The command must not consume ctl's standard input, which may be a list that a script loops over.
         command.args(arguments.iter().map(|word| words::path(word)));
-        command.stdin(Stdio::null()).env("ETCD_LOCK_REV", revision.to_string());
+        // The command must not consume ctl's standard input, which may be a list that a script loops over.
+        command.stdin(Stdio::null());
+        command.env("ETCD_LOCK_REV", revision.to_string());
         command.env("ETCD_LOCK_KEY", OsStr::from_bytes(&held.key));
         let mut child =
             command.spawn().map_err(|error| Failure::new(Exit::Error, exec_text(program, &error)))?;
+
         // Nothing is logged while the command runs: it may have filled standard error, and a write would block.
         let client = self.session.client.clone().logged_as(Logger::Silent);
         let grace = GRACE_MAX.min(self.ttl / 10);
@@ -163,12 +166,13 @@ async fn renew_until_lost(
     margin: Duration,
 ) -> Failure {
     loop {
+        // Renew a third of the TTL after the last renewal.
         tokio::time::sleep_until(until.get() - (ttl - ttl / 3)).await;
-        let Some((sent, _)) = lease::renew_before(client, lease, until.get() - margin).await else {
+        let Some(renewal) = lease::renew_before(client, lease, until.get() - margin).await else {
             until.set(Instant::now());
             return Failure::new(Exit::Error, "session expired");
         };
-        until.set(sent + ttl);
+        until.set(renewal.sent_at + ttl);
     }
 }
 
@@ -289,20 +293,22 @@ async fn next_leader(
     session.client.log_failure(0, &error);
     let is_refused =
         matches!(error.code(), Code::PermissionDenied | Code::Unauthenticated | Code::InvalidArgument);
-    match (std::mem::replace(was_refused, is_refused), is_refused) {
-        (true, true) => return Err(error),
+    let is_refused_again = is_refused && *was_refused;
+    *was_refused = is_refused;
+    if is_refused_again {
+        return Err(error);
+    }
+    if is_refused {
         // If the login fails, the next stream reports the reason.
-        (false, true) => _ = session.client.log_in().await,
-        (_, false) => {}
+        let _ = session.client.log_in().await;
     }
     Ok(None)
 }
 
 /// Prints the current leader and each new one, until an interrupt.
 async fn observe(session: &Session, name: String) -> Outcome {
-    let listen = |kind| signal(kind).map_err(|error| Failure::new(Exit::Io, error.to_string()));
-    let mut interrupt = listen(SignalKind::interrupt())?;
-    let mut terminate = listen(SignalKind::terminate())?;
+    let mut interrupt = listen_for(SignalKind::interrupt())?;
+    let mut terminate = listen_for(SignalKind::terminate())?;
     let request = election::LeaderRequest { name: words::bytes(&name) };
     let leaders = async {
         let mut shown = None;

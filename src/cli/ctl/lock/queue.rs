@@ -45,8 +45,8 @@ pub(super) async fn acquire(
     // A waiter whose key is deleted queues again.
     loop {
         client.call_hedged(create(&key, &value, lease)).await?;
-        let (Some(mine), _) = read(client, get(&key)).await? else { continue };
-        while let (Some(ahead), _) = read(client, predecessor(name, &mine)).await? {
+        let Some(mine) = read(client, get(&key)).await? else { continue };
+        while let Some(ahead) = read(client, predecessor(name, &mine)).await? {
             deleted(client, &ahead).await?;
         }
         if let Some(response) = find(client, &mine).await? {
@@ -77,14 +77,20 @@ async fn watch(client: &Client, key: &Bytes, seen: i64) -> Option<()> {
             filters: vec![pb::watch_create_request::FilterType::Noput.into()],
             ..Default::default()
         };
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let (requests, guard) = held_open(create);
+        let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+        let (requests, guard) = held_open(request);
         let opened = WatchClient::new(picked.channel.clone()).watch(client.request(requests)).await;
-        opened.map(|stream| (stream.into_inner(), guard)).map_err(|status| client.failed(&picked, status))
+        match opened {
+            Ok(stream) => Ok((stream.into_inner(), guard)),
+            Err(status) => Err(client.failed(&picked, status)),
+        }
     };
     let (mut stream, _guard) = client.hedged(open).await.ok()?;
     loop {
-        let response = stream.message().await.ok()?.filter(|response| !response.canceled)?;
+        let Ok(Some(response)) = stream.message().await else { return None };
+        if response.canceled {
+            return None;
+        }
         if !response.events.is_empty() {
             return Some(());
         }
@@ -93,18 +99,24 @@ async fn watch(client: &Client, key: &Bytes, seen: i64) -> Option<()> {
 
 /// Reads the key of `kv`. Returns `None` if it has been deleted, even if it was created again.
 async fn find(client: &Client, kv: &KeyValue) -> Result<Option<pb::RangeResponse>, CallError> {
-    let (found, response) = read(client, get(&kv.key)).await?;
-    Ok(found.is_some_and(|found| found.created == kv.created).then_some(response))
+    let response = client.call_hedged(get(&kv.key)).await?;
+    match first_key(&response)? {
+        Some(found) if found.created == kv.created => Ok(Some(response)),
+        Some(_) | None => Ok(None),
+    }
 }
 
-/// Returns the first key of a range, and the whole response.
-async fn read(
-    client: &Client,
-    request: pb::RangeRequest,
-) -> Result<(Option<KeyValue>, pb::RangeResponse), CallError> {
+/// Reads a range, and returns its first key.
+async fn read(client: &Client, request: pb::RangeRequest) -> Result<Option<KeyValue>, CallError> {
     let response = client.call_hedged(request).await?;
-    let first = response.kvs.first().map(|kv| kv.decode_kv()).transpose();
-    Ok((first.map_err(|_| Status::internal("the response has a malformed key-value"))?, response))
+    first_key(&response)
+}
+
+/// Decodes the first key of `response`, if it has any.
+fn first_key(response: &pb::RangeResponse) -> Result<Option<KeyValue>, CallError> {
+    let Some(raw) = response.kvs.first() else { return Ok(None) };
+    let kv = raw.decode_kv().map_err(|_| Status::internal("the response has a malformed key-value"))?;
+    Ok(Some(kv))
 }
 
 fn get(key: &Bytes) -> pb::RangeRequest {

@@ -28,7 +28,8 @@ pub(super) async fn terminate(mut child: Child, grace: Duration) {
     let mut sent = BTreeMap::new();
     loop {
         let parents = parents();
-        let roots = &(&children(own, &parents) - &others) | &running(&mut child);
+        let mut roots = &children(own, &parents) - &others;
+        roots.extend(running(&mut child));
         let mut pids = with_descendants(roots, &parents);
         let signal = if Instant::now() < deadline { Signal::TERM } else { Signal::KILL };
         // A process may fork until it is killed. One that is stuck in the kernel is not waited for.
@@ -36,9 +37,14 @@ pub(super) async fn terminate(mut child: Child, grace: Duration) {
         if pids.is_empty() {
             break;
         }
-        for pid in pids.into_iter().filter(|pid| sent.insert(*pid, signal) != Some(signal)) {
-            // The process may have exited meanwhile.
-            let _ = Pid::from_raw(pid).map(|pid| kill_process(pid, signal));
+        for pid in pids {
+            let previous = sent.insert(pid, signal);
+            if previous != Some(signal)
+                && let Some(pid) = Pid::from_raw(pid)
+            {
+                // The process may have exited meanwhile.
+                let _ = kill_process(pid, signal);
+            }
         }
         tokio::time::sleep_until(deadline.min(Instant::now() + POLL_PAUSE)).await;
     }
@@ -52,8 +58,8 @@ fn running(child: &mut Child) -> BTreeSet<i32> {
     child.id().and_then(|id| i32::try_from(id).ok()).into_iter().collect()
 }
 
-fn children(of: Pid, parents: &BTreeMap<i32, i32>) -> BTreeSet<i32> {
-    parents.iter().filter(|(_, parent)| **parent == of.as_raw_pid()).map(|(pid, _)| *pid).collect()
+fn children(process: Pid, parents: &BTreeMap<i32, i32>) -> BTreeSet<i32> {
+    parents.iter().filter(|(_, parent)| **parent == process.as_raw_pid()).map(|(pid, _)| *pid).collect()
 }
 
 /// Returns the process ids in `roots` and those of all their descendants. Parents precede their children, so that a
@@ -76,11 +82,16 @@ fn parents() -> BTreeMap<i32, i32> {
     // The `/proc` of another PID namespace gives other processes the same numbers.
     let is_ours = std::fs::read_link("/proc/self")
         .is_ok_and(|own| own.to_str() == Some(&std::process::id().to_string()));
-    let entries = std::fs::read_dir("/proc").into_iter().filter(|_| is_ours).flatten().flatten();
+    let Ok(entries) = std::fs::read_dir("/proc") else { return BTreeMap::new() };
+    if !is_ours {
+        return BTreeMap::new();
+    }
     entries
         .filter_map(|entry| {
+            let entry = entry.ok()?;
             let pid = entry.file_name().to_str()?.parse().ok()?;
-            Some((pid, parent(&std::fs::read_to_string(entry.path().join("stat")).ok()?)?))
+            let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
+            Some((pid, parent(&stat)?))
         })
         .collect()
 }
@@ -88,7 +99,11 @@ fn parents() -> BTreeMap<i32, i32> {
 /// Returns the parent process id from the text of `/proc/PID/stat` (`PID (NAME) STATE PARENT …`), or `None` for a
 /// zombie.
 fn parent(stat: &str) -> Option<i32> {
-    let mut fields = stat.rsplit_once(')')?.1.split_whitespace();
-    fields.next().filter(|state| *state != "Z")?;
+    let (_, after_name) = stat.rsplit_once(')')?;
+    let mut fields = after_name.split_whitespace();
+    let state = fields.next()?;
+    if state == "Z" {
+        return None;
+    }
     fields.next()?.parse().ok()
 }
