@@ -91,13 +91,16 @@ impl Fiber {
 
     /// Sets whether the fiber is exempt from injected pauses. An exempt fiber may still yield to ready tasks.
     pub fn spare(&mut self, spared: bool) -> &mut Self {
-        self.context.iter_mut().for_each(|context| context.spared = spared);
+        if let Some(context) = &mut self.context {
+            context.spared = spared;
+        }
         self
     }
 
     /// Runs the fiber until it suspends itself or finishes, and returns the reason.
     pub fn resume(&mut self) -> Turn {
         let _outer = Restore(CONTEXT.replace(self.context));
+        // The flag stays set if the fiber's code panics.
         self.panicked = true;
         let turn = self.code.as_mut().and_then(Code::resume);
         self.panicked = false;
@@ -108,8 +111,11 @@ impl Fiber {
 
 impl Drop for Fiber {
     fn drop(&mut self) {
+        let Some(mut code) = self.code.take() else { return };
         // After a panic the state of the stack is unknown, so it is not reused.
-        let Some(mut code) = self.code.take().filter(|_| !self.panicked) else { return };
+        if self.panicked {
+            return;
+        }
         if !code.is_done() {
             atomically(|| code.cancel());
         }
@@ -123,7 +129,7 @@ pub(crate) fn give_up_turn(turn: Turn) {
     // `async_stream` keeps the stream that is being polled in a thread-local, which other fibers overwrite. Suspending
     // inside an empty stream restores the thread-local afterwards.
     let stop = async_stream::stream! { generator::yield_with(turn) };
-    let _: Option<Option<()>> = pin!(stop).next().now_or_never();
+    let _ = pin!(stop).next().now_or_never();
 }
 
 #[cfg(test)]

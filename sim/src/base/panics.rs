@@ -20,17 +20,22 @@ pub fn caught(act: impl FnOnce()) -> Option<String> {
         let usual = panic::take_hook();
         panic::set_hook(Box::new(move |info| {
             if !CATCHES.get() {
-                return usual(info);
+                usual(info);
+                return;
             }
             let text = format!("panic: {info}").replace('\n', " ");
-            LAST.with(|last| *last.borrow_mut() = Some(text));
+            LAST.set(Some(text));
         }));
     });
-    LAST.with(|last| *last.borrow_mut() = None);
+
+    LAST.set(None);
     let outer = CATCHES.replace(true);
     let outcome = panic::catch_unwind(AssertUnwindSafe(act));
     CATCHES.set(outer);
-    outcome.err().map(|_| LAST.with(|last| last.borrow_mut().take()).unwrap_or_else(|| "panic".into()))
+    if outcome.is_ok() {
+        return None;
+    }
+    Some(LAST.take().unwrap_or_else(|| "panic".into()))
 }
 
 #[cfg(test)]

@@ -59,8 +59,8 @@ impl Rng {
     /// # Panics
     /// If the slice is empty.
     #[track_caller]
-    pub fn pick<'a, T>(&self, of: &'a [T]) -> &'a T {
-        &of[self.below(of.len() as u64) as usize]
+    pub fn pick<'a, T>(&self, choices: &'a [T]) -> &'a T {
+        &choices[self.below(choices.len() as u64) as usize]
     }
 }
 

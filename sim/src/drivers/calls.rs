@@ -47,33 +47,34 @@ pub(super) async fn run_as<H: Host, T: Send + 'static>(
     name: &'static str,
     handler: impl Future<Output = Result<T, Status>> + Send + 'static,
 ) -> Result<T, Status> {
-    let (mut reply, answered) = oneshot::channel();
-    let answering = async move {
+    let (mut reply, replied) = oneshot::channel();
+    let handling = async move {
         // As with a real connection, the handler is cancelled when its client goes away.
-        let answer = tokio::select! {
+        let result = tokio::select! {
             biased;
             () = reply.closed() => return,
-            answer = handler => answer,
+            result = handler => result,
         };
-        drop(reply.send(answer));
+        drop(reply.send(result));
     };
-    host.spawn(process, holds::task(host, name, answering));
-    answered.await.unwrap_or_else(|_| Err(connection_reset()))
+    host.spawn(process, holds::task(host, name, handling));
+    replied.await.unwrap_or_else(|_| Err(connection_reset()))
 }
 
-/// Opens a watch stream on `api`, sends it the requests from `asked`, and forwards its responses to `responses` until
-/// either side closes.
+/// Opens a watch stream on `api`, sends it `requests`, and forwards its responses to `responses` until either side
+/// closes.
 pub(super) async fn serve_watch<M: MemberApi>(
     api: Api<M>,
     proof: Option<Proof>,
-    asked: mpsc::UnboundedReceiver<pb::WatchRequest>,
+    requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
     responses: mpsc::Sender<Result<pb::WatchResponse, Status>>,
 ) {
-    let requests = stream::unfold(asked, |mut asked| async { Some((asked.recv().await?, asked)) });
+    let requests =
+        stream::unfold(requests, |mut receiver| async { Some((receiver.recv().await?, receiver)) });
     let rpc = Rpc::of("Watch");
     let requests = rpc.sending(requests).map(Ok);
     match api.watch_over(with_proof(Box::pin(requests), proof.as_ref())).await {
-        Ok(served) => forward(served.into_inner().inspect(|answer| rpc.answered(answer)), responses).await,
+        Ok(served) => forward(served.into_inner().inspect(|result| rpc.answered(result)), responses).await,
         Err(status) => drop(responses.send(Err(status)).await),
     }
 }
@@ -85,7 +86,8 @@ pub(super) async fn open<M: MemberApi>(api: Api<M>, opening: Opening, envelope: 
     let serving = async {
         match opening {
             Opening::Call(call) => {
-                drop(parts.send(dispatch(&api, call, envelope).await.map(Part::Reply)).await)
+                let result = dispatch(&api, call, envelope).await;
+                drop(parts.send(result.map(Part::Reply)).await);
             }
             Opening::RangeStream(request) => {
                 let rpc = Rpc::with(method, &request);
@@ -127,9 +129,9 @@ macro_rules! dispatch {
         match $call {
             $(Call::$name(request) => {
                 let rpc = Rpc::with(stringify!($name), &request);
-                let answer = $service::$method($api, $envelope.map(|()| request)).await;
-                rpc.answered(&answer);
-                answer.map(|response| Reply::from(response.into_inner()))
+                let result = $service::$method($api, $envelope.map(|()| request)).await;
+                rpc.answered(&result);
+                result.map(|response| Reply::from(response.into_inner()))
             })*
             $($other => $other_body,)*
         }
@@ -200,7 +202,7 @@ pub(super) async fn renew<M: MemberApi>(
 ) -> Result<Renewed, Status> {
     let count = leases.len();
     let rpc = Rpc::of("LeaseKeepAlive");
-    let renewed =
-        api.keep_alive_over(envelope.map(|()| rpc.sending(renewals(leases)).map(Ok).boxed())).await?;
-    Ok(renewed.into_inner().take(count).inspect(|answer| rpc.answered(answer)).collect().await)
+    let requests = rpc.sending(renewals(leases)).map(Ok).boxed();
+    let responses = api.keep_alive_over(envelope.map(|()| requests)).await?.into_inner();
+    Ok(responses.take(count).inspect(|result| rpc.answered(result)).collect().await)
 }

@@ -50,8 +50,24 @@ pub(crate) struct Hold {
     pub task: &'static str,
     /// The source location of the lock that the task is about to take or has just released. `None` if it is paused
     /// after an await.
-    pub place: Option<&'static Location<'static>>,
+    pub location: Option<&'static Location<'static>>,
     pub span: Micros,
+}
+
+/// The position of a pause point in a task's code. Its number is a part of the point's hash.
+#[derive(Clone, Copy)]
+enum Side {
+    BeforeLock = 0,
+    AfterUnlock = 1,
+    AfterAwait = 2,
+}
+
+/// The counters of one pause point.
+struct Point {
+    /// How often the point was passed.
+    passes: u64,
+    /// The value of `passes` at which the point pauses a task next.
+    next_pause: u64,
 }
 
 struct Holds {
@@ -62,12 +78,12 @@ struct Holds {
     /// The chance, in parts per million, that a task yields to the other ready tasks at a pause point, without any time
     /// passing.
     yields: u32,
-    /// For each pause point, by its hash: how often it was passed, and the pass count at which it pauses a task next.
-    points: BTreeMap<u64, (u64, u64)>,
+    /// The pause points that have been passed, by their hashes.
+    points: BTreeMap<u64, Point>,
     /// The source location of the outermost lock that a task requested most recently, for the trace.
-    place: Option<&'static Location<'static>>,
+    location: Option<&'static Location<'static>>,
     /// Returns the virtual time that remains until no more pauses may be injected.
-    left: Box<dyn Fn() -> Micros>,
+    time_left: Box<dyn Fn() -> Micros>,
     on_hold: Box<dyn Fn(Hold)>,
 }
 
@@ -84,8 +100,8 @@ pub(crate) fn begin<H: Host>(host: H, seed: u64, until: Micros, on_hold: impl Fn
         span_max: rng.log_between(20_000, (until / 2).clamp(20_000, 4_000_000)),
         yields: *rng.pick(&[0, 0, 10_000, 100_000]),
         points: BTreeMap::new(),
-        place: None,
-        left: Box::new(move || until.saturating_sub(host.now())),
+        location: None,
+        time_left: Box::new(move || until.saturating_sub(host.now())),
         on_hold: Box::new(on_hold),
         rng,
     };
@@ -100,7 +116,7 @@ pub(crate) fn end() {
 }
 
 fn are_on() -> bool {
-    HOLDS.with_borrow(|holds| holds.as_ref().is_some_and(|holds| (holds.left)() > 0))
+    HOLDS.with_borrow(|holds| holds.as_ref().is_some_and(|holds| (holds.time_left)() > 0))
 }
 
 /// Creates the initial fiber context for a task of the kind `name`.
@@ -111,58 +127,90 @@ pub(crate) fn context(name: &'static str) -> Context {
 impl Holds {
     /// Counts one pass of a pause point, and returns how long to pause the task: 0 to only yield to other ready tasks,
     /// or `None` to continue.
-    fn pass(&mut self, context: &Context, side: u64) -> Option<Micros> {
-        let point = mix(mix(context.task ^ context.trail[0]) ^ context.trail[1]) ^ side;
-        let gap = |passes: u64| 1 + self.rng.below((passes + HEAD_START) * self.rarity);
-        let (passes, next) = self.points.entry(point).or_insert_with(|| (0, gap(0)));
-        *passes += 1;
-        if *passes < *next || context.spared {
-            return self.rng.chance(self.yields).then_some(0);
+    fn pass(&mut self, context: &Context, side: Side) -> Option<Micros> {
+        let hash = mix(mix(context.task ^ context.trail[0]) ^ context.trail[1]) ^ side as u64;
+        let draw_gap = |passes: u64| 1 + self.rng.below((passes + HEAD_START) * self.rarity);
+        let point = self.points.entry(hash).or_insert_with(|| Point { passes: 0, next_pause: draw_gap(0) });
+        point.passes += 1;
+        if point.passes < point.next_pause || context.spared {
+            return if self.rng.chance(self.yields) { Some(0) } else { None };
         }
-        *next = *passes + gap(*passes);
+        point.next_pause = point.passes + draw_gap(point.passes);
+
         // Half of the pauses are close to the maximum, so that the state has time to change.
         let shortest = if self.rng.chance(500_000) { SPAN_MIN } else { self.span_max / 4 };
-        let span = self.rng.log_between(shortest, self.span_max).min((self.left)());
-        (self.on_hold)(Hold { task: context.name, place: self.place, span });
+        let span = self.rng.log_between(shortest, self.span_max).min((self.time_left)());
+        (self.on_hold)(Hold { task: context.name, location: self.location, span });
         Some(span)
     }
 }
 
-/// Passes a pause point, where the running fiber may be suspended. `side` is 0 before taking a lock, 1 after releasing
-/// one, and 2 after an await.
-fn pass(context: &Context, side: u64) {
+/// Passes a pause point, where the running fiber may be suspended.
+fn pass(context: &Context, side: Side) {
     let span = HOLDS.with_borrow_mut(|holds| {
-        holds.as_mut().filter(|holds| (holds.left)() > 0).and_then(|holds| holds.pass(context, side))
+        let holds = holds.as_mut()?;
+        if (holds.time_left)() == 0 {
+            return None;
+        }
+        holds.pass(context, side)
     });
+    // Suspend only after the borrow of `HOLDS` has ended, because the fibers that run meanwhile borrow it too.
     if let Some(span) = span {
         give_up_turn(Turn::Stopped(span));
     }
 }
 
-fn note_place(place: Option<&'static Location<'static>>) {
-    HOLDS.with_borrow_mut(|holds| holds.iter_mut().for_each(|holds| holds.place = place));
+fn note_location(location: Option<&'static Location<'static>>) {
+    HOLDS.with_borrow_mut(|holds| {
+        if let Some(holds) = holds {
+            holds.location = location;
+        }
+    });
 }
 
 fn observe(event: LockEvent) {
-    let Some(mut context) = CONTEXT.get().filter(|_| !std::thread::panicking()) else { return };
-    if let LockEvent::Locking(place) = event {
-        if context.locks == 0 && HELD_AT_AWAITS_ONLY.iter().any(|folder| place.file().starts_with(folder)) {
-            CONTEXT.set(Some(Context { is_lock_exempt: true, ..context }));
-        } else if context.locks == 0 {
-            let site = u64::from(place.line()) << 32 | u64::from(place.column()) << 16;
-            context.trail = [site | place.file().len() as u64, context.trail[0]];
-            CONTEXT.set(Some(context));
-            note_place(Some(place));
-            pass(&context, 0);
-        }
-        CONTEXT.set(CONTEXT.get().map(|context| Context { locks: context.locks + 1, ..context }));
+    let Some(context) = CONTEXT.get() else { return };
+    if std::thread::panicking() {
+        return;
+    }
+    if let LockEvent::Locking(location) = event {
+        before_lock(context, location);
     } else {
-        context.locks = context.locks.saturating_sub(1);
-        let is_point = context.locks == 0 && !std::mem::take(&mut context.is_lock_exempt);
-        CONTEXT.set(Some(context));
-        if is_point {
-            pass(&context, 1);
+        after_unlock(context);
+    }
+}
+
+/// Counts a lock that the running fiber is about to take at `location`. Its outermost lock is a pause point.
+fn before_lock(mut context: Context, location: &'static Location<'static>) {
+    if context.locks == 0 {
+        let file = location.file();
+        if HELD_AT_AWAITS_ONLY.iter().any(|folder| file.starts_with(folder)) {
+            CONTEXT.set(Some(Context { is_lock_exempt: true, ..context }));
+        } else {
+            let site = u64::from(location.line()) << 32 | u64::from(location.column()) << 16;
+            context.trail = [site | file.len() as u64, context.trail[0]];
+            CONTEXT.set(Some(context));
+            note_location(Some(location));
+            pass(&context, Side::BeforeLock);
         }
+    }
+    // Read the context again: `Fiber::spare` may have changed it during a pause.
+    if let Some(current) = CONTEXT.get() {
+        CONTEXT.set(Some(Context { locks: current.locks + 1, ..current }));
+    }
+}
+
+/// Counts a lock that the running fiber has released. Releasing its last lock is a pause point.
+fn after_unlock(mut context: Context) {
+    context.locks = context.locks.saturating_sub(1);
+    if context.locks > 0 {
+        CONTEXT.set(Some(context));
+        return;
+    }
+    let was_exempt = std::mem::take(&mut context.is_lock_exempt);
+    CONTEXT.set(Some(context));
+    if !was_exempt {
+        pass(&context, Side::AfterUnlock);
     }
 }
 
@@ -171,9 +219,9 @@ fn observe(event: LockEvent) {
 #[track_caller]
 pub(crate) fn noted<T>(call: impl FnOnce() -> T) -> T {
     observe(LockEvent::Locking(Location::caller()));
-    let done = atomically(call);
+    let result = atomically(call);
     observe(LockEvent::Unlocked);
-    done
+    result
 }
 
 /// Drives a fiber with `resume` until it finishes or is pending, sleeping through its injected pauses. After a pause,
@@ -196,16 +244,17 @@ pub(crate) async fn run<H: Host>(
     }
 }
 
-async fn wait_once(before: impl Fn(&task::Context<'_>)) {
-    let mut waited = false;
-    let wait = |context: &mut task::Context<'_>| {
-        if std::mem::replace(&mut waited, true) {
+/// Returns `Pending` once, without arranging a wake-up. The caller must have passed its waker on already.
+async fn wait_once() {
+    let mut has_waited = false;
+    poll_fn(|_| {
+        if has_waited {
             return Poll::Ready(());
         }
-        before(context);
+        has_waited = true;
         Poll::Pending
-    };
-    poll_fn(wait).await;
+    })
+    .await;
 }
 
 /// Wraps `work`, a member's task of the kind `name`, so that pauses can be injected after its awaits and around its
@@ -226,8 +275,8 @@ pub(crate) fn task<H: Host>(
         while are_on() {
             let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
             let mut fiber = Fiber::new(known, move || {
-                note_place(None);
-                pass(&CONTEXT.get().unwrap_or(known), 2);
+                note_location(None);
+                pass(&CONTEXT.get().unwrap_or(known), Side::AfterAwait);
                 match work.as_mut().poll(&mut task::Context::from_waker(&waker)) {
                     Poll::Ready(()) => Turn::Done,
                     Poll::Pending => Turn::Pending(work),
@@ -244,7 +293,7 @@ pub(crate) fn task<H: Host>(
             drop(fiber);
             // If the task was paused, it may have missed a wake-up meanwhile, so poll it again without waiting.
             if turns == 1 {
-                wait_once(|_| {}).await;
+                wait_once().await;
             }
         }
         work.await;

@@ -63,7 +63,10 @@ pub fn renewals(leases: Vec<i64>) -> impl Stream<Item = pb::LeaseKeepAliveReques
 /// Returns the result of a keep-alive stream that renewed a single lease, or "connection reset" if there was no
 /// response.
 pub fn only_renewal(mut renewed: Renewed) -> Result<Reply, Status> {
-    renewed.pop().unwrap_or_else(|| Err(connection_reset())).map(Reply::from)
+    match renewed.pop() {
+        Some(result) => result.map(Reply::from),
+        None => Err(connection_reset()),
+    }
 }
 
 /// Returns the error that a client gets when the member's process exits during its call.

@@ -82,12 +82,15 @@ pub(super) async fn pump<T>(
         Ok(response) => response.into_inner().left_stream(),
         Err(status) => futures_util::stream::iter([Err(status)]).right_stream(),
     });
-    while let Ok(room) = parts.reserve().await {
-        let next = messages.next().await.map_or(Ok(Part::End), |message| message.map(part));
+    while let Ok(permit) = parts.reserve().await {
+        let next = match messages.next().await {
+            Some(message) => message.map(part),
+            None => Ok(Part::End),
+        };
         rpc.answered(&next);
-        let over = matches!(next, Ok(Part::End) | Err(_));
-        room.send(next);
-        if over {
+        let is_last = matches!(next, Ok(Part::End) | Err(_));
+        permit.send(next);
+        if is_last {
             return;
         }
     }

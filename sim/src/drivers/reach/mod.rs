@@ -56,7 +56,9 @@ fn raise(items: impl IntoIterator<Item = (Item, Level)>) {
     let Some(tally) = TALLY.get() else { return };
     let mut reached = lock(&tally.reached);
     for (item, level) in items {
-        reached.entry(item).and_modify(|known| *known = level.max(*known));
+        if let Some(known) = reached.get_mut(&item) {
+            *known = level.max(*known);
+        }
     }
 }
 
@@ -122,18 +124,24 @@ impl Rpc {
     }
 
     fn add(&self, items: impl FnOnce(&Schema) -> BTreeSet<Item>) {
-        let (Some(unanswered), Some(tally)) = (&self.unanswered, TALLY.get()) else { return };
+        let Some(unanswered) = &self.unanswered else { return };
+        let Some(tally) = TALLY.get() else { return };
         let items = items(&tally.schema);
         lock(unanswered).extend(items.iter().cloned());
         raise(items.into_iter().map(|item| (item, Level::Sent)));
     }
 
-    pub fn answered<T>(&self, answer: &Result<T, Status>) {
-        let is_open =
-            |status: &Status| Outcome::from_status(status.code() as i32, status.message()).is_unknown();
-        if self.unanswered.is_some() && !answer.as_ref().is_err_and(is_open) {
-            self.ended(answer.is_ok());
+    pub fn answered<T>(&self, result: &Result<T, Status>) {
+        if self.unanswered.is_none() {
+            return;
         }
+        // An error with an unknown outcome shows neither that the request was served nor that it was rejected.
+        if let Err(status) = result
+            && Outcome::from_status(status.code() as i32, status.message()).is_unknown()
+        {
+            return;
+        }
+        self.ended(result.is_ok());
     }
 
     /// Counts everything that was sent since the last response as served if `is_served` is set, and otherwise as
@@ -141,7 +149,8 @@ impl Rpc {
     pub fn ended(&self, is_served: bool) {
         let Some(unanswered) = &self.unanswered else { return };
         let level = if is_served { Level::Served } else { Level::Refused };
-        raise(std::mem::take(&mut *lock(unanswered)).into_iter().map(|item| (item, level)));
+        let items = std::mem::take(&mut *lock(unanswered));
+        raise(items.into_iter().map(|item| (item, level)));
     }
 }
 
@@ -150,10 +159,18 @@ impl Rpc {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Report(Vec<(Item, Level)>);
 
+/// How many items of one kind exist, and how many of them were sent.
+struct Total {
+    label: &'static str,
+    sent: usize,
+    all: usize,
+}
+
 impl Report {
     /// Returns the API coverage so far, or `None` if it is not being measured.
     pub fn now() -> Option<Self> {
-        Some(Self(lock(&TALLY.get()?.reached).clone().into_iter().collect()))
+        let reached = lock(&TALLY.get()?.reached).clone();
+        Some(Self(reached.into_iter().collect()))
     }
 
     /// Merges this report, which another process has produced, into the API coverage of the current process.
@@ -161,8 +178,8 @@ impl Report {
         raise(self.0);
     }
 
-    /// Returns (label, number sent, number that exist) for each kind of item, such as methods and fields.
-    fn totals(&self) -> [(&'static str, usize, usize); 7] {
+    /// Returns the total for each kind of item, such as methods and fields.
+    fn totals(&self) -> [Total; 7] {
         [
             ("methods", Kind::Method),
             ("fields", Kind::Field),
@@ -172,9 +189,10 @@ impl Report {
             ("metadata_options", Kind::Metadata),
             ("quota_options", Kind::Quota),
         ]
-        .map(|(name, kind)| {
-            let all = self.0.iter().filter(|(item, _)| item.kind == kind);
-            (name, all.clone().filter(|(_, level)| *level > Level::Unsent).count(), all.count())
+        .map(|(label, kind)| {
+            let items = self.0.iter().filter(|(item, _)| item.kind == kind);
+            let sent = items.clone().filter(|(_, level)| *level > Level::Unsent).count();
+            Total { label, sent, all: items.count() }
         })
     }
 
@@ -191,8 +209,9 @@ impl Report {
     }
 
     pub fn json(&self) -> serde_json::Value {
-        let totals =
-            self.totals().map(|(name, sent, all)| (name, serde_json::json!({"sent": sent, "of": all})));
+        let totals = self
+            .totals()
+            .map(|Total { label, sent, all }| (label, serde_json::json!({"sent": sent, "of": all})));
         let gaps = self.gaps().map(|(name, items)| (name, items.into()));
         totals.into_iter().chain(gaps).collect()
     }
@@ -200,14 +219,20 @@ impl Report {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let totals =
-            self.totals().map(|(name, sent, all)| format!("{sent} of {all} {}", name.replace('_', " ")));
+        let totals = self
+            .totals()
+            .map(|Total { label, sent, all }| format!("{sent} of {all} {}", label.replace('_', " ")));
         writeln!(f, "sent: {}", totals.join(", "))?;
         for (name, items) in self.gaps() {
             writeln!(f, "{}: {}", name.replace('_', " "), items.len())?;
-            items.iter().try_for_each(|item| writeln!(f, "  {item}"))?;
+            for item in items {
+                writeln!(f, "  {item}")?;
+            }
         }
         writeln!(f, "not counted:")?;
-        LEFT_OUT.iter().try_for_each(|(package, why)| writeln!(f, "  {package}: {why}"))
+        for (package, why) in LEFT_OUT {
+            writeln!(f, "  {package}: {why}")?;
+        }
+        Ok(())
     }
 }

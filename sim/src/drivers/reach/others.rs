@@ -17,9 +17,12 @@ const METADATA: [&str; 5] =
 /// lacks `RangeStream`.
 const PROXIED: [&str; 3] = ["KV.", "Lease.", "Watch."];
 
-/// The options that a request can have, for API coverage: their kind, and each option's name with whether the request
-/// sets it.
-pub(crate) struct Options(Kind, Vec<(String, bool)>);
+/// The options that a request can have, for API coverage.
+pub(crate) struct Options {
+    kind: Kind,
+    /// Each option's name, with whether the request sets it.
+    options: Vec<(String, bool)>,
+}
 
 impl Options {
     /// Lists the options of a v2 request. `Request` is non-exhaustive, so the fields are read from its derived `Debug`
@@ -29,25 +32,28 @@ impl Options {
         let sent = format!("{request:?}");
         let unset = format!("{:?}", Request::default());
         let fields = unset.trim_start_matches("Request { ").trim_end_matches(" }").split(", ");
-        let options = fields.filter_map(|field| {
-            let (name, _) = field.split_once(':')?;
-            let counts = request.method != Method::Sync && !matches!(name, "method" | "wait");
-            counts.then(|| (format!("{method} {name}"), !sent.contains(&format!(" {field}"))))
-        });
-        Self(Kind::V2, options.chain([(method.clone(), true)]).collect())
+
+        let mut options = Vec::new();
+        for field in fields {
+            let Some((name, _)) = field.split_once(':') else { continue };
+            if request.method == Method::Sync || matches!(name, "method" | "wait") {
+                continue;
+            }
+            let has_default_value = sent.contains(&format!(" {field}"));
+            options.push((format!("{method} {name}"), !has_default_value));
+        }
+        options.push((method, true));
+        Self { kind: Kind::V2, options }
     }
 
     pub fn of_envelope(envelope: &tonic::Request<()>) -> Self {
-        let value = |key| envelope.metadata().get(key);
-        let forms = [
-            ("Bearer", value("authorization").is_some_and(|token| token.as_bytes().starts_with(b"Bearer "))),
-            ("certificate", envelope.extensions().get::<CommonName>().is_some()),
-        ];
-        Self::named(
-            Kind::Metadata,
-            "metadata",
-            METADATA.map(|key| (key, value(key).is_some())).into_iter().chain(forms),
-        )
+        let metadata = envelope.metadata();
+        let keys = METADATA.map(|key| (key, metadata.get(key).is_some()));
+        let has_bearer =
+            metadata.get("authorization").is_some_and(|token| token.as_bytes().starts_with(b"Bearer "));
+        let has_certificate = envelope.extensions().get::<CommonName>().is_some();
+        let forms = [("Bearer", has_bearer), ("certificate", has_certificate)];
+        Self::named(Kind::Metadata, "metadata", keys.into_iter().chain(forms))
     }
 
     pub fn of_proxied(metadata: &tonic::metadata::MetadataMap) -> Self {
@@ -70,16 +76,17 @@ impl Options {
     }
 
     fn named(kind: Kind, scope: &str, options: impl IntoIterator<Item = (&'static str, bool)>) -> Self {
-        Self(kind, options.into_iter().map(|(name, is_set)| (format!("{scope} {name}"), is_set)).collect())
+        let options = options.into_iter().map(|(name, is_set)| (format!("{scope} {name}"), is_set)).collect();
+        Self { kind, options }
     }
 
     pub(super) fn sent(mut self) -> impl Iterator<Item = Item> {
-        self.1.retain(|(_, is_set)| *is_set);
+        self.options.retain(|(_, is_set)| *is_set);
         self.possible()
     }
 
     fn possible(self) -> impl Iterator<Item = Item> {
-        self.1.into_iter().map(move |(name, _)| Item { name, kind: self.0 })
+        self.options.into_iter().map(move |(name, _)| Item { name, kind: self.kind })
     }
 }
 
@@ -88,14 +95,17 @@ impl Options {
 pub(super) fn proxied(Item { name, .. }: Item) -> Option<Item> {
     let is_served =
         PROXIED.iter().any(|service| name.starts_with(service)) && !name.starts_with("KV.RangeStream");
-    is_served.then(|| Item { name: format!("proxy {name}"), kind: Kind::Proxy })
+    if !is_served {
+        return None;
+    }
+    Some(Item { name: format!("proxy {name}"), kind: Kind::Proxy })
 }
 
 /// Returns the coverage items for all v2 options, metadata keys and quota options that clients can send.
 pub(super) fn items() -> impl Iterator<Item = Item> {
     let mut watch = Request::default();
-    let envelope = tonic::Request::new(());
     watch.wait = true;
+    let envelope = tonic::Request::new(());
     let methods = [Method::Get, Method::Put, Method::Post, Method::Delete, Method::Sync];
     let rest = [
         Options::of_v2(&watch),

@@ -60,7 +60,10 @@ impl Schema {
     pub fn new() -> Self {
         let set = FileDescriptorSet::decode(kontiki::wire::DESCRIPTOR_SET).expect("the build wrote it");
         let mut schema = Self::default();
-        for file in set.file.iter().filter(|file| LEFT_OUT.iter().all(|(left, _)| *left != file.package())) {
+        for file in &set.file {
+            if LEFT_OUT.iter().any(|(package, _)| *package == file.package()) {
+                continue;
+            }
             for service in &file.service {
                 let methods = service.method.iter().map(|method| (service.name().to_owned(), method.clone()));
                 schema.methods.extend(methods);
@@ -71,7 +74,9 @@ impl Schema {
     }
 
     fn add(&mut self, scope: &str, messages: &[DescriptorProto], enums: &[EnumDescriptorProto]) {
-        self.enums.extend(enums.iter().map(|one| (format!("{scope}.{}", one.name()), one.clone())));
+        for descriptor in enums {
+            self.enums.insert(format!("{scope}.{}", descriptor.name()), descriptor.clone());
+        }
         for message in messages {
             let name = format!("{scope}.{}", message.name());
             self.add(&name, &message.nested_type, &message.enum_type);
@@ -99,8 +104,11 @@ impl Schema {
             if let Some(nested) = self.messages.get(field.type_name()) {
                 self.possible(method, nested, items);
             }
-            let values = self.enums.get(field.type_name()).into_iter().flat_map(|one| &one.value);
-            items.extend(values.filter_map(|value| self.value_item(method, message, field, value.number())));
+            if let Some(descriptor) = self.enums.get(field.type_name()) {
+                for value in &descriptor.value {
+                    items.extend(self.value_item(method, message, field, value.number()));
+                }
+            }
         }
     }
 
@@ -143,7 +151,8 @@ impl Schema {
                 self.present(method, nested, body, items)?;
             }
             while field.r#type() == Type::Enum && !body.is_empty() {
-                items.extend(self.value_item(method, message, field, decode_varint(&mut body).ok()? as i32));
+                let value = decode_varint(&mut body).ok()?;
+                items.extend(self.value_item(method, message, field, value as i32));
             }
         }
         // An enum's first value is sent by leaving its field out.

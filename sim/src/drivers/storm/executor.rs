@@ -187,22 +187,17 @@ impl Executor {
                 // the end.
                 turn.sort_unstable_by_key(|task| Reverse(task.number));
             }
-            match (turn.is_empty(), order) {
-                (true, _) => {
-                    if !self.advance(&mut due) {
-                        return None;
-                    }
+            if turn.is_empty() {
+                if !self.advance(&mut due) {
+                    return None;
                 }
-                (false, Order::Turn) => {
-                    if let Some(task) = turn.pop() {
-                        self.poll(task);
-                    }
-                }
-                (false, Order::Drawn) => {
-                    let drawn = rng.below(turn.len() as u64) as usize;
-                    self.poll(turn.swap_remove(drawn));
-                }
+                continue;
             }
+            let position = match order {
+                Order::Turn => turn.len() - 1,
+                Order::Drawn => rng.below(turn.len() as u64) as usize,
+            };
+            self.poll(turn.swap_remove(position));
         }
     }
 
@@ -220,11 +215,13 @@ impl Executor {
             if let Some(result) = lock(&done).take() {
                 return Some(result);
             }
-            lock(&self.0.ready).drain(..).for_each(|task| ready.add(task.number, task));
-            match ready.next() {
-                Some(task) => self.poll(task),
-                None if self.advance(&mut due) => {}
-                None => return None,
+            for task in lock(&self.0.ready).drain(..) {
+                ready.add(task.number, task);
+            }
+            if let Some(task) = ready.next() {
+                self.poll(task);
+            } else if !self.advance(&mut due) {
+                return None;
             }
         }
     }
@@ -249,7 +246,9 @@ impl Executor {
             core.busy.clear();
             (std::mem::take(&mut core.tasks), std::mem::take(&mut core.timers))
         };
-        drop(tasks.into_values().map(|task| task.end()).collect::<Vec<_>>());
+        // The lock is released by now, because destructors may spawn and wake tasks.
+        let futures: Vec<_> = tasks.into_values().map(|task| task.end()).collect();
+        drop(futures);
         timers.into_iter().rev().for_each(drop);
         // The dropped tasks may have woken others.
         drop(std::mem::take(&mut *lock(&self.0.ready)));
@@ -312,18 +311,20 @@ impl Executor {
     fn keep_busy(&self, process: Process, span: Micros) {
         self.core().busy.insert(process, Vec::new());
         let executor = self.clone();
-        let done = move || {
+        let release = move || {
             let waiting = executor.core().busy.remove(&process);
             lock(&executor.0.ready).extend(waiting.into_iter().flatten());
         };
-        self.at(self.now() + span, Box::new(done));
+        self.at(self.now() + span, Box::new(release));
     }
 
     fn start_task(&self, process: Process, work: Work, own_thread: bool) {
         let mut core = self.core();
         if core.ended.contains(&process) {
+            // Release the lock first, because destructors may spawn and wake tasks.
             drop(core);
-            return drop(work);
+            drop(work);
+            return;
         }
         let number = core.next_task;
         core.next_task += 1;
@@ -344,8 +345,8 @@ impl Executor {
         let mut core = self.core();
         let key = (at, core.next_timer);
         core.next_timer += 1;
-        let (Ok(place) | Err(place)) = core.find_timer(key);
-        core.timers.insert(place, (key, timer));
+        let (Ok(position) | Err(position)) = core.find_timer(key);
+        core.timers.insert(position, (key, timer));
         key
     }
 }
@@ -485,9 +486,9 @@ impl Future for Sleep {
         }
         if let Some(key) = self.timer
             && let mut core = self.executor.core()
-            && let Ok(place) = core.find_timer(key)
+            && let Ok(position) = core.find_timer(key)
         {
-            let (_, timer) = &mut core.timers[place];
+            let (_, timer) = &mut core.timers[position];
             if !matches!(timer, Timer::Wake(waker) if waker.will_wake(context.waker())) {
                 *timer = Timer::Wake(context.waker().clone());
             }
@@ -503,7 +504,7 @@ impl Drop for Sleep {
     fn drop(&mut self) {
         if let Some(key) = self.timer {
             let mut core = self.executor.core();
-            let timer = core.find_timer(key).map(|place| core.timers.remove(place));
+            let timer = core.find_timer(key).map(|position| core.timers.remove(position));
             drop(core);
             drop(timer);
         }

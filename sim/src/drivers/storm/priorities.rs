@@ -45,9 +45,13 @@ impl<T> Priorities<T> {
 
     /// Removes and returns the ready task with the highest priority.
     pub fn next(&mut self) -> Option<T> {
-        let rank = |number: u64| (self.demoted.get(&number), mix(self.salt ^ number));
-        let first = (0..self.ready.len()).min_by_key(|at| rank(self.ready[*at].0));
-        let Some((number, task)) = first.map(|at| self.ready.swap_remove(at)) else {
+        // `None` sorts first, so a task that was never demoted precedes all demoted ones.
+        let first = self
+            .ready
+            .iter()
+            .enumerate()
+            .min_by_key(|(_, (number, _))| (self.demoted.get(number), mix(self.salt ^ number)));
+        let Some((position, _)) = first else {
             self.last = None;
             if self.demoted.len() >= DEMOTIONS_MAX {
                 self.demoted.clear();
@@ -55,6 +59,7 @@ impl<T> Priorities<T> {
             }
             return None;
         };
+        let (number, task) = self.ready.swap_remove(position);
         self.steps += 1;
         self.last = Some(number);
         if self.rng.chance(self.changes) {
