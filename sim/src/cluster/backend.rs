@@ -45,6 +45,29 @@ pub struct Brought {
     pub compacted: Option<i64>,
 }
 
+impl Brought {
+    /// Reads the state from the rows of `batch`. Returns `None` if the batch does not set the applied index.
+    fn from_batch(batch: &Batch) -> Option<Self> {
+        let index = meta_number(batch, b"consistent_index")?;
+        let term = meta_number(batch, b"term").unwrap_or(0);
+
+        let mut hash = meta_number(batch, b"kontiki_state_hash");
+        if hash.is_none()
+            && let Some(row) = meta_row(batch, b"kontiki_restarted_hash")
+        {
+            hash = row.last_chunk().copied().map(u64::from_be_bytes);
+        }
+
+        let revision = batch.writes.iter().rev().find_map(|write| match write {
+            Write::Put(Table::Rev, key, _) => main_revision(key),
+            Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => None,
+        });
+        let config = meta_row(batch, b"confState");
+        let compacted = meta_row(batch, b"scheduledCompactRev").and_then(|row| main_revision(&row));
+        Some(Self { index, term, hash, revision, config, compacted })
+    }
+}
+
 /// An event in a simulated member's backend, which [`SimBackend`] reports to the simulator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Change {
@@ -80,8 +103,8 @@ pub(super) type BeforePublication = Arc<dyn Fn() -> Option<Micros> + Send + Sync
 pub(crate) struct Archiving {
     /// The archive that the member backs up to. `None` if the member has no `--backup-url`.
     pub archive: Option<Archive>,
-    pub took: OnApplied,
-    pub replaced: Arc<dyn Fn() + Send + Sync>,
+    pub on_applied: OnApplied,
+    pub on_replaced: Arc<dyn Fn() + Send + Sync>,
 }
 
 /// The in-memory backend of one process of a simulated member, instrumented for the simulator's oracles and faults.
@@ -95,7 +118,7 @@ pub struct SimBackend {
     /// The speed and free space of the member's disk. A flush fails while the disk is full.
     pace: Pace,
     archiving: Option<Archiving>,
-    wrote: Option<OnWrites>,
+    on_writes: Option<OnWrites>,
     before_publication: Option<BeforePublication>,
     flawed: Flawed,
     /// The member's disk if snapshots are sent as table files in this run, and otherwise `None`.
@@ -119,7 +142,7 @@ impl SimBackend {
             read,
             pace,
             archiving: None,
-            wrote: None,
+            on_writes: None,
             before_publication: None,
             flawed: Flawed::default(),
             integrity,
@@ -138,8 +161,8 @@ impl SimBackend {
         self.archiving.as_ref()?.archive.clone()
     }
 
-    pub(super) fn with_write_log(self, wrote: OnWrites) -> Self {
-        Self { wrote: Some(wrote), ..self }
+    pub(super) fn with_write_log(self, on_writes: OnWrites) -> Self {
+        Self { on_writes: Some(on_writes), ..self }
     }
 
     pub(super) fn pausing(self, before_publication: Option<BeforePublication>) -> Self {
@@ -150,7 +173,8 @@ impl SimBackend {
     fn wait_before_publication(&self) {
         self.stops.here(Work::Apply);
         if threads::is_at(Work::Apply)
-            && let Some(delay) = self.before_publication.as_ref().and_then(|decide| decide())
+            && let Some(draw_delay) = &self.before_publication
+            && let Some(delay) = draw_delay()
         {
             give_up_turn(Turn::Stopped(delay));
         }
@@ -167,8 +191,11 @@ impl SimBackend {
     /// Opens the backend. If snapshots are sent as table files, this also creates the backend's directory `home` on the
     /// member's disk.
     pub(super) fn open(&self, home: &Path) -> Result<Self, Fault> {
-        if let Some((disk, parent)) = self.disk.as_ref().zip(home.parent()) {
-            disk.create_dir_all(home).and_then(|()| disk.sync_dir(parent)).map_err(table_files::failed)?;
+        if let Some(disk) = &self.disk
+            && let Some(parent) = home.parent()
+        {
+            disk.create_dir_all(home).map_err(table_files::failed)?;
+            disk.sync_dir(parent).map_err(table_files::failed)?;
         }
         Ok(self.clone())
     }
@@ -176,10 +203,12 @@ impl SimBackend {
     /// Opens the backend in `dir`: the member's live backend, or a received snapshot if `dir` holds that snapshot's
     /// table files.
     pub(super) fn read(&self, dir: &Path) -> Result<Self, Fault> {
-        match self.disk.as_ref().filter(|_| !dir.ends_with(Paths::new(Path::new(""), None).backend)) {
-            Some(disk) => Ok(Self { tables: table_files::load(disk, dir)?, ..self.clone() }),
-            None => Ok(self.clone()),
+        let Some(disk) = &self.disk else { return Ok(self.clone()) };
+        let live_dir = Paths::new(Path::new(""), None).backend;
+        if dir.ends_with(live_dir) {
+            return Ok(self.clone());
         }
+        Ok(Self { tables: table_files::load(disk, dir)?, ..self.clone() })
     }
 
     pub(super) fn limited(self, limits: Option<u64>) -> Self {
@@ -190,10 +219,10 @@ impl SimBackend {
         Self { flawed, integrity, ..self }
     }
 
-    /// Flushes the tables, unless the member's disk has a size and lacks the room.
+    /// Flushes the tables, unless the member's disk has a size and lacks the free space.
     fn flush_tables(&self) -> Result<(), Fault> {
         let Some(volume) = self.pace.volume() else { return self.tables.flush() };
-        volume.check_room(volume.unflushed_bytes())?;
+        volume.check_free_bytes(volume.unflushed_bytes())?;
         self.tables.flush()?;
         self.note_stored(&self.tables)
     }
@@ -216,6 +245,20 @@ impl SimBackend {
 /// Decodes the main revision from the key of a row in the revision table.
 fn main_revision(bytes: &[u8]) -> Option<i64> {
     bytes.first_chunk().copied().map(i64::from_be_bytes)
+}
+
+/// Returns the last value that `batch` puts under the key `name` in the `Meta` table.
+fn meta_row(batch: &Batch, name: &[u8]) -> Option<Bytes> {
+    batch.writes.iter().rev().find_map(|write| match write {
+        Write::Put(Table::Meta, key, value) if key == name => Some(value.clone()),
+        Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => None,
+    })
+}
+
+/// Returns the value of [`meta_row`] as a big-endian number.
+fn meta_number(batch: &Batch, name: &[u8]) -> Option<u64> {
+    let row = meta_row(batch, name)?;
+    Some(u64::from_be_bytes(row[..].try_into().expect("a number has eight bytes")))
 }
 
 impl Tables for SimBackend {
@@ -241,47 +284,36 @@ impl Backend for SimBackend {
     type View = <MemBackend as Backend>::View;
 
     fn write(&self, batch: Batch) -> Result<(), Fault> {
-        let row = |wanted: &[u8]| {
-            batch.writes.iter().rev().find_map(|write| match write {
-                Write::Put(Table::Meta, key, value) if key == wanted => Some(value.clone()),
-                Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => None,
-            })
-        };
-        let number =
-            |wanted| Some(u64::from_be_bytes(row(wanted)?[..].try_into().expect("a number has eight bytes")));
-        let brought = number(b"consistent_index").map(|index| Brought {
-            index,
-            term: number(b"term").unwrap_or(0),
-            hash: number(b"kontiki_state_hash")
-                .or_else(|| row(b"kontiki_restarted_hash")?.last_chunk().copied().map(u64::from_be_bytes)),
-            revision: batch.writes.iter().rev().find_map(|write| match write {
-                Write::Put(Table::Rev, key, _) => main_revision(key),
-                Write::Put(..) | Write::Delete(..) | Write::DeleteRange(..) => None,
-            }),
-            config: row(b"confState"),
-            compacted: row(b"scheduledCompactRev").and_then(|at| main_revision(&at)),
-        });
-        let gone = |write: &Write| {
-            matches!(write, Write::Delete(Table::Rev, _) | Write::DeleteRange(Table::Rev, ..))
-        };
-        let compacted = batch.writes.iter().any(gone);
+        let brought = Brought::from_batch(&batch);
+        let compacted = batch
+            .writes
+            .iter()
+            .any(|write| matches!(write, Write::Delete(Table::Rev, _) | Write::DeleteRange(Table::Rev, ..)));
         let bytes = volume::bytes_of(&batch);
-        let shown = self.archiving.as_ref().map(|archiving| (archiving, batch.clone()));
+        // The write consumes the batch, and the backup oracles need it afterwards.
+        let for_archive = self.archiving.as_ref().map(|archiving| (archiving, batch.clone()));
+
         holds::noted(|| {
-            if let (Some(wrote), Some(brought)) = (&self.wrote, &brought) {
-                let before = self.tables.get(Table::Meta, b"consistent_index")?;
-                let before = before.and_then(|row| row.first_chunk().copied()).map_or(0, u64::from_be_bytes);
-                wrote((before, brought.index), &batch.writes);
+            if let Some(on_writes) = &self.on_writes
+                && let Some(brought) = &brought
+            {
+                let row = self.tables.get(Table::Meta, b"consistent_index")?.unwrap_or_default();
+                let index_before = row.first_chunk().copied().map_or(0, u64::from_be_bytes);
+                on_writes((index_before, brought.index), &batch.writes);
             }
             self.tables.write(batch)?;
             if let Some(brought) = brought {
-                shown.inspect(|(archiving, batch)| (archiving.took)(&self.tables, batch, brought.index));
+                if let Some((archiving, batch)) = for_archive {
+                    (archiving.on_applied)(&self.tables, &batch, brought.index);
+                }
                 (self.on_batch)(Change::Brought(brought));
             }
             if compacted {
                 (self.on_batch)(Change::Compacted);
             }
-            if self.pace.volume().is_some_and(|volume| volume.note_write(bytes, compacted)) {
+            if let Some(volume) = self.pace.volume()
+                && volume.note_write(bytes, compacted)
+            {
                 self.flush_tables()?;
             }
             Ok::<_, Fault>(())
@@ -320,7 +352,7 @@ impl Backend for SimBackend {
             let batch = batch?;
             if let Some(volume) = self.pace.volume() {
                 bytes += volume::bytes_of(&batch);
-                volume.check_room(bytes)?;
+                volume.check_free_bytes(bytes)?;
             }
             Ok(batch)
         });
@@ -329,7 +361,9 @@ impl Backend for SimBackend {
             self.note_stored(&tables)?;
             self.flawed.set(None);
             (self.on_batch)(Change::Replaced);
-            self.archiving.iter().for_each(|archiving| (archiving.replaced)());
+            if let Some(archiving) = &self.archiving {
+                (archiving.on_replaced)();
+            }
             Ok::<_, Fault>(tables)
         })?;
         // Replacing is slow, and the in-memory state is rebuilt from the backend only afterwards.
@@ -344,7 +378,8 @@ impl Backend for SimBackend {
             self.flawed.verify()?;
         }
         let view = self.tables.snapshot()?;
-        table_files::write(disk, dir, &view).map(|()| Some(view))
+        table_files::write(disk, dir, &view)?;
+        Ok(Some(view))
     }
 
     fn replace_with_files(&self, dir: &Path) -> Result<Self, Fault> {

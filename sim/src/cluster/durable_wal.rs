@@ -51,6 +51,16 @@ struct Segment {
     file: u64,
 }
 
+impl Segment {
+    /// Parses the `name` of the segment in `file`, which is `SEQ-INDEX.wal` with both numbers in hexadecimal.
+    fn parse(name: &str, file: u64) -> Option<Self> {
+        let (seq, index) = name.strip_suffix(".wal")?.split_once('-')?;
+        let seq = u64::from_str_radix(seq, 16).ok()?;
+        let index = u64::from_str_radix(index, 16).ok()?;
+        Some(Self { seq, index, file })
+    }
+}
+
 impl DurableWal {
     /// Creates a cursor positioned before the first record of the WAL in `dir`.
     pub fn new(dir: PathBuf) -> Self {
@@ -64,13 +74,11 @@ impl DurableWal {
 
     /// Returns the newest consecutive segments whose directory entries would survive any crash, oldest first.
     fn segments(&self, disk: &MemDisk) -> Vec<Segment> {
-        let parse = |(name, file): (String, u64)| {
-            let (seq, index) = name.strip_suffix(".wal")?.split_once('-')?;
-            let hex = |digits| u64::from_str_radix(digits, 16).ok();
-            Some(Segment { seq: hex(seq)?, index: hex(index)?, file })
-        };
-        let mut segments: Vec<Segment> =
-            disk.durable_names(&self.dir).into_iter().filter_map(parse).collect();
+        let mut segments: Vec<Segment> = disk
+            .durable_names(&self.dir)
+            .into_iter()
+            .filter_map(|(name, file)| Segment::parse(&name, file))
+            .collect();
         let gap = segments.windows(2).rposition(|pair| pair[0].seq + 1 != pair[1].seq);
         segments.split_off(gap.map_or(0, |at| at + 1))
     }
@@ -80,8 +88,11 @@ impl DurableWal {
     pub fn first_index(&self, disk: &MemDisk) -> Option<u64> {
         let segments = self.segments(disk);
         let has_tail = segments.last()?.seq >= self.tail?.seq;
+        if !has_tail {
+            return None;
+        }
         // A segment can start at a lower index than its predecessor if a new leader has replaced entries.
-        segments.iter().map(|segment| segment.index).min().filter(|_| has_tail)
+        segments.iter().map(|segment| segment.index).min()
     }
 
     /// Returns the records that became durable through an fsync of `file`. There are none unless `file` is the segment
@@ -123,14 +134,27 @@ impl DurableWal {
     /// Reads the next durable record of `file`, and returns its length on disk in bytes and the record. Returns `None`
     /// if no complete record with a valid checksum follows.
     fn frame(&self, disk: &MemDisk, file: u64) -> Option<(usize, Frame)> {
-        let read =
-            |bytes| Some(disk.durable_bytes_up_to(file, self.offset, bytes)).filter(|all| all.len() == bytes);
+        let header = self.read_exact(disk, file, 8)?;
         // The highest byte says how much padding follows.
-        let len = (u64::from_le_bytes(*read(8)?.first_chunk()?) << 8 >> 8) as usize;
-        let whole = Some(8 + len.next_multiple_of(8)).filter(|_| len > 0)?;
-        let record = Frame::decode(Bytes::from(read(whole)?).slice(8..8 + len)).ok()?;
+        let len = (u64::from_le_bytes(*header.first_chunk()?) << 8 >> 8) as usize;
+        if len == 0 {
+            return None;
+        }
+
+        let frame_len = 8 + len.next_multiple_of(8);
+        let bytes = Bytes::from(self.read_exact(disk, file, frame_len)?);
+        let record = Frame::decode(bytes.slice(8..8 + len)).ok()?;
+
+        // A segment's first record carries the checksum of the earlier segments, which may not have been read.
+        let starts_chain = self.offset == 0 && record.kind == CRC;
         let chain = crc32c::crc32c_append(self.chain, &record.data);
-        (record.crc == chain || self.offset == 0 && record.kind == CRC).then_some((whole, record))
+        if record.crc == chain || starts_chain { Some((frame_len, record)) } else { None }
+    }
+
+    /// Returns the `len` bytes of `file` at the cursor, or `None` if fewer are durable.
+    fn read_exact(&self, disk: &MemDisk, file: u64, len: usize) -> Option<Vec<u8>> {
+        let bytes = disk.durable_bytes_up_to(file, self.offset, len);
+        if bytes.len() == len { Some(bytes) } else { None }
     }
 }
 

@@ -88,7 +88,9 @@ fn falsify(tables: &MemBackend, number: u64) -> Result<Batch, Fault> {
         Table::AuthRoles => b"\x12\x07\x12\x05wrong",
         _ => b"",
     };
-    match (rng.below(4), rows.get(rng.below(rows.len() as u64) as usize)) {
+    let action = rng.below(4);
+    let row = rows.get(rng.below(rows.len() as u64) as usize);
+    match (action, row) {
         (0, _) | (_, None) => batch.put(table, extra_key, extra_value),
         (1 | 2, Some((key, value))) if !field.is_empty() => {
             batch.put(table, key.clone(), [value, field].concat())
@@ -103,7 +105,8 @@ fn falsify(tables: &MemBackend, number: u64) -> Result<Batch, Fault> {
 fn compared_rows(tables: &MemBackend, table: Table) -> Result<Vec<(Bytes, Bytes)>, Fault> {
     let compacted = tables.get(Table::Meta, b"scheduledCompactRev")?.unwrap_or_default();
     let mut rows = Vec::new();
-    let mut kept = BTreeMap::new();
+    // For each key, the row that survives the compaction: its newest one, unless that is a tombstone.
+    let mut survivors = BTreeMap::new();
     tables.scan(table, &[], None, &mut |key, value| {
         let row = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(value));
         if table == Table::Rev && value.is_empty() {
@@ -113,13 +116,17 @@ fn compared_rows(tables: &MemBackend, table: Table) -> Result<Vec<(Bytes, Bytes)
         if table == Table::Rev && key.get(..8) <= compacted.get(..8) {
             let name = RawKeyValue(row.1.clone()).decode_kv().ok().map(|kv| kv.key);
             let is_tombstone = key.len() > 17;
-            kept.insert(name, (!is_tombstone).then_some(row));
+            if is_tombstone {
+                survivors.remove(&name);
+            } else {
+                survivors.insert(name, row);
+            }
         } else if table != Table::Auth || value == [1] {
             rows.push(row);
         }
         Ok(Scan::Continue)
     })?;
-    rows.extend(kept.into_values().flatten());
+    rows.extend(survivors.into_values());
     Ok(rows)
 }
 

@@ -54,7 +54,10 @@ pub(crate) fn is_memory_small() -> bool {
 }
 
 fn is_drawn(name: &str) -> bool {
-    DRAWN.with_borrow(|drawn| *drawn.as_ref()?.values.get(name)?).is_some()
+    DRAWN.with_borrow(|drawn| {
+        let Some(drawn) = drawn else { return false };
+        drawn.values.get(name).is_some_and(Option::is_some)
+    })
 }
 
 /// Returns this run's value for the tuning constant `name`, or `None` if it keeps its default. Each constant has its
@@ -64,7 +67,10 @@ fn draw(counter: &'static str, name: &'static str, range: RangeInclusive<u64>) -
         let Drawn { seed, probe, values } = drawn.as_mut()?;
         *values.entry(name).or_insert_with(|| {
             let rng = Rng::of(*seed, name);
-            let value = rng.chance(500_000).then(|| rng.log_between(*range.start(), *range.end()))?;
+            if !rng.chance(500_000) {
+                return None;
+            }
+            let value = rng.log_between(*range.start(), *range.end());
             probe.count(counter);
             probe.event(|| Event::Fault { member: 0, text: format!("knob {name} = {value}") });
             Some(value)

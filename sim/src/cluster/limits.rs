@@ -9,14 +9,20 @@ use crate::base::rng::Rng;
 /// with a probability of one half, to a small value drawn from `seed`.
 pub(super) fn lower(node: &mut NodeOptions, seed: u64) {
     let rng = Rng::of(seed, "node limits");
-    let draw = |low, high, usual| if rng.chance(500_000) { rng.log_between(low, high) } else { usual };
-    let count = |low, high, usual: usize| draw(low, high, usual as u64) as usize;
-    node.snapshot_bytes = draw(1 << 10, 64 << 10, node.snapshot_bytes);
-    node.catchup_bytes = draw(1 << 8, 64 << 10, node.catchup_bytes);
-    node.state_hashes_max = count(32, 128, node.state_hashes_max);
-    node.expirer.checkpoint_leases_max = count(1, 4, node.expirer.checkpoint_leases_max);
-    node.proposals_max = count(24, 64, node.proposals_max);
-    node.reads_max = count(24, 64, node.reads_max);
-    node.raft.reads_max = count(8, 32, node.raft.reads_max);
-    node.raft.uncommitted_bytes_max = count(4 << 10, 64 << 10, node.raft.uncommitted_bytes_max);
+    let draw_bytes = |low, high, usual| if rng.chance(500_000) { rng.log_between(low, high) } else { usual };
+    node.snapshot_bytes = draw_bytes(1 << 10, 64 << 10, node.snapshot_bytes);
+    node.catchup_bytes = draw_bytes(1 << 8, 64 << 10, node.catchup_bytes);
+    maybe_lower(&rng, &mut node.state_hashes_max, 32, 128);
+    maybe_lower(&rng, &mut node.expirer.checkpoint_leases_max, 1, 4);
+    maybe_lower(&rng, &mut node.proposals_max, 24, 64);
+    maybe_lower(&rng, &mut node.reads_max, 24, 64);
+    maybe_lower(&rng, &mut node.raft.reads_max, 8, 32);
+    maybe_lower(&rng, &mut node.raft.uncommitted_bytes_max, 4 << 10, 64 << 10);
+}
+
+/// With a probability of one half, replaces `limit` with a value in `low..=high`.
+pub(super) fn maybe_lower(rng: &Rng, limit: &mut usize, low: u64, high: u64) {
+    if rng.chance(500_000) {
+        *limit = rng.log_between(low, high) as usize;
+    }
 }

@@ -68,20 +68,20 @@ impl Moments {
     }
 
     fn wait_for(&self, awaited: Awaited, skip: u64) -> oneshot::Receiver<Address> {
-        let (notify, told) = oneshot::channel();
+        let (notify, notified) = oneshot::channel();
         lock(&self.0).entry(awaited).or_default().push(Waiting { skip, notify });
-        told
+        notified
     }
 
     fn notify(&self, awaited: &Awaited, member: Address) {
         let mut all = lock(&self.0);
         let Some(waiting) = all.get_mut(awaited) else { return };
-        for one in std::mem::take(waiting) {
-            if one.skip > 0 {
-                waiting.push(Waiting { skip: one.skip - 1, ..one });
+        for waiter in std::mem::take(waiting) {
+            if waiter.skip > 0 {
+                waiting.push(Waiting { skip: waiter.skip - 1, ..waiter });
             } else {
                 // The waiter may have been dropped.
-                let _ = one.notify.send(member);
+                let _ = waiter.notify.send(member);
             }
         }
     }

@@ -67,9 +67,9 @@ pub(crate) fn applied_index(tables: &impl Tables) -> u64 {
 /// Returns the encoded revision of a backend's last compaction, or `None` if that compaction has not finished. The
 /// bytes are empty if there has been no compaction.
 pub(crate) fn finished_compaction(tables: &impl Tables) -> Option<Bytes> {
-    let row = |name: &[u8]| tables.get(Table::Meta, name).expect("tables in memory can be read");
-    let scheduled = row(b"scheduledCompactRev");
-    (scheduled == row(b"finishedCompactRev")).then(|| scheduled.unwrap_or_default())
+    let scheduled = tables.get(Table::Meta, b"scheduledCompactRev").expect("tables in memory can be read");
+    let finished = tables.get(Table::Meta, b"finishedCompactRev").expect("tables in memory can be read");
+    if scheduled == finished { Some(scheduled.unwrap_or_default()) } else { None }
 }
 
 impl Machine {
@@ -84,34 +84,41 @@ impl Machine {
     /// durable, in the flushed backend or as a received snapshot, and so must the WAL segments from there on.
     fn can_restart(&self, node: u64, log: &DurableLog) -> Kept {
         judge::judged!("disk/restart");
-        let broken = |text| Err(Broken { rule: "disk/restart", text });
         let snapshot = log.snapshot().last.index;
         let flushed = applied_index(&self.tables.crash(0));
-        let needed = match self.rebuilds {
-            _ if flushed >= snapshot.0 => snapshot.0,
-            Some(index) if index == snapshot.0 => flushed,
-            _ if self.disk.is_durable(&self.paths.received(snapshot)) => snapshot.0,
-            _ if self.has_durable_table_files(snapshot.0) => snapshot.0,
-            _ => {
-                return broken(format!(
-                    "the log of {node:x} continues from index {snapshot}; its backend is flushed up to {flushed}, and \
-                     it has no durable body of that snapshot"
-                ));
-            }
+        let needed = if flushed >= snapshot.0 {
+            snapshot.0
+        } else if self.rebuilds == Some(snapshot.0) {
+            // The member has lost its backend, and replays the WAL from what it has flushed since.
+            flushed
+        } else if self.disk.is_durable(&self.paths.received(snapshot))
+            || self.has_durable_table_files(snapshot.0)
+        {
+            snapshot.0
+        } else {
+            let text = format!(
+                "the log of {node:x} continues from index {snapshot}; its backend is flushed up to {flushed}, and \
+                 it has no durable body of that snapshot"
+            );
+            return Err(Broken { rule: "disk/restart", text });
         };
-        match self.wal.first_index(&self.disk) {
-            Some(first) if first <= needed => Ok(()),
-            first => {
-                broken(format!("{node:x} needs its WAL from index {needed} on, and has it from {first:?} on"))
-            }
+
+        let first = self.wal.first_index(&self.disk);
+        if first.is_some_and(|first| first <= needed) {
+            return Ok(());
         }
+        let text = format!("{node:x} needs its WAL from index {needed} on, and has it from {first:?} on");
+        Err(Broken { rule: "disk/restart", text })
     }
 
     /// Checks that the newest snapshot recorded in the member's WAL has a durable snapshot file.
     fn has_snapshot_file(&self, node: u64, log: &DurableLog) -> Kept {
         let path = self.paths.snap.join(snapshot_name(log.snapshot().last));
-        let text = || format!("the log of {node:x} names {}, which is not durable", path.display());
-        self.disk.is_durable(&path).then_some(()).ok_or_else(|| Broken { rule: "disk/restart", text: text() })
+        if self.disk.is_durable(&path) {
+            return Ok(());
+        }
+        let text = format!("the log of {node:x} names {}, which is not durable", path.display());
+        Err(Broken { rule: "disk/restart", text })
     }
 
     fn changed(
@@ -154,8 +161,8 @@ impl Machine {
 }
 
 impl State {
-    fn note(&mut self, at: history::Micros, kept: Kept) {
-        let Err(Broken { rule, text }) = kept else { return };
+    fn note(&mut self, at: history::Micros, verdict: Kept) {
+        let Err(Broken { rule, text }) = verdict else { return };
         let failure = format!("{rule} at {at}: {text}");
         self.probe.event(|| Event::Fault { member: 0, text: format!("FAILURE: {failure}") });
         self.broken.get_or_insert(failure);
@@ -186,10 +193,13 @@ impl Observer {
     fn judge(&self, node: u64, event: impl FnOnce(&mut Promises, &mut Machine, history::Micros) -> Kept) {
         let state = &mut *lock(&self.0);
         let is_judged = state.broken.is_none() && state.promises.runs(node);
-        let Some(machine) = state.machines.get_mut(&node).filter(|_| is_judged) else { return };
+        if !is_judged {
+            return;
+        }
+        let Some(machine) = state.machines.get_mut(&node) else { return };
         let now = history::Micros((state.now)());
-        let kept = atomically(|| event(&mut state.promises, machine, now));
-        state.note(now, kept);
+        let verdict = atomically(|| event(&mut state.promises, machine, now));
+        state.note(now, verdict);
     }
 
     /// Reports that the member `node` has finished starting. Checks the state that it recovered, and begins to observe
@@ -200,8 +210,11 @@ impl Observer {
             return;
         }
         let now = history::Micros((state.now)());
-        let kept = state.promises.started(now, node, started);
-        state.note(now, kept.and_then(|()| machine.can_restart(node, state.promises.log(node))));
+        let mut verdict = state.promises.started(now, node, started);
+        if verdict.is_ok() {
+            verdict = machine.can_restart(node, state.promises.log(node));
+        }
+        state.note(now, verdict);
         state.machines.insert(node, machine);
     }
 
@@ -216,11 +229,14 @@ impl Observer {
         machine.disk.unobserve();
     }
 
-    /// Calls `look` with the durable contents of the member's WAL. Returns `None` if the member is not running or
+    /// Calls `inspect` with the durable contents of the member's WAL. Returns `None` if the member is not running or
     /// invariant checks have stopped.
-    pub fn with_log<T>(&self, node: u64, look: impl FnOnce(&DurableLog) -> T) -> Option<T> {
+    pub fn with_log<T>(&self, node: u64, inspect: impl FnOnce(&DurableLog) -> T) -> Option<T> {
         let state = lock(&self.0);
-        (state.broken.is_none() && state.promises.runs(node)).then(|| look(state.promises.log(node)))
+        if state.broken.is_some() || !state.promises.runs(node) {
+            return None;
+        }
+        Some(inspect(state.promises.log(node)))
     }
 
     pub fn disk_changed(&self, node: u64, event: DiskEvent<'_>) {
@@ -246,19 +262,22 @@ impl Observer {
 
     /// Records the Raft message or snapshot in `event`, which is being put into the inbox of the member `to`.
     pub fn received_event(&self, to: NodeId, event: &PeerEvent) {
-        let receive = |message: &Message| {
-            self.judge(to.0, |promises, machine, _| {
-                promises.received(to.0, message, (machine.clock)());
-                Ok(())
-            });
-        };
         match event {
-            PeerEvent::Message(message) => receive(message),
+            PeerEvent::Message(message) => self.received(to, message),
             PeerEvent::SnapshotReceived { from, term, snapshot, .. } => {
-                receive(&Message { from: *from, to, term: *term, body: Body::Snapshot(snapshot.clone()) });
+                let body = Body::Snapshot(snapshot.clone());
+                self.received(to, &Message { from: *from, to, term: *term, body });
             }
             PeerEvent::Unreachable(_) | PeerEvent::SnapshotSent { .. } | PeerEvent::TurnedAwayBy(_) => {}
         }
+    }
+
+    /// Records that `message` has reached the member `to`.
+    fn received(&self, to: NodeId, message: &Message) {
+        self.judge(to.0, |promises, machine, _| {
+            promises.received(to.0, message, (machine.clock)());
+            Ok(())
+        });
     }
 
     pub fn applied(&self, node: u64, last: LogFact, revision: Option<i64>, config: Option<Configuration>) {

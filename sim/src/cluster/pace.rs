@@ -54,8 +54,8 @@ impl Pace {
             Work::Log => Some((sync.0, sync.1, stalled_until)),
             Work::Keep => Some((keeper.0.max(sync.0), keeper.1.max(sync.1), stalled_until)),
             Work::Apply if applies_from > 0 => Some((lag.0, lag.1, applies_from)),
-            Work::Apply | Work::Watch => (lag.1 > 0).then_some((lag.0, lag.1, 0)),
-            Work::Other => None,
+            Work::Apply | Work::Watch if lag.1 > 0 => Some((lag.0, lag.1, 0)),
+            Work::Apply | Work::Watch | Work::Other => None,
         }
     }
 

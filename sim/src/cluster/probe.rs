@@ -157,7 +157,7 @@ struct Seen {
     hash: Xxh3,
     now: Box<dyn Fn() -> Micros + Send>,
     messages: u64,
-    kept: Option<Vec<Traced>>,
+    trace: Option<Vec<Traced>>,
     counts: BTreeMap<&'static str, u64>,
     outcomes: BTreeMap<(&'static str, &'static str), u64>,
     cells: BTreeMap<(&'static str, &'static str), u64>,
@@ -181,7 +181,7 @@ impl Probe {
             hash: Xxh3::new(),
             now: Box::new(now),
             messages: 0,
-            kept: keep.then(Vec::new),
+            trace: keep.then(Vec::new),
             counts: BTreeMap::new(),
             outcomes: BTreeMap::new(),
             cells: BTreeMap::new(),
@@ -200,7 +200,7 @@ impl Probe {
 
     /// Removes and returns the trace, and stops tracing. The result is empty if no trace was kept.
     pub fn take_trace(&self) -> Vec<Traced> {
-        self.lock().kept.take().unwrap_or_default()
+        self.lock().trace.take().unwrap_or_default()
     }
 
     /// Returns how often each named event was counted with [`Self::count`].
@@ -211,8 +211,11 @@ impl Probe {
     /// Returns the event counts at the end of a run, together with how often each oracle exemption (`Exemption`) was used.
     /// Resets this thread's exemption counts.
     pub(crate) fn counts_with_excuses(&self) -> BTreeMap<&'static str, u64> {
-        let excuses = Exemption::take_counts().into_iter().map(|(excuse, count)| (excuse.key(), count));
-        self.counts().into_iter().chain(excuses).collect()
+        let mut counts = self.counts();
+        for (exemption, count) in Exemption::take_counts() {
+            counts.insert(exemption.key(), count);
+        }
+        counts
     }
 
     /// Counts one occurrence of the event named `what`, for the run's summary and the coverage report.
@@ -248,10 +251,9 @@ impl Probe {
 
     /// Appends an event to the trace. The closure is called only if the trace is being kept.
     pub fn event(&self, event: impl FnOnce() -> Event) {
-        let mut seen = self.lock();
-        if seen.kept.is_some() {
-            let traced = Traced { at: (seen.now)(), event: event() };
-            seen.kept.as_mut().expect("the trace is kept").push(traced);
+        let seen = &mut *self.lock();
+        if let Some(trace) = &mut seen.trace {
+            trace.push(Traced { at: (seen.now)(), event: event() });
         }
     }
 
@@ -260,11 +262,14 @@ impl Probe {
     }
 
     /// Counts and traces a pause that was injected into a member's task.
-    pub(crate) fn held(&self, Hold { task, place, span }: &Hold) {
+    pub(crate) fn held(&self, Hold { task, location, span }: &Hold) {
         self.count("task held");
         self.event(|| {
-            let place = place.map_or("an await".into(), |place| format!("{}:{}", place.file(), place.line()));
-            Event::Fault { member: 0, text: format!("{task} is held at {place} for {span} µs") }
+            let point = match location {
+                Some(location) => format!("{}:{}", location.file(), location.line()),
+                None => "an await".into(),
+            };
+            Event::Fault { member: 0, text: format!("{task} is held at {point} for {span} µs") }
         });
     }
 
@@ -317,15 +322,22 @@ impl Probe {
 
     /// Counts a watch response that a client has received, by its kind: creation, cancellation, progress or events.
     pub fn watch(&self, response: &pb::WatchResponse) {
-        self.count(match response {
-            r if r.created => "watch created",
-            r if r.canceled && r.compact_revision > 0 => "watch canceled by compaction",
-            r if r.canceled && !r.created && !r.cancel_reason.is_empty() => "watch revoked",
-            r if r.canceled => "watch canceled",
-            r if r.fragment => "watch fragment",
-            r if r.events.is_empty() => "watch progress",
-            _ => "watch events",
-        });
+        let counter = if response.created {
+            "watch created"
+        } else if response.canceled && response.compact_revision > 0 {
+            "watch canceled by compaction"
+        } else if response.canceled && !response.cancel_reason.is_empty() {
+            "watch revoked"
+        } else if response.canceled {
+            "watch canceled"
+        } else if response.fragment {
+            "watch fragment"
+        } else if response.events.is_empty() {
+            "watch progress"
+        } else {
+            "watch events"
+        };
+        self.count(counter);
     }
 
     /// Records that a member's backend has reached the applied index `index`, with that entry's term and the state
@@ -338,7 +350,6 @@ impl Probe {
 
 /// Returns the name of a Raft message's kind and a summary of its fields, for the trace.
 fn describe(body: &Body) -> (&'static str, String) {
-    let none = String::new;
     match body {
         Body::Propose { payloads } => ("Propose", format!("{} entries", payloads.len())),
         Body::Append { prev, entries, commit } => {
@@ -351,18 +362,20 @@ fn describe(body: &Body) -> (&'static str, String) {
         }
         Body::Vote { pre, last, transfer } => {
             let how = if *transfer { ", by transfer" } else { "" };
-            (if *pre { "PreVote" } else { "Vote" }, format!("last {}/{}{how}", last.term, last.index))
+            let kind = if *pre { "PreVote" } else { "Vote" };
+            (kind, format!("last {}/{}{how}", last.term, last.index))
         }
         Body::VoteReply { pre, granted } => {
             let kind = if *pre { "PreVoteReply" } else { "VoteReply" };
-            (kind, (if *granted { "granted" } else { "refused" }).to_owned())
+            let verdict = if *granted { "granted" } else { "refused" };
+            (kind, verdict.to_owned())
         }
         Body::Snapshot(snapshot) => ("Snapshot", format!("at {}", snapshot.meta.last.index)),
         Body::Heartbeat { commit, .. } => ("Heartbeat", format!("commit {commit}")),
-        Body::HeartbeatReply { .. } => ("HeartbeatReply", none()),
+        Body::HeartbeatReply { .. } => ("HeartbeatReply", String::new()),
         Body::TransferLeader { target } => ("TransferLeader", format!("to {target}")),
-        Body::TimeoutNow => ("TimeoutNow", none()),
-        Body::ReadIndex { .. } => ("ReadIndex", none()),
+        Body::TimeoutNow => ("TimeoutNow", String::new()),
+        Body::ReadIndex { .. } => ("ReadIndex", String::new()),
         Body::ReadIndexReply { index, .. } => ("ReadIndexReply", format!("index {index}")),
     }
 }

@@ -83,7 +83,9 @@ impl<H: Host> SimRuntime<H> {
         settings.archive = self.backend.archive();
         settings.integrity = self.backend.integrity;
         settings.lower_limits = Arc::new(move |mut node| {
-            limits.into_iter().for_each(|seed| limits::lower(&mut node, seed));
+            if let Some(seed) = limits {
+                limits::lower(&mut node, seed);
+            }
             node
         });
         knobs::draw_memory(&mut settings);
@@ -182,41 +184,50 @@ impl<H: Host> Runtime for SimRuntime<H> {
         let host = self.host.clone();
         let pace = self.pace.clone();
         let rng = self.rng.clone();
-        let work = async move {
+        let worker = async move {
             let mut thread = Thread::new(work, act);
             let mut batch = Vec::new();
             let mut spared_until = 0;
             while inbox.recv_many(&mut batch, batch_max).await > 0 {
                 // Let the job's drawn duration pass before it runs: its effects would not be visible any earlier
                 // anyway.
-                if let Some((low, high, not_before)) = pace.of(work) {
-                    let mut done = (host.now() + rng.between(low, high)).max(not_before);
-                    while host.now() < done {
-                        host.sleep_until(done.min(host.now() + POLL_INTERVAL)).await;
-                        // Once a slow disk has recovered, a job in progress takes no longer than a fresh one would.
-                        if let Some((_, high, not_before)) = pace.of(work) {
-                            done = done.min((host.now() + high).max(not_before));
-                        }
-                    }
-                }
+                wait_for_job(&host, &pace, &rng, work).await;
+
                 thread.give(std::mem::take(&mut batch));
-                let mut last = 0;
+                let mut spent_since_pause = 0;
                 holds::run(&host, &mut spared_until, |spared| {
+                    // Discard what other code has charged, so that only this thread's own work counts.
                     effort::take();
                     thread.spare(spared);
-                    match (thread.go_on(), effort::take()) {
-                        (Some(span), spent) => Turn::Stopped(span + spent),
-                        (None, spent) => {
-                            last = spent;
+                    let pause = thread.go_on();
+                    let spent = effort::take();
+                    match pause {
+                        Some(span) => Turn::Stopped(span + spent),
+                        None => {
+                            spent_since_pause = spent;
                             Turn::Done
                         }
                     }
                 })
                 .await;
-                host.sleep(last).await;
+                host.sleep(spent_since_pause).await;
             }
         };
-        self.host.spawn_thread(self.process, Box::pin(work));
+        self.host.spawn_thread(self.process, Box::pin(worker));
+    }
+}
+
+/// Draws the duration of the next job of the worker `work`, and waits for that long.
+async fn wait_for_job<H: Host>(host: &H, pace: &Pace, rng: &Rng, work: Work) {
+    let Some((low, high, not_before)) = pace.of(work) else { return };
+    let mut done_at = (host.now() + rng.between(low, high)).max(not_before);
+    while host.now() < done_at {
+        host.sleep_until(done_at.min(host.now() + POLL_INTERVAL)).await;
+        // Once a slow disk has recovered, a job in progress takes no longer than a fresh one would.
+        if let Some((_, high, not_before)) = pace.of(work) {
+            let fresh_done_at = (host.now() + high).max(not_before);
+            done_at = done_at.min(fresh_done_at);
+        }
     }
 }
 

@@ -37,7 +37,10 @@ pub(super) fn link(disk: &MemDisk, from: &Path, to: &Path) -> io::Result<()> {
 
 /// Returns the checksum of a snapshot's body, which is either one file or a directory of table files.
 pub(super) fn checksum(disk: &MemDisk, body: &Path) -> io::Result<u64> {
-    let files = disk.contents(body).map(|file| vec![file]).or_else(|_| table_files(disk, body))?;
+    let files = match disk.contents(body) {
+        Ok(file) => vec![file],
+        Err(_) => table_files(disk, body)?,
+    };
     Ok(files.iter().fold(0, |sum, file| xxh3_64_with_seed(file, sum)))
 }
 
@@ -54,6 +57,7 @@ pub(super) fn write(disk: &MemDisk, dir: &Path, tables: &impl Tables) -> Result<
     for table in Table::ALL {
         let mut rows = 1_usize;
         tables.scan(table, b"", None, &mut |key, value| {
+            // Each file of revisions holds ten times as many rows as the previous one. File 0 has the other tables.
             let number = if table == Table::Rev { 1 + rows.ilog10() as usize } else { 0 };
             files.resize_with(files.len().max(number + 1), Batch::default);
             files[number].put(table, key.to_vec(), value.to_vec());
@@ -75,7 +79,8 @@ pub(super) fn read(
     disk: &MemDisk,
     dir: &Path,
 ) -> Result<impl Iterator<Item = Result<Batch, Fault>> + use<>, Fault> {
-    Ok(table_files(disk, dir).map_err(failed)?.into_iter().map(Bytes::from).map(state::decode_rows))
+    let files = table_files(disk, dir).map_err(failed)?;
+    Ok(files.into_iter().map(Bytes::from).map(state::decode_rows))
 }
 
 pub(super) fn load(disk: &MemDisk, dir: &Path) -> Result<MemBackend, Fault> {
@@ -84,9 +89,12 @@ pub(super) fn load(disk: &MemDisk, dir: &Path) -> Result<MemBackend, Fault> {
 
 /// Checks that the table files in `dir` hold a backend whose last applied entry is `last`.
 pub(super) fn check(disk: &MemDisk, dir: &Path, last: LogId) -> Result<(), String> {
-    let found =
-        load(disk, dir).and_then(|tables| state::position(&tables)).map_err(|fault| fault.to_string())?.last;
-    (found == last).then_some(()).ok_or_else(|| format!("the backend is at {found:?}, not at {last:?}"))
+    let tables = load(disk, dir).map_err(|fault| fault.to_string())?;
+    let found = state::position(&tables).map_err(|fault| fault.to_string())?.last;
+    if found != last {
+        return Err(format!("the backend is at {found:?}, not at {last:?}"));
+    }
+    Ok(())
 }
 
 /// Moves the table files of an installed snapshot to the backend's live directory, where the next transfer looks for
@@ -97,5 +105,8 @@ pub(super) fn keep_installed(disk: &MemDisk, dir: &Path) -> io::Result<()> {
         disk.remove_dir_all(&installed)?;
     }
     disk.rename(dir, &installed)?;
-    dir.parent().map_or(Ok(()), |home| disk.sync_dir(home))
+    if let Some(home) = dir.parent() {
+        disk.sync_dir(home)?;
+    }
+    Ok(())
 }

@@ -29,7 +29,8 @@ pub(crate) type QuotaLimits = [Option<u64>; 2];
 pub(crate) fn quota_rows(tables: &MemBackend) -> Result<BTreeMap<Bytes, QuotaLimits>, Fault> {
     let mut quotas = BTreeMap::new();
     tables.scan(Table::Meta, QUOTAS.0, Some(QUOTAS.1), &mut |key, mut row| {
-        let limits = [row.get_u64(), row.get_u64()].map(|limit| (limit != u64::MAX).then_some(limit));
+        let limits =
+            [row.get_u64(), row.get_u64()].map(|limit| if limit == u64::MAX { None } else { Some(limit) });
         quotas.insert(Bytes::copy_from_slice(&key[QUOTAS.0.len()..]), limits);
         Ok(Scan::Continue)
     })?;
@@ -50,24 +51,27 @@ pub(crate) struct MetaState {
 
 impl MetaState {
     pub fn of(tables: &MemBackend) -> Result<Self, Fault> {
-        let hash = |of: &[Table]| {
-            let mut hash = Xxh3::new();
-            for table in of {
-                tables.scan(*table, b"", None, &mut |key, value| {
-                    [key, value].iter().for_each(|part| hash.update(part));
-                    Ok(Scan::Continue)
-                })?;
-            }
-            Ok::<_, Fault>(hash.digest())
-        };
         Ok(Self {
             quotas: quota_rows(tables)?,
             leases: Book::load(tables)?.iter().map(|(id, lease)| (id.0, lease.ttl)).collect(),
-            users: hash(&[Table::Auth, Table::AuthRoles, Table::AuthUsers])?,
-            alarms: hash(&[Table::Alarm])?,
+            users: hash_rows(tables, &[Table::Auth, Table::AuthRoles, Table::AuthUsers])?,
+            alarms: hash_rows(tables, &[Table::Alarm])?,
             compacted: tables.get(Table::Meta, COMPACTED)?,
         })
     }
+}
+
+/// Returns a hash of all keys and values in the `selected` tables of a backend.
+fn hash_rows(tables: &MemBackend, selected: &[Table]) -> Result<u64, Fault> {
+    let mut hash = Xxh3::new();
+    for table in selected {
+        tables.scan(*table, b"", None, &mut |key, value| {
+            hash.update(key);
+            hash.update(value);
+            Ok(Scan::Continue)
+        })?;
+    }
+    Ok(hash.digest())
 }
 
 /// The reference record of every state that a cluster has gone through, with its time. Restores from the continuous
@@ -132,7 +136,8 @@ impl Truth {
     /// Returns the time at which the state other than revisions first differed from `rest` after the entry `index`, or
     /// `None` if it never did.
     pub fn changed_after(&self, index: u64, rest: &MetaState) -> Option<Micros> {
-        self.applied_at(*self.rest.range(index + 1..).find(|(_, later)| *later != rest)?.0)
+        let (changed_at, _) = self.rest.range(index + 1..).find(|(_, later)| *later != rest)?;
+        self.applied_at(*changed_at)
     }
 
     /// Records that a member's backend `tables` has written `batch` and reached the applied index `index`. Only the
@@ -160,7 +165,8 @@ impl Truth {
     /// Returns the time at which any member first applied the entry `index`. No client can have seen its effect
     /// earlier.
     pub fn applied_at(&self, index: u64) -> Option<Micros> {
-        self.reached.get(self.reached.partition_point(|(reached, _)| *reached < index)).map(|(_, at)| *at)
+        let position = self.reached.partition_point(|(reached, _)| *reached < index);
+        self.reached.get(position).map(|(_, at)| *at)
     }
 
     pub fn rest(&self, index: u64) -> Option<&MetaState> {
@@ -172,8 +178,12 @@ impl Truth {
         let tables = MemBackend::new();
         let mut batch = Batch::default();
         let end = key_after(revision);
-        self.rows.range(..end).for_each(|(key, value)| batch.put(Table::Rev, key.clone(), value.clone()));
-        rest.compacted.iter().for_each(|row| batch.put(Table::Meta, COMPACTED, row.clone()));
+        for (key, value) in self.rows.range(..end) {
+            batch.put(Table::Rev, key.clone(), value.clone());
+        }
+        if let Some(row) = &rest.compacted {
+            batch.put(Table::Meta, COMPACTED, row.clone());
+        }
         tables.write(batch).map_err(|fault| fault.to_string())?;
         hash_kv(&tables).map(|(_, hash)| hash)
     }

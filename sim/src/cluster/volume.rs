@@ -73,9 +73,9 @@ impl Volume {
         self.accounts().unflushed
     }
 
-    /// Lets another program take all free space except `room` bytes.
-    pub fn fill_to(&self, room: u64) {
-        let taken = self.room().saturating_sub(room);
+    /// Lets another program take all free space except `free_bytes`.
+    pub fn fill_to(&self, free_bytes: u64) {
+        let taken = self.room().saturating_sub(free_bytes);
         self.change(|accounts| accounts.foreign += taken);
     }
 
@@ -85,7 +85,7 @@ impl Volume {
     }
 
     /// Fails as a full disk does unless the backend can store `bytes` more.
-    pub(super) fn check_room(&self, bytes: u64) -> Result<(), Fault> {
+    pub(super) fn check_free_bytes(&self, bytes: u64) -> Result<(), Fault> {
         if bytes > self.room() {
             return Err(Fault::io("write the tables", io::ErrorKind::StorageFull.into()));
         }
@@ -93,11 +93,14 @@ impl Volume {
     }
 
     /// Records that the backend has written `bytes`, and returns whether it now flushes by itself. It does so for a
-    /// full memtable, and if there is room for a rewrite after a write that `deletes_revisions`.
+    /// full memtable, and if there is space for a rewrite after a write that `deletes_revisions`.
     pub(super) fn note_write(&self, bytes: u64, deletes_revisions: bool) -> bool {
         self.change(|accounts| accounts.unflushed += bytes);
         let unflushed = self.unflushed_bytes();
-        unflushed >= MEMTABLE_BYTES || deletes_revisions && self.room() >= unflushed + REWRITE_BYTES
+        if unflushed >= MEMTABLE_BYTES {
+            return true;
+        }
+        deletes_revisions && self.room() >= unflushed + REWRITE_BYTES
     }
 
     /// Records that the backend has `bytes` on the disk and nothing unflushed, as after a flush or a crash.

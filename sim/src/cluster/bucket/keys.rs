@@ -57,6 +57,7 @@ pub(crate) fn after_starts(starts: u64) -> BackupKeys {
     for pattern in 1..=KEYS {
         keys.push(Arc::new(FlippingKey(pattern)));
     }
-    keys.rotate_left((starts / STARTS_PER_KEY).min(u64::from(KEYS) - 1) as usize);
+    let rotations = (starts / STARTS_PER_KEY).min(u64::from(KEYS) - 1);
+    keys.rotate_left(rotations as usize);
     internals::backup_keys(keys)
 }

@@ -77,6 +77,16 @@ struct Outage {
     member: Option<Address>,
 }
 
+impl Outage {
+    /// Draws an outage for a cluster of `members` members. It ends by `calm_from`.
+    fn draw(rng: &Rng, members: u32, calm_from: Micros) -> Self {
+        let start = rng.below(calm_from);
+        let end = calm_from.min(start + rng.log_between(1_000_000, 60_000_000));
+        let member = if rng.chance(300_000) { Some(rng.between(1, members.into()) as Address) } else { None };
+        Self { kind: *rng.pick(&OUTAGE_KINDS), during: start..end, member }
+    }
+}
+
 #[derive(Default)]
 struct Faults {
     outages: Vec<Outage>,
@@ -111,16 +121,15 @@ impl<H: Host> Bucket<H> {
             clusters: vec![Record::default()],
             ..BackupRecords::default()
         }));
-        let (objects, faults) = Default::default();
         Self {
             host,
             probe,
             rng,
-            objects,
+            objects: MemStore::default(),
             options,
             without: None,
             is_encrypted: false,
-            faults,
+            faults: Arc::default(),
             notes,
             cluster: 0,
         }
@@ -133,16 +142,17 @@ impl<H: Host> Bucket<H> {
         let mut options = ArchiveOptions::default();
         options.lag_max = Duration::from_millis(*rng.pick(&[500, 1_000, 2_000, 5_000]));
         options.snapshot_interval = Duration::from_secs(rng.log_between(2, 100));
-        options.retention = Duration::from_secs(if rng.chance(300_000) { 0 } else { rng.log_between(2, 60) });
-        options.backlog_bytes_max = rng.chance(250_000).then(|| rng.log_between(4 << 10, 256 << 10) as usize);
-        let without = (members > 1 && rng.chance(300_000)).then(|| rng.between(1, members.into()) as Address);
-        let outage = |_| {
-            let from = rng.below(calm_from);
-            let during = from..calm_from.min(from + rng.log_between(1_000_000, 60_000_000));
-            let member = rng.chance(300_000).then(|| rng.between(1, members.into()) as Address);
-            Outage { kind: *rng.pick(&OUTAGE_KINDS), during, member }
-        };
-        let outages = (0..*rng.pick(&[0, 1, 3, 6])).map(outage).collect();
+        let retention_secs = if rng.chance(300_000) { 0 } else { rng.log_between(2, 60) };
+        options.retention = Duration::from_secs(retention_secs);
+        options.backlog_bytes_max =
+            if rng.chance(250_000) { Some(rng.log_between(4 << 10, 256 << 10) as usize) } else { None };
+
+        let mut without = None;
+        if members > 1 && rng.chance(300_000) {
+            without = Some(rng.between(1, members.into()) as Address);
+        }
+        let outage_count = *rng.pick(&[0, 1, 3, 6]);
+        let outages = (0..outage_count).map(|_| Outage::draw(&rng, members, calm_from)).collect();
         if rng.chance(300_000) {
             options.wal_bytes_max = rng.log_between(1 << 10, 64 << 10);
         }
@@ -203,10 +213,13 @@ impl<H: Host> Bucket<H> {
         }
     }
 
-    /// Runs `read` while the object `name` is damaged, and then mends the object. No member runs meanwhile. Returns
+    /// Runs `read` while the object `name` is damaged, and then fixes the object. No member runs meanwhile. Returns
     /// `None` if the object is missing or empty.
     pub fn while_damaged<T>(&self, name: &str, read: impl FnOnce() -> T) -> Option<T> {
-        let intact = self.objects.objects().get(name).filter(|bytes| !bytes.is_empty())?.clone();
+        let intact = self.objects.objects().get(name)?.clone();
+        if intact.is_empty() {
+            return None;
+        }
         self.objects.objects().insert(name.to_owned(), self.damage(&intact));
         let result = read();
         self.objects.objects().insert(name.to_owned(), intact);
@@ -240,12 +253,12 @@ impl<H: Host> Bucket<H> {
             archive.keys = keys::after_starts(notes.starts_with_keys);
             notes.starts_with_keys += 1;
         }
-        (self.is_encrypted || self.is_used_by(member)).then_some(archive)
+        if self.is_encrypted || self.is_used_by(member) { Some(archive) } else { None }
     }
 
     /// Updates the cluster's reference record after a member's backend has written `batch` and reached the applied
     /// index `index`.
-    pub fn took(&self, tables: &MemBackend, batch: &Batch, index: u64) {
+    pub fn note_applied(&self, tables: &MemBackend, batch: &Batch, index: u64) {
         self.record(|record| record.truth.take(tables, batch, index, self.host.now()));
     }
 
@@ -284,13 +297,13 @@ impl<H: Host> Access<H> {
     /// If an outage of the kind `kind` currently affects this member, returns the time at which it ends.
     fn has(&self, kind: OutageKind) -> Option<Micros> {
         let now = self.bucket.host.now();
-        let hits = |outage: &&Outage| outage.member.is_none_or(|member| member == self.member);
-        lock(&self.bucket.faults)
-            .outages
-            .iter()
-            .filter(hits)
-            .find(|outage| outage.kind == kind && outage.during.contains(&now))
-            .map(|outage| outage.during.end)
+        for outage in &lock(&self.bucket.faults).outages {
+            let affects_member = outage.member.is_none_or(|member| member == self.member);
+            if affects_member && outage.kind == kind && outage.during.contains(&now) {
+                return Some(outage.during.end);
+            }
+        }
+        None
     }
 
     fn strikes(&self, kind: OutageKind) -> bool {
@@ -301,8 +314,15 @@ impl<H: Host> Access<H> {
     fn arrival(&self) -> Micros {
         let Bucket { host, rng, .. } = &self.bucket;
         let usual = host.now() + rng.between(USUAL_LATENCY.0, USUAL_LATENCY.1);
-        let slow = self.has(OutageKind::Slow).map(|end| end.min(usual + rng.log_between(50_000, 8_000_000)));
-        slow.into_iter().chain(self.has(OutageKind::Silent)).fold(usual, Micros::max)
+        let mut arrival = usual;
+        if let Some(outage_end) = self.has(OutageKind::Slow) {
+            let delayed = usual + rng.log_between(50_000, 8_000_000);
+            arrival = arrival.max(delayed.min(outage_end));
+        }
+        if let Some(outage_end) = self.has(OutageKind::Silent) {
+            arrival = arrival.max(outage_end);
+        }
+        arrival
     }
 
     fn call<T: Send + 'static>(
@@ -311,13 +331,14 @@ impl<H: Host> Access<H> {
     ) -> Call<'static, T> {
         let this = self.clone();
         Box::pin(async move {
-            let (reply, done) = oneshot::channel();
+            let (reply, replied) = oneshot::channel();
             let host = this.bucket.host.clone();
-            let there = this.clone();
-            host.at(this.arrival(), Box::new(move || drop(reply.send(there.serve(act)))));
-            let done = done.await.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionAborted.into()));
+            let store = this.clone();
+            // A timer serves the call, so that it takes effect even if this future is dropped.
+            host.at(this.arrival(), Box::new(move || drop(reply.send(store.serve(act)))));
+            let result = replied.await.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionAborted.into()));
             host.sleep_until(this.arrival()).await;
-            done
+            result
         })
     }
 
@@ -326,12 +347,12 @@ impl<H: Host> Access<H> {
             self.bucket.probe.count("archive: call refused");
             return Err(io::ErrorKind::ConnectionRefused.into());
         }
-        let done = act(self);
+        let result = act(self);
         if self.strikes(OutageKind::Flaky) {
             self.bucket.probe.count("archive: answer lost");
             return Err(io::ErrorKind::ConnectionReset.into());
         }
-        done
+        result
     }
 
     /// Traces that an object is about to be added or removed, and records a violation if its timeline belongs to
@@ -344,7 +365,11 @@ impl<H: Host> Access<H> {
         bucket
             .probe
             .event(|| Event::Fault { member, text: format!("archive: cluster {cluster} {verb} {name}") });
-        let Some(timeline) = timeline_of(name).filter(|_| !name.contains("/about/claim_")) else { return };
+
+        let Some(timeline) = timeline_of(name) else { return };
+        if name.contains("/about/claim_") {
+            return;
+        }
         let mut notes = bucket.notes();
         let owner = *notes.owners.entry(timeline).or_insert(cluster);
         if !notes.has_copies && notes.owners.values().any(|other| *other != cluster) {
@@ -377,16 +402,21 @@ impl<H: Host> Access<H> {
             notes.damaged.insert(name.clone());
         }
         if name.contains("/deltas/") {
-            let informed = !notes.clusters[bucket.cluster].seen.insert((self.member, timeline_of(&name)));
-            notes.writers.insert(name.clone(), (self.member, informed));
+            let is_first_contact =
+                notes.clusters[bucket.cluster].seen.insert((self.member, timeline_of(&name)));
+            notes.writers.insert(name.clone(), (self.member, !is_first_contact));
         }
         bucket.objects.objects().insert(name, bytes);
         Ok(())
     }
 
-    fn returned(&self, name: String, bytes: Bytes) -> Bytes {
-        if bytes.is_empty() || !self.strikes(OutageKind::Garbles) || !self.bucket.notes().garbled.insert(name)
-        {
+    /// Returns what a read of the object `name` yields: its `bytes`, or once for each object a damaged copy.
+    fn maybe_garble(&self, name: String, bytes: Bytes) -> Bytes {
+        if bytes.is_empty() || !self.strikes(OutageKind::Garbles) {
+            return bytes;
+        }
+        let is_first_time = self.bucket.notes().garbled.insert(name);
+        if !is_first_time {
             return bytes;
         }
         self.bucket.probe.count("archive: read garbled");
@@ -416,13 +446,17 @@ impl<H: Host> ArchiveStore for Access<H> {
 
     fn get<'a>(&'a self, name: &'a str) -> Call<'a, Bytes> {
         let name = name.to_owned();
-        self.call(move |this| at_once(this.bucket.objects.get(&name)).map(|bytes| this.returned(name, bytes)))
+        self.call(move |this| {
+            let bytes = at_once(this.bucket.objects.get(&name))?;
+            Ok(this.maybe_garble(name, bytes))
+        })
     }
 
     fn get_range<'a>(&'a self, name: &'a str, range: Range<u64>) -> Call<'a, Bytes> {
         let name = name.to_owned();
         self.call(move |this| {
-            at_once(this.bucket.objects.get_range(&name, range)).map(|bytes| this.returned(name, bytes))
+            let bytes = at_once(this.bucket.objects.get_range(&name, range))?;
+            Ok(this.maybe_garble(name, bytes))
         })
     }
 
@@ -478,11 +512,11 @@ struct Parts<H> {
 }
 
 impl<H: Host> Upload for Parts<H> {
-    fn write(&mut self, piece: Bytes) -> Call<'_, ()> {
+    fn write(&mut self, chunk: Bytes) -> Call<'_, ()> {
         const PART_BYTES: usize = 64 << 10;
-        let parts = self.bytes.len() / PART_BYTES;
-        self.bytes.extend_from_slice(&piece);
-        if self.bytes.len() / PART_BYTES == parts {
+        let parts_before = self.bytes.len() / PART_BYTES;
+        self.bytes.extend_from_slice(&chunk);
+        if self.bytes.len() / PART_BYTES == parts_before {
             return Box::pin(std::future::ready(Ok(())));
         }
         self.access.call(|_| Ok(()))

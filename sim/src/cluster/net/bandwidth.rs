@@ -78,8 +78,8 @@ impl<H: Host> Net<H> {
         bytes: Vec<u8>,
         is_append: bool,
     ) {
-        // The place in the queue is taken now, because spawned tasks may start in any order.
         let net = self.clone();
+        // The position in the queue is taken now, because spawned tasks may start in any order.
         let (transmitted, this_append) = oneshot::channel();
         let previous = match &mut self.lock().narrow {
             Some(narrow) if is_append => narrow.last_append.replace(this_append),

@@ -1,12 +1,15 @@
 //! Snapshot transfers on the simulated network, in runs without the production peer transport. A transfer carries
 //! Raft's snapshot message together with the body, which is written to the receiver's disk.
 
-use std::sync::Arc;
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use kontiki::{
     raft::{Body, Message},
     runtime::PeerEvent,
-    storage::{Paths, StagedFile},
+    storage::{MemDisk, Paths, StagedFile},
 };
 
 use super::{Held, Net};
@@ -37,6 +40,16 @@ impl Transfer {
     /// Returns the time that transmitting the snapshot's body takes, without the link's latency.
     fn span(&self) -> Micros {
         self.body.len() as u64 / BYTES_PER_MICRO
+    }
+
+    /// Writes the snapshot's body durably to the file `name` in `dir`. Returns its path, or `None` if that fails.
+    fn write_body(&self, disk: MemDisk, dir: &Path, name: &str) -> Option<PathBuf> {
+        let mut file = StagedFile::create(disk, dir, name, self.number).ok()?;
+        for chunk in self.body.chunks(CHUNK_BYTES) {
+            file.write(chunk).ok()?;
+        }
+        file.sync().ok()?;
+        file.keep().ok()
     }
 }
 
@@ -83,7 +96,7 @@ impl<H: Host> Net<H> {
         let net = self.clone();
         let sent = self.host.now();
         let at = sent + delay + transfer.span();
-        let act = move || {
+        let arrive = move || {
             let Transfer { from, to, number, .. } = transfer;
             let lost = transfer.lost || net.lock().has_lost(from, to, sent);
             let taken = !lost && net.receive_snapshot(&transfer);
@@ -97,28 +110,21 @@ impl<H: Host> Net<H> {
             let ok = taken && !back.cut && !net.rng.chance(back.loss);
             net.notify(from, PeerEvent::SnapshotSent { to: transfer.message.to, ok });
         };
-        self.arrive(sent, at, Box::new(act));
+        self.arrive(sent, at, Box::new(arrive));
     }
 
     /// Writes a snapshot's body durably to the receiver's disk, and notifies the receiver. Returns `false` if the
     /// receiver is not running or the write fails.
     fn receive_snapshot(&self, transfer: &Transfer) -> bool {
         let Transfer { to, message, body, .. } = transfer;
-        let place = {
-            let inner = self.lock();
-            let endpoint = inner.endpoints.get(to).filter(|endpoint| endpoint.id == message.to);
-            endpoint.map(|endpoint| (endpoint.disk.clone(), endpoint.snap_dir.clone()))
+        let (disk, dir) = match self.lock().endpoints.get(to) {
+            Some(endpoint) if endpoint.id == message.to => (endpoint.disk.clone(), endpoint.snap_dir.clone()),
+            _ => return false,
         };
-        let Some((disk, dir)) = place else { return false };
         let Body::Snapshot(snapshot) = &message.body else { return false };
         let name = Paths::arriving_name(snapshot.meta.last.index, body);
-        let write = || {
-            let mut file = StagedFile::create(disk, &dir, &name, transfer.number)?;
-            body.chunks(CHUNK_BYTES).try_for_each(|piece| file.write(piece))?;
-            file.sync()?;
-            file.keep()
-        };
-        let Ok(path) = write() else { return false };
+        let Some(path) = transfer.write_body(disk, &dir, &name) else { return false };
+
         if name != Paths::received_name(snapshot.meta.last.index) {
             self.probe.count("snapshot received as etcd's database");
         }

@@ -37,7 +37,7 @@ impl<H: Host> Net<H> {
             if self.link(from, address).cut || self.link(address, from).cut || !self.listens(address, port) {
                 continue;
             }
-            let served = self.lock().endpoints.get(&address).and_then(|e| e.served.clone());
+            let served = self.lock().endpoints.get(&address).and_then(|endpoint| endpoint.served.clone());
             if let Some(served) = served {
                 return Some(served.cluster());
             }
@@ -58,9 +58,9 @@ impl<H: Host> Net<H> {
             return internals::call_member(&dialer, urls, request, timeout).await;
         }
         let to = self.listener(urls).ok_or("connection refused")?;
-        let answer =
-            self.request(from, to, timeout.as_micros() as Micros, move |served| served.call(request)).await;
-        answer.ok_or_else(|| "no response".into())
+        let timeout = timeout.as_micros() as Micros;
+        let response = self.request(from, to, timeout, move |served| served.call(request)).await;
+        response.ok_or_else(|| "no response".into())
     }
 
     /// Implements `Runtime::fetch_absence`: asks the member at `urls` whether `id` was removed from `cluster` or is
@@ -77,16 +77,15 @@ impl<H: Host> Net<H> {
         }
         let net = self.clone();
         let to = self.listener(urls)?;
-        let answer = self.request(from, to, RESPONSE_TIMEOUT, move |served| {
-            let is_ours = served.cluster().0 == cluster;
-            let peers = net.lock().endpoints.get(&to).map(|end| Arc::clone(&end.peers));
-            Box::pin(std::future::ready(peers.map(|peers| {
-                let known = lock(&peers);
-                let unknown = (!known.places.contains_key(&id)).then_some(Absence::Unknown);
-                known.removed.contains(&id).then_some(Absence::Removed).or(unknown).filter(|_| is_ours)
-            })))
+        let response = self.request(from, to, RESPONSE_TIMEOUT, move |served| {
+            let (served_cluster, _) = served.cluster();
+            // The outer `Option` is whether the member responds, and the inner one is its response.
+            let absence = net
+                .peers_of(to)
+                .map(|peers| if served_cluster == cluster { lock(&peers).absence(id) } else { None });
+            Box::pin(std::future::ready(absence))
         });
-        answer.await?
+        response.await?
     }
 
     /// Implements `Runtime::has_leader`: returns whether the member at `urls` serves a linearizable read.
@@ -100,70 +99,86 @@ impl<H: Host> Net<H> {
 
     fn listener(&self, urls: &[String]) -> Option<Address> {
         let (to, port) = urls.iter().find_map(|url| place_of(url))?;
-        self.listens(to, port).then_some(to)
+        if self.listens(to, port) { Some(to) } else { None }
+    }
+
+    /// Returns the process of the member at `address` and its handler of peer requests, if that member is serving.
+    fn server_at(&self, address: Address) -> Option<(Process, Arc<dyn Served>)> {
+        let inner = self.lock();
+        let endpoint = inner.endpoints.get(&address)?;
+        Some((endpoint.process, endpoint.served.clone()?))
     }
 
     pub(super) async fn hash_kv(&self, from: Address, to: Address, at: Revision) -> Option<(u32, Revision)> {
         self.request(from, to, RESPONSE_TIMEOUT, move |served| served.hash_kv(at)).await
     }
 
-    /// Runs `ask` on the member at `to`, with network delays in both directions. Returns `None` if no response arrives
+    /// Runs `call` on the member at `to`, with network delays in both directions. Returns `None` if no response arrives
     /// within `timeout`; the request may still be served after that.
     async fn request<T: Send + 'static>(
         &self,
         from: Address,
         to: Address,
         timeout: Micros,
-        ask: impl FnOnce(Arc<dyn Served>) -> Coming<T> + Send + 'static,
+        call: impl FnOnce(Arc<dyn Served>) -> Coming<T> + Send + 'static,
     ) -> Option<T> {
-        let (reply, answered) = oneshot::channel();
+        let (reply, replied) = oneshot::channel();
         let net = self.clone();
         let exchange = async move {
             // A connection retransmits lost packets, so only a cut link loses a request.
             let there = net.link(from, to);
             net.travel(net.delay(there)).await;
-            let found =
-                net.lock().endpoints.get(&to).and_then(|end| Some((end.process, end.served.clone()?)));
-            let Some((process, served)) = found.filter(|_| !there.cut) else { return };
-            let (inside, answering) = oneshot::channel();
-            net.host.spawn(process, Box::pin(async move { drop(inside.send(ask(served).await)) }));
-            let Ok(Some(answer)) = answering.await else { return };
+            let Some((process, served)) = net.server_at(to) else { return };
+            if there.cut {
+                return;
+            }
+
+            // The handler runs in the member's process, so that it is paused and killed with the member.
+            let (respond, responded) = oneshot::channel();
+            net.host.spawn(process, Box::pin(async move { drop(respond.send(call(served).await)) }));
+            let Ok(Some(response)) = responded.await else { return };
+
             let back = net.link(to, from);
             net.travel(net.delay(back)).await;
             if !back.cut {
-                drop(reply.send(answer));
+                drop(reply.send(response));
             }
         };
         self.host.spawn(Process::WORLD, Box::pin(exchange));
-        tokio::select! { biased; answer = answered => answer.ok(), () = self.host.sleep(timeout) => None }
+        tokio::select! {
+            biased;
+            response = replied => response.ok(),
+            () = self.host.sleep(timeout) => None,
+        }
     }
 
     pub(super) async fn ask(
         &self,
         from: Address,
         to: Address,
-        question: Question,
+        request: Question,
     ) -> Option<Result<PeerAnswer, Refusal>> {
         let there = self.link(from, to);
         self.travel(self.delay(there)).await;
         if there.cut || self.rng.chance(there.loss) {
             return None;
         }
-        let (process, served) = {
-            let inner = self.lock();
-            let endpoint = inner.endpoints.get(&to)?;
-            (endpoint.process, endpoint.served.clone()?)
-        };
-        let (reply, answered) = oneshot::channel();
-        let answering = served.answer(question);
-        self.host.spawn(process, Box::pin(async move { drop(reply.send(answering.await)) }));
-        let answer = tokio::select! {
+
+        let (process, served) = self.server_at(to)?;
+        let (reply, replied) = oneshot::channel();
+        let handler = served.answer(request);
+        self.host.spawn(process, Box::pin(async move { drop(reply.send(handler.await)) }));
+        let response = tokio::select! {
             biased;
-            answer = answered => answer.ok()?,
+            response = replied => response.ok()?,
             () = self.host.sleep(RESPONSE_TIMEOUT) => return None,
         };
+
         let back = self.link(to, from);
         self.travel(self.delay(back)).await;
-        (!back.cut && !self.rng.chance(back.loss)).then_some(answer)
+        if back.cut || self.rng.chance(back.loss) {
+            return None;
+        }
+        Some(response)
     }
 }

@@ -23,12 +23,10 @@ impl<H: Host> Net<H> {
     pub(super) async fn dial(self, address: Address, id: NodeId, peers: Peers) {
         loop {
             self.host.sleep(DIAL_EVERY).await;
-            let known = lock(&peers).places.clone();
-            let reached = |(_, (peer, port)): &(NodeId, (Address, u16))| {
-                !self.link(address, *peer).cut && !self.link(*peer, address).cut && self.listens(*peer, *port)
-            };
-            for (by, (peer, _)) in known.into_iter().filter(reached) {
-                if self.turns_away(peer, id) {
+            let known = lock(&peers).locations.clone();
+            for (by, (peer, port)) in known {
+                let is_cut = self.link(address, peer).cut || self.link(peer, address).cut;
+                if !is_cut && self.listens(peer, port) && self.turns_away(peer, id) {
                     self.notify(address, PeerEvent::TurnedAwayBy(by));
                 }
             }
@@ -37,14 +35,18 @@ impl<H: Host> Net<H> {
 
     /// Returns whether the member at `address` would reject a connection from `id` because `id` was removed from the cluster.
     pub fn turns_away(&self, address: Address, id: NodeId) -> bool {
-        let theirs = self.lock().endpoints.get(&address).map(|endpoint| endpoint.peers.clone());
-        theirs.is_some_and(|theirs| lock(&theirs).removed.contains(&id))
+        self.peers_of(address).is_some_and(|peers| lock(&peers).removed.contains(&id))
+    }
+
+    /// Returns what the member at `address` knows of its peers, or `None` if no member is running there.
+    pub(super) fn peers_of(&self, address: Address) -> Option<Peers> {
+        self.lock().endpoints.get(&address).map(|endpoint| endpoint.peers.clone())
     }
 
     /// Returns the address and the port at which the member at `address` dials its peer `id`.
     pub(crate) fn place_of_peer(&self, address: Address, id: NodeId) -> Option<(Address, u16)> {
-        let peers = self.lock().endpoints.get(&address)?.peers.clone();
-        lock(&peers).places.get(&id).copied()
+        let peers = self.peers_of(address)?;
+        lock(&peers).locations.get(&id).copied()
     }
 
     /// Returns whether the member at `address` listens on `port`. Also returns `true` if no member is running there.
@@ -54,29 +56,33 @@ impl<H: Host> Net<H> {
 
     /// Returns whether the member at `from` has a correct address and port for the member at `to`, and so can dial it.
     pub(super) fn dialled(&self, from: Address, to: Address) -> bool {
-        let peers = self.lock().endpoints.get(&from).map(|endpoint| endpoint.peers.clone());
-        peers.is_some_and(|peers| {
-            let known: Vec<(Address, u16)> = lock(&peers).places.values().copied().collect();
-            known.into_iter().any(|(address, port)| address == to && self.listens(address, port))
-        })
+        let Some(peers) = self.peers_of(from) else { return false };
+        // Copy the list, because `listens` takes the network's lock, which `deliver` takes before this one.
+        let known: Vec<(Address, u16)> = lock(&peers).locations.values().copied().collect();
+        known.into_iter().any(|(address, port)| address == to && self.listens(address, port))
     }
 
     /// Handles the exit of the member `id` on a machine that stays up: its connections are closed, and shortly
     /// afterwards its peers find that `address` refuses connections.
     pub(super) fn refuse_at(&self, address: Address, id: NodeId) {
         // Three trips: the end of the stream, the attempt to reconnect, and its refusal.
-        let net = self.clone();
-        let noticed = self.host.now() + 3 * self.usual().delay.1;
-        self.lock().refuses_from.insert(address, noticed);
-        let report = move || {
-            let peers: Vec<Address> = net.lock().endpoints.keys().copied().collect();
-            for peer in peers.into_iter().filter(|peer| net.is_refused(*peer, address)) {
-                net.notify(peer, PeerEvent::Unreachable(id));
-            }
-        };
+        let noticed_at = self.host.now() + 3 * self.usual().delay.1;
+        self.lock().refuses_from.insert(address, noticed_at);
+
         // The production transport detects the refusal by itself.
         if self.transports.get().is_none() {
-            self.host.at(noticed, Box::new(report));
+            let net = self.clone();
+            self.host.at(noticed_at, Box::new(move || net.report_refusal(address, id)));
+        }
+    }
+
+    /// Reports the member `id` as unreachable to each member whose connections to `address` are refused.
+    fn report_refusal(&self, address: Address, id: NodeId) {
+        let peers: Vec<Address> = self.lock().endpoints.keys().copied().collect();
+        for peer in peers {
+            if self.is_refused(peer, address) {
+                self.notify(peer, PeerEvent::Unreachable(id));
+            }
         }
     }
 

@@ -12,6 +12,7 @@
 mod bandwidth;
 mod bulk;
 mod calls;
+mod delivery;
 mod greetings;
 mod peers;
 mod relay;
@@ -32,10 +33,9 @@ use kontiki::{
     error::Refusal,
     membership::Member,
     raft::{Body, Message},
-    runtime::{Headroom, Local, PeerAnswer, PeerEvent, Question},
+    runtime::{Absence, Headroom, Local, PeerAnswer, PeerEvent, Question},
     storage::MemDisk,
     types::{ClusterId, NodeId, Revision},
-    wire,
 };
 use tokio::sync::mpsc;
 
@@ -44,21 +44,16 @@ pub use peers::SimPeers;
 pub(crate) use relay::ServeRelayed;
 pub(crate) use serving::Serving;
 
-use super::{
-    clock::SimClock,
-    moments::{Moments, Output},
-    observer::Observer,
-    probe::Probe,
-};
+use super::{clock::SimClock, moments::Moments, observer::Observer, probe::Probe};
 use crate::{
     base::{
         lock::lock,
         rng::Rng,
-        units::{Address, Micros, PEER_PORT},
+        units::{Address, Micros},
     },
     check::promises::applied_index,
     drivers::host::{Host, Process},
-    plan::{Moment, link::Link},
+    plan::link::Link,
 };
 
 /// The requests, other than Raft messages, that a member serves for its peers on the simulated network.
@@ -105,7 +100,9 @@ struct Endpoint {
 impl Endpoint {
     /// Puts `event` into the member's inbox, or drops it if the inbox is full.
     fn notify(&self, event: PeerEvent) {
-        self.observer.iter().for_each(|observer| observer.received_event(self.id, &event));
+        if let Some(observer) = &self.observer {
+            observer.received_event(self.id, &event);
+        }
         let _ = self.inbox.try_send(event);
     }
 }
@@ -116,9 +113,22 @@ type Peers = Arc<Mutex<KnownPeers>>;
 #[derive(Default)]
 struct KnownPeers {
     /// The address and port of each peer, as far as this member knows.
-    places: BTreeMap<NodeId, (Address, u16)>,
+    locations: BTreeMap<NodeId, (Address, u16)>,
     /// The members that were removed from the cluster. If one of them connects, it is rejected and learns of its removal.
     removed: BTreeSet<NodeId>,
+}
+
+impl KnownPeers {
+    /// Returns why `id` is not a peer, or `None` if it is one.
+    fn absence(&self, id: NodeId) -> Option<Absence> {
+        if self.removed.contains(&id) {
+            Some(Absence::Removed)
+        } else if self.locations.contains_key(&id) {
+            None
+        } else {
+            Some(Absence::Unknown)
+        }
+    }
 }
 
 /// A member's location on the simulated network, and the process that listens there.
@@ -173,8 +183,8 @@ struct Inner {
     lost: BTreeMap<(Address, Address), Micros>,
     /// For each address, the time of the last crash that dropped its traffic in flight. Anything sent from there until then is lost.
     died: BTreeMap<Address, Micros>,
-    /// Whether the cuts and crashes at one instant drop their traffic in flight: the latest random decision, as (time, drops).
-    drawn: (Micros, bool),
+    /// Whether the cuts and crashes at one instant drop their traffic in flight: the latest random decision.
+    in_flight_decision: InFlightDecision,
     /// A member that is made to appear diverged, and the index above which state hashes in its heartbeats are falsified.
     apart: Option<(Address, u64)>,
     /// Checks the invariants of each message that a member sends, given the messages that were delivered to that member.
@@ -196,11 +206,19 @@ struct Inner {
     narrow: Option<bandwidth::BandwidthLimit>,
 }
 
+/// Whether the cuts and crashes at the time `at` drop their traffic in flight.
+#[derive(Default)]
+struct InFlightDecision {
+    at: Micros,
+    drops: bool,
+}
+
 impl Inner {
     /// Returns whether traffic that was sent on this link at the time `sent` has since been dropped by a cut or by its sender's crash.
     fn has_lost(&self, from: Address, to: Address, sent: Micros) -> bool {
-        let ends = self.lost.get(&(from, to)).into_iter().chain(self.died.get(&from));
-        ends.into_iter().any(|until| sent <= *until)
+        let lost_by_cut = self.lost.get(&(from, to)).is_some_and(|until| sent <= *until);
+        let lost_by_crash = self.died.get(&from).is_some_and(|until| sent <= *until);
+        lost_by_cut || lost_by_crash
     }
 
     fn falsify_hash(&self, from: Address, to: Address, mut message: Message) -> Message {
@@ -269,7 +287,7 @@ impl<H: Host> Net<H> {
         let was_cut = link.cut;
         change(link);
         let healed = was_cut && !link.cut;
-        let goes_on = !link.held;
+        let is_released = !link.held;
         let is_cut = !was_cut && link.cut;
         if healed {
             inner.healed.insert((from, to), now);
@@ -278,7 +296,8 @@ impl<H: Host> Net<H> {
             inner.lost.insert((from, to), now);
         }
         drop(inner);
-        if goes_on {
+
+        if is_released {
             self.release(from, to);
         }
         self.resume_connections(from, to);
@@ -287,10 +306,10 @@ impl<H: Host> Net<H> {
     /// Decides at random whether a cut or crash now drops the traffic in flight. All those at one instant share the decision.
     fn drops_in_flight(&self, inner: &mut Inner) -> bool {
         let now = self.host.now();
-        if inner.drawn.0 != now {
-            inner.drawn = (now, self.rng.chance(500_000));
+        if inner.in_flight_decision.at != now {
+            inner.in_flight_decision = InFlightDecision { at: now, drops: self.rng.chance(500_000) };
         }
-        inner.drawn.1
+        inner.in_flight_decision.drops
     }
 
     /// Sends on the traffic that a link has withheld, with random delays that may reorder it.
@@ -311,7 +330,8 @@ impl<H: Host> Net<H> {
         let sent = self.host.now();
         let arrive = move || {
             if net.lock().has_lost(from, to, sent) {
-                return net.probe.lost(number);
+                net.probe.lost(number);
+                return;
             }
             net.deliver(from, to, number, &bytes);
         };
@@ -322,18 +342,25 @@ impl<H: Host> Net<H> {
     /// traffic arrives promptly, as it would when a connection retransmits.
     pub fn due(&self, sent: Micros, at: Micros) -> Micros {
         let inner = self.lock();
-        let calm = inner.calm_from.filter(|calm| sent <= *calm);
-        calm.map_or(at, |calm| at.min(calm + inner.usual.delay.1))
+        match inner.calm_from {
+            Some(healed_at) if sent <= healed_at => at.min(healed_at + inner.usual.delay.1),
+            _ => at,
+        }
     }
 
     /// Runs `act` when traffic that was sent at `sent` arrives: at the time `at`, or earlier if the network heals first.
     fn arrive(&self, sent: Micros, at: Micros, act: Box<dyn FnOnce() + Send>) {
-        let look = self.host.now() + POLL_INTERVAL;
-        if at <= look {
-            return self.host.at(at, act);
+        let poll_at = self.host.now() + POLL_INTERVAL;
+        if at <= poll_at {
+            self.host.at(at, act);
+            return;
         }
         let net = self.clone();
-        self.host.at(look, Box::new(move || net.arrive(sent, net.due(sent, at).max(look), act)));
+        let poll = move || {
+            let due = net.due(sent, at).max(poll_at);
+            net.arrive(sent, due, act);
+        };
+        self.host.at(poll_at, Box::new(poll));
     }
 
     /// Waits for the network delay `delay` of traffic that is sent now. The wait is cut short if the network heals.
@@ -349,17 +376,18 @@ impl<H: Host> Net<H> {
     /// With the probability `link.echoes`, schedules `arrive` to deliver a duplicate of the current message much later. The duplicate is
     /// dropped if the network heals first.
     fn echo(&self, link: Link, arrive: impl FnOnce(&Self) + Send + 'static) {
-        if self.rng.chance(link.echoes) {
-            let net = self.clone();
-            let sent = self.host.now();
-            let again = move || {
-                if net.lock().calm_from.is_none_or(|calm| sent > calm) {
-                    arrive(&net);
-                }
-            };
-            let after = self.rng.log_between(link.echo_after.0, link.echo_after.1);
-            self.host.at(sent + after, Box::new(again));
+        if !self.rng.chance(link.echoes) {
+            return;
         }
+        let net = self.clone();
+        let sent = self.host.now();
+        let arrive_unless_healed = move || {
+            if net.lock().calm_from.is_none_or(|healed_at| sent > healed_at) {
+                arrive(&net);
+            }
+        };
+        let delay = self.rng.log_between(link.echo_after.0, link.echo_after.1);
+        self.host.at(sent + delay, Box::new(arrive_unless_healed));
     }
 
     /// Returns the default behaviour of a link, which applies wherever no fault has changed it.
@@ -380,8 +408,10 @@ impl<H: Host> Net<H> {
         let now = self.host.now();
         let mut inner = self.lock();
         let inner = &mut *inner;
-        for (ends, _) in std::mem::take(&mut inner.links).into_iter().filter(|(_, link)| link.cut) {
-            inner.healed.insert(ends, now);
+        for (ends, link) in std::mem::take(&mut inner.links) {
+            if link.cut {
+                inner.healed.insert(ends, now);
+            }
         }
         inner.usual = usual;
         inner.calm_from = Some(now);
@@ -415,6 +445,7 @@ impl<H: Host> Net<H> {
         self.lock().endpoints.insert(address, endpoint);
         self.lock().refuses_from.remove(&address);
         self.set_headroom(local.id, Headroom::Ample);
+
         let net = self.clone();
         let known = peers.clone();
         let id = local.id;
@@ -451,7 +482,9 @@ impl<H: Host> Net<H> {
     pub fn close(&self, address: Address) {
         let mut inner = self.lock();
         let endpoint = inner.endpoints.remove(&address);
-        inner.relayed_until.entry(address).and_modify(|until| *until = self.host.now().min(*until));
+        if let Some(until) = inner.relayed_until.get_mut(&address) {
+            *until = self.host.now().min(*until);
+        }
         let vanished = endpoint.is_some() && self.drops_in_flight(&mut inner);
         if vanished {
             inner.died.insert(address, self.host.now());
@@ -474,7 +507,10 @@ impl<H: Host> Net<H> {
     /// Draws the delay of one message on the link from one address to another. Returns `None` if the message is lost.
     pub fn passage(&self, from: Address, to: Address) -> Option<Micros> {
         let link = self.link(from, to);
-        (!link.cut && !self.rng.chance(link.loss)).then(|| self.delay(link))
+        if link.cut || self.rng.chance(link.loss) {
+            return None;
+        }
+        Some(self.delay(link))
     }
 
     /// Makes `member` appear diverged, by falsifying the state hashes above the index `beyond` in heartbeats to and from it.
@@ -485,83 +521,6 @@ impl<H: Host> Net<H> {
     /// Stops falsifying state hashes for `member`, which has stopped to repair itself. Undoes [`Self::set_apart`].
     pub(crate) fn end_apart(&self, member: Address) {
         self.lock().apart.take_if(|(apart, _)| *apart == member);
-    }
-
-    /// Reports an outgoing Raft message to the trace, the oracles and waiting faults. Returns its sequence number in the trace.
-    fn announce(&self, from: Address, to: Address, message: &Message) -> u64 {
-        let number = self.probe.sent(from, to, message);
-        (self.on_message)(message);
-        self.moments.output(from, Output::Message);
-        match message.body {
-            Body::Vote { pre: false, .. } => self.moments.come(Moment::Campaigns, from),
-            Body::VoteReply { pre: false, granted: true } => self.moments.come(Moment::Votes, from),
-            Body::TimeoutNow => self.moments.come(Moment::HandsOver, from),
-            Body::Snapshot(_) => self.moments.come(Moment::SendsSnapshot, from),
-            _ => {}
-        }
-        number
-    }
-
-    /// Sends one Raft message over a link, which may lose, withhold, delay or duplicate it.
-    fn send(&self, from: Address, to: Address, message: &Message, bytes: Vec<u8>) {
-        let link = self.link(from, to);
-        let number = self.announce(from, to, message);
-        // A real connection never delivers twice. Messages that Raft must tolerate twice are duplicated anyway, but not a proposal, which
-        // would be appended twice.
-        let once = matches!(message.body, Body::Propose { .. });
-        if !link.cut && !once && link.echoes > 0 {
-            // A lost message can have an echo too, which then looks like a very long delay.
-            let bytes = bytes.clone();
-            self.echo(link, move |net| net.deliver(from, to, number, &bytes));
-        }
-        if link.cut || self.rng.chance(link.loss) {
-            self.probe.lost(number);
-            // The sender notices a cut link, though not always at the first message.
-            if link.cut && self.rng.chance(500_000) {
-                self.notify(from, PeerEvent::Unreachable(message.to));
-            }
-            return;
-        }
-        let put = |bytes| {
-            if link.held {
-                self.lock().held.entry((from, to)).or_default().push(Held::Message(number, bytes));
-            } else if self.is_narrow(to) {
-                self.carry_narrowly(from, to, number, bytes, matches!(message.body, Body::Append { .. }));
-            } else {
-                self.carry(from, to, number, bytes, self.delay(link));
-            }
-        };
-        if !once && self.rng.chance(link.twice) {
-            put(bytes.clone());
-        }
-        put(bytes);
-    }
-
-    fn deliver(&self, from: Address, to: Address, number: u64, bytes: &[u8]) {
-        // What can't be decoded is dropped, as a real link drops it.
-        let Ok(message) = wire::raft::decode_message(bytes) else { return self.probe.lost(number) };
-        let inner = self.lock();
-        let sender = inner.endpoints.get(&from);
-        let Some(receiver) = inner.endpoints.get(&to) else { return self.probe.lost(number) };
-        let mut known = lock(&receiver.peers);
-        if known.removed.contains(&message.from) {
-            self.probe.lost(number);
-            // The sender may have exited, and another member may have taken its address.
-            if let Some(sender) = sender.filter(|sender| sender.id == message.from) {
-                sender.notify(PeerEvent::TurnedAwayBy(message.to));
-            }
-            return;
-        }
-        if message.to != receiver.id {
-            return self.probe.lost(number);
-        }
-        // Learn the address of an unknown or moved sender so that it can be answered, as the peer port does from `X-PeerURLs`.
-        let port = || sender.and_then(|sender| sender.ports.last().copied()).unwrap_or(PEER_PORT);
-        if known.places.get(&message.from).is_none_or(|(address, _)| *address != from) {
-            known.places.insert(message.from, (from, port()));
-        }
-        self.probe.delivered(number, to, bytes);
-        receiver.notify(PeerEvent::Message(inner.falsify_hash(from, to, message)));
     }
 
     /// Injects `message` directly into the inbox of the member at `to`, bypassing the links.

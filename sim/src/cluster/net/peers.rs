@@ -1,7 +1,11 @@
 //! Implements the server's `PeerNet` trait on the simulated network. Depending on the run, a member's messages travel
 //! one by one over simulated links, or through the production peer transport.
 
-use std::{collections::BTreeMap, path::PathBuf, sync::MutexGuard};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::MutexGuard,
+};
 
 use kontiki::{
     error::Refusal,
@@ -69,46 +73,58 @@ impl<H: Host> SimPeers<H> {
     /// Returns the address of the peer `id`, or `None` if the peer is unknown or no longer listens on the port that
     /// this member knows.
     fn address(&self, id: NodeId) -> Option<Address> {
-        let (address, port) = self.known().places.get(&id).copied()?;
-        self.net.listens(address, port).then_some(address)
+        let (address, port) = self.known().locations.get(&id).copied()?;
+        if self.net.listens(address, port) { Some(address) } else { None }
     }
 
     /// Returns the address to which Raft messages for the peer `id` go. If this member's URL for the peer is outdated,
     /// they still arrive over the stream that the peer has dialled.
     fn linked(&self, id: NodeId) -> Option<Address> {
-        self.address(id).or_else(|| {
-            let (address, _) = self.known().places.get(&id).copied()?;
-            self.net.dialled(address, self.me).then_some(address)
-        })
+        if let Some(address) = self.address(id) {
+            return Some(address);
+        }
+        let (address, _) = self.known().locations.get(&id).copied()?;
+        if self.net.dialled(address, self.me) { Some(address) } else { None }
+    }
+
+    /// Returns the contents of a file on the member's disk, or `None` if it can't be read.
+    fn read_file(&self, path: &Path) -> Option<Vec<u8>> {
+        let file = self.disk.open(path, OpenMode::Read).ok()?;
+        let mut contents = vec![0; file.len().ok()? as usize];
+        file.read_at(0, &mut contents).ok()?;
+        Some(contents)
     }
 }
 
 impl<H: Host> PeerNet for SimPeers<H> {
     fn send(&self, messages: Vec<Message>) {
-        self.observer.iter().for_each(|observer| observer.sent(&messages));
+        if let Some(observer) = &self.observer {
+            observer.sent(&messages);
+        }
         if let Carrier::Http(http) = &self.carrier {
-            return http.send(
-                messages.into_iter().map(|message| self.net.announce_on_wire(self, message)).collect(),
-            );
+            let announced = messages.into_iter().map(|message| self.net.announce_on_wire(self, message));
+            http.send(announced.collect());
+            return;
         }
         if let Carrier::Transport(links) = &self.carrier {
-            return links.send(messages);
+            links.send(messages);
+            return;
         }
         for message in messages {
             if let Some(to) = self.linked(message.to) {
                 let bytes = wire::raft::encode_message(&message);
                 self.net.send(self.me, to, &message, bytes);
-            } else if self.known().places.contains_key(&message.to) {
+            } else if self.known().locations.contains_key(&message.to) {
                 self.net.notify(self.me, PeerEvent::Unreachable(message.to));
             }
         }
     }
 
     fn add_peer(&self, id: NodeId, urls: Vec<String>) {
-        if let Some(place) = urls.iter().find_map(|url| place_of(url)) {
+        if let Some(location) = urls.iter().find_map(|url| place_of(url)) {
             let mut known = self.known();
             known.removed.remove(&id);
-            known.places.insert(id, place);
+            known.locations.insert(id, location);
         }
         match &self.carrier {
             Carrier::Messages => {}
@@ -125,12 +141,17 @@ impl<H: Host> PeerNet for SimPeers<H> {
         }
         let mut known = self.known();
         known.removed.insert(id);
-        known.places.remove(&id);
+        known.locations.remove(&id);
     }
 
     fn capabilities(&self, id: NodeId) -> PeerCapabilities {
-        let mut capabilities = self.http().map_or(PeerCapabilities::KONTIKI, |http| http.capabilities(id));
-        if matches!(&self.carrier, Carrier::Transport(links) if links.sends_table_files_to(id)) {
+        let mut capabilities = match self.http() {
+            Some(http) => http.capabilities(id),
+            None => PeerCapabilities::KONTIKI,
+        };
+        if let Carrier::Transport(links) = &self.carrier
+            && links.sends_table_files_to(id)
+        {
             capabilities.snapshots = SnapshotForm::TableFiles;
         }
         let inner = self.net.lock();
@@ -146,23 +167,22 @@ impl<H: Host> PeerNet for SimPeers<H> {
     }
 
     fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
-        self.observer.iter().for_each(|observer| observer.sent(std::slice::from_ref(&message)));
+        if let Some(observer) = &self.observer {
+            observer.sent(std::slice::from_ref(&message));
+        }
         if let Carrier::Http(http) = &self.carrier {
-            return http.send_snapshot(to, self.net.announce_on_wire(self, message), body);
+            http.send_snapshot(to, self.net.announce_on_wire(self, message), body);
+            return;
         }
         if let Carrier::Transport(links) = &self.carrier {
-            return links.send_snapshot(to, message, body);
+            links.send_snapshot(to, message, body);
+            return;
         }
         let Some(address) = self.address(to) else {
-            return self.net.notify(self.me, PeerEvent::SnapshotSent { to, ok: false });
+            self.net.notify(self.me, PeerEvent::SnapshotSent { to, ok: false });
+            return;
         };
-        let read = || {
-            let file = self.disk.open(&body, OpenMode::Read).ok()?;
-            let mut contents = vec![0; file.len().ok()? as usize];
-            file.read_at(0, &mut contents).ok()?;
-            Some(contents)
-        };
-        self.net.send_snapshot(self.me, address, message, read());
+        self.net.send_snapshot(self.me, address, message, self.read_file(&body));
     }
 
     fn active_since(&self, id: NodeId) -> Option<Instant> {
@@ -191,7 +211,9 @@ impl<H: Host> PeerNet for SimPeers<H> {
             Carrier::Transport(links) => links.is_gone(id),
             Carrier::Messages => self.address(id).is_some_and(|peer| self.net.is_refused(self.me, peer)),
         };
-        self.observer.iter().filter(|_| is_gone).for_each(|observer| observer.finds_gone(self.id, id));
+        if is_gone && let Some(observer) = &self.observer {
+            observer.finds_gone(self.id, id);
+        }
         is_gone
     }
 

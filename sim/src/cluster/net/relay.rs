@@ -72,6 +72,13 @@ impl<H: Host> Net<H> {
         self.lock().relay_resets_until.insert(from, until);
     }
 
+    /// Returns the process of the member at `address` and its handler of relayed requests, if it has one.
+    fn relay_server_at(&self, address: Address) -> Option<(Process, ServeRelayed)> {
+        let inner = self.lock();
+        let endpoint = inner.endpoints.get(&address)?;
+        Some((endpoint.process, endpoint.serve_relayed.clone()?))
+    }
+
     fn draws_relay_reset(&self, from: Address) -> bool {
         let until = self.lock().relay_resets_until.get(&from).copied().unwrap_or(0);
         self.host.now() < until && self.rng.chance(RESETS)
@@ -95,11 +102,14 @@ impl<H: Host> Net<H> {
 
 impl<H: Host> RelayLinks for Links<H> {
     fn to(&self, peer: NodeId) -> Option<Arc<dyn RelayLink>> {
-        let peers = self.net.lock().endpoints.get(&self.from)?.peers.clone();
-        let (to, _) = *lock(&peers).places.get(&peer)?;
+        let peers = self.net.peers_of(self.from)?;
+        let (to, _) = *lock(&peers).locations.get(&peer)?;
         // A relay key identifies one process, so a different member at that address would reject every request.
         let is_other = self.net.lock().endpoints.get(&to).is_some_and(|endpoint| endpoint.id != peer);
-        (!is_other).then(|| Arc::new(Link { links: self.clone(), to }) as _)
+        if is_other {
+            return None;
+        }
+        Some(Arc::new(Link { links: self.clone(), to }))
     }
 
     fn set_active(&self, _: bool) {}
@@ -157,7 +167,7 @@ impl<H: Host> Link<H> {
     /// that the connection breaks.
     async fn cross(&self, from: Address, to: Address, bytes: usize) -> Option<()> {
         let net = &self.links.net;
-        let began = self.links.net.host.now();
+        let began = net.host.now();
         while net.link(from, to).cut || net.link(from, to).held {
             net.host.sleep(RETRANSMIT_EVERY).await;
             if net.host.now() - began >= self.links.breaks_after {
@@ -170,6 +180,13 @@ impl<H: Host> Link<H> {
         Some(())
     }
 
+    /// Sends an empty packet in each direction, first from `from` to `to`. Returns whether both have arrived.
+    async fn round_trip(&self, from: Address, to: Address) -> bool {
+        let there = self.cross(from, to, 0).await;
+        let back = self.cross(to, from, 0).await;
+        there.is_some() && back.is_some()
+    }
+
     async fn exchange(
         self,
         lane: Lane,
@@ -180,18 +197,25 @@ impl<H: Host> Link<H> {
         let from = self.links.from;
         let to = self.to;
         // A connection can't be opened or kept open unless the reverse link works too.
-        let (Some(()), Some(())) = (self.cross(to, from, 0).await, self.cross(from, to, 0).await) else {
+        if !self.round_trip(to, from).await {
             return;
+        }
+        let (process, serve) = match net.relay_server_at(to) {
+            Some(server) if !reply.is_closed() => server,
+            _ => {
+                drop(reply.send(Err(io::ErrorKind::NotConnected.into())));
+                return;
+            }
         };
-        let found =
-            net.lock().endpoints.get(&to).and_then(|end| Some((end.process, end.serve_relayed.clone()?)));
-        let Some((process, serve)) = found.filter(|_| !reply.is_closed()) else {
-            return drop(reply.send(Err(io::ErrorKind::NotConnected.into())));
-        };
+
         let (mut respond, responded) = oneshot::channel();
         let link = self.clone();
         let serving = async move {
-            let response = tokio::select! { biased; () = respond.closed() => return, response = serve(request) => response };
+            let response = tokio::select! {
+                biased;
+                () = respond.closed() => return,
+                response = serve(request) => response,
+            };
             drop(respond.send(response.map(|body| link.pipe(to, from, body))));
         };
         net.host.spawn(process, Box::pin(serving));
@@ -199,14 +223,20 @@ impl<H: Host> Link<H> {
         let response = tokio::select! {
             biased;
             response = &mut responded => response,
-            () = reply.closed() => return self.cross(from, to, 0).await.unwrap_or_default(),
+            () = reply.closed() => {
+                // The handler keeps running until the caller's reset has crossed the link.
+                self.cross(from, to, 0).await;
+                return;
+            }
             () = self.breaks() => return,
         };
         // A member whose probes fail would give the target up, and relay nothing.
         if lane != Lane::Probes && net.draws_relay_reset(from) {
-            return net.probe.count("relay: connection reset");
+            net.probe.count("relay: connection reset");
+            return;
         }
-        if let (Ok(response), Some(())) = (response, self.cross(to, from, 0).await) {
+        let has_crossed = self.cross(to, from, 0).await.is_some();
+        if has_crossed && let Ok(response) = response {
             drop(reply.send(Ok(response)));
         }
     }
@@ -217,7 +247,7 @@ impl<H: Host> Link<H> {
         let to = self.to;
         loop {
             self.links.net.host.sleep(self.links.breaks_after).await;
-            if self.cross(from, to, 0).await.and(self.cross(to, from, 0).await).is_none() {
+            if !self.round_trip(from, to).await {
                 return;
             }
         }
@@ -239,21 +269,26 @@ impl<H: Host> Link<H> {
                 let Ok(frame) = frame.transpose() else { return };
                 let bytes = frame.as_ref().and_then(|frame| frame.data_ref()).map_or(0, |data| data.len());
                 let is_last = frame.is_none();
-                if link.cross(from, to, bytes).await.is_none() || sender.send(frame).await.is_err() || is_last
-                {
+                if link.cross(from, to, bytes).await.is_none() {
+                    return;
+                }
+                if sender.send(frame).await.is_err() || is_last {
                     return;
                 }
             }
         };
         let process = self.links.net.lock().endpoints.get(&from).map(|endpoint| endpoint.process);
-        process
-            .into_iter()
-            .zip([pump])
-            .for_each(|(process, pump)| self.links.net.host.spawn(process, Box::pin(pump)));
+        match process {
+            Some(process) => self.links.net.host.spawn(process, Box::pin(pump)),
+            None => drop(pump),
+        }
+
         let frames = stream::unfold(Some(receiver), async |receiver| {
             let mut receiver = receiver?;
             match receiver.recv().await {
-                Some(frame) => Some((Ok(frame?), Some(receiver))),
+                Some(Some(frame)) => Some((Ok(frame), Some(receiver))),
+                // The pump marks the regular end of the body with `None`.
+                Some(None) => None,
                 None => Some((Err(io::Error::from(io::ErrorKind::ConnectionReset)), None)),
             }
         });

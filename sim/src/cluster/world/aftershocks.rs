@@ -61,7 +61,8 @@ pub(super) struct Drawn {
     chance: u32,
     /// The chance that an injected failure also crashes all other members, in parts per million.
     together: u32,
-    left: u64,
+    /// The number of failures that may still be injected.
+    remaining: u64,
     /// The time by which all of these failures have been injected, and the crashed members have been restarted.
     until: Micros,
 }
@@ -93,10 +94,11 @@ impl Armed {
     /// Clears the scheduled failure from `disk` after the member's process has ended. Unless it was a planned power
     /// loss, the disk is powered again, so that the way the process ended decides whether unsynced data is lost.
     pub fn disarm(self, disk: &MemDisk) {
-        match &self.planned {
-            _ if !self.has_struck(disk) => {}
-            Some(loss) => loss.has_struck.store(true, Relaxed),
-            None => disk.revive(),
+        if self.has_struck(disk) {
+            match &self.planned {
+                Some(loss) => loss.has_struck.store(true, Relaxed),
+                None => disk.revive(),
+            }
         }
         disk.heal();
     }
@@ -127,17 +129,19 @@ impl<H: Host> World<H> {
         self.lock().aftershocks = Some(Aftershocks::Drawn(Drawn {
             chance: *rng.pick(&[300_000, 550_000, 800_000]),
             together: *rng.pick(&[0, 100_000, 500_000]),
-            left: rng.between(SHOCKS_MAX.0, SHOCKS_MAX.1),
+            remaining: rng.between(SHOCKS_MAX.0, SHOCKS_MAX.1),
             rng: rng.clone(),
             until,
         }));
         if rng.chance(300_000) {
-            self.addresses().into_iter().for_each(|address| self.follow_start(address));
+            for address in self.addresses() {
+                self.follow_start(address);
+            }
         }
         for (moment, chance) in [(Moment::GetsSnapshot, 700_000), (Moment::Flushes, 300_000)] {
             if rng.chance(chance) {
-                self.host
-                    .spawn(Process::WORLD, Box::pin(self.clone().follow_moments(moment, rng.clone(), until)));
+                let follow = self.clone().follow_moments(moment, rng.clone(), until);
+                self.host.spawn(Process::WORLD, Box::pin(follow));
             }
         }
     }
@@ -159,13 +163,15 @@ impl<H: Host> World<H> {
     pub(super) fn follow_start(&self, address: Address) {
         let shocks = self.lock().aftershocks.clone();
         if let Some(Aftershocks::Planned { loss, until }) = shocks {
-            return self.arm_planned_loss(address, &loss, until);
+            self.arm_planned_loss(address, &loss, until);
+            return;
         }
-        let repairs = self.slot(address, |slot| slot.health.damaged) == Some(true);
-        self.follow(
-            address,
-            |rng| if repairs { OPERATIONS[OPERATIONS.len() - 1] } else { *rng.pick(&OPERATIONS) },
-        );
+        if self.is_damaged(address) {
+            // The member may repair itself, which is the longest kind of recovery.
+            self.follow(address, |_| OPERATIONS[OPERATIONS.len() - 1]);
+        } else {
+            self.follow(address, |rng| *rng.pick(&OPERATIONS));
+        }
     }
 
     /// At random, schedules a failure of the member at `address`. `operations` draws how many disk operations ahead it
@@ -173,16 +179,17 @@ impl<H: Host> World<H> {
     fn follow(&self, address: Address, operations: impl FnOnce(&Rng) -> u64) {
         let mut state = self.lock();
         let state = &mut *state;
-        let (Some(Aftershocks::Drawn(shocks)), Some(slot)) =
-            (&mut state.aftershocks, state.slots.get_mut(&address))
-        else {
-            return;
-        };
-        let Some(process) = slot.process.filter(|_| slot.armed.is_none() && !slot.given_up) else { return };
-        if shocks.left == 0 || self.host.now() >= shocks.until || !shocks.rng.chance(shocks.chance) {
+        let Some(Aftershocks::Drawn(shocks)) = &mut state.aftershocks else { return };
+        let Some(slot) = state.slots.get_mut(&address) else { return };
+        let Some(process) = slot.process else { return };
+        if slot.armed.is_some() || slot.given_up {
             return;
         }
-        shocks.left -= 1;
+        if shocks.remaining == 0 || self.host.now() >= shocks.until || !shocks.rng.chance(shocks.chance) {
+            return;
+        }
+
+        shocks.remaining -= 1;
         let point = shocks.point(operations(&shocks.rng));
         let done = slot.disk.operations();
         match point {
@@ -193,8 +200,8 @@ impl<H: Host> World<H> {
         if let Point::Operation(after) | Point::Error(after, _) = point {
             slot.armed = Some(Armed { operation: done + after, planned: None });
         }
-        self.host
-            .spawn(Process::WORLD, Box::pin(self.clone().strike(address, process, point, shocks.clone())));
+        let strike = self.clone().strike(address, process, point, shocks.clone());
+        self.host.spawn(Process::WORLD, Box::pin(strike));
     }
 
     /// Returns whether the member's disk has reached the operation at which a crash or error was scheduled.
@@ -214,9 +221,13 @@ impl<H: Host> World<H> {
             () = self.reach(address, process, point, &rng) => {}
         }
         let living = self.living();
-        if self.process(address) != Some(process) || !living.contains(&address) && !self.is_struck(address) {
+        if self.process(address) != Some(process) {
             return;
         }
+        if !living.contains(&address) && !self.is_struck(address) {
+            return;
+        }
+
         let end = *rng.pick(&[End::Kill, End::Power]);
         self.probe.count(match point {
             Point::Error(..) if self.is_struck(address) => "aftershock: disk error",
@@ -229,23 +240,34 @@ impl<H: Host> World<H> {
             self.probe.count("aftershock: of all members");
             hit.extend(living.into_iter().filter(|other| *other != address && self.runs(*other)));
         }
-        hit.iter().for_each(|member| self.crash(*member, end));
+        for member in &hit {
+            self.crash(*member, end);
+        }
+
         // If another fault crashes or abandons a member meanwhile, that fault decides when it restarts.
-        let life = |member| self.slot(member, |slot| (!slot.given_up).then_some(slot.incarnation)).flatten();
-        let lives: Vec<_> = hit.iter().map(|member| life(*member)).collect();
-        self.until(until.min(self.host.now() + rng.log_between(DOWN.0, DOWN.1))).await;
-        for (member, before) in hit.into_iter().zip(lives) {
-            if before.is_some() && life(member) == before {
+        let incarnations: Vec<_> = hit.iter().map(|member| self.living_incarnation(*member)).collect();
+        let restart_at = until.min(self.host.now() + rng.log_between(DOWN.0, DOWN.1));
+        self.until(restart_at).await;
+        for (member, before) in hit.into_iter().zip(incarnations) {
+            if before.is_some() && self.living_incarnation(member) == before {
                 self.start(member);
             }
         }
+    }
+
+    /// Returns the incarnation of the member at `address`, or `None` if it is no longer expected to serve.
+    fn living_incarnation(&self, address: Address) -> Option<u32> {
+        let state = self.lock();
+        let slot = state.slots.get(&address)?;
+        if slot.given_up { None } else { Some(slot.incarnation) }
     }
 
     /// Waits until `process` reaches `point`, where a failure is to be injected. At a disk operation, the wait also
     /// ends if the process exits.
     async fn reach(&self, address: Address, process: Process, point: Point, rng: &Rng) {
         if let Point::Output(skip, output) = point {
-            return drop(self.moments.next_output(address, output, skip).await);
+            let _ = self.moments.next_output(address, output, skip).await;
+            return;
         }
         self.wait_until_struck(address, process).await;
         if matches!(point, Point::Error(..)) {

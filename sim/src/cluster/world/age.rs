@@ -62,11 +62,8 @@ impl<H: Host> World<H> {
         let mut state = self.lock();
         state.compacted.insert(revision);
         state.history.settings.first_revision = revision;
-        state.history.ops.push(Op::by_a_member(
-            0,
-            Micros(0),
-            pb::CompactionRequest { revision, physical: false },
-        ));
+        let call = pb::CompactionRequest { revision, physical: false };
+        state.history.ops.push(Op::by_a_member(0, Micros(0), call));
         Ok(())
     }
 
@@ -79,10 +76,10 @@ impl<H: Host> World<H> {
 /// Changes a restored member as if it had taken a checkpoint at the entry `last`, and had no entries after it.
 fn move_log_to(disk: &MemDisk, tables: &MemBackend, last: LogId) -> Result<(), Fault> {
     let paths = Paths::new(DATA.as_ref(), None);
-    let restored = snapshot_file::list_snapshots(disk, &paths.snap)?;
-    let restored = *restored.first().expect("a restore writes a snapshot file");
-    let mut snapshot =
-        snapshot_file::read_snapshot(disk, &paths.snap.join(snapshot_file::snapshot_name(restored)))?;
+    let snapshots = snapshot_file::list_snapshots(disk, &paths.snap)?;
+    let restored = *snapshots.first().expect("a restore writes a snapshot file");
+    let path = paths.snap.join(snapshot_file::snapshot_name(restored));
+    let mut snapshot = snapshot_file::read_snapshot(disk, &path)?;
     snapshot.meta.last = last;
     snapshot_file::write_snapshot(disk, &paths.snap, &snapshot)?;
 

@@ -16,6 +16,12 @@ use crate::{
     plan::ClusterSettings,
 };
 
+/// Returns the first index that the WAL segment `name` can hold, or `None` if that is not the name of a segment.
+fn first_index(name: &str) -> Option<u64> {
+    let (_, index) = name.strip_suffix(".wal")?.split_once('-')?;
+    u64::from_str_radix(index, 16).ok()
+}
+
 impl<H: Host> World<H> {
     /// Makes all members that start from now on write their continuous backup to `bucket`.
     pub(crate) fn back_up_to(&self, bucket: Bucket<H>) {
@@ -42,24 +48,27 @@ impl<H: Host> World<H> {
     /// Returns the continuous-backup status of the member at `address`, and the time at which it began to serve. `None`
     /// if it is not serving or has no backup.
     pub(crate) fn backup_status(&self, address: Address) -> Option<(Backup, Micros)> {
-        self.slot(address, |slot| slot.backup.clone().filter(|_| slot.up.is_some())).flatten()
+        let state = self.lock();
+        let slot = state.slots.get(&address)?;
+        if slot.up.is_some() { slot.backup.clone() } else { None }
     }
 
     /// Handles the removal of a file by a member. If its WAL still has as many segments as its limits allow, the backup
     /// oracles tolerate the loss of the older entries.
     pub(super) fn note_purge(&self, address: Address) {
-        let is_tight =
-            |bucket: &Bucket<H>| bucket.options.wal_bytes_max < ArchiveOptions::default().wal_bytes_max;
-        let Some(bucket) = self.bucket().filter(is_tight) else { return };
-        let Some((disk, options)) = self.disk(address).zip(self.started_with(address)) else { return };
-        // A segment's name ends in the first index that it can hold.
-        let first =
-            |name: &String| u64::from_str_radix(name.strip_suffix(".wal")?.split_once('-')?.1, 16).ok();
+        let Some(bucket) = self.bucket() else { return };
+        let is_tight = bucket.options.wal_bytes_max < ArchiveOptions::default().wal_bytes_max;
+        if !is_tight {
+            return;
+        }
+        let Some(disk) = self.disk(address) else { return };
+        let Some(options) = self.started_with(address) else { return };
+
         let names = disk.fork().list(&Path::new(DATA).join("member/wal")).unwrap_or_default();
-        let firsts: Vec<u64> = names.iter().filter_map(first).collect();
+        let first_indices: Vec<u64> = names.iter().filter_map(|name| first_index(name)).collect();
         let allowed = options.wals_max + (bucket.options.wal_bytes_max / options.segment_bytes) as usize;
-        if options.wals_max > 0 && firsts.len() >= allowed {
-            bucket.allow_log_gap(address, Some(firsts[0]));
+        if options.wals_max > 0 && first_indices.len() >= allowed {
+            bucket.allow_log_gap(address, Some(first_indices[0]));
         }
     }
 
@@ -72,15 +81,15 @@ impl<H: Host> World<H> {
         backend: SimBackend,
     ) -> SimBackend {
         let Some(bucket) = bucket else { return backend };
-        if slot.excused {
+        if slot.is_exempt {
             bucket.allow_log_gap(address, None);
         }
         let archive = bucket.archive(address);
         let replaced = bucket.clone();
         backend.archiving(Archiving {
             archive,
-            took: Arc::new(move |tables, batch, index| bucket.took(tables, batch, index)),
-            replaced: Arc::new(move || replaced.allow_log_gap(address, None)),
+            on_applied: Arc::new(move |tables, batch, index| bucket.note_applied(tables, batch, index)),
+            on_replaced: Arc::new(move || replaced.allow_log_gap(address, None)),
         })
     }
 }

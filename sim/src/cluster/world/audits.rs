@@ -23,9 +23,10 @@ impl<H: Host> World<H> {
     /// Compares the in-memory state of the member at `address` with its backend at random intervals, until its process
     /// exits. Does nothing without `ScenarioOption::Audits`.
     pub(super) fn keep_auditing(&self, address: Address) {
-        let Some(process) = self.process(address).filter(|_| self.has(ScenarioOption::Audits)) else {
+        if !self.has(ScenarioOption::Audits) {
             return;
-        };
+        }
+        let Some(process) = self.process(address) else { return };
         let world = self.clone();
         let rng = Rng::of(self.seed ^ self.host.now(), "audits");
         let audits = async move {
@@ -40,8 +41,11 @@ impl<H: Host> World<H> {
     /// Schedules one comparison of the member's in-memory state with its backend, for when its apply worker has
     /// finished its current job.
     pub(super) fn audit(&self, address: Address) {
-        let running = self.process(address).zip(self.handle(address));
-        let Some((process, handle)) = running.filter(|_| self.has(ScenarioOption::Audits)) else { return };
+        if !self.has(ScenarioOption::Audits) {
+            return;
+        }
+        let Some(process) = self.process(address) else { return };
+        let Some(handle) = self.handle(address) else { return };
         let world = self.clone();
         let audit = async move {
             // The audit returns an error only if the member is stopping.
@@ -55,7 +59,9 @@ impl<H: Host> World<H> {
                 }
             })
             .await;
-            Exemption::LockedNode.applies(internals::audit_node(&handle).await == Ok(false));
+            if internals::audit_node(&handle).await == Ok(false) {
+                Exemption::LockedNode.count();
+            }
         };
         self.host.spawn(process, Box::pin(audit));
     }

@@ -17,7 +17,7 @@ use kontiki::{
     table::Tables,
 };
 
-use super::{DATA, End, Slot, World, name, recovery, repairs};
+use super::{DATA, End, World, name, recovery, repairs};
 use crate::{
     base::{
         rng::Rng,
@@ -32,7 +32,7 @@ use crate::{
 pub struct Unmounted {
     disk: MemDisk,
     tables: MemBackend,
-    excused: bool,
+    is_exempt: bool,
 }
 
 impl<H: Host> World<H> {
@@ -68,23 +68,27 @@ impl<H: Host> World<H> {
         Self { probe: self.probe.clone(), ..world }
     }
 
-    /// Creates a separate simulated cluster on the same driver, with the scenario option `extra`. It inherits this
+    /// Creates a separate simulated cluster on the same driver, with the scenario option `option`. It inherits this
     /// cluster's options for audits, table files and enumerated power losses.
     pub(super) fn with_same_checks(
         &self,
         knobs: ClusterSettings,
         seed: u64,
-        extra: Option<ScenarioOption>,
+        option: Option<ScenarioOption>,
     ) -> Self {
-        let kept = [ScenarioOption::Audits, ScenarioOption::TableFiles, ScenarioOption::EveryPowerLoss]
-            .into_iter()
-            .filter(|extra| self.has(*extra));
-        Self::with_extras(self.host.clone(), knobs, seed, kept.chain(extra).collect(), false)
+        let mut options = BTreeSet::from([
+            ScenarioOption::Audits,
+            ScenarioOption::TableFiles,
+            ScenarioOption::EveryPowerLoss,
+        ]);
+        options.retain(|inherited| self.has(*inherited));
+        options.extend(option);
+        Self::with_extras(self.host.clone(), knobs, seed, options, false)
     }
 
     /// Lets the member at `address` exit without failing the run, although its disk is intact.
     pub(crate) fn allow_exits(&self, address: Address) {
-        self.slot(address, |slot| slot.excused = true);
+        self.slot(address, |slot| slot.is_exempt = true);
     }
 
     /// Sets whether the oracles tolerate that members with the same cluster id have diverging histories.
@@ -98,13 +102,25 @@ impl<H: Host> World<H> {
 
     /// Replaces the disk and backend of a stopped member with empty ones. The member keeps its flags.
     pub(crate) fn lose_disk(&self, address: Address) {
-        self.slot(address, |slot| (slot.disk, slot.tables, slot.health) = Default::default());
+        self.slot(address, |slot| {
+            slot.disk = MemDisk::default();
+            slot.tables = MemBackend::default();
+            slot.health = repairs::Health::default();
+        });
     }
 
     /// Adds a stopped member at `address` with an existing disk and backend. Its `--initial-cluster` lists only itself.
     pub fn add_member(&self, address: Address, disk: MemDisk, tables: MemBackend) {
         self.add_slot(address, BTreeMap::from([(name(address), vec![peer_url(address)])]), false);
-        self.slot(address, |slot| (slot.disk, slot.tables) = (disk, tables));
+        self.set_storage(address, disk, tables);
+    }
+
+    /// Gives the stopped member at `address` another disk and backend.
+    fn set_storage(&self, address: Address, disk: MemDisk, tables: MemBackend) {
+        self.slot(address, |slot| {
+            slot.disk = disk;
+            slot.tables = tables;
+        });
     }
 
     /// Creates the member at `address` from `backup`, as `snapshot restore` does, for a cluster with the addresses
@@ -118,13 +134,17 @@ impl<H: Host> World<H> {
     ) -> Result<(), Fault> {
         let cluster: BTreeMap<_, _> = members.map(|n| (name(n), vec![peer_url(n)])).collect();
         let token = MemberOptions::new("", DATA.into()).token;
-        let founders =
+        let initial_members =
             Roster::initial(&cluster, &token).map_err(|error| Fault::Refused(error.to_string()))?;
-        let me = founders.members().find(|member| member.name == name(address)).map(|member| member.id);
+        let me = initial_members
+            .members()
+            .find(|member| member.name == name(address))
+            .map(|member| member.id)
+            .unwrap_or_default();
+        let member = NewMember { data: DATA.into(), wal: None, founders: initial_members, me, bump };
+
         let disk = MemDisk::new();
         let tables = MemBackend::new();
-        let me = me.unwrap_or_default();
-        let member = NewMember { data: DATA.into(), wal: None, founders, me, bump };
         let restore =
             |disk: &MemDisk, tables: &MemBackend| make_member(disk, &member, backup, |_| Ok(tables.clone()));
         restore(&disk, &tables)?;
@@ -132,7 +152,7 @@ impl<H: Host> World<H> {
             self.lose_power_in_restores(&disk, &tables, restore);
         }
         self.add_slot(address, cluster, false);
-        self.slot(address, |slot| (slot.disk, slot.tables) = (disk, tables));
+        self.set_storage(address, disk, tables);
         Ok(())
     }
 
@@ -144,15 +164,17 @@ impl<H: Host> World<H> {
     /// Copies the disk and backend of `member` to `address` in the cluster `to`, in the state that they would have if
     /// the process were ended now by `end`.
     pub(crate) fn copy_member(&self, member: Address, end: End, to: &Self, address: Address) {
-        let copy = |slot: &mut Slot<H>| (slot.disk.fork(), slot.tables.clone(), slot.health.clone());
-        let Some((disk, tables, mut health)) = self.slot(member, copy) else { return };
+        let found = self.slot(member, |slot| (slot.disk.fork(), slot.tables.clone(), slot.health.clone()));
+        let Some((disk, tables, mut health)) = found else { return };
         disk.heal();
-        match end == End::Power || disk.is_off() {
-            true => disk.crash(|choices| to.rng.below(choices)),
+        if end == End::Power || disk.is_off() {
+            disk.crash(|choices| to.rng.below(choices));
+        } else {
             // After a kill, treat the page cache as written back: the oracles take what the copy holds now as durable.
-            false => disk.crash(|choices| choices - 1),
+            disk.crash(|choices| choices - 1);
         }
-        to.add_member(address, disk, tables.crash(to.rng.below(tables.unflushed() as u64 + 1) as usize));
+        let surviving_batches = to.rng.below(tables.unflushed() as u64 + 1) as usize;
+        to.add_member(address, disk, tables.crash(surviving_batches));
         health.flawed = Flawed::default();
         to.slot(address, |slot| slot.health = health);
     }
@@ -165,12 +187,11 @@ impl<H: Host> World<H> {
 
     /// Returns whether the member at `address` has taken part in its cluster, and no fault has damaged its data.
     pub(crate) fn has_sound_data(&self, address: Address) -> bool {
-        let sound = |slot: &mut Slot<H>| {
-            let founds = recovery::has_bootstrap_marker(&slot.disk);
-            let damaged = slot.excused || slot.health.damaged || recovery::is_under_repair(&slot.disk);
-            slot.id.is_some() && !founds && !damaged
-        };
-        self.slot(address, sound).unwrap_or(false)
+        let state = self.lock();
+        let Some(slot) = state.slots.get(&address) else { return false };
+        let is_unadmitted = recovery::has_bootstrap_marker(&slot.disk);
+        let is_damaged = slot.is_exempt || slot.health.damaged || recovery::is_under_repair(&slot.disk);
+        slot.id.is_some() && !is_unadmitted && !is_damaged
     }
 
     /// Returns a copy of the member's backend with everything that it has applied, flushed or not.
@@ -186,13 +207,20 @@ impl<H: Host> World<H> {
     /// Tells the oracles that the member's disk is damaged, possibly undetectably. The member may exit, fail to start,
     /// or lose votes and entries that it had acknowledged.
     pub fn excuse(&self, address: Address) {
-        self.slot(address, |slot| (slot.excused, slot.forgets, slot.health.damaged) = (true, true, true));
+        self.slot(address, |slot| {
+            slot.is_exempt = true;
+            slot.forgets = true;
+            slot.health.damaged = true;
+        });
     }
 
     /// Tells the oracles that the member's disk is damaged in a detectable way. The member may exit or fail to start,
     /// but must not continue as if its data were intact.
     pub fn excuse_from_starting(&self, address: Address) {
-        self.slot(address, |slot| (slot.excused, slot.health.damaged) = (true, true));
+        self.slot(address, |slot| {
+            slot.is_exempt = true;
+            slot.health.damaged = true;
+        });
     }
 
     /// Wipes the disk of a stopped member. The next process at `address` joins as a different member, with `cluster` as
@@ -205,10 +233,12 @@ impl<H: Host> World<H> {
             slot.cluster = cluster;
             slot.existing = true;
             slot.ports = BTreeSet::from([PEER_PORT]);
-            slot.flags = slot.flags.filter(|_| self.has(crate::plan::ScenarioOption::VariedFaults));
+            if !self.has(ScenarioOption::VariedFaults) {
+                slot.flags = None;
+            }
             slot.id = None;
             slot.incarnation = 0;
-            slot.excused = false;
+            slot.is_exempt = false;
             slot.forgets = false;
             slot.health = repairs::Health::default();
             slot.given_up = false;
@@ -222,20 +252,23 @@ impl<H: Host> World<H> {
 
     /// Stops tolerating exits of the member at `address`, because its disk turned out to be intact.
     pub fn forgive(&self, address: Address) {
-        self.slot(address, |slot| slot.excused = false);
+        self.slot(address, |slot| slot.is_exempt = false);
     }
 
     /// Returns the reason for which the member's last process exited by itself. `None` if it did not, or if the member
     /// has been started again.
     pub fn last_words(&self, address: Address) -> Option<String> {
-        self.slot(address, |slot| slot.last_words.clone()).flatten()
+        self.slot(address, |slot| slot.exit_reason.clone()).flatten()
     }
 
     /// Returns whether the member at `address` is an initial member that has bootstrapped, and still waits for the
     /// others to admit it.
     pub fn waits(&self, address: Address) -> bool {
-        let up = self.slot(address, |slot| slot.up.clone().filter(|_| !slot.existing)).flatten();
-        up.is_some_and(|handle| handle.members_known().iter().all(|m| !m.has_published()))
+        if self.slot(address, |slot| slot.existing) == Some(true) {
+            return false;
+        }
+        let Some(handle) = self.handle(address) else { return false };
+        handle.members_known().iter().all(|member| !member.has_published())
     }
 
     /// Returns whether the member's `--initial-cluster` lists other members, which it can query when it starts.
@@ -247,10 +280,17 @@ impl<H: Host> World<H> {
     /// majority together with initial members that may never have heard from a leader, because their backends list no
     /// member as started.
     pub fn could_found_anew(&self, member: Address) -> bool {
-        let knows = |roster: Roster| roster.members().any(|member| member.has_published());
-        let state = self.lock();
-        let founders = state.slots.iter().filter(|(address, slot)| **address != member && !slot.existing);
-        let unaware = founders.filter(|(_, slot)| !Roster::load(&slot.tables).is_ok_and(knows)).count();
+        let mut unaware = 0;
+        for (address, slot) in &self.lock().slots {
+            if *address == member || slot.existing {
+                continue;
+            }
+            let knows_of_a_start = Roster::load(&slot.tables)
+                .is_ok_and(|roster| roster.members().any(|listed| listed.has_published()));
+            if !knows_of_a_start {
+                unaware += 1;
+            }
+        }
         unaware >= self.knobs.members as usize / 2
     }
 
@@ -271,17 +311,17 @@ impl<H: Host> World<H> {
             slot.unmounted = true;
             let disk = std::mem::replace(&mut slot.disk, MemDisk::new());
             let tables = std::mem::replace(&mut slot.tables, MemBackend::new());
-            Unmounted { disk, tables, excused: std::mem::replace(&mut slot.excused, true) }
+            Unmounted { disk, tables, is_exempt: std::mem::replace(&mut slot.is_exempt, true) }
         })
     }
 
     /// Gives the member at `address` back the disk and backend that [`Self::unmount`] took from it.
-    pub fn mount(&self, address: Address, kept: Unmounted) {
-        let Unmounted { disk, tables, excused } = kept;
+    pub fn mount(&self, address: Address, unmounted: Unmounted) {
+        let Unmounted { disk, tables, is_exempt } = unmounted;
         self.slot(address, |slot| {
             slot.disk = disk;
             slot.tables = tables;
-            slot.excused = excused;
+            slot.is_exempt = is_exempt;
             slot.unmounted = false;
         });
     }
@@ -290,7 +330,7 @@ impl<H: Host> World<H> {
     /// their disks.
     pub fn excused(&self) -> Vec<Address> {
         let state = self.lock();
-        state.slots.iter().filter(|(_, slot)| slot.excused).map(|(address, _)| *address).collect()
+        state.slots.iter().filter(|(_, slot)| slot.is_exempt).map(|(address, _)| *address).collect()
     }
 
     /// Returns the paths of the member's WAL segments, snapshot files and saved key index.

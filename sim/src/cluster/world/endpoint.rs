@@ -22,9 +22,11 @@ impl<H: Host> World<H> {
     }
 
     fn open_router(&self, address: Address, handle: &SimHandle<H>) -> Api<SimHandle<H>> {
-        let Some(process) = self.process(address).filter(|_| self.has(ScenarioOption::Relay)) else {
+        if !self.has(ScenarioOption::Relay) {
             return Api::new(handle.clone());
-        };
+        }
+        let Some(process) = self.process(address) else { return Api::new(handle.clone()) };
+
         let election = self.knobs.election();
         let endpoint = Endpoint::new(handle.clone(), self.net.relay_links(address, election));
         self.host.spawn(process, Box::pin(endpoint.clone().monitor()));

@@ -3,7 +3,7 @@
 
 use kontiki::{server::Running, storage::Backend as _, types::NodeId};
 
-use super::{Slot, World};
+use super::World;
 use crate::{
     base::units::{Address, Micros},
     check::{self, Exemption},
@@ -35,10 +35,10 @@ impl<H: Host> World<H> {
     /// Shuts down the member at `address` gracefully, as a signal would, and kills it if it is still running after
     /// `timeout` microseconds.
     pub async fn stop(&self, address: Address, timeout: Micros) {
-        let asks = self.slot(address, |slot| slot.stop.take()).flatten();
-        let asked = asks.is_some_and(|asks| asks.send(()).is_ok());
+        let stop = self.slot(address, |slot| slot.stop.take()).flatten();
+        let is_requested = stop.is_some_and(|stop| stop.send(()).is_ok());
         let until = self.host.now() + timeout;
-        while asked && self.runs(address) && self.host.now() < until {
+        while is_requested && self.runs(address) && self.host.now() < until {
             self.host.sleep(POLL_INTERVAL).await;
         }
         self.crash(address, End::Kill);
@@ -69,19 +69,20 @@ impl<H: Host> World<H> {
             return;
         }
         self.note_loss(address, &why);
+
         // A lagging member may still list a removed member at its replacement's URL. The replacement is then rejected,
         // as in etcd.
         let mistaken = self.names_removed_member(&why, "has already been bootstrapped");
-        let removed = ["has been removed from the cluster", "was removed from the cluster before"];
-        let removed = removed.iter().any(|what| self.names_removed_member(&why, what));
+        let removals = ["has been removed from the cluster", "was removed from the cluster before"];
+        let removed = removals.iter().any(|what| self.names_removed_member(&why, what));
         // The member has committed entries that its leader has lost.
         let forks = ["the raft logs of the two members have diverged", "its peers: it has applied index"];
         let has_forked = self.may_fork() && forks.iter().any(|fork| why.contains(fork));
-        let excuse = |slot: &mut Slot<H>| {
+        let found = self.slot(address, |slot| {
             let joins = slot.id.is_none() && slot.existing;
             if slot.disk.is_off() {
                 Some(Exemption::ExitPowerOff)
-            } else if slot.excused {
+            } else if slot.is_exempt {
                 Some(Exemption::ExitDiskFault)
             } else if joins && NOT_ADMITTED.iter().any(|reason| why.contains(reason)) {
                 Some(Exemption::ExitNotAdmitted)
@@ -95,12 +96,13 @@ impl<H: Host> World<H> {
             } else {
                 None
             }
-        };
-        let Some(excuse) = self.slot(address, excuse) else { return };
+        });
+        let Some(exemption) = found else { return };
+
         self.probe.event(|| Event::Exit { member: address, why: why.clone() });
-        self.slot(address, |slot| slot.last_words = Some(why.clone()));
-        match excuse {
-            Some(excuse) => excuse.count(),
+        self.slot(address, |slot| slot.exit_reason = Some(why.clone()));
+        match exemption {
+            Some(exemption) => exemption.count(),
             None => self.fail(format!("member {address} ended by itself: {why}")),
         }
         self.clear(address, None);
@@ -108,15 +110,18 @@ impl<H: Host> World<H> {
 
     /// Returns whether the exit reason `why` contains "member ID `what`" for a member whose removal was requested.
     fn names_removed_member(&self, why: &str, what: &str) -> bool {
-        let names = |id| why.contains(&format!("member {} {what}", NodeId(id)));
-        self.record(|history| check::members::asked_to_leave(history).any(names))
+        self.record(|history| {
+            check::members::asked_to_leave(history)
+                .any(|id| why.contains(&format!("member {} {what}", NodeId(id))))
+        })
     }
 
     /// Fails the run unless the member exits soon after a failed flush of its backend. It must exit because the
     /// contents of its disk are then unknown.
     pub(super) fn expect_exit(&self, address: Address) {
         self.probe.count("flush failed");
-        let (Some(process), Some(id)) = (self.process(address), self.id(address)) else { return };
+        let Some(process) = self.process(address) else { return };
+        let Some(id) = self.id(address) else { return };
         judge::judged!("disk/final");
         let world = self.clone();
         let outlive = async move {
@@ -124,10 +129,10 @@ impl<H: Host> World<H> {
             for _ in 0..EXIT_TIMEOUT / POLL_INTERVAL {
                 world.host.sleep(POLL_INTERVAL).await;
             }
-            let stops = world.slot(address, |slot| slot.stop.is_none()).unwrap_or(true);
-            let leaves =
-                world.record(|history| check::members::asked_to_leave(history).any(|asked| asked == id.0));
-            if !stops && !leaves {
+            let is_stopping = world.slot(address, |slot| slot.stop.is_none()).unwrap_or(true);
+            let is_leaving =
+                world.record(|history| check::members::asked_to_leave(history).any(|node| node == id.0));
+            if !is_stopping && !is_leaving {
                 world
                     .fail(format!("disk/final: member {address} keeps running after a failed backend flush"));
             }
@@ -148,19 +153,28 @@ impl<H: Host> World<H> {
     /// loss, unsynced disk writes may be lost too. `end` is `None` if the process exited by itself.
     pub(super) fn clear(&self, address: Address, end: Option<End>) {
         let at = self.time();
-        let process = self.slot(address, |slot| {
-            (slot.process.take(), (slot.up.take(), slot.api.take()), slot.id, slot.incarnation)
-        });
-        let Some((process, up, id, incarnation)) = process else { return };
+        let mut state = self.lock();
+        let Some(slot) = state.slots.get_mut(&address) else { return };
+        let process = slot.process.take();
+        let handle = slot.up.take();
+        let api = slot.api.take();
+        let id = slot.id;
+        let incarnation = slot.incarnation;
+        drop(state);
+
         self.net.close(address);
-        id.inspect(|id| self.observer.stopped(id.0));
+        if let Some(id) = id {
+            self.observer.stopped(id.0);
+        }
         if let Some(process) = process {
             self.host.kill(process);
             if let Some(id) = id {
-                self.record(|h| h.crashes.push(history::Crash { at, node: id.0, incarnation }));
+                self.record(|history| history.crashes.push(history::Crash { at, node: id.0, incarnation }));
             }
         }
-        drop(up);
+        drop(handle);
+        drop(api);
+
         let rng = &self.rng;
         self.slot(address, |slot| {
             if let Some(armed) = slot.armed.take() {
@@ -186,15 +200,21 @@ impl<H: Host> World<H> {
 
     /// Returns when the last process of the member at `address` ended. `None` if it runs, or has never served.
     pub(crate) fn down_since(&self, address: Address) -> Option<Micros> {
-        let NodeId(node) = self.id(address).filter(|_| !self.runs(address))?;
-        self.record(|history| Some(history.crashes.iter().rfind(|crash| crash.node == node)?.at.0))
+        let NodeId(node) = self.id(address)?;
+        if self.runs(address) {
+            return None;
+        }
+        self.record(|history| {
+            let last_crash = history.crashes.iter().rfind(|crash| crash.node == node)?;
+            Some(last_crash.at.0)
+        })
     }
 
     /// Kills all members and removes them at the end of a run, which breaks the reference cycles between their tasks
     /// and the cluster.
     pub fn end(&self) {
         for address in self.addresses() {
-            self.slot(address, |slot| slot.excused = true);
+            self.slot(address, |slot| slot.is_exempt = true);
             self.clear(address, Some(End::Kill));
         }
         self.lock().slots.clear();

@@ -39,7 +39,9 @@ impl<H: Host> World<H> {
     /// for the oracles.
     pub(crate) fn ledger(&self) -> Ledger {
         let mut ledger = lock(&self.ledger).clone();
-        lock(&self.hasher.0).iter().for_each(|(hash, password)| ledger.hashed(hash, password));
+        for (hash, password) in lock(&self.hasher.0).iter() {
+            ledger.hashed(hash, password);
+        }
         ledger.set_circumstances(self.circumstances());
         ledger
     }
@@ -47,9 +49,15 @@ impl<H: Host> World<H> {
     /// Returns the most that any member's wall clock has been behind, and the most that any has been ahead, in
     /// milliseconds.
     pub(crate) fn wall_errors(&self) -> (u64, u64) {
-        let errors =
-            self.addresses().into_iter().filter_map(|member| Some(self.clock(member)?.wall_errors()));
-        errors.fold((0, 0), |most, one| (most.0.max(one.0), most.1.max(one.1)))
+        let mut most_behind = 0;
+        let mut most_ahead = 0;
+        for member in self.addresses() {
+            let Some(clock) = self.clock(member) else { continue };
+            let (behind, ahead) = clock.wall_errors();
+            most_behind = most_behind.max(behind);
+            most_ahead = most_ahead.max(ahead);
+        }
+        (most_behind, most_ahead)
     }
 
     fn circumstances(&self) -> Circumstances {

@@ -44,11 +44,20 @@ impl<H: Host> World<H> {
         self.probe.event(|| Event::Fault { member: address, text: format!("lost for good: {loss:?}") });
         self.give_up(address);
         match loss {
-            Loss::PoweredOff => return self.crash(address, End::Power),
-            Loss::Paused => {
-                self.process(address).into_iter().for_each(|process| self.host.pause(process, true))
+            Loss::PoweredOff => {
+                self.crash(address, End::Power);
+                return;
             }
-            Loss::DiskStalled => self.pace(address).into_iter().for_each(|pace| pace.stall(Micros::MAX / 2)),
+            Loss::Paused => {
+                if let Some(process) = self.process(address) {
+                    self.host.pause(process, true);
+                }
+            }
+            Loss::DiskStalled => {
+                if let Some(pace) = self.pace(address) {
+                    pace.stall(Micros::MAX / 2);
+                }
+            }
             Loss::Partitioned | Loss::OnlySends | Loss::OnlyReceives => {}
         }
         for other in self.addresses().into_iter().filter(|other| *other != address).chain([CLIENTS]) {

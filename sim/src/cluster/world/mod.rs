@@ -27,6 +27,7 @@ pub(crate) mod recovery;
 mod repairs;
 mod rollback;
 mod secrets;
+mod starts;
 mod transport;
 mod volumes;
 
@@ -36,11 +37,10 @@ use std::{
 };
 
 use kontiki::{
-    internals::{self, StopReason},
+    internals,
     membership::Member,
-    raft::Message,
     server::{
-        Exit, Handle,
+        Handle,
         api::{Api, Connection, MemberApi as _, PerConnection as _},
         settings::MemberOptions,
     },
@@ -52,10 +52,9 @@ use tokio::sync::oneshot;
 
 pub use self::ends::End;
 pub(crate) use self::{losses::Loss, occasions::Occasion, planned_loss::PlannedLoss};
-use self::{occasions::Occasions, peer::Peer, phases::Phases, secrets::RecordingHasher};
+use self::{occasions::Occasions, phases::Phases, secrets::RecordingHasher};
 
 use super::{
-    backend::SimBackend,
     bucket::Bucket,
     clock::{SimClock, TRUE_RATE},
     moments::Moments,
@@ -64,18 +63,16 @@ use super::{
     pace::Pace,
     probe::{Event, Probe},
     seams::SimRuntime,
-    threads::Stops,
 };
 use crate::{
     base::{
-        fiber::atomically,
         lock::lock,
         rng::Rng,
         units::{Address, Micros, PEER_PORT, address_of, peer_url},
     },
     check,
     drivers::host::{Host, Process},
-    history::{self, History, MessageFact},
+    history::{self, History},
     plan::{ClusterSettings, Flags, ScenarioOption},
 };
 
@@ -112,7 +109,7 @@ pub struct World<H: Host> {
     pub(crate) occasions: Occasions,
     phases: Phases,
     seed: u64,
-    extras: Arc<BTreeSet<ScenarioOption>>,
+    scenario_options: Arc<BTreeSet<ScenarioOption>>,
     hasher: Arc<RecordingHasher>,
     ledger: Arc<Mutex<check::ledger::Ledger>>,
     state: Arc<Mutex<State<H>>>,
@@ -159,7 +156,7 @@ struct Slot<H: Host> {
     /// The continuous-backup status of the member's latest process, and the time at which that process began to serve.
     backup: Option<(internals::Backup, Micros)>,
     /// Whether the member may exit or fail to start without failing the run, usually because of an injected disk fault.
-    excused: bool,
+    is_exempt: bool,
     /// Whether an injected disk fault may have made the member lose votes or entries that it had acknowledged.
     forgets: bool,
     /// Whether the member's disk is temporarily replaced by an empty one.
@@ -169,7 +166,7 @@ struct Slot<H: Host> {
     /// Asks the member's process to shut down gracefully. `None` once that has been requested.
     stop: Option<oneshot::Sender<()>>,
     /// The reason for which the member's last process exited by itself, if it did.
-    last_words: Option<String>,
+    exit_reason: Option<String>,
     health: repairs::Health,
     /// The crash or error that is scheduled for a future operation of the member's disk, if any.
     armed: Option<aftershocks::Armed>,
@@ -189,15 +186,17 @@ impl<H: Host> World<H> {
         Self::with_extras(host, knobs, seed, BTreeSet::new(), keep_trace)
     }
 
-    /// Creates a simulated cluster of members that have not been started yet, with the scenario options `extras`.
+    /// Creates a simulated cluster of members that have not been started yet, with the scenario options `options`.
     pub(crate) fn with_extras(
         host: H,
         knobs: ClusterSettings,
         seed: u64,
-        mut extras: BTreeSet<ScenarioOption>,
+        mut options: BTreeSet<ScenarioOption>,
         keep_trace: bool,
     ) -> Self {
-        extras.extend(host.has_wire().then_some(ScenarioOption::Transport));
+        if host.has_wire() {
+            options.insert(ScenarioOption::Transport);
+        }
         let rng = Rng::of(seed, "world");
         let clock = host.clone();
         let probe = Probe::new(move || clock.now(), keep_trace);
@@ -214,34 +213,16 @@ impl<H: Host> World<H> {
             pauses: pauses::Pauses::default(),
         };
         let state = Arc::new(Mutex::new(state));
-        let seen = state.clone();
-        let clock = host.clone();
-        let events = probe.clone();
         let ledger = Arc::<Mutex<check::ledger::Ledger>>::default();
-        let proposals = ledger.clone();
-        let on_message = move |message: &Message| {
-            lock(&proposals).note_message(history::Micros(clock.now()), message);
-            if let Some(fact) = MessageFact::of(history::Micros(clock.now()), message) {
-                notes::check_campaign(&seen, &fact);
-                if notes::is_vote_of_non_member(&seen, &fact) {
-                    events.count("vote of a member that does not list itself");
-                }
-                order::push_message(&mut lock(&seen).history, fact);
-            }
-        };
-        let draws = Rng::of(seed, "network");
+
+        let on_message = notes::on_message(host.clone(), probe.clone(), state.clone(), ledger.clone());
         let moments = Moments::default();
-        let net = Net::new(
-            host.clone(),
-            draws,
-            probe.clone(),
-            knobs.link,
-            Arc::new(move |message| atomically(|| on_message(message))),
-            moments.clone(),
-        );
+        let network_rng = Rng::of(seed, "network");
+        let net = Net::new(host.clone(), network_rng, probe.clone(), knobs.link, on_message, moments.clone());
         let clock = host.clone();
         let observer = Observer::new(move || clock.now(), probe.clone(), 2 * knobs.drift_ppm);
         net.observe(observer.clone());
+
         let world = Self {
             host,
             net,
@@ -256,32 +237,32 @@ impl<H: Host> World<H> {
             occasions: Occasions::default(),
             phases: Phases::default(),
             seed,
-            extras: Arc::new(extras),
+            scenario_options: Arc::new(options),
             hasher: Arc::default(),
             ledger,
             state,
         };
         world.choose_network();
-        world.add_founders();
+        world.add_initial_members();
         world
     }
 
-    fn add_founders(&self) {
-        let founders = 1..=self.knobs.members;
-        let cluster: BTreeMap<_, _> = founders.clone().map(|n| (name(n), vec![peer_url(n)])).collect();
-        for address in founders {
+    fn add_initial_members(&self) {
+        let addresses = 1..=self.knobs.members;
+        let cluster: BTreeMap<_, _> = addresses.clone().map(|n| (name(n), vec![peer_url(n)])).collect();
+        for address in addresses {
             self.add_slot(address, cluster.clone(), false);
         }
     }
 
-    /// Returns whether the scenario option `extra` is enabled in this run.
-    pub(crate) fn has(&self, extra: ScenarioOption) -> bool {
-        self.extras.contains(&extra)
+    /// Returns whether the scenario option `option` is enabled in this run.
+    pub(crate) fn has(&self, option: ScenarioOption) -> bool {
+        self.scenario_options.contains(&option)
     }
 
     /// Returns the scenario options that are enabled in this run.
     pub(crate) fn scenario_options(&self) -> BTreeSet<ScenarioOption> {
-        BTreeSet::clone(&self.extras)
+        BTreeSet::clone(&self.scenario_options)
     }
 
     fn lock(&self) -> MutexGuard<'_, State<H>> {
@@ -313,11 +294,11 @@ impl<H: Host> World<H> {
             api: None,
             backup: None,
             stop: None,
-            excused: false,
+            is_exempt: false,
             forgets: false,
             unmounted: false,
             given_up: false,
-            last_words: None,
+            exit_reason: None,
             health: repairs::Health::default(),
             armed: None,
             forced: false,
@@ -333,7 +314,7 @@ impl<H: Host> World<H> {
     /// Returns the address of a random member, which may be down or removed. Returns `None` after the run has ended.
     pub fn anywhere(&self, rng: &Rng) -> Option<Address> {
         let addresses = self.addresses();
-        (!addresses.is_empty()).then(|| *rng.pick(&addresses))
+        if addresses.is_empty() { None } else { Some(*rng.pick(&addresses)) }
     }
 
     /// Returns the addresses of the members that are still expected to serve, whether or not they are running now.
@@ -344,10 +325,13 @@ impl<H: Host> World<H> {
 
     /// Returns the addresses of the voters according to the leader, or to any serving member if there is no leader.
     pub fn voters(&self) -> Vec<Address> {
-        let knows = self
-            .leader()
-            .or_else(|| self.living().into_iter().find(|address| self.handle(*address).is_some()));
-        knows.map(|address| self.voters_known_to(address)).unwrap_or_default()
+        if let Some(leader) = self.leader() {
+            return self.voters_known_to(leader);
+        }
+        match self.living().into_iter().find(|address| self.handle(*address).is_some()) {
+            Some(serving) => self.voters_known_to(serving),
+            None => Vec::new(),
+        }
     }
 
     /// Returns the addresses of the voters according to the member at `address`; empty if that member is not serving.
@@ -382,10 +366,13 @@ impl<H: Host> World<H> {
 
     /// Returns the process and gRPC services of the member at `address`, or `None` unless it is serving with its own disk.
     pub fn api(&self, address: Address) -> Option<(Process, Api<SimHandle<H>>)> {
-        self.slot(address, |slot| {
-            let api = slot.api.as_ref().filter(|_| slot.up.is_some() && !slot.unmounted)?;
-            Some((slot.process?, api.over(&Connection::default())))
-        })?
+        let state = self.lock();
+        let slot = state.slots.get(&address)?;
+        if slot.up.is_none() || slot.unmounted {
+            return None;
+        }
+        let api = slot.api.as_ref()?;
+        Some((slot.process?, api.over(&Connection::default())))
     }
 
     /// Returns whether the member at `address` has a process, even one that is not serving yet.
@@ -400,13 +387,14 @@ impl<H: Host> World<H> {
 
     /// Returns the address of the member that believes it is the leader. If several do, the one with the highest term wins.
     pub fn leader(&self) -> Option<Address> {
-        let ups: Vec<_> = {
+        // The handles are collected first, because no lock of the `World` may be held while a member's code runs.
+        let handles: Vec<_> = {
             let state = self.lock();
             state.slots.iter().filter_map(|(address, slot)| Some((*address, slot.up.clone()?))).collect()
         };
-        let leads =
-            ups.iter().filter(|(_, handle)| *handle.leader().borrow() == Some(handle.header().member));
-        leads.max_by_key(|(_, handle)| handle.header().term).map(|(address, _)| *address)
+        let leaders =
+            handles.iter().filter(|(_, handle)| *handle.leader().borrow() == Some(handle.header().member));
+        leaders.max_by_key(|(_, handle)| handle.header().term).map(|(address, _)| *address)
     }
 
     /// Returns the simulated disk of the member at `address`.
@@ -452,7 +440,9 @@ impl<H: Host> World<H> {
 
     /// Records the violation `wrong`, if there is one, which makes the run fail.
     pub fn fail_if(&self, wrong: Option<String>) {
-        wrong.into_iter().for_each(|wrong| self.fail(wrong));
+        if let Some(wrong) = wrong {
+            self.fail(wrong);
+        }
     }
 
     /// Returns the violations that have been detected during the run so far, starting with any broken invariant.
@@ -473,119 +463,6 @@ impl<H: Host> World<H> {
     /// Returns the current virtual time as a timestamp for the recorded history.
     pub fn time(&self) -> history::Micros {
         history::Micros(self.host.now())
-    }
-
-    /// Starts a process for the member at `address`, unless it has one. The member boots in the background, and may fail to.
-    pub fn start(&self, address: Address) {
-        let bits = self.seed ^ self.rng.bits();
-        let ClusterSettings { stops: (chance, span_max), read, .. } = *self.knobs;
-        let stops = Stops::new(Rng::of(bits, "stops"), chance, span_max).until(self.stops_ended.clone());
-        let no_quota = self.lock().no_quota;
-        let bucket = self.bucket();
-        let started = self.slot(address, |slot| {
-            if slot.process.is_some() {
-                return None;
-            }
-            let process = self.host.start(address);
-            slot.process = Some(process);
-            slot.last_words = None;
-            let backend = SimBackend::new(
-                slot.tables.clone(),
-                self.on_batch(address, slot.incarnation),
-                stops.clone(),
-                read,
-                slot.pace.clone(),
-            )
-            .with_write_log(self.on_rows(address))
-            .pausing(self.before_publication(address, Rng::of(bits, "publications")))
-            .with_files_on(self.has(ScenarioOption::TableFiles).then(|| slot.disk.clone()))
-            .limited(self.has(ScenarioOption::SmallLimits).then_some(self.seed))
-            .checked(self.integrity(), slot.health.flawed.clone());
-            let runtime = SimRuntime {
-                host: self.host.clone(),
-                process,
-                address,
-                disk: slot.disk.clone(),
-                backend: Self::archiving(bucket, address, slot, backend),
-                clock: slot.clock.clone(),
-                pace: slot.pace.clone(),
-                net: self.net.clone(),
-                rng: Rng::of(bits, "member"),
-                stops,
-                ports: slot.ports.clone(),
-            };
-            let options = self.options(address, slot, no_quota);
-            slot.started_with = Some(options.clone());
-            Some((runtime, options))
-        });
-        if let Some((runtime, options)) = started.flatten() {
-            self.probe.event(|| Event::Start { member: address });
-            self.note_repair(address);
-            self.note_recovered_log(address);
-            self.follow_start(address);
-            let world = self.clone();
-            let process = runtime.process;
-            self.host.spawn(process, Box::pin(async move { world.live(address, runtime, options).await }));
-        }
-    }
-
-    /// The main task of a member's process: boots the server, lets it serve, and handles its shutdown or exit.
-    async fn live(self, address: Address, runtime: SimRuntime<H>, options: MemberOptions) {
-        let settings = runtime.settings(options);
-        let mut running = match internals::start(runtime, settings).await {
-            Ok(running) => running,
-            Err(reason) => return self.ended(address, format!("it can't start: {}", reason.into_fault())),
-        };
-        let handle = running.handle.clone();
-        let id = handle.header().member;
-        self.note_repair(address);
-        self.note_boot_after_damage(address, id);
-        self.note_initial_config(address, &handle);
-        self.observe(address, &handle);
-        self.net.serve(address, Arc::new(Peer(handle.clone())));
-        let serving = self.open_endpoint(address, &handle);
-        let (stop, asked) = oneshot::channel();
-        self.slot(address, |slot| {
-            slot.id = Some(id);
-            slot.up = Some(handle.clone());
-            slot.api = Some(serving.api.clone());
-            slot.stop = Some(stop);
-            slot.backup = internals::Backup::of(&running).map(|backup| (backup, self.host.now()));
-        });
-        let at = self.time();
-        self.record(|history| history.ups.push(history::Up { at, member: address, node: id.0 }));
-        self.probe.event(|| Event::Up { member: address, id: id.to_string() });
-        self.occasions.report(address, Occasion::Recovered);
-        let watching = self.clone();
-        let process = self.process(address).unwrap_or(Process::WORLD);
-        if let Some((_, api)) = self.api(address) {
-            self.host.serve(process, address, api);
-        }
-        self.host.spawn(process, Box::pin(async move { watching.watch_leader(address, handle).await }));
-        self.keep_auditing(address);
-        let may_serve = running.may_serve();
-        self.host.spawn(process, Box::pin(may_serve));
-        let reason = tokio::select! {
-            biased;
-            reason = internals::stopped(&mut running) => reason,
-            Ok(()) = asked => return self.stop_cleanly(address, running, serving).await,
-        };
-        if let StopReason::OutOfSpace(fault) = &reason {
-            return self.restart_for_space(address, fault);
-        }
-        let awaits_repair = matches!(reason, StopReason::Repair { .. });
-        match Exit::from(reason) {
-            Exit::Fault(fault) if awaits_repair => self.restart_for_repair(address, fault.to_string()),
-            Exit::Removed => {
-                let wrong = self.record(|history| check::members::removed(history, address, id.0));
-                self.fail_if(wrong);
-                self.probe.event(|| Event::Exit { member: address, why: "it was removed".into() });
-                self.give_up(address);
-                self.clear(address, None);
-            }
-            Exit::Fault(fault) => self.ended(address, fault.to_string()),
-            Exit::Stopped => self.ended(address, "it stopped".into()),
-        }
     }
 
     /// Sleeps until the virtual time `at`.

@@ -3,18 +3,19 @@
 
 use std::sync::{Arc, Mutex};
 
-use kontiki::{server::api::MemberApi as _, state, types::NodeId, wire::etcdserverpb as pb};
+use kontiki::{raft::Message, server::api::MemberApi as _, state, types::NodeId, wire::etcdserverpb as pb};
 
 use super::{
-    Occasion, SimHandle, Slot, State, World, order,
+    Occasion, SimHandle, State, World, order,
     recovery::{is_provisional, recover},
 };
 use crate::{
-    base::{lock::lock, units::Address},
-    check::{self, Exemption},
+    base::{fiber::atomically, lock::lock, units::Address},
+    check::{self, Exemption, ledger::Ledger},
     cluster::{
         backend::{Brought, Change, OnBatch},
-        probe::Event,
+        net::OnMessage,
+        probe::{Event, Probe},
     },
     drivers::host::Host,
     history::{Applied, ConfigFact, Configuration, Fact, LogFact, MessageFact, Micros, Op},
@@ -24,8 +25,9 @@ use crate::{
 impl<H: Host> World<H> {
     /// At the first start of an initial member, records the Raft configuration that it took from `--initial-cluster`.
     pub(super) fn note_initial_config(&self, address: Address, handle: &SimHandle<H>) {
-        let founds = self.slot(address, |slot| slot.incarnation == 0 && !slot.existing).unwrap_or(false);
-        if founds {
+        let is_bootstrap =
+            self.slot(address, |slot| slot.incarnation == 0 && !slot.existing).unwrap_or(false);
+        if is_bootstrap {
             let mut voters: Vec<u64> = handle.members().iter().map(|member| member.id.0).collect();
             voters.sort_unstable();
             let at = self.time();
@@ -39,12 +41,12 @@ impl<H: Host> World<H> {
     pub(super) async fn watch_leader(&self, address: Address, handle: SimHandle<H>) {
         let mut leader = handle.leader().clone();
         loop {
-            let now = *leader.borrow_and_update();
+            let current = *leader.borrow_and_update();
             let header = handle.header();
             let term = header.term.0;
-            let leads = now == Some(header.member);
+            let leads = current == Some(header.member);
             self.probe.fold(&[address as u8, leads.into()]);
-            if now.is_some() {
+            if current.is_some() {
                 self.probe.event(|| Event::Lead { member: address, term, leads });
             }
             if leads {
@@ -61,51 +63,48 @@ impl<H: Host> World<H> {
     /// checks and waiting faults.
     pub(super) fn on_batch(&self, address: Address, incarnation: u32) -> OnBatch {
         let world = self.clone();
-        Arc::new(move |change| {
-            let Brought { index, term, hash, revision, config, compacted } = match change {
-                Change::Brought(brought) => brought,
-                Change::Compacted => return world.moments.come(Moment::Compacts, address),
-                Change::Flushed => return world.moments.come(Moment::Flushes, address),
-                Change::NotFlushed => return world.expect_exit(address),
-                Change::Replaced => {
-                    world.probe.count("backend replaced by a snapshot");
-                    world.note_install(address, incarnation);
-                    world.audit(address);
-                    world.occasions.report(address, Occasion::Recovered);
-                    return world.moments.come(Moment::Installs, address);
-                }
-            };
-            if config.is_some() {
-                world.moments.come(Moment::Changes, address);
-                if world.leader() == Some(address) {
-                    world.moments.come(Moment::LeaderChanges, address);
-                }
+        Arc::new(move |change| match change {
+            Change::Brought(brought) => world.note_applied(address, incarnation, brought),
+            Change::Compacted => world.moments.come(Moment::Compacts, address),
+            Change::Flushed => world.moments.come(Moment::Flushes, address),
+            Change::NotFlushed => world.expect_exit(address),
+            Change::Replaced => {
+                world.probe.count("backend replaced by a snapshot");
+                world.note_install(address, incarnation);
+                world.audit(address);
+                world.occasions.report(address, Occasion::Recovered);
+                world.moments.come(Moment::Installs, address);
             }
-            world.probe.applied(address, index, term, hash.unwrap_or(0));
-            // A member has no id until its first start completes, and applies nothing before that.
-            let Some(NodeId(node)) = world.id(address) else { return };
-            let at = world.time();
-            if let Some(revision) = compacted {
-                world.note_compaction(revision);
-            }
-            let config = config.and_then(|row| world.configuration(address, &row));
-            world.observer.applied(node, LogFact { term, index }, revision, config.clone());
-            world.record(|history| {
-                history.applied.push(Applied {
-                    at,
-                    node,
-                    incarnation,
-                    index,
-                    term,
-                    hash,
-                    revision,
-                    snapshot: false,
-                });
-                if let Some(config) = config {
-                    history.configs.push(ConfigFact { at, node, index, config });
-                }
-            });
         })
+    }
+
+    /// Records that the backend of the member at `address` has written a batch of applied entries.
+    fn note_applied(&self, address: Address, incarnation: u32, brought: Brought) {
+        let Brought { index, term, hash, revision, config, compacted } = brought;
+        if config.is_some() {
+            self.moments.come(Moment::Changes, address);
+            if self.leader() == Some(address) {
+                self.moments.come(Moment::LeaderChanges, address);
+            }
+        }
+        self.probe.applied(address, index, term, hash.unwrap_or(0));
+
+        // A member has no id until its first start completes, and applies nothing before that.
+        let Some(NodeId(node)) = self.id(address) else { return };
+        let at = self.time();
+        if let Some(revision) = compacted {
+            self.note_compaction(revision);
+        }
+        let config = config.and_then(|row| self.configuration(address, &row));
+        self.observer.applied(node, LogFact { term, index }, revision, config.clone());
+
+        let applied = Applied { at, node, incarnation, index, term, hash, revision, snapshot: false };
+        self.record(|history| {
+            history.applied.push(applied);
+            if let Some(config) = config {
+                history.configs.push(ConfigFact { at, node, index, config });
+            }
+        });
     }
 
     /// Records that a member has replaced its backend with a snapshot. A snapshot installed during a start or a repair
@@ -113,17 +112,20 @@ impl<H: Host> World<H> {
     fn note_install(&self, address: Address, incarnation: u32) {
         let Some(NodeId(node)) = self.id(address) else { return };
         self.observer.installed(node);
-        let Some(tables) = self.handle(address).and_then(|_| self.copy_of_tables(address)) else { return };
+        if self.handle(address).is_none() {
+            return;
+        }
+        let Some(tables) = self.copy_of_tables(address) else { return };
         let LogFact { term, index } = match state::position(&tables) {
             Ok(position) => position.last.into(),
             Err(fault) => {
-                return self.fail(format!("oracle/blind: the snapshot of member {address}: {fault}"));
+                self.fail(format!("oracle/blind: the snapshot of member {address}: {fault}"));
+                return;
             }
         };
         let at = self.time();
-        let hash = None;
-        let revision = None;
-        let applied = Applied { at, node, incarnation, index, term, hash, revision, snapshot: true };
+        let applied =
+            Applied { at, node, incarnation, index, term, hash: None, revision: None, snapshot: true };
         self.record(|history| history.applied.push(applied));
     }
 
@@ -149,20 +151,24 @@ impl<H: Host> World<H> {
     /// Decodes a Raft configuration from a backend's `confState` row. Fails the run and returns `None` if the row is
     /// malformed.
     pub(super) fn configuration(&self, address: Address, row: &[u8]) -> Option<Configuration> {
-        let blind =
-            |error: &_| self.fail(format!("oracle/blind: the configuration of member {address}: {error}"));
-        serde_json::from_slice(row).inspect_err(blind).ok()
+        match serde_json::from_slice(row) {
+            Ok(config) => Some(config),
+            Err(error) => {
+                self.fail(format!("oracle/blind: the configuration of member {address}: {error}"));
+                None
+            }
+        }
     }
 
     /// Records the log of a damaged member after its start, if the log was unreadable before the start. The member has
     /// replaced it with a checkpoint, and its durability guarantees still apply.
     pub(super) fn note_boot_after_damage(&self, address: Address, id: NodeId) {
-        let Some((true, incarnation)) = self.slot(address, |slot| (slot.health.damaged, slot.incarnation))
-        else {
+        if !self.is_damaged(address) {
             return;
-        };
+        }
+        let Some(incarnation) = self.slot(address, |slot| slot.incarnation) else { return };
         let is_noted = self.record(|history| {
-            history.boots.iter().any(|boot| (boot.node, boot.incarnation) == (id.0, incarnation))
+            history.boots.iter().any(|boot| boot.node == id.0 && boot.incarnation == incarnation)
         });
         if !is_noted {
             self.note_recovered_log(address);
@@ -176,13 +182,18 @@ impl<H: Host> World<H> {
             // This start makes the repair durable, and `note_repair` then records its log.
             return;
         }
-        let found = self.slot(address, |slot| {
-            let is_sound = !slot.health.damaged && !slot.excused;
-            (slot.disk.fork(), slot.tables.clone(), slot.incarnation, slot.forgets, is_sound)
-        });
-        let Some((disk, tables, incarnation, forgets, is_sound)) = found else { return };
+        let state = self.lock();
+        let Some(slot) = state.slots.get(&address) else { return };
+        let is_sound = !slot.health.damaged && !slot.is_exempt;
+        let disk = slot.disk.fork();
+        let tables = slot.tables.clone();
+        let incarnation = slot.incarnation;
+        let forgets = slot.forgets;
+        drop(state);
+
         if disk.is_off() {
-            return Exemption::RecoveryPowerOff.count();
+            Exemption::RecoveryPowerOff.count();
+            return;
         }
         // Scheduled disk faults are meant for the member's own start, not for this copy.
         disk.heal();
@@ -205,9 +216,29 @@ impl<H: Host> World<H> {
     }
 }
 
+/// Returns the callback that checks each Raft message that is sent, and records it in the ledger and the history.
+pub(super) fn on_message<H: Host>(
+    host: H,
+    probe: Probe,
+    state: Arc<Mutex<State<H>>>,
+    ledger: Arc<Mutex<Ledger>>,
+) -> OnMessage {
+    Arc::new(move |message: &Message| {
+        atomically(|| {
+            lock(&ledger).note_message(Micros(host.now()), message);
+            let Some(fact) = MessageFact::of(Micros(host.now()), message) else { return };
+            check_campaign(&state, &fact);
+            if is_vote_of_non_member(&state, &fact) {
+                probe.count("vote of a member that does not list itself");
+            }
+            order::push_message(&mut lock(&state).history, fact);
+        });
+    })
+}
+
 /// If `message` is a vote request, checks that its sender has applied all membership changes that it knows are
 /// committed. Otherwise it would count votes by an outdated configuration.
-pub(super) fn check_campaign<H: Host>(state: &Mutex<State<H>>, message: &MessageFact) {
+fn check_campaign<H: Host>(state: &Mutex<State<H>>, message: &MessageFact) {
     if !matches!(message.fact, Fact::Vote { .. }) {
         return;
     }
@@ -222,14 +253,16 @@ pub(super) fn check_campaign<H: Host>(state: &Mutex<State<H>>, message: &Message
 
 /// Returns whether `message` grants a vote although its sender's member list lacks the sender, as it does once the
 /// sender has applied its own removal.
-pub(super) fn is_vote_of_non_member<H: Host>(state: &Mutex<State<H>>, message: &MessageFact) -> bool {
-    let lacks_sender = |handle: SimHandle<H>| handle.members().iter().all(|it| it.id.0 != message.from);
-    message.fact == Fact::VoteReply { pre: false, granted: true }
-        && sender(state, message).is_some_and(lacks_sender)
+fn is_vote_of_non_member<H: Host>(state: &Mutex<State<H>>, message: &MessageFact) -> bool {
+    if !matches!(message.fact, Fact::VoteReply { pre: false, granted: true }) {
+        return false;
+    }
+    let Some(handle) = sender(state, message) else { return false };
+    handle.members().iter().all(|member| member.id.0 != message.from)
 }
 
 /// Returns the handle of the member that sent `message`, or `None` if that member is not serving.
 fn sender<H: Host>(state: &Mutex<State<H>>, message: &MessageFact) -> Option<SimHandle<H>> {
-    let up = |slot: &Slot<H>| slot.up.clone().filter(|_| slot.id == Some(NodeId(message.from)));
-    lock(state).slots.values().find_map(up)
+    let id = NodeId(message.from);
+    lock(state).slots.values().filter(|slot| slot.id == Some(id)).find_map(|slot| slot.up.clone())
 }

@@ -6,12 +6,18 @@
 use crate::history::{Boot, History, MessageFact, Micros};
 
 pub(super) fn push_message(history: &mut History, message: MessageFact) {
-    let at = history.boots.last().map_or(message.at, |boot| message.at.max(boot.at.after(Micros(1))));
+    let mut at = message.at;
+    if let Some(boot) = history.boots.last() {
+        at = at.max(boot.at.after(Micros(1)));
+    }
     history.messages.push(MessageFact { at, ..message });
 }
 
 pub(super) fn push_boot(history: &mut History, boot: Boot) {
-    let at = history.messages.last().map_or(boot.at, |message| boot.at.max(message.at));
+    let mut at = boot.at;
+    if let Some(message) = history.messages.last() {
+        at = at.max(message.at);
+    }
     history.boots.push(Boot { at, ..boot });
 }
 

@@ -32,7 +32,9 @@ impl<H: Host> World<H> {
         }
         let processes: Vec<Process> =
             self.living().into_iter().filter_map(|member| self.process(member)).collect();
-        processes.iter().for_each(|process| self.host.pause(*process, true));
+        for process in &processes {
+            self.host.pause(*process, true);
+        }
         self.probe.count("all members paused");
         self.until(end).await;
 

@@ -40,7 +40,8 @@ impl<H: Host> Served for Peer<H> {
     fn hash_kv(&self, at: Revision) -> Coming<(u32, Revision)> {
         let handle = self.0.clone();
         Box::pin(async move {
-            handle.hash_kv(at, Connection::default()).await.ok().map(|hash| (hash.hash, hash.compacted))
+            let response = handle.hash_kv(at, Connection::default()).await.ok()?;
+            Some((response.hash, response.compacted))
         })
     }
 }

@@ -47,7 +47,11 @@ impl<H: Host> World<H> {
     pub(super) fn arm_planned_loss(&self, address: Address, loss: &Arc<PlannedLoss>, until: Micros) {
         let armed = self.slot(address, |slot| {
             let is_restart = self.host.now() < until && (slot.id.is_some() || slot.existing || slot.forced);
-            if !is_restart || loss.restarts.fetch_add(1, Relaxed) != loss.restart {
+            if !is_restart {
+                return None;
+            }
+            let restart = loss.restarts.fetch_add(1, Relaxed);
+            if restart != loss.restart {
                 return None;
             }
             let operation = slot.disk.operations() + loss.operation;
@@ -56,6 +60,7 @@ impl<H: Host> World<H> {
             slot.process
         });
         let Some(process) = armed.flatten() else { return };
+
         let world = self.clone();
         let strike = async move {
             tokio::select! {
@@ -71,7 +76,11 @@ impl<H: Host> World<H> {
                 world.crash(address, End::Power);
                 world.start(address);
             } else {
-                world.slot(address, |slot| slot.armed.take().map(|armed| armed.disarm(&slot.disk)));
+                world.slot(address, |slot| {
+                    if let Some(armed) = slot.armed.take() {
+                        armed.disarm(&slot.disk);
+                    }
+                });
             }
         };
         self.host.spawn(Process::WORLD, Box::pin(strike));

@@ -5,13 +5,13 @@ use kontiki::{
     error::Fault,
     raft::Entry,
     server::member::read_as_a_start,
-    storage::{Disk as _, DiskEvent, MemBackend, MemDisk, Paths},
+    storage::{Disk as _, DiskEvent, MemBackend, MemDisk, Paths, wal::Recovered},
 };
 
 use super::{DATA, World};
 use crate::{
     base::{rng::Rng, units::Address},
-    check::Exemption,
+    check::{Exemption, promises::DurableLog},
     cluster::contents::{Contents, same},
     drivers::host::Host,
     plan::ScenarioOption,
@@ -56,16 +56,72 @@ impl Occasion {
     }
 }
 
-/// Returns the index of the first entry in `left`, the log that survived a power loss, that differs from the entry
+/// What a member's WAL has made durable.
+struct Synced {
+    term: u64,
+    vote: Option<u64>,
+    commit: u64,
+    last_index: u64,
+}
+
+impl Synced {
+    fn of(log: &DurableLog) -> Self {
+        Self { term: log.term(), vote: log.vote(), commit: log.commit(), last_index: log.last().index }
+    }
+
+    /// Describes the loss if `found`, the log that survived a power loss, lacks something that was durable.
+    /// `loses_all` is whether the power loss dropped every unsynced write.
+    fn missing_from(&self, found: &Recovered, loses_all: bool) -> Option<String> {
+        let Self { term, vote, commit, last_index } = *self;
+        let hard = found.hard_state;
+        let end = found.entries.last().map_or(found.start.last.index, |entry| entry.index).0;
+        let has_vote = hard.term.0 > term || vote.is_none() || hard.vote.map(|id| id.0) == vote;
+        // Unsynced entries of a new leader may have replaced some.
+        let has_log = end >= last_index || !loses_all;
+        if hard.term.0 >= term && has_vote && hard.commit.0 >= commit && has_log {
+            return None;
+        }
+        Some(format!(
+            "it would find {hard:?} and entries up to {end}; it has synced term {term}, the vote {vote:?}, the \
+             commit index {commit} and entries up to {last_index}"
+        ))
+    }
+}
+
+/// Returns the index of the first entry in `survivors`, the log that survived a power loss, that differs from the entry
 /// written to the intact `disk` with the same index and term.
-fn first_altered_entry(left: &[Entry], disk: &MemDisk, tables: &MemBackend) -> Option<u64> {
+fn first_altered_entry(survivors: &[Entry], disk: &MemDisk, tables: &MemBackend) -> Option<u64> {
     disk.disown();
     let written = read_as_a_start(disk, &Paths::new(DATA.as_ref(), None), tables).ok()?.entries;
-    let differs = |entry: &&Entry| {
-        let at = written.binary_search_by_key(&entry.index, |other| other.index);
-        at.is_ok_and(|at| written[at].term == entry.term && written[at] != **entry)
-    };
-    left.iter().find(differs).map(|entry| entry.index.0)
+    for entry in survivors {
+        let Ok(position) = written.binary_search_by_key(&entry.index, |other| other.index) else { continue };
+        let original = &written[position];
+        if original.term == entry.term && original != entry {
+            return Some(entry.index.0);
+        }
+    }
+    None
+}
+
+/// Runs `restore` on an empty disk with a power loss in the disk operation `operation`, and once more if that left no
+/// member directory. Returns the disk, and what the backend has flushed.
+fn restore_with_power_loss(
+    operation: u64,
+    rng: &Rng,
+    restore: impl Fn(&MemDisk, &MemBackend) -> Result<(), Fault>,
+) -> Result<(MemDisk, MemBackend), Fault> {
+    let paths = Paths::new(DATA.as_ref(), None);
+    let disk = MemDisk::new();
+    let mut tables = MemBackend::new();
+    disk.crash_at(operation);
+    let has_succeeded = restore(&disk, &tables).is_ok();
+    // A restore that reported success must survive the loss of every unsynced write.
+    disk.crash(|choices| if has_succeeded { 0 } else { rng.below(choices) });
+    if !has_succeeded && !disk.exists(&paths.member).unwrap_or(true) {
+        tables = MemBackend::new();
+        restore(&disk, &tables)?;
+    }
+    Ok((disk, tables.crash(0)))
 }
 
 impl<H: Host> World<H> {
@@ -74,45 +130,47 @@ impl<H: Host> World<H> {
     /// written.
     pub(super) fn try_power_loss(&self, address: Address, node: u64, occasion: Occasion) {
         if self.has(ScenarioOption::Dense) {
-            return Exemption::PowerLossUntried.count();
+            Exemption::PowerLossUntried.count();
+            return;
         }
         let turn = u64::from(self.probe.turn(occasion.kind()));
         let rng = Rng::of(self.seed.wrapping_add(turn << 32), occasion.kind());
         if Exemption::PowerLossUntried.applies(rng.below(1 + turn / TRIED_AT_FIRST) > 0) {
             return;
         }
-        let found = self.slot(address, |slot| (slot.disk.fork(), slot.tables.clone(), slot.health.damaged));
-        let durable = self.observer.with_log(node, |log| (log.term(), log.vote(), log.commit(), log.last()));
-        let (Some((disk, tables, damaged)), Some((term, vote, commit, last))) = (found, durable) else {
-            return;
-        };
+        let storage = self.slot(address, |slot| (slot.disk.fork(), slot.tables.clone(), slot.health.damaged));
+        let Some((disk, tables, damaged)) = storage else { return };
+        let Some(synced) = self.observer.with_log(node, Synced::of) else { return };
+
         self.probe.count("power loss tried");
-        let whole = matches!(occasion, Occasion::Sync(_)).then(|| disk.fork());
-        let loses_all = whole.is_none() && rng.chance(500_000);
+        let intact_disk = if matches!(occasion, Occasion::Sync(_)) { Some(disk.fork()) } else { None };
+        let loses_all = intact_disk.is_none() && rng.chance(500_000);
         // Use a lower loss rate too: if every second sector is lost, a long write hardly ever keeps both of its ends.
-        let loses = *rng.pick(&[1_000_000, 300_000]);
-        let outcome = |choices| if rng.chance(loses) { rng.below(choices) } else { choices - 1 };
-        disk.crash(|choices| if loses_all { 0 } else { outcome(choices) });
-        let tables =
-            tables.crash(if loses_all { 0 } else { rng.below(tables.unflushed() as u64 + 1) as usize });
+        let loss_rate = *rng.pick(&[1_000_000, 300_000]);
+        disk.crash(|choices| {
+            if loses_all {
+                0
+            } else if rng.chance(loss_rate) {
+                rng.below(choices)
+            } else {
+                choices - 1
+            }
+        });
+        let surviving_batches = if loses_all { 0 } else { rng.below(tables.unflushed() as u64 + 1) as usize };
+        let tables = tables.crash(surviving_batches);
+
         let wrong = match read_as_a_start(&disk, &Paths::new(DATA.as_ref(), None), &tables) {
-            Err(_) if damaged => return Exemption::RecoveryDamaged.count(),
+            Err(_) if damaged => {
+                Exemption::RecoveryDamaged.count();
+                return;
+            }
             Err(fault) => format!("it could not start: {fault}"),
             Ok(found) => {
                 judge::judged!("disk/power-loss");
-                let hard = found.hard_state;
-                let end = found.entries.last().map_or(found.start.last.index, |entry| entry.index).0;
-                let has_vote = hard.term.0 > term || vote.is_none() || hard.vote.map(|id| id.0) == vote;
-                // Unsynced entries of a new leader may have replaced some.
-                let has_log = end >= last.index || !loses_all;
-                if !(hard.term.0 >= term && has_vote && hard.commit.0 >= commit && has_log) {
-                    format!(
-                        "it would find {hard:?} and entries up to {end}; it has synced term {term}, the vote {vote:?}, the \
-                         commit index {commit} and entries up to {}",
-                        last.index
-                    )
-                } else if let Some(index) =
-                    whole.and_then(|whole| first_altered_entry(&found.entries, &whole, &tables))
+                if let Some(loss) = synced.missing_from(&found, loses_all) {
+                    loss
+                } else if let Some(intact_disk) = intact_disk
+                    && let Some(index) = first_altered_entry(&found.entries, &intact_disk, &tables)
                 {
                     format!("it would find an entry {index} that it has never written")
                 } else {
@@ -134,34 +192,26 @@ impl<H: Host> World<H> {
     ) {
         let paths = Paths::new(DATA.as_ref(), None);
         let rng = Rng::of(self.seed, "power losses in a restore");
-        let (Ok(log), Ok(contents)) = (read_as_a_start(&disk.fork(), &paths, tables), Contents::of(tables))
-        else {
-            return self.fail(
-                "restore/power-loss: the restored directory can't be read even without a power loss".into(),
-            );
+        let unreadable = "restore/power-loss: the restored directory can't be read even without a power loss";
+        let Ok(log) = read_as_a_start(&disk.fork(), &paths, tables) else {
+            self.fail(unreadable.into());
+            return;
         };
-        let judge = |operation: u64| {
-            let copy = MemDisk::new();
-            let mut restored = MemBackend::new();
-            copy.crash_at(operation);
-            let has_succeeded = restore(&copy, &restored).is_ok();
-            copy.crash(|choices| if has_succeeded { 0 } else { rng.below(choices) });
-            if !has_succeeded && !copy.exists(&paths.member).unwrap_or(true) {
-                restored = MemBackend::new();
-                restore(&copy, &restored)?;
-            }
-            let restored = restored.crash(0);
-            same("the log", &read_as_a_start(&copy, &paths, &restored)?, &log)?;
-            contents.are_in(&restored)
+        let Ok(contents) = Contents::of(tables) else {
+            self.fail(unreadable.into());
+            return;
         };
+
         for operation in 0..=disk.operations() {
             judge::judged!("restore/power-loss");
             self.probe.count("power lost in a restore");
-            self.fail_if(
-                judge(operation)
-                    .err()
-                    .map(|fault| format!("restore/power-loss: in operation {operation}: {fault}")),
-            );
+            let verdict = restore_with_power_loss(operation, &rng, &restore).and_then(|(copy, restored)| {
+                same("the log", &read_as_a_start(&copy, &paths, &restored)?, &log)?;
+                contents.are_in(&restored)
+            });
+            if let Err(fault) = verdict {
+                self.fail(format!("restore/power-loss: in operation {operation}: {fault}"));
+            }
         }
     }
 }

@@ -7,12 +7,12 @@ use std::{path::Path, time::Duration};
 use kontiki::{
     internals,
     runtime::IntegrityOptions,
-    storage::{Backend as _, MemDisk},
+    storage::{Backend as _, MemBackend, MemDisk},
     table::{Batch, Table, Tables as _},
 };
 
 use super::{
-    DATA, End, World, order,
+    DATA, End, Slot, World, order,
     recovery::{is_under_repair, recover},
 };
 use crate::{
@@ -43,12 +43,56 @@ pub(super) struct Health {
     owes_repair: bool,
 }
 
+/// A member's state right after a self-repair, for the checks of that repair.
+struct Repaired {
+    /// A copy of the member's disk.
+    disk: MemDisk,
+    /// A copy of the member's backend.
+    tables: MemBackend,
+    incarnation: u32,
+    /// Whether a fault had hit the member's disk, so that the repair was needed.
+    was_damaged: bool,
+}
+
+impl<H: Host> Slot<H> {
+    /// Records a self-repair that has durably finished since the last call. Returns `None` if there is none.
+    fn take_repair(&mut self) -> Option<Repaired> {
+        let repairs = finished(&self.disk)?;
+        if repairs <= self.health.repairs {
+            return None;
+        }
+        // After a kill, the removal of the repair marker may be unsynced, so a power loss would bring the marker back.
+        let durable = self.disk.fork();
+        durable.crash(|_| 0);
+        if is_under_repair(&durable) {
+            return None;
+        }
+
+        self.health.repairs = repairs;
+        self.health.owes_repair = false;
+        // The member may hold the locks of its WAL.
+        let disk = self.disk.fork();
+        disk.disown();
+        disk.heal();
+        // An injected fault of the disk may still be pending.
+        self.is_exempt &= self.health.has_faulty_disk || self.forgets;
+        let was_damaged = std::mem::replace(&mut self.health.damaged, self.is_exempt);
+        Some(Repaired {
+            disk,
+            tables: self.tables.crash(usize::MAX),
+            incarnation: self.incarnation,
+            was_damaged,
+        })
+    }
+}
+
 /// Returns the number of completed self-repairs in the member's `repairs.json`. Returns `None` if there is no such
 /// file, or a repair is in progress.
 fn finished(disk: &MemDisk) -> Option<u64> {
-    let ledger = disk.contents(&Path::new(DATA).join("member/repairs.json")).ok()?;
-    let ledger: serde_json::Value = serde_json::from_slice(&ledger).ok()?;
-    ledger["repairs"].as_u64().filter(|_| !is_under_repair(disk))
+    let text = disk.contents(&Path::new(DATA).join("member/repairs.json")).ok()?;
+    let ledger: serde_json::Value = serde_json::from_slice(&text).ok()?;
+    let repairs = ledger["repairs"].as_u64()?;
+    if is_under_repair(disk) { None } else { Some(repairs) }
 }
 
 impl<H: Host> World<H> {
@@ -95,35 +139,19 @@ impl<H: Host> World<H> {
     /// If the member has durably finished a self-repair since the last call, checks that the repair was needed and left
     /// a safe log, and records that log in the history.
     pub(super) fn note_repair(&self, address: Address) {
-        let repaired = self.slot(address, |slot| {
-            let repairs = finished(&slot.disk).filter(|repairs| *repairs > slot.health.repairs)?;
-            // After a kill, the removal of the repair marker may be unsynced, so a power loss would bring the marker
-            // back.
-            let durable = slot.disk.fork();
-            durable.crash(|_| 0);
-            slot.health.repairs = (!is_under_repair(&durable)).then_some(repairs)?;
-            slot.health.owes_repair = false;
-            // The member may hold the locks of its WAL.
-            let disk = slot.disk.fork();
-            disk.disown();
-            disk.heal();
-            // An injected fault of the disk may still be pending.
-            slot.excused &= slot.health.has_faulty_disk || slot.forgets;
-            let needless = !std::mem::replace(&mut slot.health.damaged, slot.excused);
-            Some((disk, slot.tables.crash(usize::MAX), slot.incarnation, needless))
-        });
-        let Some((disk, tables, incarnation, needless)) = repaired.flatten() else { return };
+        let repaired = self.slot(address, Slot::take_repair).flatten();
+        let Some(Repaired { disk, tables, incarnation, was_damaged }) = repaired else { return };
         judge::judged!("repair/needless");
         self.probe.count("member repaired");
         self.probe.event(|| Event::Fault { member: address, text: "it has repaired itself".into() });
-        if needless {
+        if !was_damaged {
             self.fail(format!("repair/needless: member {address} had sound data, and has replaced them"));
         }
+
         judge::judged!("repair/promises");
         let Ok(Some(mut boot)) = recover(disk, &tables, self.knobs.segment_bytes) else {
-            return self.fail(format!(
-                "repair/promises: the log of member {address} can't be read after its repair"
-            ));
+            self.fail(format!("repair/promises: the log of member {address} can't be read after its repair"));
+            return;
         };
         boot.at = self.time();
         boot.incarnation = incarnation;
@@ -200,7 +228,9 @@ impl<H: Host> World<H> {
     /// directory from etcd.
     pub(crate) fn lose_state_hash(&self, address: Address) {
         let mut batch = Batch::default();
-        HASH_ROWS.into_iter().for_each(|row| batch.delete(Table::Meta, row));
+        for row in HASH_ROWS {
+            batch.delete(Table::Meta, row);
+        }
         self.slot(address, |slot| slot.tables.write(batch).and_then(|()| slot.tables.flush()));
     }
 
@@ -211,13 +241,17 @@ impl<H: Host> World<H> {
             self.slot(address, |slot| (slot.tables.crash(usize::MAX), slot.health.flawed.get()))?;
         let has_hash =
             HASH_ROWS.iter().any(|row| tables.get(Table::Meta, row).is_ok_and(|row| row.is_some()));
-        match flaw {
-            _ if flaw::has_spread_to(&tables) => Some("has copied another member's wrong row".into()),
-            _ if !has_peers => None,
-            Some(flaw) if !Exemption::UnrepairableFlaw.applies(self.voters().len() < 3) => {
-                Some(format!("still has tables with a flaw: {flaw:?}"))
-            }
-            Some(_) | None => (!has_hash).then(|| "still has no state hash".into()),
+        if flaw::has_spread_to(&tables) {
+            return Some("has copied another member's wrong row".into());
         }
+        if !has_peers {
+            return None;
+        }
+        if let Some(flaw) = flaw
+            && !Exemption::UnrepairableFlaw.applies(self.voters().len() < 3)
+        {
+            return Some(format!("still has tables with a flaw: {flaw:?}"));
+        }
+        if has_hash { None } else { Some("still has no state hash".into()) }
     }
 }

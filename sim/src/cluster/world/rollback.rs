@@ -45,7 +45,7 @@ impl<H: Host> World<H> {
     /// Tells the oracles that a member whose disk was rolled back has all entries again, so that all rules apply to it.
     pub(crate) fn note_caught_up(&self, address: Address) {
         self.slot(address, |slot| {
-            slot.excused = false;
+            slot.is_exempt = false;
             slot.forgets = false;
             slot.health.damaged = false;
         });

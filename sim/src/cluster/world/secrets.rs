@@ -19,9 +19,13 @@ impl TokenSigner for PlainSigner {
     }
 
     fn verify(&self, token: &str, unix_seconds: u64) -> Option<(String, u64)> {
-        let (rest, end) = token.rsplit_once(' ')?;
+        let (rest, expires_at) = token.rsplit_once(' ')?;
         let (user, revision) = rest.rsplit_once(' ')?;
-        (unix_seconds <= end.parse().ok()?).then_some((user.to_owned(), revision.parse().ok()?))
+        let expires_at: u64 = expires_at.parse().ok()?;
+        if unix_seconds > expires_at {
+            return None;
+        }
+        Some((user.to_owned(), revision.parse().ok()?))
     }
 }
 
@@ -39,7 +43,8 @@ fn quick_hash(password: &str, salt: u64) -> String {
 
 /// Extracts the salt from a hash made by `quick_hash`. Returns `None` for any other hash, such as bcrypt's.
 fn salt_of(hash: &[u8]) -> Option<u64> {
-    u64::from_str_radix(str::from_utf8(hash).ok()?.strip_prefix(PREFIX)?.get(..16)?, 16).ok()
+    let digits = str::from_utf8(hash).ok()?.strip_prefix(PREFIX)?;
+    u64::from_str_radix(digits.get(..16)?, 16).ok()
 }
 
 impl PasswordHasher for RecordingHasher {

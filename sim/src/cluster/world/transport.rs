@@ -3,7 +3,7 @@
 
 use super::World;
 use crate::{
-    base::{lock::lock, rng::Rng},
+    base::{lock::lock, rng::Rng, units::Address},
     check::Exemption,
     drivers::host::Host,
     plan::ScenarioOption,
@@ -15,16 +15,16 @@ impl<H: Host> World<H> {
             return;
         }
         let state = self.state.clone();
-        let on_violation = move |wrong, member| {
+        let on_violation = move |wrong: String, member: Option<Address>| {
             let mut state = lock(&state);
-            let excused = Option::is_some_and(member, |member| {
-                state.slots.get(&member).is_none_or(|slot| slot.excused)
-            });
+            let is_exempt =
+                member.is_some_and(|member| state.slots.get(&member).is_none_or(|slot| slot.is_exempt));
+            if Exemption::StagedSnapshot.applies(is_exempt) {
+                return;
+            }
             // Report only the first violation: after it, the transport oracle's state no longer matches the
             // transport's.
-            if !Exemption::StagedSnapshot.applies(excused)
-                && !state.failures.iter().any(|known| known.starts_with("transport/"))
-            {
+            if !state.failures.iter().any(|known| known.starts_with("transport/")) {
                 state.failures.push(wrong);
             }
         };

@@ -25,7 +25,8 @@ impl<H: Host> World<H> {
     /// On a disk without a size the error was injected, and the nemesis restarts the member.
     pub(super) fn restart_for_space(&self, address: Address, fault: &Fault) {
         if self.volume(address).is_none() {
-            return self.ended(address, fault.to_string());
+            self.ended(address, fault.to_string());
+            return;
         }
         self.probe.event(|| Event::Exit { member: address, why: fault.to_string() });
         self.clear(address, Some(End::Kill));

@@ -57,8 +57,11 @@ impl<H: Host> Client<H> {
         let net = &site.net;
         let (address, port) = place_of(url).ok_or(io::ErrorKind::InvalidInput)?;
         net.handshake(site.address, address).await;
-        let links = net.links_at(address).filter(|_| port == FOREIGN_PORT || net.listens(address, port));
-        let links = links.ok_or(io::ErrorKind::ConnectionRefused)?;
+        let links = net.links_at(address).ok_or(io::ErrorKind::ConnectionRefused)?;
+        if port != FOREIGN_PORT && !net.listens(address, port) {
+            return Err(io::ErrorKind::ConnectionRefused.into());
+        }
+
         let [socket, accepted] = net.establish(site.address, address);
         let server = links.site().clone();
         server.spawn(serve(links, accepted, site.clone(), port == FOREIGN_PORT));
@@ -103,8 +106,13 @@ impl<H: Host> transport::Connection for Client<H> {
             write(&self.site, &self.socket, Head::Request(head), body, self.write_timeout).await?;
             pending().await
         };
-        let head = tokio::select! { biased; head = read_head(&self.socket) => head?, failed = writing => return failed };
+        let head = tokio::select! {
+            biased;
+            head = read_head(&self.socket) => head?,
+            failed = writing => return failed,
+        };
         let Head::Response(head) = head else { return Err(io::ErrorKind::InvalidData.into()) };
+
         let site = &self.site;
         let server = self.server;
         match (head.status, uri.path(), stream_kind(uri.path())) {
@@ -137,12 +145,20 @@ impl<H: Host> Drop for Client<H> {
 
 /// Waits for the head of the next HTTP request or response, discarding any unread part of the previous body.
 async fn read_head<H: Host>(socket: &Socket<H>) -> io::Result<Head> {
-    let take = |packet: &mut Packet| packet.head.take().or_else(|| std::mem::take(packet).head);
     loop {
-        if let Some(head) = poll_fn(|context| socket.poll_read(context, take)).await? {
+        if let Some(head) = poll_fn(|context| socket.poll_read(context, take_head)).await? {
             return Ok(*head);
         }
     }
+}
+
+/// Removes and returns the head of `packet`. A packet without one belongs to an unread body, and is emptied.
+fn take_head(packet: &mut Packet) -> Option<Box<Head>> {
+    let head = packet.head.take();
+    if head.is_none() {
+        *packet = Packet::default();
+    }
+    head
 }
 
 fn read_body<H: Host>(socket: Socket<H>) -> impl Stream<Item = io::Result<Bytes>> + Unpin {
@@ -214,19 +230,29 @@ async fn serve<H: Host>(links: Links<H>, socket: Socket<H>, client: Arc<Site<H>>
         }
         let removed = site.has_removed(client.id);
         let body = Body::Chunks(read_body(socket.clone()).boxed());
-        let answer = tokio::select! { biased; answer = route(&links, &request, body) => answer, () = socket.over() => break };
-        let (status, body) =
-            answer.unwrap_or_else(|(status, text)| (status, Body::Whole((text + "\n").into())));
+        let routed = tokio::select! {
+            biased;
+            routed = route(&links, &request, body) => routed,
+            () = socket.over() => break,
+        };
+        let (status, body) = match routed {
+            Ok(response) => response,
+            Err((status, text)) => (status, Body::Whole((text + "\n").into())),
+        };
         site.fail_if(check_status(site, &client, &request, foreign, removed, status));
+
         let (mut head, ()) = Response::new(()).into_parts();
         head.status = status;
         links.transport.mark(&mut head.headers);
         if request.uri.path().starts_with("/raft/stream") {
             links.transport.mark_stream(&mut head.headers);
         }
-        let written = match stream_kind(request.uri.path()).filter(|_| status == StatusCode::OK) {
-            Some(kind) => write_stream(site, &socket, (client.id, kind), Head::Response(head), body).await,
-            None => write(site, &socket, Head::Response(head), body, WRITE_TIMEOUT).await,
+        let head = Head::Response(head);
+        let written = match stream_kind(request.uri.path()) {
+            Some(kind) if status == StatusCode::OK => {
+                write_stream(site, &socket, (client.id, kind), head, body).await
+            }
+            _ => write(site, &socket, head, body, WRITE_TIMEOUT).await,
         };
         if written.is_err() {
             break;
@@ -267,18 +293,22 @@ fn check_status<H: Host>(
     status: StatusCode,
 ) -> Option<String> {
     let is_stream = stream_kind(request.uri.path()).is_some();
-    let meant = request.headers.get("x-raft-to").is_none_or(|to| *to == site.id.to_string());
-    let rule = if foreign || client.cluster != site.cluster {
+    let is_addressee = request.headers.get("x-raft-to").is_none_or(|to| *to == site.id.to_string());
+    let (rule, is_violated) = if foreign || client.cluster != site.cluster {
         judge::judged!("transport/cluster");
-        (status != StatusCode::PRECONDITION_FAILED).then_some("cluster")
+        ("cluster", status != StatusCode::PRECONDITION_FAILED)
     } else if was_removed {
         judge::judged!("transport/removed");
-        (status.is_success() || is_stream && status != StatusCode::GONE).then_some("removed")
+        ("removed", status.is_success() || (is_stream && status != StatusCode::GONE))
     } else if matches!(status, StatusCode::GONE | StatusCode::FORBIDDEN) {
-        (!site.has_removed(client.id)).then_some("removed")
+        // The client may have been removed while its request was being handled.
+        ("removed", !site.has_removed(client.id))
     } else {
-        (status.is_success() && !meant).then_some("misdelivered")
-    }?;
+        ("misdelivered", status.is_success() && !is_addressee)
+    };
+    if !is_violated {
+        return None;
+    }
     Some(format!("transport/{rule}: {} of member {} is answered with {status}", request.uri, client.address))
 }
 

@@ -47,7 +47,7 @@ use crate::{
         units::{Address, Micros, address_of, peer_url_at},
     },
     check::transport::{Ledger, Snapshots},
-    cluster::{observer::Observer, table_files},
+    cluster::{limits::maybe_lower, observer::Observer, table_files},
     drivers::{
         holds,
         host::{Host, Process},
@@ -122,12 +122,10 @@ impl<H: Host> Net<H> {
             let writer = self.lock().endpoints.get(&from).map(|end| end.id);
             return writer.is_some_and(|id| reader.active_since(id).is_some());
         }
-        let process = |address| Some(self.links_at(address)?.site().process.0);
-        self.transports.get().is_none_or(|all| {
-            process(from)
-                .zip(process(to))
-                .is_some_and(|(from, to)| lock(&all.ledger).link(from, to).is_some())
-        })
+        let Some(transports) = self.transports.get() else { return true };
+        let Some(writer) = self.links_at(from) else { return false };
+        let Some(reader) = self.links_at(to) else { return false };
+        lock(&transports.ledger).link(writer.site().process.0, reader.site().process.0).is_some()
     }
 
     /// Returns the first pair of `members`, as (from, to), that lacks one of its Raft streams.
@@ -145,12 +143,14 @@ impl<H: Host> Net<H> {
     /// Returns whether the latest proposal that contains `value` was dropped by a full send queue in the transport of
     /// the member at `address`.
     pub(crate) fn has_dropped(&self, address: Address, value: &[u8]) -> bool {
-        let has_value = |payload: &Payload| match payload {
+        if self.transports.get().is_none() {
+            return false;
+        }
+        let Some(links) = self.links_at(address) else { return false };
+        links.site().notes().dropped.iter().any(|payload| match payload {
             Payload::Command(command) => command.windows(value.len()).any(|part| part == value),
             Payload::Empty | Payload::Change(_) => false,
-        };
-        let links = self.transports.get().and_then(|_| self.links_at(address));
-        links.is_some_and(|links| links.site().notes().dropped.iter().any(has_value))
+        })
     }
 
     fn is_calm(&self) -> bool {
@@ -173,16 +173,13 @@ impl<H: Host> Net<H> {
 /// Draws the limits of a transport's queues and writes. Each is small with a probability of one half, and otherwise the
 /// default.
 fn draw_limits(rng: &Rng) -> Limits {
-    let usual = Limits::default();
-    let draw =
-        |low, high, usual| if rng.chance(500_000) { rng.log_between(low, high) as usize } else { usual };
-    Limits {
-        stream_queue_max: draw(16, 64, usual.stream_queue_max),
-        post_queue_max: draw(4, 32, usual.post_queue_max),
-        queue_bytes_max: draw(512, 16 << 10, usual.queue_bytes_max),
-        write_bytes_max: draw(1, 1 << 10, usual.write_bytes_max),
-        chunk_bytes: draw(128, 8 << 10, usual.chunk_bytes),
-    }
+    let mut limits = Limits::default();
+    maybe_lower(rng, &mut limits.stream_queue_max, 16, 64);
+    maybe_lower(rng, &mut limits.post_queue_max, 4, 32);
+    maybe_lower(rng, &mut limits.queue_bytes_max, 512, 16 << 10);
+    maybe_lower(rng, &mut limits.write_bytes_max, 1, 1 << 10);
+    maybe_lower(rng, &mut limits.chunk_bytes, 128, 8 << 10);
+    limits
 }
 
 impl<H: Host> Links<H> {
@@ -211,7 +208,7 @@ impl<H: Host> Links<H> {
         let window =
             if rng.chance(500_000) { rng.log_between(64, 16 << 10) as usize } else { tcp::WINDOW_MAX };
         let site = Arc::new(Site::new(peers, process, local, window));
-        let narrow = rng.chance(150_000).then(|| rng.between(1, 4) as usize);
+        let narrow = if rng.chance(150_000) { Some(rng.between(1, 4) as usize) } else { None };
         let events = forward(&site, inbox, narrow, peers.observer.clone());
         let ports: &[_] = match rng.below(8) {
             0 => &[Some(CLOSED_PORT), None],
@@ -234,30 +231,43 @@ impl<H: Host> Links<H> {
         if !site.is_alive() {
             return;
         }
-        let number = |message: Message| match site.address_of(message.to) {
-            Some(to) => {
-                let number = site.net.announce(site.address, to, &message);
-                (number, site.net.lock().falsify_hash(site.address, to, message))
-            }
-            None => (0, message),
-        };
-        let batch: Vec<(u64, Message)> = messages.into_iter().map(number).collect();
+        let mut batch = Vec::with_capacity(messages.len());
+        for message in messages {
+            let Some(to) = site.address_of(message.to) else {
+                // The number 0 stands for a message to an unknown member, which is not in the trace.
+                batch.push((0, message));
+                continue;
+            };
+            let number = site.net.announce(site.address, to, &message);
+            let message = site.net.lock().falsify_hash(site.address, to, message);
+            batch.push((number, message));
+        }
+
         let messages = batch.iter().map(|(_, message)| message.clone()).collect();
         site.ledger().begin_batch(site.process.0, batch);
         self.transport.send(messages);
-        site.lose(site.judge(Ledger::end_batch).unwrap_or_default());
+        if let Some(lost) = site.judge(Ledger::end_batch) {
+            site.lose(lost);
+        }
     }
 
     pub fn add_peer(&self, id: NodeId, urls: &[String]) {
         let site = self.site();
-        let Some(address) = urls.iter().find_map(|url| address_of(url)).filter(|_| site.is_alive()) else {
+        let Some(address) = urls.iter().find_map(|url| address_of(url)) else { return };
+        if !site.is_alive() {
             return;
-        };
+        }
         site.ledger().add_peer(site.process.0, id);
         site.note_urls(id, Some(urls));
-        let at =
-            |port: &Option<u16>| port.map_or_else(|| urls.to_vec(), |port| vec![peer_url_at(address, port)]);
-        self.transport.add_peer(id, self.ports.iter().flat_map(at).collect());
+
+        let mut dialled_urls = Vec::new();
+        for port in self.ports {
+            match port {
+                Some(wrong_port) => dialled_urls.push(peer_url_at(address, *wrong_port)),
+                None => dialled_urls.extend_from_slice(urls),
+            }
+        }
+        self.transport.add_peer(id, dialled_urls);
     }
 
     pub fn remove_peer(&self, id: NodeId) {
@@ -269,8 +279,11 @@ impl<H: Host> Links<H> {
 
     pub fn send_snapshot(&self, to: NodeId, message: Message, body: PathBuf) {
         let site = self.site();
-        let net = &self.site().net;
-        let number = site.address_of(to).map_or(0, |to| net.announce(site.address, to, &message));
+        let net = &site.net;
+        let number = match site.address_of(to) {
+            Some(address) => net.announce(site.address, address, &message),
+            None => 0,
+        };
         let Body::Snapshot(snapshot) = &message.body else { panic!("{message:?} is no snapshot") };
         let dir = kontiki::internals::outgoing_snapshot(&self.backend_dir(), to, snapshot.meta.last.index);
         let checksum = holds::noted(|| {
@@ -354,7 +367,9 @@ fn forward<H: Host>(
             if let PeerEvent::SnapshotSent { to, ok } = event {
                 own.snapshot_reported(to, ok);
             }
-            observer.iter().for_each(|observer| observer.received_event(own.id, &event));
+            if let Some(observer) = &observer {
+                observer.received_event(own.id, &event);
+            }
             drop(inbox.send(event).await);
             if narrow.is_some() && own.net.rng.chance(20_000) && !own.net.is_calm() {
                 own.net.host.sleep(own.net.rng.log_between(100, 200_000)).await;

@@ -108,8 +108,8 @@ impl<H: Host> Net<H> {
             return Ok(());
         }
         let lookups = self.names().lookups.entry(from).or_default().clone();
-        let answer = lookups.for_dial(&to.to_string(), self.clone().query(to)).await;
-        let location = answer.map_err(io::Error::other)?;
+        let result = lookups.for_dial(&to.to_string(), self.clone().query(to)).await;
+        let location = result.map_err(io::Error::other)?;
         if location != self.names().location(to) {
             self.probe.count("names: dial of an old address");
             return Err(io::ErrorKind::HostUnreachable.into());

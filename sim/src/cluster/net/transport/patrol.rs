@@ -36,47 +36,57 @@ const FAILURES_A_ROUND_MAX: u64 = 2 * 25;
 pub(super) async fn run<H: Host>(links: Links<H>) {
     let site = links.site();
     let host = &site.net.host;
-    site.notes().ran = (host.now(), host.now());
+    site.notes().ran = host.now()..host.now();
     loop {
         host.sleep(ROUND).await;
         let now = host.now();
         let mut notes = site.notes();
-        let paused = now > notes.ran.1 + ROUND + LATE;
-        notes.ran = (if paused { now } else { notes.ran.0 }, now);
+        let paused = now > notes.ran.end + ROUND + LATE;
+        if paused {
+            notes.ran.start = now;
+        }
+        notes.ran.end = now;
         let failures = std::mem::take(&mut notes.failures);
-        let tidy = notes.file_tasks == 0 && !site.disk.is_off() && std::mem::take(&mut notes.touched_files);
+        let must_be_tidy =
+            notes.file_tasks == 0 && !site.disk.is_off() && std::mem::take(&mut notes.touched_files);
         let peers: Vec<NodeId> = notes.peers.keys().copied().collect();
         drop(notes);
+
         if !paused && !failures.is_empty() {
             judge::judged!("transport/dial");
         }
-        let eager = failures
-            .into_iter()
-            .find(|(_, count)| *count > FAILURES_A_ROUND_MAX && !Exemption::PausedDialer.applies(paused));
-        site.fail_if(
-            eager.map(|(id, count)| format!("transport/dial: {id} is dialled {count} times in a second")),
-        );
-        if let Some(name) = tidy.then(|| staged_body(site, &site.snap_dir)).flatten() {
+        for (id, count) in failures {
+            if count > FAILURES_A_ROUND_MAX && !Exemption::PausedDialer.applies(paused) {
+                site.fail_if(Some(format!("transport/dial: {id} is dialled {count} times in a second")));
+                break;
+            }
+        }
+        if must_be_tidy && let Some(name) = staged_body(site, &site.snap_dir) {
             let wrong =
                 format!("transport/snapshot: member {} keeps {name} after its transfer", site.address);
             (site.net.shared().on_violation)(wrong, Some(site.address));
         }
-        peers.into_iter().for_each(|id| site.fail_if(check_link(&links, id)));
+        for id in peers {
+            site.fail_if(check_link(&links, id));
+        }
     }
 }
 
 /// Returns the name of a received snapshot in `dir` that still has its temporary name, if there is one.
 fn staged_body<H: Host>(site: &Site<H>, dir: &Path) -> Option<String> {
-    let is_staged = |name: &String| {
-        name.split_once('.')
-            .is_some_and(|(start, rest)| start.starts_with("tmp") && Paths::received_index(rest).is_some())
-    };
     // List a copy of the disk, so that this check does not trigger a fault that waits for a disk operation.
     let disk = site.disk.fork();
     disk.heal();
-    disk.list(dir).ok()?.into_iter().find(is_staged)
+    disk.list(dir).ok()?.into_iter().find(|name| is_staged(name))
 }
 
+/// Returns whether `name` is the temporary name of a received snapshot.
+fn is_staged(name: &str) -> bool {
+    let Some((prefix, final_name)) = name.split_once('.') else { return false };
+    prefix.starts_with("tmp") && Paths::received_index(final_name).is_some()
+}
+
+/// Returns a violation if the transport's view of the peer `id` is wrong, or its link has not recovered in time.
 fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
     let site = links.site();
     let transport = &links.transport;
@@ -89,13 +99,15 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
         return Some(format!("transport/active: {id} counts as connected without its streams"));
     }
     let peer = transport.capabilities(id);
-    if active && !(peer.runs_kontiki && peer.answers_calls)
+    let is_current_kontiki = peer.runs_kontiki && peer.answers_calls;
+    if (active && !is_current_kontiki)
         || peer.etcd_version.is_some()
         || peer.lacks_v2_store
         || transport.has_tokenless_peer()
     {
         return Some(format!("transport/version: {id} is taken for etcd or an older release"));
     }
+
     let Some((peer, since)) = undisturbed(site, id) else {
         Exemption::DisturbedLink.applies(site.net.is_calm());
         return None;
@@ -107,7 +119,9 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
     }
     judge::judged!("transport/down");
     site.net.probe.count("link judged after the faults");
-    let Some(streams) = site.ledger().link(peer.site().process.0, site.process.0).filter(|_| active) else {
+    let link = site.ledger().link(peer.site().process.0, site.process.0);
+    let streams = if active { link } else { None };
+    let Some(streams) = streams else {
         return Some(format!(
             "transport/down: the streams from {id} are not up, without a fault since {since} µs"
         ));
@@ -116,8 +130,10 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
         return Some(format!("transport/down: a stream from {id} broke, without a fault since {since} µs"));
     }
     let sending = lock(&site.net.shared().snapshots).unreported_since(site.process.0, id)?;
-    (now > sending.max(since) + RECOVERY_TIMEOUT)
-        .then(|| format!("transport/snapshot: a transfer to {id} does not end"))
+    if now > sending.max(since) + RECOVERY_TIMEOUT {
+        return Some(format!("transport/snapshot: a transfer to {id} does not end"));
+    }
+    None
 }
 
 /// Returns the transport of the peer `id`, and the time since which nothing has prevented `site` from connecting to it.
@@ -126,22 +142,29 @@ fn undisturbed<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)
     let net = &site.net;
     let now = site.net.host.now();
     let mut since = net.lock().calm_from?;
-    let (address, port) = site.notes().peers.get(&id)?.0.iter().find_map(|url| place_of(url))?;
-    let links = net.links_at(address).filter(|_| net.listens(address, port))?;
+    let (address, port) = site.notes().peers.get(&id)?.urls.iter().find_map(|url| place_of(url))?;
+    let links = net.links_at(address)?;
+    if !net.listens(address, port) {
+        return None;
+    }
     let peer: &Site<H> = links.site();
-    if (peer.id, peer.cluster) != (id, site.cluster) || links.foreign_peers().contains(&site.id) {
+    if peer.id != id || peer.cluster != site.cluster || links.foreign_peers().contains(&site.id) {
         return None;
     }
     for (one, other) in [(site, peer), (peer, site)] {
         let notes = one.notes();
         // If the clocks drift far apart, heartbeats arrive too late.
         let millis = one.clock.at(now + ROUND).0 - one.clock.at(now).0;
-        let good = net.link(one.address, other.address) == net.usual() && (900..=1100).contains(&millis);
-        if !good || notes.is_rejected || now > notes.ran.1 + ROUND + LATE {
+        let keeps_time = (900..=1100).contains(&millis);
+        let has_usual_link = net.link(one.address, other.address) == net.usual();
+        let is_paused = now > notes.ran.end + ROUND + LATE;
+        if !has_usual_link || !keeps_time || notes.is_rejected || is_paused {
             return None;
         }
-        let changed = net.connections().changed.get(&(one.address, other.address)).copied();
-        since = since.max(notes.ran.0).max(notes.peers.get(&other.id)?.1).max(changed.unwrap_or(0));
+
+        let link_changed_at = net.connections().changed.get(&(one.address, other.address)).copied();
+        let urls_given_at = notes.peers.get(&other.id)?.given_at;
+        since = since.max(notes.ran.start).max(urls_given_at).max(link_changed_at.unwrap_or(0));
     }
     Some((links, since))
 }

@@ -5,6 +5,7 @@ use std::{
     any::type_name_of_val,
     collections::BTreeMap,
     io,
+    ops::Range,
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard,
@@ -18,7 +19,7 @@ use kontiki::{
     runtime::{Clock as _, Local, PeerEvent},
     server::transport::{Count, Environment, Observation},
     storage::MemDisk,
-    types::{ClusterId, Instant, NodeId},
+    types::{ClusterId, Index, Instant, NodeId},
 };
 
 use super::exchange::Client;
@@ -68,11 +69,16 @@ pub(crate) struct Site<H: Host> {
     notes: Mutex<Observations>,
 }
 
+/// The URLs of a peer, and the time at which a process was given them.
+pub(super) struct PeerUrls {
+    pub urls: Vec<String>,
+    pub given_at: Micros,
+}
+
 /// Observations about one process's peer transport, for the periodic checks in `patrol`.
 #[derive(Default)]
 pub(super) struct Observations {
-    /// For each peer, its URLs and the time at which this process was given them.
-    pub peers: BTreeMap<NodeId, (Vec<String>, Micros)>,
+    pub peers: BTreeMap<NodeId, PeerUrls>,
     /// For each incoming Raft stream, by connection number, the time at which this process began to read it.
     pub streams: BTreeMap<u64, Micros>,
     /// For each peer, the number of failures of its incoming streams since the last periodic check.
@@ -83,7 +89,7 @@ pub(super) struct Observations {
     /// The proposals that a full send queue has dropped, and that the member has not sent again since.
     pub dropped: Vec<Payload>,
     /// The start and end of the latest period during which the process ran without being paused.
-    pub ran: (Micros, Micros),
+    pub ran: Range<Micros>,
     /// The number of the transport's blocking file tasks that are running. `touched_files` records that one has
     /// finished since the last check for leftover files.
     pub file_tasks: u32,
@@ -153,17 +159,27 @@ impl<H: Host> Site<H> {
     /// returns `None`.
     pub(super) fn judge<T>(&self, step: impl FnOnce(&mut Ledger, u32) -> Judged<T>) -> Option<T> {
         let judged = step(&mut self.ledger(), self.process.0);
-        judged.map_err(|wrong| self.fail_if(Some(wrong))).ok()
+        match judged {
+            Ok(value) => Some(value),
+            Err(wrong) => {
+                self.fail_if(Some(wrong));
+                None
+            }
+        }
     }
 
     /// Records in the trace that the messages with these numbers are lost. It skips 0, which stands for a message to an
     /// unknown member.
     pub(super) fn lose(&self, numbers: Vec<u64>) {
-        numbers.into_iter().filter(|number| *number > 0).for_each(|number| self.net.probe.lost(number));
+        for number in numbers {
+            if number > 0 {
+                self.net.probe.lost(number);
+            }
+        }
     }
 
     pub(super) fn address_of(&self, id: NodeId) -> Option<Address> {
-        lock(&self.known).places.get(&id).map(|(address, _)| *address)
+        lock(&self.known).locations.get(&id).map(|(address, _)| *address)
     }
 
     pub(super) fn has_removed(&self, id: NodeId) -> bool {
@@ -174,17 +190,19 @@ impl<H: Host> Site<H> {
     /// another cluster.
     pub(super) fn note_sender(&self, sender: &Self) {
         if !self.has_removed(sender.id) && sender.cluster == self.cluster {
-            lock(&self.known).places.entry(sender.id).or_insert((sender.address, sender.port));
+            lock(&self.known).locations.entry(sender.id).or_insert((sender.address, sender.port));
         }
     }
 
     pub(super) fn note_urls(&self, id: NodeId, urls: Option<&[String]>) {
         let peers = &mut self.notes().peers;
-        match urls {
-            Some(urls) if peers.get(&id).is_some_and(|(known, _)| known == urls) => None,
-            Some(urls) => peers.insert(id, (urls.to_vec(), self.net.host.now())),
-            None => peers.remove(&id),
+        let Some(urls) = urls else {
+            peers.remove(&id);
+            return;
         };
+        if peers.get(&id).is_none_or(|known| known.urls != urls) {
+            peers.insert(id, PeerUrls { urls: urls.to_vec(), given_at: self.net.host.now() });
+        }
     }
 
     pub(super) fn note_stream(&self, number: u64) {
@@ -206,18 +224,19 @@ impl<H: Host> Site<H> {
     /// Checks a snapshot that the transport reports as received: its `body` must equal what was sent, and must survive
     /// a power loss.
     fn snapshot_arrived(&self, message: &Message, body: &Path) -> Judged {
-        let index = |message: &Message| match &message.body {
-            Body::Snapshot(snapshot) if message.to == self.id => Some(snapshot.meta.last.index),
-            _ => None,
-        };
         let mut snapshots = lock(&self.net.shared().snapshots);
         let number = snapshots.arrived(message)?;
         // The member may just have discarded an earlier body of the same name.
-        if !Exemption::DiscardedSnapshot.applies(self.disk.is_off() || checksum(&self.disk, body).is_err()) {
+        let is_gone = self.disk.is_off() || checksum(&self.disk, body).is_err();
+        if !Exemption::DiscardedSnapshot.applies(is_gone) {
             let disk = self.disk.fork();
             disk.crash(|_| 0);
-            let like = |sent: &Message| index(sent) == index(message);
-            if !checksum(&disk, body).is_ok_and(|sum| snapshots.has_body(like, sum)) {
+            let index = self.snapshot_index(message);
+            let is_intact = match checksum(&disk, body) {
+                Ok(sum) => snapshots.has_body(|sent: &Message| self.snapshot_index(sent) == index, sum),
+                Err(_) => false,
+            };
+            if !is_intact {
                 return Err(format!(
                     "transport/snapshot: {} is not durable, or not what was sent",
                     body.display()
@@ -230,13 +249,22 @@ impl<H: Host> Site<H> {
         Ok(())
     }
 
+    /// Returns the index of the snapshot in `message`, or `None` unless it is a snapshot for this member.
+    fn snapshot_index(&self, message: &Message) -> Option<Index> {
+        match &message.body {
+            Body::Snapshot(snapshot) if message.to == self.id => Some(snapshot.meta.last.index),
+            _ => None,
+        }
+    }
+
     fn reported(&self, event: &PeerEvent) {
         match event {
             PeerEvent::Unreachable(id) => _ = self.judge(|ledger, process| ledger.unreachable(process, *id)),
             PeerEvent::SnapshotReceived { from, term, snapshot, body } => {
                 let message =
                     Message { from: *from, to: self.id, term: *term, body: Body::Snapshot(snapshot.clone()) };
-                self.fail_if(atomically(|| self.snapshot_arrived(&message, body)).err());
+                let judged = atomically(|| self.snapshot_arrived(&message, body));
+                self.fail_if(judged.err());
             }
             PeerEvent::TurnedAwayBy(_) => self.notes().is_rejected = true,
             PeerEvent::SnapshotSent { .. } | PeerEvent::Message(_) => {}
@@ -301,8 +329,10 @@ impl<H: Host> Environment for SimEnvironment<H> {
 
     fn observe(&self, observation: Observation<'_>) {
         let site = &self.0;
+        if !site.is_alive() {
+            return;
+        }
         match observation {
-            _ if !site.is_alive() => {}
             Observation::Offered(message) => {
                 site.notes().offer(message);
                 site.judge(|ledger, process| ledger.offered(process, message));
@@ -310,10 +340,12 @@ impl<H: Host> Environment for SimEnvironment<H> {
             Observation::Dropped => {
                 site.net.probe.count("message dropped by a full queue");
                 site.notes().drop_offered();
-                site.lose(site.judge(Ledger::dropped).into_iter().collect());
+                if let Some(number) = site.judge(Ledger::dropped) {
+                    site.lose(vec![number]);
+                }
             }
             Observation::Dequeued(message, kind) => {
-                let stream = kind.map(|_| site.polled_stream.load(Relaxed));
+                let stream = if kind.is_some() { Some(site.polled_stream.load(Relaxed)) } else { None };
                 site.judge(|ledger, process| ledger.dequeued(process, stream, message));
             }
             Observation::Received(message, kind) => {

@@ -83,7 +83,9 @@ struct End {
 
 impl End {
     fn wake(&mut self) {
-        self.waker.take().into_iter().for_each(Waker::wake);
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
     }
 
     fn reset(&mut self) {
@@ -112,9 +114,14 @@ impl Connection {
     /// Simulates a TCP keepalive probe, which resets a half-open connection. The client's end is not reset if `watched`
     /// is set.
     fn probe(&mut self) {
-        if self.half_open {
-            self.ends[usize::from(self.watched)..].iter_mut().for_each(End::reset);
+        if !self.half_open {
+            return;
         }
+        let [client, server] = &mut self.ends;
+        if !self.watched {
+            client.reset();
+        }
+        server.reset();
     }
 }
 
@@ -148,7 +155,9 @@ impl<H: Host> Net<H> {
             let vanished = self.connections().vanished.get(&to) == Some(&true);
             let passes = links.iter().all(|link| !link.cut && !link.held && !self.rng.chance(link.loss));
             if passes && (!vanished || self.lock().endpoints.contains_key(&to)) {
-                return self.travel(self.delay(links[0]) + self.delay(links[1])).await;
+                let round_trip = self.delay(links[0]) + self.delay(links[1]);
+                self.travel(round_trip).await;
+                return;
             }
             self.host.sleep(SYN_EVERY).await;
         }
@@ -169,8 +178,11 @@ impl<H: Host> Net<H> {
     fn sockets(&self, which: impl Fn(Address) -> bool) -> Vec<Socket<H>> {
         let mut found = Vec::new();
         for (&number, connection) in &self.connections().open {
-            for side in [0, 1].into_iter().filter(|side| which(lock(connection).ends[*side].address)) {
-                found.push(Socket { net: self.clone(), connection: connection.clone(), number, side });
+            for side in [0, 1] {
+                let address = lock(connection).ends[side].address;
+                if which(address) {
+                    found.push(Socket { net: self.clone(), connection: connection.clone(), number, side });
+                }
             }
         }
         found
@@ -181,14 +193,19 @@ impl<H: Host> Net<H> {
     pub(in crate::cluster::net) fn resume_connections(&self, from: Address, to: Address) {
         if self.transports.get().is_some() {
             self.connections().changed.insert((from, to), self.host.now());
-            self.sockets(|address| address == to).iter().for_each(|socket| socket.advance(None));
+            for socket in self.sockets(|address| address == to) {
+                socket.advance(None);
+            }
         }
     }
 
     /// Resumes all connections after the network has healed. Half-open ones get their keepalive probe at once, because
     /// the time allowed for recovery starts now.
     pub(in crate::cluster::net) fn heal_connections(&self) {
-        for socket in self.transports.get().map(|_| self.sockets(|_| true)).unwrap_or_default() {
+        if self.transports.get().is_none() {
+            return;
+        }
+        for socket in self.sockets(|_| true) {
             socket.advance(None);
             lock(&socket.connection).probe();
         }
@@ -228,12 +245,12 @@ impl<H: Host> Socket<H> {
     /// Closes this end of the connection. The other end sees the close after all data written before it.
     pub fn close(&self) {
         let mut connection = lock(&self.connection);
-        let closed = std::mem::replace(&mut connection.ends[self.side].closed, true);
-        let last = connection.ends[1 - self.side].closed;
+        let was_closed = std::mem::replace(&mut connection.ends[self.side].closed, true);
+        let is_other_closed = connection.ends[1 - self.side].closed;
         drop(connection);
-        if last {
+        if is_other_closed {
             self.net.connections().open.remove(&self.number);
-        } else if !closed {
+        } else if !was_closed {
             self.finish_writing();
         }
     }
@@ -243,7 +260,8 @@ impl<H: Host> Socket<H> {
         let mut connection = lock(&self.connection);
         let unsent = &mut connection.ends[self.side].unsent;
         if !unsent.is_empty() {
-            return unsent.push_back(None);
+            unsent.push_back(None);
+            return;
         }
         drop(connection);
         self.put(None);
@@ -254,7 +272,8 @@ impl<H: Host> Socket<H> {
     pub fn write(&self, mut packet: Packet) {
         let rng = &self.net.rng;
         if packet.data.len() > 1 && rng.chance(30_000) {
-            let data = packet.data.split_to(rng.between(1, packet.data.len() as u64 - 1) as usize);
+            let first_len = rng.between(1, packet.data.len() as u64 - 1) as usize;
+            let data = packet.data.split_to(first_len);
             self.put(Some(Packet { head: packet.head.take(), data, last: false }));
         }
         self.put(Some(packet));
@@ -266,7 +285,8 @@ impl<H: Host> Socket<H> {
         let from = connection.ends[self.side].address;
         let to = connection.ends[1 - self.side].address;
         let link = net.link(from, to);
-        if net.rng.chance((link.loss + link.late + link.twice + link.echoes) / 64 + connection.fragility) {
+        let link_faults = link.loss + link.late + link.twice + link.echoes;
+        if net.rng.chance(link_faults / 64 + connection.fragility) {
             self.interrupt(&mut connection);
         }
         // A machine that has rebooted does not know the connection, and resets it.
@@ -277,14 +297,19 @@ impl<H: Host> Socket<H> {
         {
             connection.ends[self.side].reset();
         }
+
         let end = &mut connection.ends[1 - self.side];
         end.unread_bytes += packet.as_ref().map_or(0, |packet| packet.data.len());
         let sequence = end.read + end.incoming.len();
         end.incoming.push_back((false, packet));
         drop(connection);
+
         let sent = net.host.now();
         let receiver = self.other();
-        let delay = net.delay(link) + if net.rng.chance(link.loss) { RETRANSMIT_AFTER } else { 0 };
+        let mut delay = net.delay(link);
+        if net.rng.chance(link.loss) {
+            delay += RETRANSMIT_AFTER;
+        }
         net.arrive(sent, sent + delay, Box::new(move || receiver.advance(Some(sequence))));
     }
 
@@ -323,13 +348,18 @@ impl<H: Host> Socket<H> {
                 end.unsent.retain(Option::is_none);
             }
         }
-        if connection.half_open || end.closed || !matches!(end.incoming.get(end.readable), Some((true, _))) {
+        let has_next_arrived = matches!(end.incoming.get(end.readable), Some((true, _)));
+        if connection.half_open || end.closed || !has_next_arrived {
             return;
         }
+
         let link = self.net.link(from, end.address);
         if link.cut || link.held {
-            if link.cut && !std::mem::replace(&mut connection.stalled, true) && self.net.rng.chance(400_000) {
-                self.interrupt(connection);
+            if link.cut && !connection.stalled {
+                connection.stalled = true;
+                if self.net.rng.chance(400_000) {
+                    self.interrupt(connection);
+                }
             }
             return;
         }
@@ -350,7 +380,8 @@ impl<H: Host> Socket<H> {
     ) -> Poll<io::Result<T>> {
         let connection = &mut *lock(&self.connection);
         let end = &mut connection.ends[self.side];
-        let Some((_, Some(packet))) = end.incoming.front_mut().filter(|_| end.readable > 0) else {
+        let next = if end.readable > 0 { end.incoming.front_mut() } else { None };
+        let Some((_, Some(packet))) = next else {
             if end.over || end.closed {
                 return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
             }

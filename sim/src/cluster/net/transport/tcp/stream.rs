@@ -54,19 +54,26 @@ impl<H: Host> Socket<H> {
     /// Transmits the segments in the send buffer, at the pace of the receiver's bandwidth, until the buffer is empty. A
     /// segment stays in the buffer until it has been sent, so a non-empty buffer means that draining is in progress.
     fn drain_send_buffer(&self) {
-        let next = || lock(&self.connection).ends[self.side].unsent.front().cloned();
-        while let Some(segment) = next() {
-            let leaves = self.net.reserve_bandwidth(self.remote(), segment.map_or(0, |data| data.len()));
-            if leaves >= self.net.host.now() + TIMER_MIN {
+        while let Some(bytes) = self.first_segment_len() {
+            let leaves_at = self.net.reserve_bandwidth(self.remote(), bytes);
+            if leaves_at >= self.net.host.now() + TIMER_MIN {
                 let socket = self.clone();
-                let go_on = move || {
+                let resume = move || {
                     socket.send_first_segment();
                     socket.drain_send_buffer();
                 };
-                return self.net.host.at(leaves, Box::new(go_on));
+                self.net.host.at(leaves_at, Box::new(resume));
+                return;
             }
             self.send_first_segment();
         }
+    }
+
+    /// Returns the length of the send buffer's first segment, which is 0 for a close. `None` if the buffer is empty.
+    fn first_segment_len(&self) -> Option<usize> {
+        let connection = lock(&self.connection);
+        let segment = connection.ends[self.side].unsent.front()?;
+        Some(segment.as_ref().map_or(0, Bytes::len))
     }
 
     fn send_first_segment(&self) {
@@ -83,9 +90,8 @@ impl<H: Host> Socket<H> {
         let connection = &mut *lock(&self.connection);
         connection.ends[self.side].unsent.clear();
         let receiver = &mut connection.ends[1 - self.side];
-        for packet in
-            receiver.incoming.iter_mut().skip(receiver.readable).filter_map(|(_, packet)| packet.as_mut())
-        {
+        for (_, packet) in receiver.incoming.iter_mut().skip(receiver.readable) {
+            let Some(packet) = packet else { continue };
             receiver.unread_bytes -= std::mem::take(&mut packet.data).len();
         }
     }
@@ -105,8 +111,11 @@ impl<H: Host> AsyncRead for TcpStream<H> {
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         while buffer.remaining() > 0 && !self.socket.is_at_end() {
-            let take = |packet: &mut Packet| packet.data.split_to(packet.data.len().min(buffer.remaining()));
-            match self.socket.poll_read(context, take) {
+            let polled = self.socket.poll_read(context, |packet| {
+                let len = packet.data.len().min(buffer.remaining());
+                packet.data.split_to(len)
+            });
+            match polled {
                 Poll::Pending | Poll::Ready(Err(_)) if buffer.filled().len() > before => break,
                 polled => buffer.put_slice(&ready!(polled)?),
             }
@@ -125,24 +134,28 @@ impl<H: Host> AsyncWrite for TcpStream<H> {
         let unread = receiver.unread_bytes;
         let is_broken = receiver.closed || connection.half_open;
         let end = &mut connection.ends[*side];
-        let room = window.saturating_sub(unread + end.unsent.iter().flatten().map(Bytes::len).sum::<usize>());
+        let unsent: usize = end.unsent.iter().flatten().map(Bytes::len).sum();
+        let capacity = window.saturating_sub(unread + unsent);
         // As in TCP, a write may succeed after the other end has closed, so the caller can still read what arrived
         // before the close.
-        if end.closed || end.over && is_broken && room == 0 {
+        if end.closed || (end.over && is_broken && capacity == 0) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
-        if room == 0 {
+        if capacity == 0 {
             net.probe.count("writer held back by a full window");
             end.blocked = true;
             end.waker = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let taken = &bytes[..bytes.len().min(room)];
+
+        let taken = &bytes[..bytes.len().min(capacity)];
         let was_idle = end.unsent.is_empty();
         // Small writes share a segment, unless that is already being transmitted.
         let is_last_waiting = end.unsent.len() > 1;
-        let last =
-            end.unsent.pop_back_if(|last| is_last_waiting && last.is_some()).flatten().unwrap_or_default();
+        let last = match end.unsent.pop_back_if(|last| is_last_waiting && last.is_some()) {
+            Some(Some(segment)) => segment,
+            _ => Bytes::new(),
+        };
         let joined = Bytes::from([&last, taken].concat());
         end.unsent.extend(joined.chunks(segment_bytes).map(|segment| Some(joined.slice_ref(segment))));
         drop(connection);

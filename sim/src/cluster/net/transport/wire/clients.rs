@@ -71,16 +71,27 @@ impl<H: Host> Channels<H> {
     }
 
     async fn connection(&self, name: Option<String>, is_stream: bool) -> Option<Http2Connection> {
-        let small_window = || self.net.rng.log_between(64 << 10, 256 << 10) as u32;
         if is_stream && self.net.rng.chance(500_000) {
-            return self.open(name, small_window()).await;
+            return self.open(name, self.draw_small_window()).await;
         }
+
         let channel = lock(&self.shared).entry((name.clone(), is_stream)).or_default().clone();
-        let mut kept = channel.lock().await;
-        if !matches!(kept.clone(), Some(connection) if connection.is_open().await) {
-            *kept = self.open(name, if is_stream { LARGE_WINDOW_BYTES } else { small_window() }).await;
+        // The slot stays locked while its connection opens, so that concurrent calls share that connection.
+        let mut slot = channel.lock().await;
+        let is_open = match slot.clone() {
+            Some(connection) => connection.is_open().await,
+            None => false,
+        };
+        if !is_open {
+            let window_bytes = if is_stream { LARGE_WINDOW_BYTES } else { self.draw_small_window() };
+            *slot = self.open(name, window_bytes).await;
         }
-        kept.clone()
+        slot.clone()
+    }
+
+    /// Draws the size of an HTTP/2 window that a slow reader soon fills, in bytes.
+    fn draw_small_window(&self) -> u32 {
+        self.net.rng.log_between(64 << 10, 256 << 10) as u32
     }
 
     /// Opens an HTTP/2 connection to the member. Returns `None` if that fails or the member has restarted, because the
@@ -90,6 +101,6 @@ impl<H: Host> Channels<H> {
         let url = Url::parse(&self.url()).ok()?;
         let connection = Http2Connection::open(&dialer, &url, window_bytes).await.ok()?;
         let process = self.net.lock().endpoints.get(&self.member)?.process;
-        (process == self.process).then_some(connection)
+        if process == self.process { Some(connection) } else { None }
     }
 }

@@ -11,7 +11,7 @@ use kontiki::{
 use tokio::sync::mpsc;
 
 use crate::{
-    base::lock::lock,
+    base::{lock::lock, units::Address},
     cluster::net::{Net, SimPeers},
     drivers::host::Host,
     plan::Moment,
@@ -29,20 +29,26 @@ impl<H: Host> Net<H> {
     /// Records a Raft message that a member passes to the production HTTP transport. Returns the message to send, whose
     /// state hash may have been falsified to simulate divergence.
     pub(crate) fn announce_on_wire(&self, sender: &SimPeers<H>, message: Message) -> Message {
-        let known = lock(&sender.peers).places.get(&message.to).map(|(address, _)| *address);
-        // The transport also reaches a member that has dialled it and is not in the member list yet.
-        let running = || {
-            self.lock().endpoints.iter().find(|(_, end)| end.id == message.to).map(|(address, _)| *address)
-        };
-        let Some(to) = known.or_else(running) else { return message };
+        let Some(to) = self.destination(sender, message.to) else { return message };
         let number = self.announce(sender.me, to, &message);
         let message = self.lock().falsify_hash(sender.me, to, message);
         let mut wire = self.wire();
         let queue = wire.in_flight.entry((message.from, message.to)).or_default();
         queue.push_back((number, message.clone()));
         let excess = queue.len().saturating_sub(IN_FLIGHT_MAX);
-        queue.drain(..excess).for_each(|(number, _)| self.probe.lost(number));
+        for (number, _) in queue.drain(..excess) {
+            self.probe.lost(number);
+        }
         message
+    }
+
+    /// Returns the address at which the transport of `sender` reaches the member `to`.
+    fn destination(&self, sender: &SimPeers<H>, to: NodeId) -> Option<Address> {
+        if let Some((address, _)) = lock(&sender.peers).locations.get(&to) {
+            return Some(*address);
+        }
+        // The transport also reaches a member that has dialled it and is not in the member list yet.
+        self.lock().endpoints.iter().find(|(_, endpoint)| endpoint.id == to).map(|(address, _)| *address)
     }
 
     /// Records in the trace that a message from `from` has arrived at `receiver`. If several messages in flight satisfy
@@ -50,8 +56,8 @@ impl<H: Host> Net<H> {
     fn record_arrival(&self, receiver: &SimPeers<H>, from: NodeId, matches: impl Fn(&Message) -> bool) {
         let mut wire = self.wire();
         let queue = wire.in_flight.entry((from, receiver.id)).or_default();
-        if let Some((number, _)) =
-            queue.iter().rposition(|(_, sent)| matches(sent)).and_then(|at| queue.remove(at))
+        if let Some(position) = queue.iter().rposition(|(_, sent)| matches(sent))
+            && let Some((number, _)) = queue.remove(position)
         {
             self.probe.delivered(number, receiver.me, &[]);
         }
@@ -76,7 +82,9 @@ pub(super) async fn forward<H: Host>(
             PeerEvent::SnapshotSent { ok: false, .. } => net.probe.count("snapshot transfer failed"),
             PeerEvent::Unreachable(_) | PeerEvent::TurnedAwayBy(_) => {}
         }
-        member.observer.iter().for_each(|observer| observer.received_event(member.id, &event));
+        if let Some(observer) = &member.observer {
+            observer.received_event(member.id, &event);
+        }
         drop(inbox.send(event).await);
     }
 }

@@ -80,7 +80,7 @@ impl<H: Host> Net<H> {
     /// Returns a connector that opens simulated TCP connections from the machine at `from`, or `None` with the
     /// event-loop driver.
     pub(crate) fn dialer(&self, from: Address) -> Option<Arc<Tls>> {
-        self.host.has_wire().then(|| self.dialer_with_certificate(from, None))
+        if self.host.has_wire() { Some(self.dialer_with_certificate(from, None)) } else { None }
     }
 
     fn dialer_with_certificate(&self, from: Address, common_name: Option<String>) -> Arc<Tls> {
@@ -96,8 +96,10 @@ impl<H: Host> Net<H> {
             self.resolve_peer(from, to).await?;
         }
         self.handshake(from, to).await;
-        let queue = self.wire().listeners.get(&(to, port)).filter(|queue| !queue.is_closed()).cloned();
-        let queue = queue.ok_or(io::ErrorKind::ConnectionRefused)?;
+        let queue = match self.wire().listeners.get(&(to, port)) {
+            Some(queue) if !queue.is_closed() => queue.clone(),
+            _ => return Err(io::ErrorKind::ConnectionRefused.into()),
+        };
         let [client, server] = self.establish(from, to);
         self.probe.count(if port == CLIENT_PORT {
             "wire: client connection"
@@ -123,10 +125,13 @@ impl<H: Host> Net<H> {
     /// Queues `bytes` bytes on the link into the machine at `to`, and returns the time at which they will have been
     /// transmitted.
     pub(super) fn reserve_bandwidth(&self, to: Address, bytes: usize) -> Micros {
-        self.reserve_narrow_link(to, bytes).unwrap_or_else(|| {
-            let drawn = || Downlink::new(self.rng.log_between(1 << 20, 1 << 30));
-            self.wire().downlinks.entry(to).or_insert_with(drawn).reserve(self.host.now(), bytes)
-        })
+        if let Some(transmitted_at) = self.reserve_narrow_link(to, bytes) {
+            return transmitted_at;
+        }
+        let mut wire = self.wire();
+        let downlink =
+            wire.downlinks.entry(to).or_insert_with(|| Downlink::new(self.rng.log_between(1 << 20, 1 << 30)));
+        downlink.reserve(self.host.now(), bytes)
     }
 
     /// Starts the production HTTP peer transport for a member process. Returns `None` with the event-loop driver.
