@@ -37,8 +37,10 @@ pub async fn fetch_absence(
 /// No route of etcd's peer port names the leader, but this one responds only after such a read.
 pub async fn has_leader(dialer: &Arc<Tls>, urls: &[String]) -> bool {
     let request = client::PeerRequest::get("/downgrade/enabled");
-    let is_ok = |response: &client::PeerResponse| Ok(Ok(response.status == StatusCode::OK));
-    client::request_any(dialer, urls, request, Duration::from_secs(5), is_ok).await.unwrap_or(false)
+    let timeout = Duration::from_secs(5);
+    let status =
+        client::request_any(dialer, urls, request, timeout, |response| Ok(Ok(response.status))).await;
+    matches!(status, Ok(StatusCode::OK))
 }
 
 /// Sends an encoded request for a consistency check or a repair to the member at `urls`, and returns the encoded

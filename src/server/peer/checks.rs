@@ -42,7 +42,7 @@ pub(super) fn call_result(response: &PeerResponse) -> io::Result<bytes::Bytes> {
         StatusCode::NOT_FOUND => {
             Err(io::Error::new(io::ErrorKind::Unsupported, "it runs etcd or an earlier release"))
         }
-        _ => Err(response.unknown()),
+        _ => Err(response.unexpected()),
     }
 }
 
@@ -60,15 +60,18 @@ pub(super) async fn hash_kv(
         hash: u32,
         compact_revision: i64,
     }
+
     let body = format!("{{\"revision\":{}}}", at.0).into();
     let mut request = PeerRequest { body, ..PeerRequest::get("/members/hashkv") };
     headers::set_cluster(&mut request.headers, cluster);
-    request_any(tls, urls, request, HASH_TIMEOUT, |answer| {
-        if answer.status != StatusCode::OK {
-            return Ok(Err(answer.unknown()));
+    request_any(tls, urls, request, HASH_TIMEOUT, |response| {
+        if response.status != StatusCode::OK {
+            return Ok(Err(response.unexpected()));
         }
-        let json = serde_json::from_slice::<Json>(&answer.body).map_err(io::Error::from);
-        Ok(json.map(|json| (json.hash, Revision(json.compact_revision))))
+        match serde_json::from_slice::<Json>(&response.body) {
+            Ok(json) => Ok(Ok((json.hash, Revision(json.compact_revision)))),
+            Err(error) => Ok(Err(error.into())),
+        }
     })
     .await
 }

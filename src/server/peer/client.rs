@@ -67,17 +67,26 @@ pub(super) mod internal {
 
     impl RenewResponse {
         pub(in super::super) fn new(renewed: Vec<Option<i64>>) -> Self {
-            let encode = |left| match left {
-                None => 0,
-                Some(0) => -1,
-                Some(left) => left,
-            };
-            Self { seconds: renewed.into_iter().map(encode).collect() }
+            let seconds = renewed
+                .into_iter()
+                .map(|ttl| match ttl {
+                    None => 0,
+                    Some(0) => -1,
+                    Some(seconds) => seconds,
+                })
+                .collect();
+            Self { seconds }
         }
 
         pub(in super::super) fn renewed(self) -> Vec<Option<i64>> {
-            let decode = |seconds: i64| (seconds != 0).then_some(seconds.max(0));
-            self.seconds.into_iter().map(decode).collect()
+            self.seconds
+                .into_iter()
+                .map(|seconds| match seconds {
+                    0 => None,
+                    ..0 => Some(0),
+                    1.. => Some(seconds),
+                })
+                .collect()
         }
     }
 }
@@ -98,11 +107,17 @@ pub enum ClientError {
     },
 }
 
+impl ClientError {
+    fn unreachable(url: &str, error: io::Error) -> Self {
+        Self::Unreachable { url: url.into(), error }
+    }
+}
+
 /// Converts the result of a request to the peer `id`: `Some` for a response or a `Refusal`, and `None` if the peer was
 /// unreachable, which is logged.
-pub(super) fn answered<T>(id: NodeId, answer: Result<T, ClientError>) -> Option<Result<T, Refusal>> {
-    match answer {
-        Ok(answer) => Some(Ok(answer)),
+pub(super) fn response_or_log<T>(id: NodeId, result: Result<T, ClientError>) -> Option<Result<T, Refusal>> {
+    match result {
+        Ok(response) => Some(Ok(response)),
         Err(ClientError::Refused(refusal)) => Some(Err(refusal)),
         Err(ClientError::Unreachable { url, error }) => {
             tracing::debug!(%id, url, %error, "no response from peer");
@@ -129,7 +144,7 @@ pub(super) struct PeerResponse {
 
 impl PeerResponse {
     /// Returns an error that shows this response's status and body, for a response that the caller did not expect.
-    pub fn unknown(&self) -> io::Error {
+    pub fn unexpected(&self) -> io::Error {
         let text = String::from_utf8_lossy(&self.body);
         io::Error::other(format!("{}: {}", self.status, text.trim_end()))
     }
@@ -139,7 +154,7 @@ impl PeerResponse {
     fn refusal<T>(&self) -> Result<io::Result<T>, Refusal> {
         match Refusal::of_text(String::from_utf8_lossy(&self.body).trim_end()) {
             Some(refusal) => Err(refusal),
-            None => Ok(Err(self.unknown())),
+            None => Ok(Err(self.unexpected())),
         }
     }
 }
@@ -190,8 +205,10 @@ pub(super) async fn request_on(
     timeout: Duration,
 ) -> io::Result<PeerResponse> {
     let PeerRequest { method, path, headers, body, response_bytes_max } = request;
-    let kind = (!body.is_empty()).then_some("application/protobuf");
-    let request = headers::request(method.clone(), path, headers.clone(), kind, Body::from(body.clone()));
+    let content_type = if body.is_empty() { None } else { Some("application/protobuf") };
+    let request =
+        headers::request(method.clone(), path, headers.clone(), content_type, Body::from(body.clone()));
+
     let (head, body) = connection.send(request, timeout).await?.into_parts();
     let body = Limited::new(body, *response_bytes_max).collect().await.map_err(io::Error::other)?.to_bytes();
     Ok(PeerResponse { status: head.status, headers: head.headers, body })
@@ -206,19 +223,19 @@ pub(super) async fn request_any<T>(
     timeout: Duration,
     read: impl Fn(&PeerResponse) -> Result<io::Result<T>, Refusal>,
 ) -> Result<T, ClientError> {
-    let none = io::Error::from(io::ErrorKind::NotFound);
-    let mut last = ClientError::Unreachable { url: String::new(), error: none };
+    let mut last_error =
+        ClientError::Unreachable { url: String::new(), error: io::ErrorKind::NotFound.into() };
     for url in urls {
         let error = match send_to(tls, url, &request, timeout).await {
             Err(error) => error,
-            Ok(answer) => match read(&answer)? {
-                Ok(found) => return Ok(found),
+            Ok(response) => match read(&response)? {
+                Ok(value) => return Ok(value),
                 Err(error) => error,
             },
         };
-        last = ClientError::Unreachable { url: url.clone(), error };
+        last_error = ClientError::Unreachable { url: url.clone(), error };
     }
-    Err(last)
+    Err(last_error)
 }
 
 /// Fetches the cluster's id and member list from the first of the peer `urls` that responds. `timeout` applies to each
@@ -228,17 +245,24 @@ pub async fn cluster_members(
     urls: &[String],
     timeout: Duration,
 ) -> Result<ClusterView, ClientError> {
-    request_any(tls, urls, PeerRequest::get("/members"), timeout, |answer| Ok(view(answer))).await
+    request_any(tls, urls, PeerRequest::get("/members"), timeout, |response| {
+        Ok(decode_cluster_view(response))
+    })
+    .await
 }
 
-fn view(answer: &PeerResponse) -> io::Result<ClusterView> {
-    if answer.status != StatusCode::OK {
-        return Err(answer.unknown());
+fn decode_cluster_view(response: &PeerResponse) -> io::Result<ClusterView> {
+    if response.status != StatusCode::OK {
+        return Err(response.unexpected());
     }
     let cluster =
-        headers::cluster(&answer.headers).ok_or_else(|| io::Error::other("response has no cluster ID"))?;
-    let members: Vec<MemberJson> = serde_json::from_slice(&answer.body)?;
-    Ok(ClusterView { cluster, members: members.into_iter().map(Into::into).collect() })
+        headers::cluster(&response.headers).ok_or_else(|| io::Error::other("response has no cluster ID"))?;
+    Ok(ClusterView { cluster, members: decode_members(&response.body)? })
+}
+
+fn decode_members(json: &[u8]) -> io::Result<Vec<Member>> {
+    let members: Vec<MemberJson> = serde_json::from_slice(json)?;
+    Ok(members.into_iter().map(Into::into).collect())
 }
 
 /// Asks a peer why `member` is missing from its member list. Returns `None` if no response gives a reason.
@@ -258,13 +282,20 @@ pub(crate) async fn fetch_absence(
     let mut request = PeerRequest::get(&path);
     request.headers.insert(headers::VERSION, HeaderValue::from_static(own_version));
     headers::set_cluster(&mut request.headers, cluster);
-    let refusal = crate::server::transport::UNKNOWN_SENDER.as_bytes();
-    let absence = |answer: &PeerResponse| match answer.status {
-        StatusCode::NOT_FOUND if answer.body.starts_with(refusal) => Some(Absence::Unknown),
-        StatusCode::GONE if headers::cluster(&answer.headers) == Some(cluster) => Some(Absence::Removed),
+    request_any(tls, urls, request, TIMEOUT, |response| Ok(Ok(decode_absence(response, cluster))))
+        .await
+        .ok()?
+}
+
+/// Returns the reason that a peer's rejection of a stream request gives for the sender's absence from `cluster`.
+#[cfg(not(fuzzing))]
+fn decode_absence(response: &PeerResponse, cluster: ClusterId) -> Option<Absence> {
+    let unknown_sender = crate::server::transport::UNKNOWN_SENDER.as_bytes();
+    match response.status {
+        StatusCode::NOT_FOUND if response.body.starts_with(unknown_sender) => Some(Absence::Unknown),
+        StatusCode::GONE if headers::cluster(&response.headers) == Some(cluster) => Some(Absence::Removed),
         _ => None,
-    };
-    request_any(tls, urls, request, TIMEOUT, |answer| Ok(Ok(absence(answer)))).await.ok()?
+    }
 }
 
 /// Posts `body` to `path` at one peer URL. Returns the status and the body of the response.
@@ -275,13 +306,17 @@ pub(crate) async fn post_to(
     body: Bytes,
     timeout: Duration,
 ) -> io::Result<(StatusCode, Bytes)> {
-    send_to(tls, url, &PeerRequest::post(path, body), timeout)
-        .await
-        .map(|answer| (answer.status, answer.body))
+    let response = send_to(tls, url, &PeerRequest::post(path, body), timeout).await?;
+    Ok((response.status, response.body))
 }
 
 /// Fetches a peer's server, cluster and storage versions from `/version`, trying each of its `urls` in turn.
 pub async fn version_of(tls: &Arc<Tls>, urls: &[String], timeout: Duration) -> Result<Versions, ClientError> {
+    request_any(tls, urls, PeerRequest::get("/version"), timeout, |response| Ok(decode_versions(response)))
+        .await
+}
+
+fn decode_versions(response: &PeerResponse) -> io::Result<Versions> {
     #[derive(Deserialize)]
     struct Json {
         etcdserver: String,
@@ -289,18 +324,16 @@ pub async fn version_of(tls: &Arc<Tls>, urls: &[String], timeout: Duration) -> R
         etcdcluster: String,
         storage: Option<String>,
     }
-    request_any(tls, urls, PeerRequest::get("/version"), timeout, |answer| {
-        if answer.status != StatusCode::OK {
-            return Ok(Err(answer.unknown()));
-        }
-        let json = serde_json::from_slice::<Json>(&answer.body).map_err(io::Error::from);
-        Ok(json.map(|json| Versions {
-            server: json.etcdserver,
-            cluster: Some(json.etcdcluster).filter(|version| !version.is_empty() && version != "not_decided"),
-            storage: json.storage,
-        }))
-    })
-    .await
+
+    if response.status != StatusCode::OK {
+        return Err(response.unexpected());
+    }
+    let json: Json = serde_json::from_slice(&response.body)?;
+    let cluster = match json.etcdcluster.as_str() {
+        "" | "not_decided" => None,
+        _ => Some(json.etcdcluster),
+    };
+    Ok(Versions { server: json.etcdserver, cluster, storage: json.storage })
 }
 
 /// Asks the leader, by its peer URLs, to promote a learner. Returns the members after the change.
@@ -330,13 +363,11 @@ pub(super) async fn promote_with_token(
         value.set_sensitive(true);
         request.headers.insert(AUTHORIZATION, value);
     }
-    request_any(tls, urls, request, timeout, |answer| {
-        let text = String::from_utf8_lossy(&answer.body);
-        match answer.status {
-            StatusCode::OK => {
-                let list = serde_json::from_slice::<Vec<MemberJson>>(&answer.body).map_err(io::Error::from);
-                Ok(list.map(|list| list.into_iter().map(Into::into).collect()))
-            }
+
+    request_any(tls, urls, request, timeout, |response| {
+        let text = String::from_utf8_lossy(&response.body);
+        match response.status {
+            StatusCode::OK => Ok(decode_members(&response.body)),
             StatusCode::NOT_FOUND => Err(Refusal::MemberNotFound),
             StatusCode::REQUEST_TIMEOUT => Err(Refusal::Timeout),
             StatusCode::PRECONDITION_FAILED if text.contains("in sync with leader") => {
@@ -345,8 +376,8 @@ pub(super) async fn promote_with_token(
             StatusCode::PRECONDITION_FAILED if text.contains("can only promote a learner") => {
                 Err(Refusal::MemberNotLearner)
             }
-            StatusCode::FORBIDDEN => answer.refusal(),
-            _ => Ok(Err(answer.unknown())),
+            StatusCode::FORBIDDEN => response.refusal(),
+            _ => Ok(Err(response.unexpected())),
         }
     })
     .await
@@ -361,9 +392,9 @@ pub(super) async fn check_promotion_on(
     timeout: Duration,
 ) -> Result<(), ClientError> {
     let path = format!("/kontiki/promotable/{}", id.0);
-    request_any(tls, urls, PeerRequest::get(&path), timeout, |answer| match answer.status {
+    request_any(tls, urls, PeerRequest::get(&path), timeout, |response| match response.status {
         StatusCode::NO_CONTENT => Ok(Ok(())),
-        _ => answer.refusal(),
+        _ => response.refusal(),
     })
     .await
 }
@@ -373,13 +404,13 @@ pub(super) async fn check_promotion_on(
 #[derive(Default)]
 pub struct Renewer {
     tls: Arc<Tls>,
-    kept: Option<(String, Connection)>,
+    idle_connection: Option<(String, Connection)>,
 }
 
 impl Renewer {
     /// Creates a lease client that will connect to the leader with `tls` on its first request.
     pub fn new(tls: Arc<Tls>) -> Self {
-        Self { tls, kept: None }
+        Self { tls, idle_connection: None }
     }
 
     /// Asks the leader at the peer `url` to renew the leases `ids`. Returns the TTL of each in seconds: `None` if the
@@ -403,15 +434,18 @@ impl Renewer {
                 ("/kontiki/leases", internal::RenewRequest { ids }.encode_to_vec())
             }
         };
-        let unreachable = |error| ClientError::Unreachable { url: url.into(), error };
-        let answer = self.send_to(url, path, body.into(), timeout).await.map_err(unreachable)?;
-        match lease_status(&answer) {
+        let response = self
+            .send_to(url, path, body.into(), timeout)
+            .await
+            .map_err(|error| ClientError::unreachable(url, error))?;
+
+        match lease_status(&response) {
             Err(Refusal::LeaseNotFound) if ids.len() == 1 => return Ok(vec![None]),
             // etcd returns 404 for this path. An etcd member may have replaced the Kontiki one at this URL.
-            Err(Refusal::LeaseNotFound) => return Err(unreachable(answer.unknown())),
+            Err(Refusal::LeaseNotFound) => return Err(ClientError::unreachable(url, response.unexpected())),
             status => status?,
         }
-        renewed(&answer, ids).map_err(unreachable)
+        decode_renewals(&response, ids).map_err(|error| ClientError::unreachable(url, error))
     }
 
     /// Asks the leader at `url` for a lease's time to live, like [`lease_info_on`], but reuses this client's
@@ -423,12 +457,12 @@ impl Renewer {
         keys: bool,
         timeout: Duration,
     ) -> Result<LeaseInfo, ClientError> {
-        let unreachable = |error| ClientError::Unreachable { url: url.into(), error };
-        let answer = self
+        let response = self
             .send_to(url, LEASE_INFO_PATH, lease_info_request(id, keys), timeout)
             .await
-            .map_err(unreachable)?;
-        lease_info(&answer, id)?.map_err(unreachable)
+            .map_err(|error| ClientError::unreachable(url, error))?;
+        lease_status(&response)?;
+        decode_lease_info(&response, id).map_err(|error| ClientError::unreachable(url, error))
     }
 
     async fn send_to(
@@ -438,7 +472,8 @@ impl Renewer {
         body: Bytes,
         timeout: Duration,
     ) -> io::Result<PeerResponse> {
-        tokio::time::timeout(timeout, self.exchange(url, PeerRequest::post(path, body), timeout)).await?
+        let request = PeerRequest::post(path, body);
+        tokio::time::timeout(timeout, self.exchange(url, request, timeout)).await?
     }
 
     async fn exchange(
@@ -447,39 +482,41 @@ impl Renewer {
         request: PeerRequest<'_>,
         timeout: Duration,
     ) -> io::Result<PeerResponse> {
-        if let Some((to, mut connection)) = self.kept.take()
-            && to == url
-            // If the connection has been closed meanwhile, ask again: renewing twice does no harm.
-            && let Ok(answer) = request_on(&mut connection, &request, timeout).await
+        if let Some((connected_url, mut connection)) = self.idle_connection.take()
+            && connected_url == url
+            // If the connection has been closed meanwhile, send again: renewing twice does no harm.
+            && let Ok(response) = request_on(&mut connection, &request, timeout).await
         {
-            self.kept = Some((to, connection));
-            return Ok(answer);
+            self.idle_connection = Some((connected_url, connection));
+            return Ok(response);
         }
+
         let mut connection = Connection::open(&self.tls, url, timeout).await?;
-        let answer = request_on(&mut connection, &request, timeout).await?;
-        self.kept = Some((url.into(), connection));
-        Ok(answer)
+        let response = request_on(&mut connection, &request, timeout).await?;
+        self.idle_connection = Some((url.into(), connection));
+        Ok(response)
     }
 }
 
 /// Decodes the leader's response to a renewal of `ids` into the TTL of each lease, in seconds. `None` marks a lease
 /// that does not exist.
-fn renewed(answer: &PeerResponse, ids: &[LeaseId]) -> io::Result<Vec<Option<i64>>> {
-    if answer.status != StatusCode::OK {
-        return Err(answer.unknown());
+fn decode_renewals(response: &PeerResponse, ids: &[LeaseId]) -> io::Result<Vec<Option<i64>>> {
+    if response.status != StatusCode::OK {
+        return Err(response.unexpected());
     }
     if let [id] = ids {
-        let found = LeaseKeepAliveResponse::decode(answer.body.clone()).map_err(io::Error::other)?;
-        return match found.id == id.0 {
-            true => Ok(vec![Some(found.ttl)]),
-            false => Err(io::Error::other("lease ID mismatch in response")),
-        };
+        let decoded = LeaseKeepAliveResponse::decode(response.body.clone()).map_err(io::Error::other)?;
+        if decoded.id != id.0 {
+            return Err(io::Error::other("lease ID mismatch in response"));
+        }
+        return Ok(vec![Some(decoded.ttl)]);
     }
-    let found = internal::RenewResponse::decode(answer.body.clone()).map_err(io::Error::other)?;
-    if found.seconds.len() != ids.len() {
+
+    let decoded = internal::RenewResponse::decode(response.body.clone()).map_err(io::Error::other)?;
+    if decoded.seconds.len() != ids.len() {
         return Err(io::Error::other("lease ID mismatch in response"));
     }
-    Ok(found.renewed())
+    Ok(decoded.renewed())
 }
 
 /// Asks the leader, by its peer URLs, for a lease's time to live.
@@ -491,7 +528,11 @@ pub async fn lease_info_on(
     timeout: Duration,
 ) -> Result<LeaseInfo, ClientError> {
     let request = PeerRequest::post(LEASE_INFO_PATH, lease_info_request(id, keys));
-    request_any(tls, urls, request, timeout, |answer| lease_info(answer, id)).await
+    request_any(tls, urls, request, timeout, |response| {
+        lease_status(response)?;
+        Ok(decode_lease_info(response, id))
+    })
+    .await
 }
 
 const LEASE_INFO_PATH: &str = "/leases/internal";
@@ -502,24 +543,23 @@ fn lease_info_request(id: LeaseId, keys: bool) -> Bytes {
         .into()
 }
 
-fn lease_info(answer: &PeerResponse, id: LeaseId) -> Result<io::Result<LeaseInfo>, Refusal> {
-    lease_status(answer)?;
-    if answer.status != StatusCode::OK {
-        return Ok(Err(answer.unknown()));
+fn decode_lease_info(response: &PeerResponse, id: LeaseId) -> io::Result<LeaseInfo> {
+    if response.status != StatusCode::OK {
+        return Err(response.unexpected());
     }
-    let found = internal::LeaseResponse::decode(answer.body.clone()).map_err(io::Error::other);
-    Ok(found.and_then(|found| match found.time_to_live {
-        Some(found) if found.id == id.0 => {
-            Ok(LeaseInfo { ttl: found.ttl, granted: found.granted_ttl, keys: found.keys })
+    let decoded = internal::LeaseResponse::decode(response.body.clone()).map_err(io::Error::other)?;
+    match decoded.time_to_live {
+        Some(lease) if lease.id == id.0 => {
+            Ok(LeaseInfo { ttl: lease.ttl, granted: lease.granted_ttl, keys: lease.keys })
         }
         _ => Err(io::Error::other("lease ID mismatch in response")),
-    }))
+    }
 }
 
 /// Returns the `Refusal` that the HTTP status of a lease response stands for: 404 for a missing lease, and 408 for a
 /// timeout. Any other status gives `Ok`.
-fn lease_status(answer: &PeerResponse) -> Result<(), Refusal> {
-    match answer.status {
+fn lease_status(response: &PeerResponse) -> Result<(), Refusal> {
+    match response.status {
         StatusCode::NOT_FOUND => Err(Refusal::LeaseNotFound),
         StatusCode::REQUEST_TIMEOUT => Err(Refusal::Timeout),
         _ => Ok(()),

@@ -34,16 +34,21 @@ impl KeptConnection {
     ) -> Result<Bytes, ClientError> {
         let request = PeerRequest::post(path, body);
         let mut slot = timeout(BUSY_WAIT, self.0.lock()).await.ok();
-        let mut kept = slot.as_mut().and_then(|slot| slot.take()).filter(|(url, _)| urls.contains(url));
+        let mut kept = slot.as_mut().and_then(|slot| slot.take());
+        if kept.as_ref().is_some_and(|(url, _)| !urls.contains(url)) {
+            kept = None;
+        }
+
         let mut response = None;
         if let Some((_, connection)) = &mut kept {
             // This fails if the peer has restarted since the last request.
             response = request_on(connection, &request, limit).await.ok();
         }
-        let (url, connection, response) = match (kept, response) {
-            (Some((url, connection)), Some(response)) => (url, connection, response),
+        let Exchange { url, connection, response } = match (kept, response) {
+            (Some((url, connection)), Some(response)) => Exchange { url, connection, response },
             _ => request_on_new_connection(tls, urls, &request, limit).await?,
         };
+
         if let Some(slot) = &mut slot {
             **slot = Some((url.clone(), connection));
         }
@@ -51,22 +56,29 @@ impl KeptConnection {
     }
 }
 
-/// Sends `request` to each of `urls` until one responds. Returns that URL, the open connection and the response.
+/// A response, with the URL that sent it and the connection, which is still open.
+struct Exchange {
+    url: String,
+    connection: Connection,
+    response: PeerResponse,
+}
+
+/// Sends `request` to each of `urls` until one responds.
 async fn request_on_new_connection(
     tls: &Arc<Tls>,
     urls: &[String],
     request: &PeerRequest<'_>,
     limit: Duration,
-) -> Result<(String, Connection, PeerResponse), ClientError> {
+) -> Result<Exchange, ClientError> {
     let mut failure = ClientError::Unreachable { url: String::new(), error: io::ErrorKind::NotFound.into() };
     for url in urls {
-        let exchange = async {
+        let attempt = async {
             let mut connection = Connection::open(tls, url, limit).await?;
             let response = request_on(&mut connection, request, limit).await?;
-            Ok((url.clone(), connection, response))
+            Ok(Exchange { url: url.clone(), connection, response })
         };
-        match exchange.await {
-            Ok(exchanged) => return Ok(exchanged),
+        match attempt.await {
+            Ok(exchange) => return Ok(exchange),
             Err(error) => failure = ClientError::Unreachable { url: url.clone(), error },
         }
     }
@@ -88,5 +100,9 @@ pub(crate) async fn check_connection(tls: &Arc<Tls>, url: &str, limit: Duration)
     let mut connection = Connection::open(tls, url, limit).await.map_err(ConnectError::Dial)?;
     let request = PeerRequest::get("/version");
     let response = request_on(&mut connection, &request, limit).await.map_err(ConnectError::Closed)?;
-    if response.status == StatusCode::OK { Ok(()) } else { Err(ConnectError::Unexpected(response.unknown())) }
+    if response.status == StatusCode::OK {
+        Ok(())
+    } else {
+        Err(ConnectError::Unexpected(response.unexpected()))
+    }
 }

@@ -14,7 +14,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::{
     PEER_TIMEOUT,
-    client::{ClientError, Renewer, answered},
+    client::{ClientError, Renewer, response_or_log},
 };
 use crate::{
     error::Refusal,
@@ -55,12 +55,10 @@ pub(super) struct LeaseClient {
 
 impl LeaseClient {
     pub fn new(tls: &Arc<Tls>) -> Self {
-        let connections =
-            |count| Connections { tls: tls.clone(), turns: Semaphore::new(count), idle: Mutex::default() };
         Self {
             batched: OnceLock::new(),
-            renewals: Arc::new(connections(RENEWAL_CONNECTIONS_MAX)),
-            reads: connections(READ_CONNECTIONS_MAX),
+            renewals: Arc::new(Connections::new(tls, RENEWAL_CONNECTIONS_MAX)),
+            reads: Connections::new(tls, READ_CONNECTIONS_MAX),
         }
     }
 
@@ -75,11 +73,15 @@ impl LeaseClient {
 
     pub async fn renew(&self, peer: &Peer<impl Environment>, id: LeaseId) -> Response<Option<i64>> {
         if !peer.capabilities().runs_kontiki {
-            return Some(self.renewals.renew(peer, &[id]).await?.map(|renewed| renewed[0]));
+            let result = self.renewals.renew(peer, &[id]).await?;
+            return Some(result.map(|ttls| ttls[0]));
         }
+
         let (waiter, renewed) = oneshot::channel();
-        self.batched.get()?.try_send((id, waiter)).ok()?;
-        tokio::time::timeout(PEER_TIMEOUT, renewed).await.ok()?.ok()
+        let queue = self.batched.get()?;
+        queue.try_send((id, waiter)).ok()?;
+        let received = tokio::time::timeout(PEER_TIMEOUT, renewed).await.ok()?;
+        received.ok()
     }
 
     pub async fn read(
@@ -89,7 +91,8 @@ impl LeaseClient {
         keys: bool,
     ) -> Response<Option<LeaseInfo>> {
         let read = self.reads.request(peer, |mut client| async move {
-            (client.lease_info(&peer.url(), id, keys, PEER_TIMEOUT).await, client)
+            let result = client.lease_info(&peer.url(), id, keys, PEER_TIMEOUT).await;
+            (result, client)
         });
         match read.await? {
             Err(Refusal::LeaseNotFound) => Some(Ok(None)),
@@ -112,28 +115,45 @@ async fn send_batches<E: Environment>(
         let connections = connections.clone();
         let request = requests.spawn(async move {
             let Some(renewed) = connections.renew(&peer, &ids).await else { return };
-            for (at, waiter) in waiters.into_iter().enumerate() {
+            for (position, waiter) in waiters.into_iter().enumerate() {
+                let result = match &renewed {
+                    Ok(ttls) => Ok(ttls[position]),
+                    Err(refusal) => Err(*refusal),
+                };
                 // Sending fails if the client has disconnected.
-                let _ = waiter.send(renewed.as_ref().map(|renewed| renewed[at]).map_err(|refusal| *refusal));
+                let _ = waiter.send(result);
             }
         });
-        let ended = async { while requests.join_next().await.is_some() && !request.is_finished() {} };
-        drop(tokio::time::timeout(NEXT_BATCH_AFTER, ended).await);
+
+        // The renewals that arrive during this wait form the next batch. An earlier request may finish first.
+        let request_finished = async {
+            while requests.join_next().await.is_some() {
+                if request.is_finished() {
+                    break;
+                }
+            }
+        };
+        drop(tokio::time::timeout(NEXT_BATCH_AFTER, request_finished).await);
     }
 }
 
-/// A pool of reusable connections for lease requests to one peer. Each request holds a permit of `turns`, which limits
+/// A pool of reusable connections for lease requests to one peer. Each request holds a permit of `slots`, which limits
 /// how many are in flight.
 struct Connections {
     tls: Arc<Tls>,
-    turns: Semaphore,
+    slots: Semaphore,
     idle: Mutex<Vec<Renewer>>,
 }
 
 impl Connections {
+    fn new(tls: &Arc<Tls>, connections_max: usize) -> Self {
+        Self { tls: tls.clone(), slots: Semaphore::new(connections_max), idle: Mutex::default() }
+    }
+
     async fn renew(&self, peer: &Peer<impl Environment>, ids: &[LeaseId]) -> Response<Vec<Option<i64>>> {
         self.request(peer, |mut client| async move {
-            (client.renew(&peer.url(), ids, PEER_TIMEOUT).await, client)
+            let result = client.renew(&peer.url(), ids, PEER_TIMEOUT).await;
+            (result, client)
         })
         .await
     }
@@ -145,7 +165,7 @@ impl Connections {
         peer: &Peer<impl Environment>,
         send: impl FnOnce(Renewer) -> F,
     ) -> Response<T> {
-        let _turn = self.turns.acquire().await;
+        let _slot = self.slots.acquire().await;
         let client = lock(&self.idle).pop().unwrap_or_else(|| Renewer::new(self.tls.clone()));
         let (result, client) = Box::pin(send(client)).await;
         if let Err(ClientError::Unreachable { url, .. }) = &result {
@@ -155,6 +175,6 @@ impl Connections {
         } else {
             lock(&self.idle).push(client);
         }
-        answered(peer.id, result)
+        response_or_log(peer.id, result)
     }
 }

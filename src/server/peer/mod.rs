@@ -36,11 +36,11 @@ use std::{
 
 #[cfg(not(fuzzing))]
 pub(crate) use checks::call_member;
-use client::answered;
 #[cfg(not(fuzzing))]
 pub(crate) use client::post_to;
 #[allow(deprecated)]
 pub use client::promote_on;
+use client::response_or_log;
 pub use client::{ClientError, ClusterView, Renewer, cluster_members, lease_info_on, version_of};
 pub use serve::{HashKv, PeerService, peer_router};
 use sockets::Sockets;
@@ -210,7 +210,7 @@ impl HttpPeers {
     #[allow(dead_code, reason = "the simulator has no problem list")]
     pub(crate) fn link_status(&self, id: NodeId) -> Option<LinkStatus> {
         let peer = self.shared.peer(id)?;
-        let probes = lock(&peer.outer.probes).clone();
+        let probes = lock(&peer.env_state.probes).clone();
         let now = self.shared.env.elapsed();
         Some(LinkStatus {
             urls: peer.urls(),
@@ -292,7 +292,8 @@ impl PeerNet for HttpPeers {
 
     async fn server_version(&self, id: NodeId) -> Option<String> {
         let urls = self.shared.peer(id)?.urls();
-        Some(version_of(&self.shared.env.tls, &urls, PEER_TIMEOUT).await.ok()?.server)
+        let versions = version_of(&self.shared.env.tls, &urls, PEER_TIMEOUT).await.ok()?;
+        Some(versions.server)
     }
 
     fn etcd_version(&self, id: NodeId) -> Option<[u32; 3]> {
@@ -317,7 +318,8 @@ impl PeerNet for HttpPeers {
 
     async fn hash_kv(&self, id: NodeId, at: Revision) -> Option<(u32, Revision)> {
         let urls = self.shared.peer(id)?.urls();
-        answered(id, checks::hash_kv(&self.shared.env.tls, self.shared.local.cluster, &urls, at).await)?.ok()
+        let result = checks::hash_kv(&self.shared.env.tls, self.shared.local.cluster, &urls, at).await;
+        response_or_log(id, result)?.ok()
     }
 
     fn lacks_v2_store(&self, id: NodeId) -> bool {
@@ -326,35 +328,37 @@ impl PeerNet for HttpPeers {
 
     async fn check_promotion(&self, leader: NodeId, learner: NodeId) -> Option<Result<(), Refusal>> {
         let urls = self.shared.peer(leader)?.urls();
-        answered(leader, client::check_promotion_on(&self.shared.env.tls, &urls, learner, PEER_TIMEOUT).await)
+        let result = client::check_promotion_on(&self.shared.env.tls, &urls, learner, PEER_TIMEOUT).await;
+        response_or_log(leader, result)
     }
 
-    async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {
-        self.ask_with_token(id, question, None).await
+    async fn ask(&self, id: NodeId, request: Question) -> Option<Result<PeerAnswer, Refusal>> {
+        self.ask_with_token(id, request, None).await
     }
 
     async fn ask_with_token(
         &self,
         id: NodeId,
-        question: Question,
+        request: Question,
         token: Option<&str>,
     ) -> Option<Result<PeerAnswer, Refusal>> {
         let peer = self.shared.peer(id)?;
         let tls = &self.shared.env.tls;
-        Some(match question {
+        let result = match request {
             Question::RenewLease(lease) => {
-                peer.outer.leases.renew(&peer, lease).await?.map(PeerAnswer::Renewed)
+                peer.env_state.leases.renew(&peer, lease).await?.map(PeerAnswer::Renewed)
             }
             Question::LeaseInfo(lease, keys) => {
-                peer.outer.leases.read(&peer, lease, keys).await?.map(PeerAnswer::Lease)
+                peer.env_state.leases.read(&peer, lease, keys).await?.map(PeerAnswer::Lease)
             }
             Question::Promote(learner) => {
                 let promoted =
                     Box::pin(client::promote_with_token(tls, &peer.urls(), learner, token, PEER_TIMEOUT))
                         .await;
-                answered(id, promoted)?.map(PeerAnswer::Members)
+                response_or_log(id, promoted)?.map(PeerAnswer::Members)
             }
-        })
+        };
+        Some(result)
     }
 }
 

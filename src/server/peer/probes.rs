@@ -40,15 +40,20 @@ impl Probes {
         }
         let Ok(json) = serde_json::from_str::<Json>(body) else { return };
         let Ok(time) = json.now.parse::<prost_types::Timestamp>() else { return };
-        let theirs = time.seconds as f64 + f64::from(time.nanos) / 1e9;
+        let peer_time = time.seconds as f64 + f64::from(time.nanos) / 1e9;
+
+        // The peer read its clock between `sent` and `received`, so only a time outside of that range is a difference.
         self.clock_ahead_seconds =
-            if theirs > received { theirs - received } else { (theirs - sent).min(0.0) };
+            if peer_time > received { peer_time - received } else { (peer_time - sent).min(0.0) };
     }
 
     /// Returns the round trips of the probes that were sent in the minute before `now`, oldest first.
     pub(super) fn round_trips(&self, now: Duration) -> Vec<Duration> {
-        let recent = self.round_trips.iter().filter(|(sent_at, _)| now < *sent_at + WINDOW);
-        recent.map(|(_, round_trip)| *round_trip).collect()
+        self.round_trips
+            .iter()
+            .filter(|(sent_at, _)| now < *sent_at + WINDOW)
+            .map(|(_, round_trip)| *round_trip)
+            .collect()
     }
 }
 

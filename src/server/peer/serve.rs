@@ -11,7 +11,7 @@ use axum::{
     routing::any,
 };
 use bytes::Bytes;
-use hyper::{Method, StatusCode, header::AUTHORIZATION};
+use hyper::{HeaderMap, Method, StatusCode, header::AUTHORIZATION};
 use prost::Message as _;
 use serde_json::json;
 
@@ -137,7 +137,11 @@ impl Port {
     /// Builds the response to a posted Raft message or snapshot: 204 if it was accepted, and otherwise the error's
     /// status and text.
     fn empty_response(&self, result: Result<(), Refused>) -> Response {
-        self.with_cluster_id(result.map_or_else(|(status, text)| go_error(status, &text), |()| no_content()))
+        let response = match result {
+            Ok(()) => no_content(),
+            Err((status, text)) => go_error(status, &text),
+        };
+        self.with_cluster_id(response)
     }
 
     async fn read(&self, request: Request) -> Option<Bytes> {
@@ -149,6 +153,10 @@ fn no_content() -> Response {
     let mut response = Response::new(Body::empty());
     *response.status_mut() = StatusCode::NO_CONTENT;
     response
+}
+
+fn bad_request(text: &str) -> Response {
+    go_error(StatusCode::BAD_REQUEST, text)
 }
 
 async fn stream(State(port): State<Port>, request: Request) -> Response {
@@ -168,7 +176,8 @@ async fn post(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    port.empty_response(port.shared.receive_message(&head.headers, incoming(body)).await)
+    let result = port.shared.receive_message(&head.headers, incoming(body)).await;
+    port.empty_response(result)
 }
 
 async fn post_snapshot(State(port): State<Port>, request: Request) -> Response {
@@ -176,7 +185,8 @@ async fn post_snapshot(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    port.empty_response(port.shared.receive_snapshot(&head.headers, incoming(body)).await)
+    let result = port.shared.receive_snapshot(&head.headers, incoming(body)).await;
+    port.empty_response(result)
 }
 
 /// Handles `/kontiki/snapshot/…`, the requests with which a Kontiki leader sends a snapshot as RocksDB table files.
@@ -185,11 +195,12 @@ async fn post_table_files(State(port): State<Port>, request: Request) -> Respons
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    port.with_cluster_id(match port.shared.receive_table_files(&head, incoming(body)).await {
+    let response = match port.shared.receive_table_files(&head, incoming(body)).await {
         Ok(json) if json.is_empty() => no_content(),
         Ok(json) => answer(StatusCode::OK, "application/json", json),
         Err((status, text)) => go_error(status, &text),
-    })
+    };
+    port.with_cluster_id(response)
 }
 
 #[allow(clippy::disallowed_types)] // the time is only shown; nothing depends on it
@@ -208,10 +219,7 @@ async fn version(State(port): State<Port>, request: Request) -> Response {
 fn members_json(mut members: Vec<Member>) -> String {
     members.sort_by_key(|member| member.id);
     let list: Vec<MemberJson> = members.iter().map(Into::into).collect();
-    let mut text = json!([]).to_string();
-    if let Ok(json) = serde_json::to_string(&list) {
-        text = json;
-    }
+    let mut text = serde_json::to_string(&list).unwrap_or_else(|_| "[]".to_owned());
     text.push('\n');
     text
 }
@@ -233,11 +241,10 @@ async fn promote(State(port): State<Port>, request: Request) -> Response {
         let text = format!("member {id} not found in cluster");
         return port.with_cluster_id(go_error(StatusCode::NOT_FOUND, &text));
     };
-    // A value that is not text counts as an invalid token, not as a missing one.
-    let token = request.headers().get(AUTHORIZATION).filter(|value| !value.is_empty());
-    let token = token.map(|value| value.to_str().unwrap_or_default());
-    let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token).to_owned());
+
+    let token = auth_token(request.headers());
     let promoted = async {
+        // An earlier release forwards promotions without the client's token, so none is required while a peer runs it.
         if token.is_some() || !port.shared.has_tokenless_peer() {
             port.service.require_root(token.as_deref()).await?;
         }
@@ -253,6 +260,18 @@ async fn promote(State(port): State<Port>, request: Request) -> Response {
     port.with_cluster_id(response)
 }
 
+/// Returns the auth token in the `Authorization` header, or `None` if that is missing or empty.
+fn auth_token(headers: &HeaderMap) -> Option<String> {
+    let value = headers.get(AUTHORIZATION)?;
+    if value.is_empty() {
+        return None;
+    }
+    // A value that is not text counts as an invalid token, not as a missing one.
+    let text = value.to_str().unwrap_or_default();
+    let token = text.strip_prefix("Bearer ").unwrap_or(text);
+    Some(token.to_owned())
+}
+
 /// Handles `/kontiki/promotable/{id}`, which etcd does not have. Responds with 204 if the learner is ready to be
 /// promoted, and otherwise with 412 and the text of the `Refusal`.
 async fn check_promotion(State(port): State<Port>, request: Request) -> Response {
@@ -262,10 +281,11 @@ async fn check_promotion(State(port): State<Port>, request: Request) -> Response
     let Ok(id) = request.uri().path().trim_start_matches("/kontiki/promotable/").parse() else {
         return not_found();
     };
-    port.with_cluster_id(match port.service.check_promotion(NodeId(id)).await {
+    let response = match port.service.check_promotion(NodeId(id)).await {
         Ok(()) => no_content(),
         Err(refusal) => go_error(StatusCode::PRECONDITION_FAILED, &refusal.to_string()),
-    })
+    };
+    port.with_cluster_id(response)
 }
 
 /// Returns the HTTP status and text for a failed promotion. The texts must be etcd's, because etcd members match on
@@ -298,18 +318,17 @@ async fn hash_kv(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::GET {
         return not_allowed("GET");
     }
-    let bad = |text| go_error(StatusCode::BAD_REQUEST, text);
     let Some(body) = port.read(request).await else {
-        return bad("error reading body");
+        return bad_request("error reading body");
     };
-    let Ok(question) = serde_json::from_slice::<serde_json::Value>(&body) else {
-        return bad("error unmarshalling request");
+    let Ok(request) = serde_json::from_slice::<serde_json::Value>(&body) else {
+        return bad_request("error unmarshalling request");
     };
-    let revision = question.get("revision").and_then(serde_json::Value::as_i64).unwrap_or(0);
+    let revision = request.get("revision").and_then(serde_json::Value::as_i64).unwrap_or(0);
     match port.service.hash_kv(Revision(revision)).await {
-        Ok(found) => port.with_cluster_id(answer(StatusCode::OK, "application/json", hash_json(&found))),
+        Ok(hash_kv) => port.with_cluster_id(answer(StatusCode::OK, "application/json", hash_json(&hash_kv))),
         // etcd's members look for the store's own text. It is the API's text without its prefix.
-        Err(refusal) => bad(refusal.to_string().trim_start_matches("etcdserver: ")),
+        Err(refusal) => bad_request(refusal.to_string().trim_start_matches("etcdserver: ")),
     }
 }
 
@@ -319,23 +338,29 @@ async fn call(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("POST");
     }
     let Some(body) = port.read(request).await else {
-        return go_error(StatusCode::BAD_REQUEST, "error reading body");
+        return bad_request("error reading body");
     };
-    let response = port.service.answer_call(body).await;
-    response.map_or_else(not_found, |response| answer(StatusCode::OK, "application/octet-stream", response))
+    match port.service.answer_call(body).await {
+        Some(response) => answer(StatusCode::OK, "application/octet-stream", response),
+        None => not_found(),
+    }
 }
 
 /// Encodes the response to `/members/hashkv` as Go's JSON encoder does, omitting zero fields. Its `header` has only the
 /// revision.
-fn hash_json(found: &HashKv) -> String {
-    let field = |name: &str, value: i64| (value != 0).then(|| format!("\"{name}\":{value}"));
-    let header = field("revision", found.revision.0).unwrap_or_default();
-    let fields = [
-        Some(format!("\"header\":{{{header}}}")),
-        field("hash", found.hash.into()),
-        field("compact_revision", found.compact_revision.0),
-    ];
-    format!("{{{}}}", fields.into_iter().flatten().collect::<Vec<_>>().join(","))
+fn hash_json(hash_kv: &HashKv) -> String {
+    let header = match hash_kv.revision.0 {
+        0 => String::new(),
+        revision => format!("\"revision\":{revision}"),
+    };
+    let mut fields = vec![format!("\"header\":{{{header}}}")];
+    if hash_kv.hash != 0 {
+        fields.push(format!("\"hash\":{}", hash_kv.hash));
+    }
+    if hash_kv.compact_revision.0 != 0 {
+        fields.push(format!("\"compact_revision\":{}", hash_kv.compact_revision.0));
+    }
+    format!("{{{}}}", fields.join(","))
 }
 
 async fn downgrade_enabled(State(port): State<Port>, request: Request) -> Response {
@@ -373,18 +398,20 @@ async fn renew_lease(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::POST {
         return post_only();
     }
-    let bad = |text| go_error(StatusCode::BAD_REQUEST, text);
     let Some(body) = port.read(request).await else {
-        return bad("error reading body");
+        return bad_request("error reading body");
     };
-    let Ok(question) = LeaseKeepAliveRequest::decode(body) else { return bad("error unmarshalling request") };
-    let renewed = port.service.renew_leases(vec![LeaseId(question.id)]);
+    let Ok(request) = LeaseKeepAliveRequest::decode(body) else {
+        return bad_request("error unmarshalling request");
+    };
+    let renewed = port.service.renew_leases(vec![LeaseId(request.id)]);
     match tokio::time::timeout(APPLY_TIMEOUT, renewed).await {
         Err(_) | Ok(Err(Refusal::Timeout)) => lease_timeout(),
         Ok(Err(refusal)) => lease_refusal(refusal),
         Ok(Ok(renewed)) => match renewed[..] {
+            // The lease has expired, but is not yet revoked.
             [Some(0)] => lease_timeout(),
-            [Some(ttl)] => protobuf(&LeaseKeepAliveResponse { id: question.id, ttl, ..Default::default() }),
+            [Some(ttl)] => protobuf(&LeaseKeepAliveResponse { id: request.id, ttl, ..Default::default() }),
             _ => lease_refusal(Refusal::LeaseNotFound),
         },
     }
@@ -395,14 +422,13 @@ async fn renew_leases(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::POST {
         return post_only();
     }
-    let bad = |text| go_error(StatusCode::BAD_REQUEST, text);
     let Some(body) = port.read(request).await else {
-        return bad("error reading body");
+        return bad_request("error reading body");
     };
-    let Ok(question) = internal::RenewRequest::decode(body) else {
-        return bad("error unmarshalling request");
+    let Ok(request) = internal::RenewRequest::decode(body) else {
+        return bad_request("error unmarshalling request");
     };
-    let renewed = port.service.renew_leases(question.ids.into_iter().map(LeaseId).collect());
+    let renewed = port.service.renew_leases(request.ids.into_iter().map(LeaseId).collect());
     match tokio::time::timeout(APPLY_TIMEOUT, renewed).await {
         Err(_) | Ok(Err(Refusal::Timeout)) => lease_timeout(),
         Ok(Err(refusal)) => lease_refusal(refusal),
@@ -414,25 +440,26 @@ async fn lease_info(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::POST {
         return post_only();
     }
-    let bad = |text| go_error(StatusCode::BAD_REQUEST, text);
     let Some(body) = port.read(request).await else {
-        return bad("error reading body");
+        return bad_request("error reading body");
     };
-    let question = internal::LeaseRequest::decode(body).ok().and_then(|question| question.time_to_live);
-    let Some(question) = question else { return bad("error unmarshalling request") };
-    let asked = port.service.lease_info(LeaseId(question.id), question.keys);
-    match tokio::time::timeout(APPLY_TIMEOUT, asked).await {
+    let Ok(internal::LeaseRequest { time_to_live: Some(request) }) = internal::LeaseRequest::decode(body)
+    else {
+        return bad_request("error unmarshalling request");
+    };
+    let lookup = port.service.lease_info(LeaseId(request.id), request.keys);
+    match tokio::time::timeout(APPLY_TIMEOUT, lookup).await {
         Err(_) | Ok(Err(Refusal::Timeout)) => lease_timeout(),
         Ok(Err(refusal)) => lease_refusal(refusal),
         Ok(Ok(info)) => {
-            let found = LeaseTimeToLiveResponse {
+            let response = LeaseTimeToLiveResponse {
                 header: Some(ResponseHeader::default()),
-                id: question.id,
+                id: request.id,
                 ttl: info.ttl,
                 granted_ttl: info.granted,
                 keys: info.keys,
             };
-            protobuf(&internal::LeaseResponse { time_to_live: Some(found) })
+            protobuf(&internal::LeaseResponse { time_to_live: Some(response) })
         }
     }
 }

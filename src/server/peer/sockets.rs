@@ -80,11 +80,8 @@ impl Sockets {
     fn count_sending(&self, to: NodeId, progress: Progress) {
         let network = &self.metrics.network;
         let label = [to.to_string()];
-        network.snapshot_sends.with_label_values(&label).add(if progress == Progress::Began {
-            1
-        } else {
-            -1
-        });
+        let in_flight_change = if progress == Progress::Began { 1 } else { -1 };
+        network.snapshot_sends.with_label_values(&label).add(in_flight_change);
         match progress {
             Progress::Began => {}
             Progress::Done(took) => {
@@ -98,11 +95,8 @@ impl Sockets {
     fn count_receiving(&self, from: Option<NodeId>, progress: Progress) {
         let network = &self.metrics.network;
         let label = [from.map_or("unknown".into(), |id| id.to_string())];
-        network.snapshot_receives.with_label_values(&label).add(if progress == Progress::Began {
-            1
-        } else {
-            -1
-        });
+        let in_flight_change = if progress == Progress::Began { 1 } else { -1 };
+        network.snapshot_receives.with_label_values(&label).add(in_flight_change);
         match progress {
             Progress::Began => {}
             Progress::Done(took) => {
@@ -205,24 +199,26 @@ impl Environment for Sockets {
 /// peer as known in the metrics.
 pub(super) fn start(transport: &Arc<Transport<Sockets>>, peer: &Arc<Peer<Sockets>>) {
     let env = &transport.env;
-    peer.outer.leases.start(env, peer);
+    peer.env_state.leases.start(env, peer);
     peer.spawn(env, probe(Arc::clone(transport), Arc::clone(peer)));
-    env.metrics.network.known_peers.with_label_values(&peer.outer.labels).set(1);
+    env.metrics.network.known_peers.with_label_values(&peer.env_state.labels).set(1);
 }
 
 /// Probes `peer` periodically and records the results for the metrics and the problem list. It runs until its task is
 /// aborted.
 async fn probe(transport: Arc<Transport<Sockets>>, peer: Arc<Peer<Sockets>>) {
     let mut period = tokio::time::interval(PROBE_PERIOD);
-    let seconds = transport.env.metrics.network.peer_round_trip.with_label_values(&[&peer.id.to_string()]);
-    let mut kept = None;
+    let round_trip_seconds =
+        transport.env.metrics.network.peer_round_trip.with_label_values(&[&peer.id.to_string()]);
+    let mut idle_connection = None;
     loop {
         period.tick().await;
-        let connection = match kept.take() {
+        let connection = match idle_connection.take() {
             Some(connection) => Ok(connection),
             None => transport.connect(&peer.url()).await,
         };
         let Ok(mut connection) = connection else { continue };
+
         let request = headers::request(Method::GET, "/raft/probing", HeaderMap::new(), None, Body::default());
         let sent_at = transport.env.elapsed();
         let sent_unix_seconds = unix_seconds();
@@ -232,19 +228,21 @@ async fn probe(transport: Arc<Transport<Sockets>>, peer: Arc<Peer<Sockets>>) {
             Ok(response) => response,
             Err(error) => {
                 if error.kind() == io::ErrorKind::TimedOut {
-                    lock(&peer.outer.probes).note_round_trip(sent_at, round_trip);
+                    lock(&peer.env_state.probes).note_round_trip(sent_at, round_trip);
                 }
                 continue;
             }
         };
-        seconds.observe(round_trip.as_secs_f64());
-        if response.status() == StatusCode::OK {
-            let body = transport.body_text(response.into_body()).await;
-            let mut probes = lock(&peer.outer.probes);
-            probes.note_round_trip(sent_at, round_trip);
-            probes.note_clock(&body, sent_unix_seconds, unix_seconds());
-            kept = Some(connection);
+        round_trip_seconds.observe(round_trip.as_secs_f64());
+        if response.status() != StatusCode::OK {
+            continue;
         }
+
+        let body = transport.body_text(response.into_body()).await;
+        let mut probes = lock(&peer.env_state.probes);
+        probes.note_round_trip(sent_at, round_trip);
+        probes.note_clock(&body, sent_unix_seconds, unix_seconds());
+        idle_connection = Some(connection);
     }
 }
 

@@ -63,12 +63,14 @@ impl Flow {
         let (first, _) = self.samples.front()?;
         let (last, _) = self.samples.back()?;
         let seconds = (*last - *first).as_secs_f64();
+        if seconds == 0.0 || now - *last > IDLE {
+            return None;
+        }
+
         // The first message only marks the beginning.
+        let messages = self.samples.len() - 1;
         let bytes: usize = self.samples.iter().skip(1).map(|(_, bytes)| bytes).sum();
-        (seconds > 0.0 && now - *last <= IDLE).then(|| Rate {
-            messages: (self.samples.len() - 1) as f64 / seconds,
-            bytes: bytes as f64 / seconds,
-        })
+        Some(Rate { messages: messages as f64 / seconds, bytes: bytes as f64 / seconds })
     }
 }
 
@@ -136,7 +138,8 @@ impl Traffic {
         let now = Instant::now();
         state.sent.add(now, weight(message));
         if let Some(last) = entries.last() {
-            state.followers.entry(message.to).or_default().timed.get_or_insert((last.index, now));
+            let follower = state.followers.entry(message.to).or_default();
+            follower.timed.get_or_insert((last.index, now));
         }
     }
 
@@ -145,13 +148,18 @@ impl Traffic {
             let mut state = self.state();
             state.received.add(Instant::now(), weight(message));
             // This member does not lead, so what it has sent will not be acknowledged.
-            state.followers.values_mut().for_each(|follower| follower.timed = None);
+            for follower in state.followers.values_mut() {
+                follower.timed = None;
+            }
         } else if let Body::AppendAccepted { matched } = message.body
             && let Some(follower) = self.state().followers.get_mut(&message.from)
         {
             follower.stats.counts.success += 1;
-            if let Some((_, sent)) = follower.timed.take_if(|(last, _)| *last <= matched) {
-                follower.stats.latency.add(sent.elapsed().as_secs_f64() * 1e3);
+            if let Some((last_index, sent_at)) = follower.timed
+                && last_index <= matched
+            {
+                follower.timed = None;
+                follower.stats.latency.add(sent_at.elapsed().as_secs_f64() * 1e3);
             }
         }
     }

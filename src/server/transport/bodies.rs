@@ -36,16 +36,20 @@ impl Bodies {
     }
 
     async fn collect(&self, mut body: Body) -> Option<Bytes> {
-        let mut taken = self.0.try_acquire_many(0).ok()?;
+        // The permits return to the budget when this function ends.
+        let mut reserved = self.0.try_acquire_many(0).ok()?;
         let mut bytes = BytesMut::new();
         while let Some(data) = body.next().await {
             let data = data.ok()?;
-            let fits = bytes.len() + data.len() <= BYTES_MAX;
-            let Some(Ok(room)) = fits.then(|| self.0.try_acquire_many(data.len() as u32)) else {
+            if bytes.len() + data.len() > BYTES_MAX {
+                Limit::PeerBodies.reached();
+                return None;
+            }
+            let Ok(permits) = self.0.try_acquire_many(data.len() as u32) else {
                 Limit::PeerBodies.reached();
                 return None;
             };
-            taken.merge(room);
+            reserved.merge(permits);
             bytes.extend_from_slice(&data);
         }
         Some(bytes.freeze())

@@ -27,6 +27,9 @@ const LINK_HEARTBEAT: u8 = 0;
 const SHORT_APPEND: u8 = 1;
 const FULL_MESSAGE: u8 = 2;
 
+/// The size of what precedes the entries in a short append: the type byte and the number of entries.
+const SHORT_APPEND_HEAD_BYTES: usize = 1 + 8;
+
 /// Which of the two long-lived HTTP streams between a pair of peers a Raft message travels on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StreamKind {
@@ -120,8 +123,10 @@ impl FrameWriter {
     /// without a header.
     pub fn message(&mut self, message: &Message, out: &mut BytesMut) {
         if self.kind == StreamKind::Message {
-            return put_framed(&raftpb::Message::from(message), out);
+            put_framed(&raftpb::Message::from(message), out);
+            return;
         }
+
         if let Body::Append { prev, entries, commit } = &message.body {
             let continues =
                 prev.index.0 == self.index && prev.term.0 == self.term && prev.term == message.term;
@@ -136,6 +141,7 @@ impl FrameWriter {
                 return;
             }
         }
+
         let wire = raftpb::Message::from(message);
         self.term = wire.term;
         self.index = wire.entries.last().map_or(wire.index, |entry| entry.index);
@@ -206,7 +212,7 @@ impl FrameReader {
             StreamKind::Message => {
                 let Some(len) = framed_len(&self.buffer)? else { return Ok(None) };
                 let bytes = self.take(0, len);
-                self.whole(bytes)
+                self.full_message(bytes)
             }
             StreamKind::Append => self.next_append(),
         }
@@ -222,7 +228,7 @@ impl FrameReader {
             Some(FULL_MESSAGE) => {
                 let Some(len) = framed_len(&self.buffer[1..])? else { return Ok(None) };
                 let bytes = self.take(1, len);
-                self.whole(bytes)
+                self.full_message(bytes)
             }
             Some(SHORT_APPEND) => self.short_append(),
             Some(kind) => Err(FrameError::Kind(kind)),
@@ -236,9 +242,11 @@ impl FrameReader {
         self.buffer.split_to(len).freeze()
     }
 
-    fn whole(&mut self, bytes: Bytes) -> Result<Option<Frame>, FrameError> {
+    fn full_message(&mut self, bytes: Bytes) -> Result<Option<Frame>, FrameError> {
         let wire = raftpb::Message::decode(bytes).map_err(WireError::from)?;
-        if wire.r#type == MessageType::MsgHeartbeat as u64 && wire.from == 0 && wire.to == 0 {
+        let is_link_heartbeat =
+            wire.r#type == MessageType::MsgHeartbeat as u64 && wire.from == 0 && wire.to == 0;
+        if is_link_heartbeat {
             self.headroom = Headroom::from_code(wire.reject_hint);
             self.is_stopping = wire.reject;
             return Ok(Some(Frame::Heartbeat));
@@ -249,12 +257,14 @@ impl FrameReader {
     }
 
     fn short_append(&mut self) -> Result<Option<Frame>, FrameError> {
-        let Some(count) = number(&self.buffer[1..]) else { return Ok(None) };
+        let Some(count) = peek_u64(&self.buffer[1..]) else { return Ok(None) };
+        // Each entry takes at least the 8 bytes of its length.
         if count > (FRAME_BYTES_MAX / 8) as u64 {
             return Err(FrameError::TooLong(count));
         }
+
         // The frame stays in the buffer until it is complete: the entries, then the commit index.
-        let mut end = 9;
+        let mut end = SHORT_APPEND_HEAD_BYTES;
         for _ in 0..count {
             let Some(len) = framed_len(&self.buffer[end..])? else { return Ok(None) };
             end += 8 + len;
@@ -265,8 +275,9 @@ impl FrameReader {
         if self.buffer.len() < end + 8 {
             return Ok(None);
         }
+
         let mut frame = self.buffer.split_to(end + 8).freeze();
-        frame.advance(9);
+        frame.advance(SHORT_APPEND_HEAD_BYTES);
         let mut entries = Vec::with_capacity(count as usize);
         for _ in 0..count {
             let len = frame.get_u64() as usize;
@@ -296,18 +307,23 @@ fn parse(wire: raftpb::Message) -> Result<Option<Frame>, FrameError> {
     }
 }
 
-fn number(bytes: &[u8]) -> Option<u64> {
-    Some(u64::from_be_bytes(bytes.get(..8)?.try_into().ok()?))
+/// Returns the big-endian `u64` at the start of `bytes`, or `None` if there are fewer than 8 bytes.
+fn peek_u64(bytes: &[u8]) -> Option<u64> {
+    Some(u64::from_be_bytes(*bytes.first_chunk()?))
 }
 
 /// Returns the value of the 8-byte length prefix at the start of `bytes`, or `None` until the prefix and that many
 /// further bytes have arrived.
 fn framed_len(bytes: &[u8]) -> Result<Option<usize>, FrameError> {
-    let Some(len) = number(bytes) else { return Ok(None) };
-    match usize::try_from(len) {
-        Ok(size) if size <= FRAME_BYTES_MAX => Ok((bytes.len() - 8 >= size).then_some(size)),
-        _ => Err(FrameError::TooLong(len)),
+    let Some(len) = peek_u64(bytes) else { return Ok(None) };
+    if len > FRAME_BYTES_MAX as u64 {
+        return Err(FrameError::TooLong(len));
     }
+    let len = len as usize;
+    if bytes.len() - 8 < len {
+        return Ok(None);
+    }
+    Ok(Some(len))
 }
 
 #[cfg(test)]

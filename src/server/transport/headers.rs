@@ -64,23 +64,36 @@ impl Greeting {
     }
 
     pub(super) fn write(&self, peer: NodeId, headers: &mut HeaderMap) {
-        headers.extend((self.leader_priority != 0).then(|| (PRIORITY, self.leader_priority.into())));
-        headers.extend(self.relay_key_for(peer).map(|key| (RELAY_KEY, key)));
+        if self.leader_priority != 0 {
+            headers.insert(PRIORITY, self.leader_priority.into());
+        }
+        if let Some(key) = self.relay_key_for(peer) {
+            headers.insert(RELAY_KEY, key);
+        }
     }
 }
 
 /// Returns the constant headers of every transport request to a peer: this member's id, versions, cluster id, peer URLs
 /// and protocol level.
 pub(super) fn own_headers(local: &Options) -> HeaderMap {
-    let value = |text: &str| HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""));
     HeaderMap::from_iter([
-        (FROM, value(&local.id.to_string())),
-        (VERSION, value(&local.server_version)),
+        (FROM, value_or_empty(&local.id.to_string())),
+        (VERSION, value_or_empty(&local.server_version)),
         (MIN_VERSION, HeaderValue::from_static(MIN_CLUSTER_VERSION)),
-        (CLUSTER, value(&local.cluster.to_string())),
-        (URLS, value(&local.peer_urls.join(","))),
+        (CLUSTER, value_or_empty(&local.cluster.to_string())),
+        (URLS, value_or_empty(&local.peer_urls.join(","))),
         (KONTIKI, KONTIKI_LEVEL),
     ])
+}
+
+/// Converts `text` into a header value, which is empty if `text` has a character that headers don't allow.
+fn value_or_empty(text: &str) -> HeaderValue {
+    HeaderValue::from_str(text).unwrap_or(HeaderValue::from_static(""))
+}
+
+/// Returns the member id in the header `name`, if it is present and valid.
+pub(super) fn member_id(headers: &HeaderMap, name: HeaderName) -> Option<NodeId> {
+    text(headers, name)?.parse().ok()
 }
 
 /// Returns the value of the header `name`, or `None` if it is missing or not visible ASCII.
@@ -90,9 +103,9 @@ pub(crate) fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
 
 /// Checks that a request comes from a member of this cluster, and that the versions are compatible.
 pub(crate) fn check(headers: &HeaderMap, local: &Options) -> Result<(), Mismatch> {
-    let theirs = version(text(headers, VERSION).unwrap_or("2.0.0"));
-    let their_min = version(text(headers, MIN_VERSION).unwrap_or("2.0.0"));
-    if theirs < version(MIN_CLUSTER_VERSION) || their_min > version(&local.server_version) {
+    let sender_version = version(text(headers, VERSION).unwrap_or("2.0.0"));
+    let sender_min_version = version(text(headers, MIN_VERSION).unwrap_or("2.0.0"));
+    if sender_version < version(MIN_CLUSTER_VERSION) || sender_min_version > version(&local.server_version) {
         return Err(Mismatch::Version);
     }
     if cluster(headers) != Some(local.cluster) {
@@ -125,7 +138,9 @@ pub(crate) fn cluster(headers: &HeaderMap) -> Option<ClusterId> {
 
 /// Sets the `X-Etcd-Cluster-ID` header to `cluster`.
 pub(crate) fn set_cluster(headers: &mut HeaderMap, cluster: ClusterId) {
-    headers.extend(HeaderValue::from_str(&cluster.to_string()).map(|id| (CLUSTER, id)));
+    if let Ok(value) = HeaderValue::from_str(&cluster.to_string()) {
+        headers.insert(CLUSTER, value);
+    }
 }
 
 /// Returns the sender's history id from `headers`, which identifies the bootstrap or restore that its log descends
@@ -138,30 +153,41 @@ pub(super) fn origin(headers: &HeaderMap) -> Option<u64> {
 /// than any version.
 fn version(text: &str) -> (u32, u32) {
     let mut parts = text.split('.').map(|part| part.parse().unwrap_or(0));
-    (parts.next().unwrap_or(0), parts.next().unwrap_or(0))
+    let major = parts.next().unwrap_or(0);
+    let minor = parts.next().unwrap_or(0);
+    (major, minor)
 }
 
 /// Returns the sender's etcd version as major, minor and patch. Returns `None` if the sender runs Kontiki, or sent no
 /// valid version.
 fn etcd_version(headers: &HeaderMap) -> Option<[u32; 3]> {
-    let text = text(headers, VERSION).filter(|_| !headers.contains_key(KONTIKI))?;
+    if headers.contains_key(KONTIKI) {
+        return None;
+    }
     // A version may have a suffix, as in 3.6.0-rc.1.
-    let mut parts = text.split(['.', '-', '+']).map(|part| part.parse().ok());
-    Some([parts.next()??, parts.next()??, parts.next()??])
+    let mut parts = text(headers, VERSION)?.split(['.', '-', '+']);
+    let major = parts.next()?.parse().ok()?;
+    let minor = parts.next()?.parse().ok()?;
+    let patch = parts.next()?.parse().ok()?;
+    Some([major, minor, patch])
 }
 
 /// Returns the features that a peer supports, according to the protocol level and version in the `headers` that it
 /// sent.
 pub(crate) fn capabilities(headers: &HeaderMap) -> PeerCapabilities {
     let level: u8 = text(headers, KONTIKI).and_then(|level| level.parse().ok()).unwrap_or(0);
+    let runs_kontiki = headers.contains_key(KONTIKI);
+    let snapshots = if !runs_kontiki {
+        SnapshotForm::EtcdDatabase
+    } else if level < 4 {
+        SnapshotForm::Rows
+    } else {
+        SnapshotForm::TableFiles
+    };
     PeerCapabilities {
-        runs_kontiki: headers.contains_key(KONTIKI),
+        runs_kontiki,
         etcd_version: etcd_version(headers),
-        snapshots: match level {
-            _ if !headers.contains_key(KONTIKI) => SnapshotForm::EtcdDatabase,
-            ..4 => SnapshotForm::Rows,
-            4.. => SnapshotForm::TableFiles,
-        },
+        snapshots,
         answers_calls: level >= 5,
         lacks_v2_store: matches!(level, 1 | 2),
         forwards_no_token: level == 1,
@@ -171,20 +197,20 @@ pub(crate) fn capabilities(headers: &HeaderMap) -> PeerCapabilities {
     }
 }
 
-/// Builds an HTTP request to a peer. `kind` is the content type of the body.
+/// Builds an HTTP request to a peer.
 pub(crate) fn request<B>(
     method: Method,
     path: &str,
     headers: HeaderMap,
-    kind: Option<&'static str>,
+    content_type: Option<&'static str>,
     body: B,
 ) -> Request<B> {
     let mut request = Request::new(body);
     *request.method_mut() = method;
     *request.uri_mut() = path.parse().unwrap_or_default();
     *request.headers_mut() = headers;
-    if let Some(kind) = kind {
-        request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(kind));
+    if let Some(content_type) = content_type {
+        request.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(content_type));
     }
     request
 }

@@ -76,7 +76,8 @@ impl<E: Environment> Transport<E> {
     /// Returns the free space in bytes that a snapshot needs which this member has refused, and still waits for.
     pub fn refused_snapshot_bytes(&self) -> Option<u64> {
         let (refused_at, needed_bytes) = (*lock(&self.headrooms.refused_snapshot))?;
-        (self.env.now() < refused_at.after(SNAPSHOT_AWAITED_MS)).then_some(needed_bytes)
+        let is_awaited = self.env.now() < refused_at.after(SNAPSHOT_AWAITED_MS);
+        if is_awaited { Some(needed_bytes) } else { None }
     }
 
     /// Returns the peers that have last reported less than ample headroom.

@@ -66,7 +66,7 @@ impl<E: Environment> Transport<E> {
 
     fn foreign(&self) -> MutexGuard<'_, BTreeMap<NodeId, Duration>> {
         let mut foreign = lock(&self.origins.foreign);
-        foreign.retain(|_, refused| self.env.elapsed() < *refused + REMEMBERED_FOR);
+        foreign.retain(|_, rejected_at| self.env.elapsed() < *rejected_at + REMEMBERED_FOR);
         foreign
     }
 
@@ -78,14 +78,20 @@ impl<E: Environment> Transport<E> {
     }
 
     pub(super) fn add_origin(&self, headers: &mut HeaderMap) {
-        let own = Some(self.origins.own.load(SeqCst)).filter(|own| *own != 0);
-        let origin = own.and_then(|own| HeaderValue::from_str(&format!("{own:016x}")).ok());
-        headers.extend(origin.map(|origin| (headers::ORIGIN, origin)));
+        let own = self.origins.own.load(SeqCst);
+        // Zero means that this member does not know its history id.
+        if own != 0
+            && let Ok(value) = HeaderValue::from_str(&format!("{own:016x}"))
+        {
+            headers.insert(headers::ORIGIN, value);
+        }
     }
 
     /// Returns whether a peer's history id, `origin`, conflicts with this member's. An unknown id conflicts with none.
     pub(super) fn is_foreign(&self, origin: Option<u64>) -> bool {
-        origin.is_some_and(|its| Origin(its).contradicts(Origin(self.origins.own.load(SeqCst))))
+        let Some(origin) = origin else { return false };
+        let own = Origin(self.origins.own.load(SeqCst));
+        Origin(origin).contradicts(own)
     }
 
     /// Checks the history id in the `headers` from `peer`. If it conflicts with this member's, records the peer as

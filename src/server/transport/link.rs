@@ -28,7 +28,7 @@ use super::{
     seam::{Count, Environment, Observation},
 };
 use crate::{
-    raft::{Body, Entry, Message, Payload},
+    raft::{Body, Message, Payload},
     runtime::{PeerCapabilities, PeerEvent},
     sync::{Mutex, MutexGuard, lock},
     types::{Instant, NodeId},
@@ -46,7 +46,7 @@ const INACTIVE: &str = "peer became inactive (message send to peer failed)";
 pub(super) struct QueuedMessage {
     message: Message,
     size: usize,
-    queued: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
 }
 
 impl QueuedMessage {
@@ -57,20 +57,17 @@ impl QueuedMessage {
 
 impl Drop for QueuedMessage {
     fn drop(&mut self) {
-        self.queued.fetch_sub(self.size, Ordering::Relaxed);
+        self.queued_bytes.fetch_sub(self.size, Ordering::Relaxed);
     }
 }
 
 /// Estimates the size of a Raft message in bytes, for queue limits and statistics.
 pub(crate) fn weight(message: &Message) -> usize {
-    let payload = |payload: &Payload| match payload {
-        Payload::Command(data) => data.len() + 32,
-        Payload::Empty | Payload::Change(_) => 256,
-    };
-    let entries = |entries: &[Entry]| entries.iter().map(|entry| payload(&entry.payload)).sum::<usize>();
     match &message.body {
-        Body::Append { entries: list, .. } => 128 + entries(list),
-        Body::Propose { payloads } => 128 + payloads.iter().map(payload).sum::<usize>(),
+        Body::Append { entries, .. } => {
+            128 + entries.iter().map(|entry| payload_weight(&entry.payload)).sum::<usize>()
+        }
+        Body::Propose { payloads } => 128 + payloads.iter().map(payload_weight).sum::<usize>(),
         Body::Snapshot(snapshot) => 256 + snapshot.data.len(),
         Body::AppendAccepted { .. }
         | Body::AppendRejected { .. }
@@ -82,6 +79,14 @@ pub(crate) fn weight(message: &Message) -> usize {
         | Body::TimeoutNow
         | Body::ReadIndex { .. }
         | Body::ReadIndexReply { .. } => 128,
+    }
+}
+
+/// Estimates the size in bytes of a log entry with this `payload`.
+fn payload_weight(payload: &Payload) -> usize {
+    match payload {
+        Payload::Command(data) => data.len() + 32,
+        Payload::Empty | Payload::Change(_) => 256,
     }
 }
 
@@ -132,11 +137,11 @@ pub(crate) struct Peer<E: Environment> {
     pub(crate) id: NodeId,
     state: Mutex<State>,
     post: mpsc::Sender<QueuedMessage>,
-    queued: Arc<AtomicUsize>,
+    queued_bytes: Arc<AtomicUsize>,
     /// Wakes the message stream to this peer, so that it reports this member's new headroom, or its stop.
     pub(super) status_changed: AtomicWaker,
     /// The state that the `Environment` keeps for this peer, such as its metrics.
-    pub(crate) outer: E::PeerState,
+    pub(crate) env_state: E::PeerState,
 }
 
 impl<E: Environment> Peer<E> {
@@ -147,7 +152,7 @@ impl<E: Environment> Peer<E> {
         id: NodeId,
         urls: Vec<String>,
     ) -> (Arc<Self>, mpsc::Receiver<QueuedMessage>) {
-        let (post, parcels) = mpsc::channel(transport.local.limits.post_queue_max);
+        let (post, queue) = mpsc::channel(transport.local.limits.post_queue_max);
         let state = State {
             urls: Urls { list: urls, picked: 0 },
             capabilities: PeerCapabilities::default(),
@@ -166,11 +171,11 @@ impl<E: Environment> Peer<E> {
             id,
             state: Mutex::new(state),
             post,
-            queued: Arc::default(),
+            queued_bytes: Arc::default(),
             status_changed: AtomicWaker::new(),
-            outer: transport.env.peer_state(id),
+            env_state: transport.env.peer_state(id),
         };
-        (Arc::new(peer), parcels)
+        (Arc::new(peer), queue)
     }
 
     /// Spawns a task that belongs to this peer. [`Peer::stop`] aborts it.
@@ -192,7 +197,7 @@ impl<E: Environment> Peer<E> {
         for kind in StreamKind::ALL {
             self.set_incoming(env, kind, false);
         }
-        env.count(&self.outer, Count::Stopped);
+        env.count(&self.env_state, Count::Stopped);
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -248,11 +253,15 @@ impl<E: Environment> Peer<E> {
         if state.presence == Presence::Gone {
             state.presence = Presence::Unknown;
         }
-        let said = headers::capabilities(headers);
-        let known = &mut state.capabilities;
-        // Not every response of etcd has its version.
-        let etcd_version = said.etcd_version.or(known.etcd_version).filter(|_| !said.runs_kontiki);
-        *known = PeerCapabilities { etcd_version, ..said };
+
+        let reported = headers::capabilities(headers);
+        let etcd_version = if reported.runs_kontiki {
+            None
+        } else {
+            // Not every response of etcd has its version.
+            reported.etcd_version.or(state.capabilities.etcd_version)
+        };
+        state.capabilities = PeerCapabilities { etcd_version, ..reported };
     }
 
     pub(crate) fn capabilities(&self) -> PeerCapabilities {
@@ -273,19 +282,23 @@ impl<E: Environment> Peer<E> {
     /// was reached before, both streams are down, and all its URLs have refused.
     pub(super) fn note_refusal(&self, url: &str, now: Duration) -> bool {
         let state = &mut *self.lock();
-        let (Presence::Reached(refused), [false, false]) = (&mut state.presence, state.incoming) else {
+        let Presence::Reached(refused_urls) = &mut state.presence else { return false };
+        if state.incoming.contains(&true) {
             return false;
-        };
-        refused.insert(url.to_owned());
-        let has_ended = state.urls.list.iter().all(|url| refused.contains(url));
-        if has_ended {
-            state.presence = Presence::Gone;
         }
-        if has_ended && !state.is_leaving {
+
+        refused_urls.insert(url.to_owned());
+        let all_refused = state.urls.list.iter().all(|url| refused_urls.contains(url));
+        if !all_refused {
+            return false;
+        }
+
+        state.presence = Presence::Gone;
+        if !state.is_leaving {
             state.crashes.truncate(CRASHES_MAX - 1);
             state.crashes.push_front(now);
         }
-        has_ended
+        true
     }
 
     /// Returns how often the peer has exited without announcing it since `since`, on the environment's clock.
@@ -316,51 +329,56 @@ impl<E: Environment> Peer<E> {
             | Body::ReadIndex { .. }
             | Body::ReadIndexReply { .. } => StreamKind::Message,
         };
+
         let size = weight(&message);
-        let queued = self.queued.fetch_add(size, Ordering::Relaxed);
-        let parcel = QueuedMessage { message, size, queued: Arc::clone(&self.queued) };
+        let queued_before = self.queued_bytes.fetch_add(size, Ordering::Relaxed);
+        let queued = QueuedMessage { message, size, queued_bytes: Arc::clone(&self.queued_bytes) };
         // The byte limit applies only to appends, because heartbeats, votes and the like must always pass. It ignores
         // this message's own size, or an entry larger than the limit could never be sent.
-        if kind == StreamKind::Append && queued >= limits.queue_bytes_max {
+        if kind == StreamKind::Append && queued_before >= limits.queue_bytes_max {
             return false;
         }
+
         let state = self.lock();
         match &state.send_queues[kind.slot()] {
-            Some((_, lane)) => lane.try_send(parcel).is_ok(),
-            None => self.post.try_send(parcel).is_ok(),
+            Some((_, send_queue)) => send_queue.try_send(queued).is_ok(),
+            None => self.post.try_send(queued).is_ok(),
         }
     }
 
     /// Attaches a stream that the peer has dialled, and returns the response body that carries messages to the peer.
     /// Any older stream of the same kind is closed.
     pub(super) fn attach(self: &Arc<Self>, transport: &Arc<Transport<E>>, kind: StreamKind) -> StreamBody<E> {
-        let (lane, parcels) = mpsc::channel(transport.local.limits.stream_queue_max);
+        let (send_queue, queue) = mpsc::channel(transport.local.limits.stream_queue_max);
         let mut state = self.lock();
         state.streams += 1;
         let number = state.streams;
-        state.send_queues[kind.slot()] = Some((number, lane));
+        state.send_queues[kind.slot()] = Some((number, send_queue));
         drop(state);
         StreamBody {
             transport: Arc::clone(transport),
             peer: Arc::clone(self),
             kind,
             number,
-            parcels,
+            queue,
             writer: FrameWriter::new(kind),
             tick: future::ready(()).boxed(),
             wrote: false,
         }
     }
 
-    /// Returns whether to log `why` as the reason that the peer is unreachable. Each reason is logged once per outage,
-    /// and only after the outage has lasted for `grace`.
-    pub(super) fn should_log_failure(&self, env: &E, why: &str, grace: Duration) -> bool {
+    /// Returns whether to log `error_text` as the reason that the peer is unreachable. Each reason is logged once per
+    /// outage, and only after the outage has lasted for `grace`.
+    pub(super) fn should_log_failure(&self, env: &E, error_text: &str, grace: Duration) -> bool {
         let mut state = self.lock();
         let now = env.elapsed();
         let (since, logged) = state.failing.get_or_insert_with(|| (now, BTreeSet::new()));
         // The error for an expired certificate includes the current time, which would make it new each time.
-        let reason = why.split(": current time").next().unwrap_or(why);
-        now >= *since + grace && logged.insert(reason.to_owned())
+        let reason = error_text.split(": current time").next().unwrap_or(error_text);
+        if now < *since + grace {
+            return false;
+        }
+        logged.insert(reason.to_owned())
     }
 
     /// Records that the stream of `kind` that this member dialled to the peer is now up or down. Logs and counts the
@@ -372,14 +390,18 @@ impl<E: Environment> Peer<E> {
             state.presence = Presence::Reached(BTreeSet::new());
         }
         let active = state.incoming == [true; 2];
-        if active == state.since.is_some() {
+        let was_active = state.since.is_some();
+        if active == was_active {
             return;
         }
-        state.since = active.then(|| env.now());
+
+        state.since = if active { Some(env.now()) } else { None };
         state.failing = None;
         let is_leaving = state.is_leaving;
+        // The log lines call `url`, which takes the same lock.
         drop(state);
-        env.count(&self.outer, Count::Active(active));
+
+        env.count(&self.env_state, Count::Active(active));
         if active {
             tracing::info!(remote_peer_id = %self.id, url = self.url(), "peer became active");
         } else if is_leaving {
@@ -411,7 +433,7 @@ pub(super) struct StreamBody<E: Environment> {
     peer: Arc<Peer<E>>,
     kind: StreamKind,
     number: u64,
-    parcels: mpsc::Receiver<QueuedMessage>,
+    queue: mpsc::Receiver<QueuedMessage>,
     writer: FrameWriter,
     /// The timer for the next link heartbeat, which is skipped if a message was written in the meantime. The first
     /// heartbeat is due immediately.
@@ -437,12 +459,13 @@ impl<E: Environment> Stream for StreamBody<E> {
                 this.writer.heartbeat(&mut out);
             }
         }
+
         while out.len() < local.limits.write_bytes_max {
-            match this.parcels.poll_recv(context) {
-                Poll::Ready(Some(parcel)) => {
-                    env.observe(Observation::Dequeued(parcel.message(), Some(this.kind)));
-                    out.reserve(parcel.size);
-                    this.writer.message(parcel.message(), &mut out);
+            match this.queue.poll_recv(context) {
+                Poll::Ready(Some(queued)) => {
+                    env.observe(Observation::Dequeued(queued.message(), Some(this.kind)));
+                    out.reserve(queued.size);
+                    this.writer.message(queued.message(), &mut out);
                     this.wrote = true;
                 }
                 // A newer stream has replaced this one.
@@ -450,6 +473,8 @@ impl<E: Environment> Stream for StreamBody<E> {
                 Poll::Ready(None) | Poll::Pending => break,
             }
         }
+
+        // The new timer is polled too, so that it wakes this task.
         while this.tick.poll_unpin(context).is_ready() {
             if !this.wrote {
                 this.writer.heartbeat(&mut out);
@@ -457,10 +482,11 @@ impl<E: Environment> Stream for StreamBody<E> {
             this.wrote = false;
             this.tick = env.sleep(HEARTBEAT_PERIOD).boxed();
         }
+
         if out.is_empty() {
             return Poll::Pending;
         }
-        env.count(&this.peer.outer, Count::Sent(out.len() as u64));
+        env.count(&this.peer.env_state, Count::Sent(out.len() as u64));
         Poll::Ready(Some(Ok(out.freeze())))
     }
 }
@@ -468,15 +494,17 @@ impl<E: Environment> Stream for StreamBody<E> {
 impl<E: Environment> Drop for StreamBody<E> {
     fn drop(&mut self) {
         let mut state = self.peer.lock();
-        let lane = &mut state.send_queues[self.kind.slot()];
-        let detached = lane.as_ref().is_some_and(|(number, _)| *number == self.number);
+        let send_queue = &mut state.send_queues[self.kind.slot()];
+        // A newer stream may have replaced this one, and must keep its queue.
+        let detached = send_queue.as_ref().is_some_and(|(number, _)| *number == self.number);
         if detached {
-            *lane = None;
+            *send_queue = None;
         }
         drop(state);
+
         // Messages still in the queue will never be sent.
-        while self.parcels.try_recv().is_ok() {
-            self.transport.env.count(&self.peer.outer, Count::SendFailed);
+        while self.queue.try_recv().is_ok() {
+            self.transport.env.count(&self.peer.env_state, Count::SendFailed);
         }
         if detached {
             // Messages in flight may be lost too. This report makes Raft probe the peer's log again.

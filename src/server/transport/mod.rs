@@ -137,6 +137,12 @@ struct Table<E: Environment> {
     removed: BTreeSet<NodeId>,
 }
 
+impl<E: Environment> Table<E> {
+    fn peer_or_remote(&self, id: NodeId) -> Option<&Arc<Peer<E>>> {
+        self.peers.get(&id).or_else(|| self.remotes.get(&id))
+    }
+}
+
 /// A member's Raft transport: sends messages and snapshots to its peers, and receives theirs, over etcd's HTTP peer
 /// protocol.
 pub struct Transport<E: Environment> {
@@ -190,21 +196,24 @@ impl<E: Environment> Transport<E> {
     /// Queues Raft messages for their recipients, without blocking. Messages to unknown members are dropped silently;
     /// if a peer's queue is full, the message is dropped and the peer is reported as unreachable.
     pub fn send(&self, messages: Vec<Message>) {
-        self.table_files.get().inspect(|files| files.note_batch());
+        if let Some(files) = self.table_files.get() {
+            files.note_batch();
+        }
+
         let mut failed = BTreeSet::new();
         let table = self.read();
         for message in newest_acknowledgements(messages) {
             let to = message.to;
-            let peer = table.peers.get(&to).or_else(|| table.remotes.get(&to));
-            let Some(peer) = peer else { continue };
+            let Some(peer) = table.peer_or_remote(to) else { continue };
             self.env.observe(Observation::Offered(&message));
             if !peer.offer(message, &self.local.limits) {
                 self.env.observe(Observation::Dropped);
-                self.env.count(&peer.outer, Count::SendFailed);
+                self.env.count(&peer.env_state, Count::SendFailed);
                 failed.insert(to);
             }
         }
         drop(table);
+
         for id in failed {
             self.report(PeerEvent::Unreachable(id));
         }
@@ -232,6 +241,7 @@ impl<E: Environment> Transport<E> {
             peer.set_urls(urls);
             return;
         }
+
         table.removed.remove(&id);
         // Stop the remote first: that removes its metrics, which have the same labels as the new peer's.
         if let Some(remote) = table.remotes.remove(&id) {
@@ -330,8 +340,7 @@ impl<E: Environment> Transport<E> {
 
     /// Returns the link state for `id`, whether it is a peer or a known sender that is not in the member list yet.
     pub(crate) fn target(&self, id: NodeId) -> Option<Arc<Peer<E>>> {
-        let table = self.read();
-        table.peers.get(&id).or_else(|| table.remotes.get(&id)).cloned()
+        self.read().peer_or_remote(id).cloned()
     }
 
     /// Registers a sender that is not in the member list, so that responses can be posted to it. `urls` is the
@@ -339,14 +348,12 @@ impl<E: Environment> Transport<E> {
     fn add_remote(self: &Arc<Self>, id: NodeId, urls: &str) {
         let urls: Vec<String> = urls.split(',').filter(|url| !url.is_empty()).map(Into::into).collect();
         let mut table = self.write();
-        let known = id.0 == 0
-            || id == self.local.id
-            || table.peers.contains_key(&id)
-            || table.remotes.contains_key(&id)
-            || table.removed.contains(&id);
-        if known || urls.is_empty() || table.remotes.len() >= REMOTES_MAX {
+        let is_other_member = id.0 != 0 && id != self.local.id;
+        let is_known = table.peer_or_remote(id).is_some() || table.removed.contains(&id);
+        if !is_other_member || is_known || urls.is_empty() || table.remotes.len() >= REMOTES_MAX {
             return;
         }
+
         tracing::info!(
             remote_peer_id = %id, remote_peer_urls = ?urls,
             "added remote peer that is not in the member list yet; using the URLs that it sent"
@@ -356,8 +363,8 @@ impl<E: Environment> Transport<E> {
 
     /// Creates the link state for a peer and starts the workers that send to it by POST. No streams are dialled.
     fn start(self: &Arc<Self>, id: NodeId, urls: Vec<String>) -> Arc<Peer<E>> {
-        let (peer, parcels) = Peer::new(self, id, urls);
-        post::start(self, &peer, parcels);
+        let (peer, queue) = Peer::new(self, id, urls);
+        post::start(self, &peer, queue);
         peer
     }
 
@@ -414,13 +421,35 @@ impl<E: Environment> Transport<E> {
     }
 }
 
+/// Returns the error for a peer's response that has an unexpected `status`, with the text of its `body`.
+fn status_error(status: StatusCode, body: &str) -> io::Error {
+    io::Error::other(format!("{status}: {}", body.trim_end()))
+}
+
+/// Returns the rejection of a peer's request with the status 400.
+fn bad_request(text: impl ToString) -> Refused {
+    (StatusCode::BAD_REQUEST, text.to_string())
+}
+
+/// Returns the rejection of a peer's request with the status 404.
+fn not_found(text: impl ToString) -> Refused {
+    (StatusCode::NOT_FOUND, text.to_string())
+}
+
+/// Returns the rejection of a peer's request with the status 500.
+fn internal_error(text: impl ToString) -> Refused {
+    (StatusCode::INTERNAL_SERVER_ERROR, text.to_string())
+}
+
 /// Removes redundant `AppendAccepted` messages from a batch, keeping only the one with the highest index for each peer
 /// and term. It says how far the log matches, so the others add nothing.
 fn newest_acknowledgements(mut messages: Vec<Message>) -> Vec<Message> {
-    let accepted = |message: &Message| matches!(message.body, RaftBody::AppendAccepted { .. });
-    if messages.iter().filter(|message| accepted(message)).count() < 2 {
+    let acknowledgements =
+        messages.iter().filter(|message| matches!(message.body, RaftBody::AppendAccepted { .. })).count();
+    if acknowledgements < 2 {
         return messages;
     }
+
     let mut newest = BTreeMap::new();
     for message in &messages {
         if let RaftBody::AppendAccepted { matched } = message.body {
@@ -428,11 +457,16 @@ fn newest_acknowledgements(mut messages: Vec<Message>) -> Vec<Message> {
             *best = matched.max(*best);
         }
     }
+
     messages.retain(|message| match message.body {
         RaftBody::AppendAccepted { matched } => {
             let key = (message.to, message.term);
-            // Of equal ones, the first stays.
-            newest.get(&key) == Some(&matched) && newest.remove(&key).is_some()
+            let is_newest = newest.get(&key) == Some(&matched);
+            if is_newest {
+                // Of equal ones, the first stays.
+                newest.remove(&key);
+            }
+            is_newest
         }
         RaftBody::Propose { .. }
         | RaftBody::Append { .. }

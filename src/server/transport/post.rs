@@ -11,45 +11,48 @@ use super::{
     Transport, headers,
     link::{Peer, QueuedMessage},
     seam::{Body, Count, Environment, Observation},
+    status_error,
 };
 use crate::{runtime::PeerEvent, wire::raftpb};
 
 /// The number of workers, and so of concurrent POSTs, that send Raft messages to one peer.
 const WORKERS: usize = 4;
 
-/// Starts the workers that take messages from the queue `parcels` and send them to `peer` by POST.
+/// Starts the workers that take messages from the queue `queue` and send them to `peer` by POST.
 pub(super) fn start<E: Environment>(
     transport: &Arc<Transport<E>>,
     peer: &Arc<Peer<E>>,
-    parcels: mpsc::Receiver<QueuedMessage>,
+    queue: mpsc::Receiver<QueuedMessage>,
 ) {
-    let parcels = Arc::new(Mutex::new(parcels));
+    let queue = Arc::new(Mutex::new(queue));
     for _ in 0..WORKERS {
-        peer.spawn(&transport.env, work(Arc::clone(transport), Arc::clone(peer), Arc::clone(&parcels)));
+        peer.spawn(&transport.env, work(Arc::clone(transport), Arc::clone(peer), Arc::clone(&queue)));
     }
 }
 
 async fn work<E: Environment>(
     transport: Arc<Transport<E>>,
     peer: Arc<Peer<E>>,
-    parcels: Arc<Mutex<mpsc::Receiver<QueuedMessage>>>,
+    queue: Arc<Mutex<mpsc::Receiver<QueuedMessage>>>,
 ) {
     let env = &transport.env;
-    let mut kept = None;
+    let mut idle_connection = None;
     loop {
-        let Some(parcel) = parcels.lock().await.recv().await else { return };
-        env.observe(Observation::Dequeued(parcel.message(), None));
-        let body = raftpb::Message::from(parcel.message()).encode_to_vec();
-        drop(parcel);
+        let Some(queued) = queue.lock().await.recv().await else { return };
+        env.observe(Observation::Dequeued(queued.message(), None));
+        let body = raftpb::Message::from(queued.message()).encode_to_vec();
+        // From here on, the message no longer counts against the peer's limit on queued bytes.
+        drop(queued);
+
         let url = peer.url();
         let size = body.len();
-        match post(&transport, &peer, &url, &mut kept, body).await {
-            Ok(()) => env.count(&peer.outer, Count::Sent(size as u64)),
+        match post(&transport, &peer, &url, &mut idle_connection, body).await {
+            Ok(()) => env.count(&peer.env_state, Count::Sent(size as u64)),
             Err(error) => {
                 tracing::debug!(peer = %peer.id, url, %error, "failed to send raft message over the pipeline");
-                kept = None;
+                idle_connection = None;
                 peer.url_failed(&url);
-                env.count(&peer.outer, Count::SendFailed);
+                env.count(&peer.env_state, Count::SendFailed);
                 transport.report(PeerEvent::Unreachable(peer.id));
             }
         }
@@ -60,10 +63,10 @@ async fn post<E: Environment>(
     transport: &Transport<E>,
     peer: &Peer<E>,
     url: &str,
-    kept: &mut Option<E::Connection>,
+    idle_connection: &mut Option<E::Connection>,
     body: Vec<u8>,
 ) -> io::Result<()> {
-    let mut connection = match kept.take() {
+    let mut connection = match idle_connection.take() {
         Some(connection) => connection,
         None => transport.connect(url).await?,
     };
@@ -71,17 +74,18 @@ async fn post<E: Environment>(
     let body = Body::Whole(body.into());
     let request = headers::request(Method::POST, "/raft", headers, Some("application/protobuf"), body);
     let response = transport.request(&mut connection, request).await?;
+
     let status = response.status();
     let text = transport.body_text(response.into_body()).await;
     match status {
         StatusCode::NO_CONTENT | StatusCode::OK => {
-            *kept = Some(connection);
+            *idle_connection = Some(connection);
             Ok(())
         }
         StatusCode::FORBIDDEN => {
             transport.deliver(PeerEvent::TurnedAwayBy(peer.id)).await;
             Err(io::Error::other("this member was removed from the cluster"))
         }
-        _ => Err(io::Error::other(format!("{status}: {}", text.trim_end()))),
+        _ => Err(status_error(status, &text)),
     }
 }

@@ -13,6 +13,7 @@ use super::{
     history::OTHER_HISTORY,
     link::Peer,
     seam::{Body, Connection as _, Count, Environment, within},
+    status_error,
 };
 use crate::{runtime::PeerEvent, types::ClusterId};
 
@@ -54,17 +55,15 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
     let env = &transport.env;
     let mut pause = RECONNECT_PAUSE;
     loop {
-        let began = env.elapsed();
-        let next = began + pause;
+        let dialled_at = env.elapsed();
+        let redial_at = dialled_at + pause;
         let url = peer.url();
-        let end = stream(&transport, &peer, kind, &url).await;
+        let Err(end) = stream(&transport, &peer, kind, &url).await;
         peer.set_incoming(env, kind, false);
-        let Err(end) = end;
-        pause = if env.elapsed() > began + 2 * RECONNECT_PAUSE {
-            FIRST_PAUSE
-        } else {
-            (2 * pause).min(RECONNECT_PAUSE)
-        };
+
+        let lasted_a_while = env.elapsed() > dialled_at + 2 * RECONNECT_PAUSE;
+        pause = if lasted_a_while { FIRST_PAUSE } else { (2 * pause).min(RECONNECT_PAUSE) };
+
         let is_refused =
             matches!(&end, End::Broken(error) if error.kind() == io::ErrorKind::ConnectionRefused);
         if is_refused && peer.note_refusal(&url, env.elapsed()) {
@@ -74,6 +73,7 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
         if !matches!(end, End::Unknown(_)) {
             peer.url_failed(&url);
         }
+
         match end {
             End::Removed => {
                 transport.deliver(PeerEvent::TurnedAwayBy(peer.id)).await;
@@ -87,18 +87,20 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
                     );
                 }
             }
-            End::OtherCluster(theirs)
-                if peer.should_log_failure(env, Mismatch::Cluster.text(), Duration::ZERO) =>
-            {
-                transport.log().dialled_other_cluster(peer.id, &url, theirs);
+            End::OtherCluster(peer_cluster) => {
+                if peer.should_log_failure(env, Mismatch::Cluster.text(), Duration::ZERO) {
+                    transport.log().dialled_other_cluster(peer.id, &url, peer_cluster);
+                }
             }
-            End::Incompatible if peer.should_log_failure(env, INCOMPATIBLE, Duration::ZERO) => {
-                tracing::warn!(remote_peer_id = %peer.id, url, "{INCOMPATIBLE}");
+            End::Incompatible => {
+                if peer.should_log_failure(env, INCOMPATIBLE, Duration::ZERO) {
+                    tracing::warn!(remote_peer_id = %peer.id, url, "{INCOMPATIBLE}");
+                }
             }
-            End::OtherCluster(_) | End::Incompatible => {}
         }
-        env.count(&peer.outer, Count::ReceiveFailed);
-        env.sleep(next.saturating_sub(env.elapsed())).await;
+        env.count(&peer.env_state, Count::ReceiveFailed);
+
+        env.sleep(redial_at.saturating_sub(env.elapsed())).await;
         if is_refused {
             peer.continue_after_refusal(&url);
         }
@@ -124,6 +126,8 @@ async fn stream<E: Environment>(
     let path = format!("/raft/stream/{}/{}", kind.name(), local.id);
     let request = headers::request(Method::GET, &path, headers, None, Body::default());
     let response = within(&transport.env, local.link_timeout, connection.open_stream(request)).await??;
+
+    // The history is checked before the status: a removal by a member of another history must not count as one.
     let cluster = headers::cluster(response.headers());
     if cluster == Some(local.cluster)
         && let Err(why) = transport.check_origin(peer.id, response.headers())
@@ -144,6 +148,7 @@ async fn stream<E: Environment>(
     if response.headers().contains_key(headers::CLUSTER) && cluster != Some(local.cluster) {
         return Err(End::OtherCluster(cluster));
     }
+
     peer.note_headers(response.headers());
     if kind == StreamKind::Message {
         peer.set_leaving(false);
@@ -162,13 +167,12 @@ const INCOMPATIBLE: &str = "request sent was ignored by remote peer due to serve
 /// Classifies a peer's error response to a stream request. `cluster` is the cluster id in the response, and `own` is
 /// this member's cluster id.
 fn refusal(status: StatusCode, body: &str, cluster: Option<ClusterId>, own: ClusterId) -> End {
-    let error = || io::Error::other(format!("{status}: {body}"));
     match status {
         StatusCode::PRECONDITION_FAILED if body == Mismatch::Cluster.text() => End::OtherCluster(cluster),
         StatusCode::PRECONDITION_FAILED if body == Mismatch::Version.text() => End::Incompatible,
-        StatusCode::NOT_FOUND if cluster == Some(own) => End::Unknown(error()),
+        StatusCode::NOT_FOUND if cluster == Some(own) => End::Unknown(status_error(status, body)),
         // The peer is starting or stopping, or another program serves that URL.
-        _ => End::Broken(error()),
+        _ => End::Broken(status_error(status, body)),
     }
 }
 
@@ -197,15 +201,17 @@ async fn read<E: Environment>(
                 chunk = body.next() => break chunk,
                 () = &mut timer => match deadline.saturating_sub(env.elapsed()) {
                     Duration::ZERO => return Err(io::ErrorKind::TimedOut.into()),
-                    left => timer.set(env.sleep(left)),
+                    remaining => timer.set(env.sleep(remaining)),
                 },
             }
         };
         let bytes = chunk.ok_or(io::ErrorKind::UnexpectedEof)??;
+        // This member may have learned its own history id since the stream was opened.
         if transport.is_foreign(origin) {
             return Err(io::Error::other(OTHER_HISTORY));
         }
-        env.count(&peer.outer, Count::Received(bytes.len() as u64));
+
+        env.count(&peer.env_state, Count::Received(bytes.len() as u64));
         reader.feed(&bytes);
         while let Some(frame) = reader.next_frame().map_err(io::Error::other)? {
             match frame {
@@ -216,6 +222,7 @@ async fn read<E: Environment>(
                 Frame::Message(_) | Frame::Heartbeat | Frame::Ignored => {}
             }
         }
+
         if kind == StreamKind::Message {
             transport.headrooms.note(peer.id, reader.headroom);
         }

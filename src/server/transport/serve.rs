@@ -11,9 +11,10 @@ use prost::Message as _;
 use serde_json::json;
 
 use super::{
-    Refused, Transport, UNKNOWN_SENDER,
+    Refused, Transport, UNKNOWN_SENDER, bad_request,
     frames::StreamKind,
     headers::{self, Mismatch},
+    not_found,
     seam::{Body, Count, Environment},
 };
 use crate::{
@@ -31,8 +32,9 @@ impl<E: Environment> Transport<E> {
     /// Adds the headers that a response to a stream request carries in addition to the cluster id: this member's
     /// version, protocol level and history id.
     pub fn mark_stream(&self, headers: &mut HeaderMap) {
-        headers
-            .extend(HeaderValue::from_str(&self.local.server_version).map(|text| (headers::VERSION, text)));
+        if let Ok(version) = HeaderValue::from_str(&self.local.server_version) {
+            headers.insert(headers::VERSION, version);
+        }
         headers.insert(headers::KONTIKI, headers::KONTIKI_LEVEL);
         self.add_origin(headers);
     }
@@ -51,18 +53,17 @@ impl<E: Environment> Transport<E> {
     }
 
     fn check_cluster(&self, headers: &HeaderMap) -> Result<(), Refused> {
-        headers::check(headers, &self.local).map_err(|why| {
-            if why == Mismatch::Cluster {
-                self.log().refused_other_cluster(headers::cluster(headers));
-            }
-            (StatusCode::PRECONDITION_FAILED, why.text().to_owned())
-        })
+        let Err(mismatch) = headers::check(headers, &self.local) else { return Ok(()) };
+        if mismatch == Mismatch::Cluster {
+            self.log().refused_other_cluster(headers::cluster(headers));
+        }
+        Err((StatusCode::PRECONDITION_FAILED, mismatch.text().to_owned()))
     }
 
     /// Checks that the sender's history id does not conflict with this member's, and records the sender's capabilities.
     /// A sender that is not in the member list is registered, so that responses can be sent to it.
     fn admit_sender(self: &Arc<Self>, headers: &HeaderMap) -> Result<(), Refused> {
-        let Some(from) = headers::text(headers, headers::FROM).and_then(|id| id.parse().ok()) else {
+        let Some(from) = headers::member_id(headers, headers::FROM) else {
             return Ok(());
         };
         self.check_origin(from, headers).map_err(|why| (StatusCode::PRECONDITION_FAILED, why.to_owned()))?;
@@ -79,12 +80,15 @@ impl<E: Environment> Transport<E> {
     /// messages to that peer.
     pub fn open_stream(self: &Arc<Self>, path: &str, headers: &HeaderMap) -> Result<Body, Refused> {
         self.check_cluster(headers)?;
-        let not_found = |text: &str| (StatusCode::NOT_FOUND, text.to_owned());
+
         let (path, id) = path.rsplit_once('/').unwrap_or_default();
         let name = path.strip_prefix("/raft/stream/").unwrap_or_default();
-        let kind = StreamKind::ALL.into_iter().find(|kind| kind.name() == name);
-        let kind = kind.ok_or_else(|| not_found("invalid path"))?;
+        let Some(kind) = StreamKind::ALL.into_iter().find(|kind| kind.name() == name) else {
+            return Err(not_found("invalid path"));
+        };
         let from: NodeId = id.parse().map_err(|_| not_found("invalid from"))?;
+
+        // This precedes the check of the history id, so that a removed member learns of it whatever its history.
         if self.is_removed(from) {
             self.log().refused_removed(from);
             return Err((StatusCode::GONE, "removed member".into()));
@@ -99,31 +103,35 @@ impl<E: Environment> Transport<E> {
             }
             return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
         }
+
         self.log().writing(from, kind);
         peer.note_greeting(headers);
         // This member may learn its own history id while the stream is open, so check each chunk.
         let transport = Arc::clone(self);
         let origin = headers::origin(headers);
-        let is_welcome = move |_: &_| std::future::ready(!transport.is_foreign(origin));
-        Ok(Body::Chunks(peer.attach(self, kind).take_while(is_welcome).boxed()))
+        let chunks =
+            peer.attach(self, kind).take_while(move |_| std::future::ready(!transport.is_foreign(origin)));
+        Ok(Body::Chunks(chunks.boxed()))
     }
 
     /// Handles `POST /raft`: decodes the Raft message in the body and delivers it to the member.
     pub async fn receive_message(self: &Arc<Self>, headers: &HeaderMap, body: Body) -> Result<(), Refused> {
         self.admit(headers)?;
-        let bad = |text: &str| (StatusCode::BAD_REQUEST, text.to_owned());
-        let body = self.read_body(body).await.ok_or_else(|| bad("error reading raft message"))?;
+
+        let body = self.read_body(body).await.ok_or_else(|| bad_request("error reading raft message"))?;
         let size = body.len();
-        let wire = raftpb::Message::decode(body).map_err(|_| bad("error unmarshalling raft message"))?;
+        let wire =
+            raftpb::Message::decode(body).map_err(|_| bad_request("error unmarshalling raft message"))?;
         let message = match Message::try_from(wire) {
             Ok(message) => message,
             // As with etcd, a message that no member may send is dropped silently.
             Err(WireError::Local(_) | WireError::Unknown { .. }) => return Ok(()),
-            Err(_) => return Err(bad("error unmarshalling raft message")),
+            Err(_) => return Err(bad_request("error unmarshalling raft message")),
         };
         if let Some(peer) = self.target(message.from) {
-            self.env.count(&peer.outer, Count::Received(size as u64));
+            self.env.count(&peer.env_state, Count::Received(size as u64));
         }
+
         if self.is_removed(message.from) {
             let text = json!({"message": "cannot process message from removed member"}).to_string();
             return Err((StatusCode::FORBIDDEN, text));

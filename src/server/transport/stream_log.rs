@@ -40,11 +40,11 @@ impl<E: Environment> StreamLog<'_, E> {
         }
     }
 
-    /// Logs that the member at the `url` of `peer` belongs to another cluster, whose id is `theirs`.
-    pub(super) fn dialled_other_cluster(&self, peer: NodeId, url: &str, theirs: Option<ClusterId>) {
+    /// Logs that the member at the `url` of `peer` belongs to another cluster, whose id is `peer_cluster`.
+    pub(super) fn dialled_other_cluster(&self, peer: NodeId, url: &str, peer_cluster: Option<ClusterId>) {
         tracing::warn!(
             remote_peer_id = %peer,
-            remote_peer_cluster_id = theirs.map(|id| id.to_string()),
+            remote_peer_cluster_id = peer_cluster.map(|id| id.to_string()),
             local_member_id = %self.me,
             local_member_cluster_id = %self.cluster,
             error = "cluster ID mismatch",
@@ -55,13 +55,13 @@ impl<E: Environment> StreamLog<'_, E> {
     }
 
     /// Logs, subject to rate limiting, that a request was rejected because it came from another cluster, whose id is
-    /// `theirs`.
-    pub(super) fn refused_other_cluster(&self, theirs: Option<ClusterId>) {
-        if self.env.should_log(&format!("cluster {theirs:?}")) {
+    /// `peer_cluster`.
+    pub(super) fn refused_other_cluster(&self, peer_cluster: Option<ClusterId>) {
+        if self.env.should_log(&format!("cluster {peer_cluster:?}")) {
             tracing::warn!(
                 local_member_id = %self.me,
                 local_member_cluster_id = %self.cluster,
-                remote_peer_cluster_id = theirs.map(|id| id.to_string()),
+                remote_peer_cluster_id = peer_cluster.map(|id| id.to_string()),
                 "request cluster ID mismatch"
             );
         }

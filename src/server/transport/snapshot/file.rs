@@ -11,6 +11,7 @@
 //! program the peer runs, on the connection that it then uses for the snapshot.
 
 use std::{
+    fmt::Display,
     io,
     path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
@@ -28,10 +29,11 @@ use crate::{
     raft::{Body as RaftBody, Message},
     runtime::PeerEvent,
     server::transport::{
-        Refused, Transport,
+        Refused, Transport, bad_request,
         frames::put_framed,
-        headers,
+        headers, internal_error,
         seam::{Body, Connection as _, Count, Environment, Observation, Progress, within},
+        status_error,
     },
     state::SNAPSHOT_MAGIC,
     storage::{Disk, DiskFile, OpenMode, Paths, StagedFile, snapshot_space},
@@ -58,29 +60,39 @@ impl<E: Environment> Transport<E> {
         let peer = self.target(to).ok_or_else(|| io::Error::other("unknown peer"))?;
         let mut head = BytesMut::new();
         put_framed(&raftpb::Message::from(&message), &mut head);
+
         let disk = self.env.disk();
-        let (file, size, kontikis) = self.blocking(async move { open_body(&disk, &body) }).await?;
-        let (pieces, mut queue) = mpsc::channel(CHUNKS_MAX.get());
-        self.env.spawn_blocking(read_file(file, size, self.local.limits.chunk_bytes, pieces));
+        let BodyFile { file, size, is_kontiki_format } =
+            self.blocking(async move { open_body(&disk, &body) }).await?;
+        let (chunks, mut queue) = mpsc::channel(CHUNKS_MAX.get());
+        self.env.spawn_blocking(read_file(file, size, self.local.limits.chunk_bytes, chunks));
         let body = async_stream::stream! {
             yield Ok(head.freeze());
-            while let Some(piece) = queue.recv().await {
-                yield piece;
+            while let Some(chunk) = queue.recv().await {
+                yield chunk;
             }
         };
+
         let url = peer.url();
         let sending = async {
             let mut connection = self.connect(&url).await?;
-            peer.note_headers(&self.probe_headers(&mut connection).await?);
-            if kontikis && !peer.capabilities().runs_kontiki {
+            let peer_headers = self.probe_headers(&mut connection).await?;
+            peer.note_headers(&peer_headers);
+            if is_kontiki_format && !peer.capabilities().runs_kontiki {
                 return Err(io::Error::other(
                     "the peer now runs etcd; the next snapshot will be sent in etcd's format",
                 ));
             }
+
             let headers = self.own_headers();
-            let kind = Some("application/octet-stream");
-            let request =
-                headers::request(Method::POST, "/raft/snapshot", headers, kind, Body::Chunks(body.boxed()));
+            let content_type = Some("application/octet-stream");
+            let request = headers::request(
+                Method::POST,
+                "/raft/snapshot",
+                headers,
+                content_type,
+                Body::Chunks(body.boxed()),
+            );
             // This limit is for the whole exchange. If the receiver stops reading, the connection's write timeout ends
             // it earlier.
             let limit = RESPONSE_TIMEOUT + Duration::from_secs(size >> 20);
@@ -90,13 +102,14 @@ impl<E: Environment> Transport<E> {
             if status == StatusCode::NO_CONTENT {
                 return Ok(());
             }
-            Err(io::Error::other(format!("{status}: {}", text.trim_end())))
+            Err(status_error(status, &text))
         };
+
         let result = sending.await;
         if result.is_err() {
             peer.url_failed(&url);
         } else {
-            self.env.count(&peer.outer, Count::Sent(size));
+            self.env.count(&peer.env_state, Count::Sent(size));
         }
         result
     }
@@ -120,21 +133,23 @@ impl<E: Environment> Transport<E> {
         mut body: Body,
     ) -> Result<(), Refused> {
         self.admit(headers)?;
-        let failed = |what: String| (StatusCode::BAD_REQUEST, what);
-        let broken = |error: String| failed(decode_text(&error));
-        let _room = self.receives.try_acquire().map_err(|_| {
-            (StatusCode::INTERNAL_SERVER_ERROR, "too many concurrent snapshot transfers".to_owned())
-        })?;
+        let _permit = self
+            .receives
+            .try_acquire()
+            .map_err(|_| internal_error("too many concurrent snapshot transfers"))?;
+
         let mut buffer = BytesMut::new();
         let message = loop {
-            if let Some(message) = take_message(&mut buffer).map_err(failed)? {
+            if let Some(message) = take_message(&mut buffer).map_err(bad_request)? {
                 break message;
             }
-            let more = self.next_chunk(&mut body).await.map_err(broken)?;
-            buffer.extend_from_slice(&more.ok_or_else(|| broken("unexpected EOF".into()))?);
+            let Some(chunk) = self.next_chunk(&mut body).await.map_err(undecodable)? else {
+                return Err(undecodable("unexpected EOF"));
+            };
+            buffer.extend_from_slice(&chunk);
         };
         let Message { from, to, term, body: RaftBody::Snapshot(snapshot) } = message else {
-            return Err(failed("wrong raft message type".into()));
+            return Err(bad_request("wrong raft message type"));
         };
         if to != self.local.id {
             return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
@@ -142,67 +157,76 @@ impl<E: Environment> Transport<E> {
         if self.is_removed(from) {
             return Err((StatusCode::FORBIDDEN, "removed member".into()));
         }
+
+        // The file's name depends on its format, which the first bytes identify.
         while buffer.len() < SNAPSHOT_MAGIC.len()
-            && let Some(more) = self.next_chunk(&mut body).await.map_err(broken)?
+            && let Some(chunk) = self.next_chunk(&mut body).await.map_err(undecodable)?
         {
-            buffer.extend_from_slice(&more);
+            buffer.extend_from_slice(&chunk);
         }
         let name = Paths::arriving_name(snapshot.meta.last.index, &buffer);
-        // Label the metrics only with known senders: anyone can invent ids, and labels are kept forever.
-        let known = self.target(from).map(|_| from);
+
+        let known = self.known_sender(from);
         self.env.observe(Observation::Receiving(known, Progress::Began));
         let started = self.env.elapsed();
-        let kept = self.keep(name, buffer.freeze(), body).await;
-        if kept.is_err() && self.refused_bytes.load(Ordering::Relaxed) > 0 {
-            self.env.sleep(NO_SPACE_PAUSE).await;
-        }
-        let body = kept.map_err(|error| {
-            self.env.observe(Observation::Receiving(known, Progress::Failed));
-            tracing::warn!(%from, %error, "failed to receive database snapshot");
-            (StatusCode::INTERNAL_SERVER_ERROR, format!("failed to save KV snapshot ({error})"))
-        })?;
+        let path = match self.store(name, buffer.freeze(), body).await {
+            Ok(path) => path,
+            Err(error) => {
+                if self.refused_bytes.load(Ordering::Relaxed) > 0 {
+                    self.env.sleep(NO_SPACE_PAUSE).await;
+                }
+                self.env.observe(Observation::Receiving(known, Progress::Failed));
+                tracing::warn!(%from, %error, "failed to receive database snapshot");
+                return Err(internal_error(format!("failed to save KV snapshot ({error})")));
+            }
+        };
         self.note_snapshot_stored();
-        self.env.observe(Observation::Receiving(known, Progress::Done(self.env.elapsed() - started)));
-        match self.deliver(PeerEvent::SnapshotReceived { from, term, snapshot, body }).await {
-            true => Ok(()),
-            false => Err((StatusCode::INTERNAL_SERVER_ERROR, "error processing raft message".to_owned())),
+        let took = self.env.elapsed() - started;
+        self.env.observe(Observation::Receiving(known, Progress::Done(took)));
+
+        if !self.deliver(PeerEvent::SnapshotReceived { from, term, snapshot, body: path }).await {
+            return Err(internal_error("error processing raft message"));
         }
+        Ok(())
     }
 
     /// Returns the next chunk of an HTTP body, or `None` at its regular end. Fails if the body is cut off, or if
     /// nothing arrives within the link timeout.
     pub(super) async fn next_chunk(&self, body: &mut Body) -> Result<Option<Bytes>, String> {
-        let piece = within(&self.env, self.local.link_timeout, body.next()).await;
-        let piece = piece.map_err(|_| "timed out reading from the sender".to_owned())?;
-        piece.transpose().map_err(|error| error.to_string())
+        let Ok(chunk) = within(&self.env, self.local.link_timeout, body.next()).await else {
+            return Err("timed out reading from the sender".to_owned());
+        };
+        chunk.transpose().map_err(|error| error.to_string())
     }
 
     /// Durably writes a received snapshot, `first` followed by the rest of `body`, to the file `name` in the snapshot
     /// directory. Returns the file's path.
-    async fn keep(self: &Arc<Self>, name: String, first: Bytes, mut body: Body) -> Result<PathBuf, String> {
-        let (pieces, queue) = mpsc::channel::<Bytes>(CHUNKS_MAX.get());
-        let (whole, is_whole) = oneshot::channel::<()>();
-        let writing = self.blocking(Arc::clone(self).write_file(name, queue, is_whole));
+    async fn store(self: &Arc<Self>, name: String, first: Bytes, mut body: Body) -> Result<PathBuf, String> {
+        let (chunks, queue) = mpsc::channel::<Bytes>(CHUNKS_MAX.get());
+        let (report_complete, complete) = oneshot::channel::<()>();
+        let writing = self.blocking(Arc::clone(self).write_file(name, queue, complete));
         let reading = async {
-            let mut piece = Some(first);
-            while let Some(bytes) = piece {
-                if pieces.send(bytes).await.is_err() {
+            let mut chunk = Some(first);
+            while let Some(bytes) = chunk {
+                if chunks.send(bytes).await.is_err() {
                     break;
                 }
-                piece = self.next_chunk(&mut body).await?;
+                chunk = self.next_chunk(&mut body).await?;
             }
-            drop(pieces);
+            drop(chunks);
             // The file may get its final name only now that it is complete.
-            let _ = whole.send(());
+            let _ = report_complete.send(());
             Ok::<_, String>(())
         };
+
+        // The writer is awaited after a failed read too, so that its temporary file is gone when this returns.
         let read = reading.await;
         let written = writing.await;
         read?;
         written.map_err(|error| error.to_string())
     }
 
-    /// Writes the chunks from `queue` to a temporary file. Once `whole` signals that the snapshot is complete, syncs
+    /// Writes the chunks from `queue` to a temporary file. Once `complete` signals that all have arrived, syncs
     /// the file and renames it to `name`. It blocks on disk I/O.
     ///
     /// The sender does not announce the size. So a snapshot that does not fit is read to its end without being stored,
@@ -211,7 +235,7 @@ impl<E: Environment> Transport<E> {
         self: Arc<Self>,
         name: String,
         mut queue: mpsc::Receiver<Bytes>,
-        whole: oneshot::Receiver<()>,
+        complete: oneshot::Receiver<()>,
     ) -> io::Result<PathBuf> {
         let disk = self.env.disk();
         let dir = &self.local.snapshot_dir;
@@ -219,10 +243,11 @@ impl<E: Environment> Transport<E> {
         let expected_bytes = self.refused_bytes.load(Ordering::Relaxed);
         let mut staged = snapshot_space::require(&disk, dir, snapshot_space::to_install(expected_bytes))
             .and_then(|()| StagedFile::create(disk.clone(), dir, &name, number));
+
         let mut size = 0;
-        while let Some(piece) = queue.recv().await {
+        while let Some(chunk) = queue.recv().await {
             let written = size;
-            size += piece.len() as u64;
+            size += chunk.len() as u64;
             // An error drops the file, which removes it.
             staged = staged.and_then(|mut file| {
                 let needed = snapshot_space::to_install(size) - written;
@@ -230,7 +255,7 @@ impl<E: Environment> Transport<E> {
                     file.trim()?;
                     snapshot_space::require(&disk, dir, needed)?;
                 }
-                file.write(&piece)?;
+                file.write(&chunk)?;
                 Ok(file)
             });
             if let Err(error) = &staged
@@ -239,10 +264,11 @@ impl<E: Environment> Transport<E> {
                 break;
             }
         }
+
         let mut file = match staged {
             Ok(file) => file,
             Err(error) if snapshot_space::is_shortage(&error) => {
-                whole.await.map_err(|_| io::ErrorKind::UnexpectedEof)?;
+                complete.await.map_err(|_| io::ErrorKind::UnexpectedEof)?;
                 self.refused_bytes.store(size, Ordering::Relaxed);
                 let shortage = snapshot_space::shortage(&disk, dir, snapshot_space::to_install(size));
                 self.note_snapshot_failure(&shortage);
@@ -250,7 +276,8 @@ impl<E: Environment> Transport<E> {
             }
             Err(error) => return Err(error),
         };
-        whole.await.map_err(|_| io::ErrorKind::UnexpectedEof)?;
+
+        complete.await.map_err(|_| io::ErrorKind::UnexpectedEof)?;
         self.refused_bytes.store(0, Ordering::Relaxed);
         let started = self.env.elapsed();
         file.sync()?;
@@ -259,14 +286,21 @@ impl<E: Environment> Transport<E> {
     }
 }
 
-/// Opens a snapshot file for sending. Returns the file, its size, and whether it is in Kontiki's format, which etcd
-/// can't read. It blocks on disk I/O.
-fn open_body<D: Disk>(disk: &D, path: &Path) -> io::Result<(D::File, u64, bool)> {
+/// A snapshot file that is open for sending.
+struct BodyFile<F> {
+    file: F,
+    size: u64,
+    /// Whether the file is in Kontiki's format, which etcd can't read.
+    is_kontiki_format: bool,
+}
+
+/// Opens a snapshot file for sending. It blocks on disk I/O.
+fn open_body<D: Disk>(disk: &D, path: &Path) -> io::Result<BodyFile<D::File>> {
     let file = disk.open(path, OpenMode::Read)?;
     let mut start = [0; SNAPSHOT_MAGIC.len()];
     let read = file.read_at(0, &mut start)?;
     let size = file.len()?;
-    Ok((file, size, start[..read] == SNAPSHOT_MAGIC[..]))
+    Ok(BodyFile { file, size, is_kontiki_format: start[..read] == SNAPSHOT_MAGIC[..] })
 }
 
 /// Reads `size` bytes of `file` in chunks and sends them to the channel, stopping early if a read fails or the receiver
@@ -275,38 +309,47 @@ async fn read_file(
     file: impl DiskFile,
     size: u64,
     chunk_bytes: usize,
-    pieces: mpsc::Sender<io::Result<Bytes>>,
+    chunks: mpsc::Sender<io::Result<Bytes>>,
 ) {
     for offset in (0..size).step_by(chunk_bytes) {
-        let mut piece = vec![0; (size - offset).min(chunk_bytes as u64) as usize];
-        let read = file.read_at(offset, &mut piece).and_then(|read| match read == piece.len() {
-            true => Ok(piece.into()),
-            false => Err(io::ErrorKind::UnexpectedEof.into()),
-        });
+        let len = (size - offset).min(chunk_bytes as u64) as usize;
+        let mut chunk = vec![0; len];
+        let read = match file.read_at(offset, &mut chunk) {
+            Ok(read_bytes) if read_bytes == len => Ok(chunk.into()),
+            Ok(_) => Err(io::ErrorKind::UnexpectedEof.into()),
+            Err(error) => Err(error),
+        };
         let failed = read.is_err();
-        if pieces.send(read).await.is_err() || failed {
+        if chunks.send(read).await.is_err() || failed {
             return;
         }
     }
 }
 
-fn decode_text(error: &str) -> String {
+/// Returns the rejection of a snapshot whose start could not be read because of `error`.
+fn undecodable(error: impl Display) -> Refused {
+    bad_request(decode_text(error))
+}
+
+fn decode_text(error: impl Display) -> String {
     format!("failed to decode raft message ({error})")
 }
 
 /// Removes the length-prefixed Raft message from the start of `buffer` and decodes it, leaving the bytes after it.
 /// Returns `None` until the message has fully arrived.
 pub(super) fn take_message(buffer: &mut BytesMut) -> Result<Option<Message>, String> {
-    let Some(len) = buffer.get(..8).and_then(|len| len.try_into().ok()).map(u64::from_be_bytes) else {
-        return Ok(None);
-    };
-    let len = usize::try_from(len).ok().filter(|len| *len <= MESSAGE_BYTES_MAX);
-    let len = len.ok_or_else(|| decode_text("raft message is too large"))?;
+    let Some(prefix) = buffer.first_chunk() else { return Ok(None) };
+    let len = u64::from_be_bytes(*prefix);
+    if len > MESSAGE_BYTES_MAX as u64 {
+        return Err(decode_text("raft message is too large"));
+    }
+    let len = len as usize;
     if buffer.len() < 8 + len {
         return Ok(None);
     }
+
     buffer.advance(8);
-    let wire = raftpb::Message::decode(buffer.split_to(len).freeze());
-    let wire = wire.map_err(|error| decode_text(&error.to_string()))?;
-    Message::try_from(wire).map(Some).map_err(|error| decode_text(&error.to_string()))
+    let wire = raftpb::Message::decode(buffer.split_to(len).freeze()).map_err(decode_text)?;
+    let message = Message::try_from(wire).map_err(decode_text)?;
+    Ok(Some(message))
 }

@@ -31,13 +31,21 @@ impl<E: Environment> Transport<E> {
             None => self.send_file(to, message, body).await,
         };
         let took = self.env.elapsed() - started;
+
         let ok = result.is_ok();
-        self.env.observe(Observation::Sending(to, if ok { Progress::Done(took) } else { Progress::Failed }));
+        let progress = if ok { Progress::Done(took) } else { Progress::Failed };
+        self.env.observe(Observation::Sending(to, progress));
         match result {
             Ok(()) => tracing::info!(%to, seconds = took.as_secs_f64(), "sent database snapshot"),
             Err(error) => tracing::warn!(%to, %error, "failed to send database snapshot"),
         }
         self.deliver(PeerEvent::SnapshotSent { to, ok }).await;
+    }
+
+    /// Returns the id with which to label the metrics of a snapshot from `sender`, or `None` if it is not known. Anyone
+    /// can invent ids, and labels are kept forever.
+    fn known_sender(&self, sender: NodeId) -> Option<NodeId> {
+        if self.target(sender).is_some() { Some(sender) } else { None }
     }
 
     /// Starts `work` immediately on a thread that may block, and returns a future for its result. The work continues

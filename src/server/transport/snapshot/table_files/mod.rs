@@ -98,10 +98,12 @@ impl<E: Environment> Transport<E> {
     /// Returns the format in which to prepare the next snapshot for `peer`. It falls back from table files to backend
     /// rows if this member has none, or if the peer rejected the last ones.
     pub fn snapshot_form(&self, peer: NodeId) -> SnapshotForm {
-        let takes_files =
-            || self.table_files.get().is_some_and(|files| !lock(&files.refusing).contains(&peer));
         let form = self.capabilities(peer).snapshots;
-        if form == SnapshotForm::TableFiles && !takes_files() { SnapshotForm::Rows } else { form }
+        if form != SnapshotForm::TableFiles {
+            return form;
+        }
+        let Some(files) = self.table_files.get() else { return SnapshotForm::Rows };
+        if lock(&files.refusing).contains(&peer) { SnapshotForm::Rows } else { SnapshotForm::TableFiles }
     }
 
     /// Updates the load estimate that paces snapshot transfers, given this member's `applied` index, and removes the
@@ -109,7 +111,9 @@ impl<E: Environment> Transport<E> {
     pub fn tend_transfers(&self, applied: Index) {
         let Some(files) = self.table_files.get() else { return };
         let progress = files.batches.load(Relaxed).wrapping_add(applied.0);
-        files.load.store(progress.wrapping_sub(files.progress.swap(progress, Relaxed)), Relaxed);
+        let previous_progress = files.progress.swap(progress, Relaxed);
+        files.load.store(progress.wrapping_sub(previous_progress), Relaxed);
+
         if let Ok(mut receiver) = files.receiver.try_lock()
             && receiver.expire(self.env.now())
         {
@@ -124,7 +128,8 @@ impl<E: Environment> Transport<E> {
         let Body::Snapshot(snapshot) = &message.body else { return None };
         let disk = self.env.disk();
         let dir = snapshot_dir::outgoing(&files.home, message.to, snapshot.meta.last.index);
-        if let Ok(Some(dir)) = self.blocking(async move { Ok(disk.exists(&dir)?.then_some(dir)) }).await {
+        let find_dir = async move { if disk.exists(&dir)? { Ok(Some(dir)) } else { Ok(None) } };
+        if let Ok(Some(dir)) = self.blocking(find_dir).await {
             return Some(send::send(self, files, message, dir).await);
         }
         // This snapshot is a single file, so the next one for this peer may try table files again.

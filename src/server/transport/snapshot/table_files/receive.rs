@@ -13,7 +13,8 @@ use crate::{
     raft::{Body as RaftBody, Message},
     runtime::PeerEvent,
     server::transport::{
-        Body, Environment, Observation, Progress, Refused, Transport, headers, snapshot::file::take_message,
+        Body, Environment, Observation, Progress, Refused, Transport, bad_request, headers, internal_error,
+        not_found, snapshot::file::take_message,
     },
     storage::{Disk, snapshot_inbox::Inbox},
     types::{Instant, NodeId},
@@ -51,19 +52,22 @@ impl<E: Environment> Transport<E> {
     #[doc(hidden)]
     pub async fn receive_table_files(self: &Arc<Self>, head: &Parts, body: Body) -> Result<Vec<u8>, Refused> {
         self.admit(&head.headers)?;
-        let unsupported = || (StatusCode::NOT_FOUND, "this member does not accept table files".to_owned());
-        let files = self.table_files.get().cloned().ok_or_else(unsupported)?;
-        let id = |header| headers::text(&head.headers, header).and_then(|id| id.parse::<NodeId>().ok());
-        let from = id(headers::FROM).ok_or_else(|| bad("invalid from"))?;
-        if id(headers::TO) != Some(self.local.id) {
+        let Some(files) = self.table_files.get().cloned() else {
+            return Err(not_found("this member does not accept table files"));
+        };
+        let from =
+            headers::member_id(&head.headers, headers::FROM).ok_or_else(|| bad_request("invalid from"))?;
+        if headers::member_id(&head.headers, headers::TO) != Some(self.local.id) {
             return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
         }
         if self.is_removed(from) {
             return Err((StatusCode::FORBIDDEN, "removed member".into()));
         }
-        let permit = Arc::clone(&files.requests).try_acquire_owned();
-        let permit = permit.map_err(|_| failed("too many concurrent snapshot transfers"))?;
-        let body = self.read_parts(body).await.map_err(bad)?;
+
+        let Ok(permit) = Arc::clone(&files.requests).try_acquire_owned() else {
+            return Err(internal_error("too many concurrent snapshot transfers"));
+        };
+        let body = self.read_parts(body).await.map_err(bad_request)?;
         let transport = Arc::clone(self);
         let step = head.uri.path().strip_prefix(PATH).unwrap_or_default().to_owned();
         // This runs to completion even if the sender disconnects, so a complete snapshot is always reported.
@@ -72,29 +76,22 @@ impl<E: Environment> Transport<E> {
             let served = lock(&files.receiver).serve(&transport, &files, from, &step, &body)?;
             match served {
                 Served::Step(response) => Ok(response),
-                Served::Finished(event) => transport
-                    .deliver(event)
-                    .await
-                    .then(Vec::new)
-                    .ok_or_else(|| failed("error processing raft message")),
+                Served::Finished(event) => {
+                    if !transport.deliver(event).await {
+                        return Err(internal_error("error processing raft message"));
+                    }
+                    Ok(Vec::new())
+                }
             }
         };
-        self.blocking(async { Ok(serve.await) }).await.map_err(failed)?
+        self.blocking(async { Ok(serve.await) }).await.map_err(internal_error)?
     }
-}
-
-fn bad(why: impl ToString) -> Refused {
-    (StatusCode::BAD_REQUEST, why.to_string())
-}
-
-fn failed(why: impl ToString) -> Refused {
-    (StatusCode::INTERNAL_SERVER_ERROR, why.to_string())
 }
 
 fn not_saved(error: io::Error) -> Refused {
     match error.kind() {
-        io::ErrorKind::InvalidInput => bad(error),
-        _ => failed(format!("failed to save KV snapshot ({error})")),
+        io::ErrorKind::InvalidInput => bad_request(error),
+        _ => internal_error(format!("failed to save KV snapshot ({error})")),
     }
 }
 
@@ -118,18 +115,18 @@ impl<D: Disk> Receiver<D> {
         } else if self.transfer.as_ref().is_none_or(|transfer| transfer.from != from) {
             return Err((StatusCode::CONFLICT, "no transfer from this sender is under way".into()));
         }
-        let not_stored = |error: io::Error| {
+
+        let record_and_reject = |error: io::Error| {
             transport.note_snapshot_failure(&error);
             not_saved(error)
         };
         let served = match step.split('/').collect::<Vec<_>>()[..] {
-            ["offer"] => self.offer(&body.concat(), not_stored).map(Served::Step),
-            ["piece", name, offset] => (offset.parse().map_err(|_| bad("invalid offset")))
-                .and_then(|offset| self.inbox.write(name, offset, body).map_err(not_stored))
-                .map(|()| Served::Step(Vec::new())),
+            ["offer"] => self.offer(&body.concat(), record_and_reject).map(Served::Step),
+            ["piece", name, offset] => self.write_chunk(name, offset, body, record_and_reject),
             ["finish"] => self.finish(transport, files, from, &body.concat()).map(Served::Finished),
-            _ => Err(bad("invalid path")),
+            _ => Err(bad_request("invalid path")),
         };
+
         self.expires = Some(transport.env.now().after(SILENCE_MAX_MS.get()));
         if let Err((_, why)) = &served {
             self.fail(&transport.env, why);
@@ -139,14 +136,29 @@ impl<D: Disk> Receiver<D> {
 
     fn begin(&mut self, transport: &Transport<impl Environment>, from: NodeId) {
         self.fail(&transport.env, "the transfer broke off, and another one begins");
-        let known = transport.target(from).map(|_| from);
+        let known = transport.known_sender(from);
         transport.env.observe(Observation::Receiving(known, Progress::Began));
         self.transfer = Some(Transfer { from, known, started: transport.env.elapsed() });
     }
 
     fn offer(&mut self, body: &[u8], refusal: impl Fn(io::Error) -> Refused) -> Result<Vec<u8>, Refused> {
-        let sizes = serde_json::from_slice(body).map_err(|error| bad(format!("invalid offer ({error})")))?;
-        serde_json::to_vec(&self.inbox.offer(sizes).map_err(refusal)?).map_err(failed)
+        let sizes =
+            serde_json::from_slice(body).map_err(|error| bad_request(format!("invalid offer ({error})")))?;
+        let checksums = self.inbox.offer(sizes).map_err(refusal)?;
+        serde_json::to_vec(&checksums).map_err(internal_error)
+    }
+
+    /// Handles a `piece` request: writes `body` to the file `name`, at the `offset` from the request's path.
+    fn write_chunk(
+        &mut self,
+        name: &str,
+        offset: &str,
+        body: &[Bytes],
+        refusal: impl Fn(io::Error) -> Refused,
+    ) -> Result<Served, Refused> {
+        let offset = offset.parse().map_err(|_| bad_request("invalid offset"))?;
+        self.inbox.write(name, offset, body).map_err(refusal)?;
+        Ok(Served::Step(Vec::new()))
     }
 
     fn finish(
@@ -157,15 +169,16 @@ impl<D: Disk> Receiver<D> {
         body: &[u8],
     ) -> Result<PeerEvent, Refused> {
         let mut body = BytesMut::from(body);
-        let message = take_message(&mut body).map_err(bad)?;
+        let message = take_message(&mut body).map_err(bad_request)?;
         let Some(Message { from, to, term, body: RaftBody::Snapshot(snapshot) }) = message else {
-            return Err(bad("wrong raft message type"));
+            return Err(bad_request("wrong raft message type"));
         };
-        if (from, to) != (sender, transport.local.id) {
-            return Err(bad("the message has another sender or receiver than the request"));
+        if from != sender || to != transport.local.id {
+            return Err(bad_request("the message has another sender or receiver than the request"));
         }
-        let checksums =
-            serde_json::from_slice(&body).map_err(|error| bad(format!("invalid checksums ({error})")))?;
+
+        let checksums = serde_json::from_slice(&body)
+            .map_err(|error| bad_request(format!("invalid checksums ({error})")))?;
         self.inbox.verify(&checksums).map_err(not_saved)?;
         if let Err(why) = (files.check)(&transport.env.disk(), self.inbox.dir(), snapshot.meta.last) {
             self.inbox.clear().map_err(not_saved)?;
@@ -175,11 +188,12 @@ impl<D: Disk> Receiver<D> {
             );
             return Err((StatusCode::UNPROCESSABLE_ENTITY, text));
         }
+
         let env = &transport.env;
-        let checked = transport.env.elapsed();
+        let commit_started = env.elapsed();
         let body = self.inbox.commit(snapshot.meta.last.index).map_err(not_saved)?;
         transport.note_snapshot_stored();
-        env.observe(Observation::Synced(env.elapsed() - checked));
+        env.observe(Observation::Synced(env.elapsed() - commit_started));
         if let Some(Transfer { known, started, .. }) = self.transfer.take() {
             env.observe(Observation::Receiving(known, Progress::Done(env.elapsed() - started)));
         }
@@ -197,12 +211,15 @@ impl<D: Disk> Receiver<D> {
     /// Removes the files of an abandoned transfer once their expiry time has passed. Returns whether that time had
     /// passed.
     pub fn expire(&mut self, now: Instant) -> bool {
-        let is_due = self.expires.take_if(|expires| *expires <= now).is_some();
-        if is_due && let Err(error) = self.inbox.clear() {
+        if self.expires.is_none_or(|expires| now < expires) {
+            return false;
+        }
+        self.expires = None;
+        if let Err(error) = self.inbox.clear() {
             tracing::warn!(%error, "failed to remove {}; will retry", self.inbox.dir().display());
             self.expires = Some(now.after(SILENCE_MAX_MS.get()));
         }
-        is_due
+        true
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
     raft::Message,
     server::transport::{
         Body, Connection as _, Count, Environment, Transport, frames::put_framed, headers, link::Peer,
-        seam::within,
+        seam::within, status_error,
     },
     storage::{
         Disk, DiskFile as _, OpenMode,
@@ -75,39 +75,47 @@ impl<E: Environment> Sender<'_, E> {
         let listed = dir.to_owned();
         let sizes = self.transport.blocking(async move { snapshot_inbox::list(&disk, &listed) }).await?;
         let bytes: u64 = sizes.values().sum();
-        let patience = RESPONSE_TIMEOUT + Duration::from_secs(bytes >> 20);
-        let there = self.post("offer", serde_json::to_vec(&sizes)?.into(), patience).await?;
-        let there: Checksums = serde_json::from_slice(&there)?;
+        let timeout = RESPONSE_TIMEOUT + Duration::from_secs(bytes >> 20);
+        let response = self.post("offer", serde_json::to_vec(&sizes)?.into(), timeout).await?;
+        let peer_checksums: Checksums = serde_json::from_slice(&response)?;
+
+        // Find the files that the peer already has.
         let mut checksums = Checksums::new();
         let mut reused = 0;
-        for (name, size) in sizes.iter().filter(|(name, _)| there.contains_key(*name)) {
+        for (name, size) in &sizes {
+            let Some(&peer_checksum) = peer_checksums.get(name) else { continue };
             // Drop the connection: checksumming may take longer than an idle connection stays open.
             self.connection = None;
-            let checksum = self.checksum(Reader::open(self.transport, dir.join(name), *size).await?).await?;
-            if there.get(name) == Some(&checksum) {
+            let reader = Reader::open(self.transport, dir.join(name), *size).await?;
+            let checksum = self.checksum(reader).await?;
+            if checksum == peer_checksum {
                 checksums.insert(name.clone(), checksum);
                 reused += size;
             }
         }
+
         tracing::info!(to = %message.to, files = sizes.len(), bytes, reused, "sending database snapshot as table files");
         for (name, size) in &sizes {
-            if !checksums.contains_key(name) {
-                let checksum =
-                    self.send_file(name, Reader::open(self.transport, dir.join(name), *size).await?).await?;
-                checksums.insert(name.clone(), checksum);
+            if checksums.contains_key(name) {
+                continue;
             }
+            let reader = Reader::open(self.transport, dir.join(name), *size).await?;
+            let checksum = self.send_file(name, reader).await?;
+            checksums.insert(name.clone(), checksum);
         }
+
         let mut finish = BytesMut::new();
         put_framed(&raftpb::Message::from(message), &mut finish);
         finish.extend_from_slice(&serde_json::to_vec(&checksums)?);
-        self.post("finish", finish.freeze(), patience).await.map(drop)
+        self.post("finish", finish.freeze(), timeout).await?;
+        Ok(())
     }
 
     async fn checksum(&mut self, mut reader: Reader<E>) -> io::Result<u128> {
         while reader.offset < reader.size {
             let started = self.transport.env.elapsed();
-            (reader, self.spare) =
-                reader.next(self.transport, COMPARE_BYTES, std::mem::take(&mut self.spare)).await?;
+            let buffer = std::mem::take(&mut self.spare);
+            (reader, self.spare) = reader.next(self.transport, COMPARE_BYTES, buffer).await?;
             self.pause(self.transport.env.elapsed() - started).await;
         }
         Ok(reader.hasher.digest128())
@@ -115,19 +123,21 @@ impl<E: Environment> Sender<'_, E> {
 
     /// Sends the table file `name` to the peer in paced chunks, and returns the file's checksum.
     async fn send_file(&mut self, name: &str, reader: Reader<E>) -> io::Result<u128> {
-        let (mut reader, mut piece) =
+        let (mut reader, mut chunk) =
             reader.next(self.transport, self.pace.chunk_bytes(), Bytes::new()).await?;
-        while !piece.is_empty() {
+        while !chunk.is_empty() {
             let started = self.transport.env.elapsed();
-            let length = piece.len();
+            let length = chunk.len();
             let path = format!("piece/{name}/{}", reader.offset - length as u64);
-            let reading =
-                reader.next(self.transport, self.pace.chunk_bytes(), std::mem::take(&mut self.spare));
-            let (next, posted) = join(reading, self.post(&path, piece.clone(), RESPONSE_TIMEOUT)).await;
+            let buffer = std::mem::take(&mut self.spare);
+            let reading = reader.next(self.transport, self.pace.chunk_bytes(), buffer);
+            let posting = self.post(&path, chunk.clone(), RESPONSE_TIMEOUT);
+            let (next, posted) = join(reading, posting).await;
             posted?;
-            self.spare = piece;
-            (reader, piece) = next?;
-            self.transport.env.count(&self.peer.outer, Count::Sent(length as u64));
+            self.spare = chunk;
+            (reader, chunk) = next?;
+
+            self.transport.env.count(&self.peer.env_state, Count::Sent(length as u64));
             let took = self.transport.env.elapsed() - started;
             self.pace.sent(length, took);
             self.pause(took).await;
@@ -150,18 +160,26 @@ impl<E: Environment> Sender<'_, E> {
             None => self.transport.connect(&self.url).await?,
         };
         let mut headers = self.transport.own_headers();
-        headers.extend(HeaderValue::from_str(&self.peer.id.to_string()).ok().map(|id| (headers::TO, id)));
-        let kind = Some("application/octet-stream");
-        let request =
-            headers::request(Method::POST, &format!("{PATH}{path}"), headers, kind, Body::Whole(body));
+        if let Ok(to) = HeaderValue::from_str(&self.peer.id.to_string()) {
+            headers.insert(headers::TO, to);
+        }
+        let content_type = Some("application/octet-stream");
+        let request = headers::request(
+            Method::POST,
+            &format!("{PATH}{path}"),
+            headers,
+            content_type,
+            Body::Whole(body),
+        );
         let response = within(&self.transport.env, timeout, connection.send(request)).await??;
+
         let status = response.status();
         if !status.is_success() {
             if matches!(status, StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY) {
                 lock(&self.files.refusing).insert(self.peer.id);
             }
             let text = self.transport.body_text(response.into_body()).await;
-            return Err(io::Error::other(format!("{status}: {}", text.trim_end())));
+            return Err(status_error(status, &text));
         }
         let parts = self.transport.read_parts(response.into_body()).await.map_err(io::Error::other)?;
         self.connection = Some(connection);
@@ -193,14 +211,15 @@ impl<E: Environment> Reader<E> {
         spare: Bytes,
     ) -> io::Result<(Self, Bytes)> {
         let read = async move {
-            let mut piece = spare.try_into_mut().unwrap_or_default();
-            piece.resize((self.size - self.offset).min(bytes_max as u64) as usize, 0);
-            if self.file.read_at(self.offset, &mut piece)? < piece.len() {
+            let mut chunk = spare.try_into_mut().unwrap_or_default();
+            let len = (self.size - self.offset).min(bytes_max as u64) as usize;
+            chunk.resize(len, 0);
+            if self.file.read_at(self.offset, &mut chunk)? < chunk.len() {
                 return Err(io::Error::other("a file of the snapshot has shrunk"));
             }
-            self.hasher.update(&piece);
-            self.offset += piece.len() as u64;
-            Ok((self, piece.freeze()))
+            self.hasher.update(&chunk);
+            self.offset += chunk.len() as u64;
+            Ok((self, chunk.freeze()))
         };
         transport.blocking(read).await
     }
