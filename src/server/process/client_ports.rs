@@ -3,7 +3,7 @@
 
 use std::{mem::take, sync::Arc};
 
-use futures_util::FutureExt as _;
+use futures_util::{FutureExt as _, future::BoxFuture};
 use tokio::{sync::watch, task::JoinSet};
 
 use crate::server::{
@@ -13,7 +13,7 @@ use crate::server::{
         gate::Gate,
         limits::{client_options, http_options},
         listen,
-        open::Sockets,
+        open::{Bound, Sockets},
         slots::SlotPool,
     },
     settings::Config,
@@ -53,18 +53,22 @@ impl ClientPorts {
         let stop = watch::Sender::new(false);
         let mut tasks = JoinSet::new();
         let mut serving_logs = Vec::<Box<dyn FnOnce() + Send>>::new();
-        let stopped = || {
-            let mut stopped = stop.subscribe();
-            async move { drop(stopped.wait_for(|stop| *stop).await) }.boxed()
-        };
-        let as_grpc = client_options(config, connections);
-        let as_http = http_options(config, connections);
-        let ports = sockets.clients.len() + sockets.clients_http.len() + sockets.metrics.len();
-        let slot_pool = Arc::new(SlotPool::new(connections.clients_max, ports));
+
+        let grpc_options = client_options(config, connections);
+        let http_options = http_options(config, connections);
+        let port_count = sockets.clients.len() + sockets.clients_http.len() + sockets.metrics.len();
+        let slot_pool = Arc::new(SlotPool::new(connections.clients_max, port_count));
+
         let secure = Arc::new(Secure::new(Arc::clone(tls), "client", true));
         for bound in take(&mut sockets.metrics) {
             let port = bound.port(&secure, false);
-            tasks.spawn(listen::serve_grpc(port, slot_pool.for_port(), metrics.clone(), as_http, stopped()));
+            tasks.spawn(listen::serve_grpc(
+                port,
+                slot_pool.for_port(),
+                metrics.clone(),
+                http_options,
+                stopped(&stop),
+            ));
         }
 
         let mut secure = Secure::new(Arc::clone(tls), "client", false);
@@ -73,20 +77,29 @@ impl ClientPorts {
             secure = secure.holding_handshakes(startup);
         }
         let secure = Arc::new(secure);
-        let has_http = sockets.clients_http.is_empty();
-        let grpc_ports = take(&mut sockets.clients).into_iter().map(|bound| {
-            let options = if bound.has_tls() && has_http { as_http } else { as_grpc };
-            (bound, if has_http { "grpc+http" } else { "grpc" }, clients.clone(), options)
-        });
-        let http_ports = take(&mut sockets.clients_http)
-            .into_iter()
-            .map(|bound| (bound, "http", clients_http.clone(), as_http));
-        for (bound, traffic, gate, options) in grpc_ports.chain(http_ports) {
+        let mut serve_client_port = |bound: Bound, traffic: &'static str, gate: Gate, options| {
             serving_logs.push(Box::new(bound.serving_log(traffic)));
             let port = bound.port(&secure, config.client_tls.client_cert_auth);
             let slots = slot_pool.for_port();
-            tasks.spawn(listen::serve_clients(port, slots, startup.clone(), gate, options, stopped()));
+            tasks.spawn(listen::serve_clients(port, slots, startup.clone(), gate, options, stopped(&stop)));
+        };
+
+        // Without ports of its own, HTTP shares the gRPC ports.
+        let shares_ports = sockets.clients_http.is_empty();
+        for bound in take(&mut sockets.clients) {
+            let traffic = if shares_ports { "grpc+http" } else { "grpc" };
+            let options = if bound.has_tls() && shares_ports { http_options } else { grpc_options };
+            serve_client_port(bound, traffic, clients.clone(), options);
+        }
+        for bound in take(&mut sockets.clients_http) {
+            serve_client_port(bound, "http", clients_http.clone(), http_options);
         }
         Self { clients, clients_http, metrics, slot_pool, tasks, stop, serving_logs }
     }
+}
+
+/// Returns a future that completes once `stop` is set or dropped.
+fn stopped(stop: &watch::Sender<bool>) -> BoxFuture<'static, ()> {
+    let mut receiver = stop.subscribe();
+    async move { drop(receiver.wait_for(|stop| *stop).await) }.boxed()
 }

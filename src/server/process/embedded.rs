@@ -79,7 +79,10 @@ async fn serve(
     let peers = server.handle().peers().clone();
     let ended = server.run(stop, None, report).await;
     peers.stop();
-    ended.err().map_or(Exit::Stopped, Exit::from)
+    match ended {
+        Ok(_) => Exit::Stopped,
+        Err(reason) => reason.into(),
+    }
 }
 
 async fn start(
@@ -89,11 +92,13 @@ async fn start(
     threads: Arc<Threads>,
 ) -> Result<(Server, Vec<Url>), StopReason> {
     startup_log::settings(&config, &extensions);
-    let mut host = Host { threads, ..Host::open(&config, Connections::within_limit()).await? };
+    let mut host = Host::open(&config, Connections::within_limit()).await?;
+    host.threads = threads;
     host.sockets.in_process = Some(in_process);
     for url in config.listen_client.iter_mut().chain(&mut config.advertise_client) {
         *url = resolve_port(url, &host.sockets.clients);
     }
     let client_urls = config.listen_client.clone();
-    Ok((Server::start(config, extensions, host, None).await?, client_urls))
+    let server = Server::start(config, extensions, host, None).await?;
+    Ok((server, client_urls))
 }

@@ -26,49 +26,49 @@ impl Handle<Production> {
         metrics.server.quota_bytes.set(if quota == u64::MAX { 0 } else { gauge(quota) });
         // Both references are weak to avoid a cycle: the member owns its metrics, and the metrics own this callback.
         let member = self.downgrade();
-        let shown = Arc::downgrade(&metrics);
-        metrics.on_scrape(move || refresh(&member, &shown));
+        let weak_metrics = Arc::downgrade(&metrics);
+        metrics.on_scrape(move || refresh(&member, &weak_metrics));
     }
 
     /// Registers the metrics that show the shares of the memory budget and their current use. `requests` is the share
     /// for API requests.
     pub(crate) fn feed_memory_metrics(&self, requests: &Arc<Budget>) {
         let budget = self.settings().memory;
-        let shown = self.metrics().add_memory();
-        shown.budget.set(gauge(budget.bytes()));
+        let gauges = self.metrics().add_memory();
+        gauges.budget.set(gauge(budget.bytes()));
         for part in Part::ALL {
-            shown.shares.with_label_values(&[part.name()]).set(gauge(budget.share(part) as u64));
+            gauges.shares.with_label_values(&[part.name()]).set(gauge(budget.share(part) as u64));
         }
+
         let member = self.downgrade();
         let requests = Arc::clone(requests);
         self.metrics().on_scrape(move || {
             let Some(handle) = member.upgrade() else { return };
             let state = handle.state();
             let Some(backend) = handle.or_stop(state.tables().memory()) else { return };
-            let used = |part| match part {
-                Part::Requests => requests.used() as u64,
-                Part::Watches => handle.stats().watch_bytes.get(),
-                Part::Log => handle.stats().log_bytes.get(),
-                Part::Values => state.store().cached_bytes() as u64,
-                Part::BlockCache => backend.block_cache,
-                Part::Memtables => backend.memtables,
-            };
-            let parts = Part::ALL.map(|part| (part.name(), used(part)));
-            for (name, bytes) in parts.into_iter().chain([("table_indexes", backend.table_indexes)]) {
-                shown.used.with_label_values(&[name]).set(gauge(bytes));
+            for part in Part::ALL {
+                let used_bytes = match part {
+                    Part::Requests => requests.used() as u64,
+                    Part::Watches => handle.stats().watch_bytes.get(),
+                    Part::Log => handle.stats().log_bytes.get(),
+                    Part::Values => state.store().cached_bytes() as u64,
+                    Part::BlockCache => backend.block_cache,
+                    Part::Memtables => backend.memtables,
+                };
+                gauges.used.with_label_values(&[part.name()]).set(gauge(used_bytes));
             }
+            gauges.used.with_label_values(&["table_indexes"]).set(gauge(backend.table_indexes));
         });
     }
 
     fn listen(&self, metrics: &Metrics) {
         let stats = self.stats();
-        let seconds = |observed: &Observed, shown: &Histogram| listen(observed, shown, 1e6);
-        seconds(&stats.wal_write_time, &metrics.disk.wal_write);
-        seconds(&stats.wal_fsync_time, &metrics.disk.wal_fsync);
-        seconds(&stats.commit_time, &metrics.disk.backend_commit);
-        seconds(&stats.backend_snapshot_time, &metrics.disk.backend_snapshot);
-        seconds(&stats.defrag_time, &metrics.disk.backend_defrag);
-        seconds(&stats.snap_encode_time, &metrics.disk.snap_marshal);
+        listen_in_seconds(&stats.wal_write_time, &metrics.disk.wal_write);
+        listen_in_seconds(&stats.wal_fsync_time, &metrics.disk.wal_fsync);
+        listen_in_seconds(&stats.commit_time, &metrics.disk.backend_commit);
+        listen_in_seconds(&stats.backend_snapshot_time, &metrics.disk.backend_snapshot);
+        listen_in_seconds(&stats.defrag_time, &metrics.disk.backend_defrag);
+        listen_in_seconds(&stats.snap_encode_time, &metrics.disk.snap_marshal);
         // The file is small, so nearly all of the time goes into its sync.
         let save = metrics.disk.snap_save.clone();
         let fsync = metrics.disk.snap_fsync.clone();
@@ -76,30 +76,36 @@ impl Handle<Production> {
             save.observe(micros / 1e6);
             fsync.observe(micros / 1e6);
         });
+
         let applies = metrics.server.apply_seconds.clone();
         stats.apply_time.listen(move |(command, done, micros, count)| {
-            let shown = applies.with_label_values(&["v3", command, as_label(done)]);
-            (0..count).for_each(|_| shown.observe(micros / 1e6));
+            let histogram = applies.with_label_values(&["v3", command, as_label(done)]);
+            for _ in 0..count {
+                histogram.observe(micros / 1e6);
+            }
         });
+
         let requests = metrics.server.request_seconds.clone();
         // To look a histogram up by its labels takes longer than to count in it.
         let frequent = ["Range", "Put", "Txn"].map(|kind| (kind, OnceLock::new()));
         stats.request_time.listen(move |(kind, success, micros)| {
-            let of_labels = || requests.with_label_values(&[kind, as_label(success)]);
-            match frequent.iter().find(|(known, _)| success && *known == kind) {
-                Some((_, shown)) => shown.get_or_init(of_labels).observe(micros / 1e6),
-                None => of_labels().observe(micros / 1e6),
+            let labels = [kind, as_label(success)];
+            if success && let Some((_, cached)) = frequent.iter().find(|(known, _)| *known == kind) {
+                cached.get_or_init(|| requests.with_label_values(&labels)).observe(micros / 1e6);
+            } else {
+                requests.with_label_values(&labels).observe(micros / 1e6);
             }
         });
-        seconds(&stats.watch_created_time, &metrics.server.watch_control_seconds);
-        seconds(&stats.watch_sent_time, &metrics.server.watch_stream_seconds);
-        seconds(&stats.watch_event_time, &metrics.server.watch_event_seconds);
-        seconds(&stats.watch_progress_time, &metrics.server.watch_progress_seconds);
+
+        listen_in_seconds(&stats.watch_created_time, &metrics.server.watch_control_seconds);
+        listen_in_seconds(&stats.watch_sent_time, &metrics.server.watch_stream_seconds);
+        listen_in_seconds(&stats.watch_event_time, &metrics.server.watch_event_seconds);
+        listen_in_seconds(&stats.watch_progress_time, &metrics.server.watch_progress_seconds);
         let ranges = &metrics.server.range_seconds;
-        seconds(&stats.range_time, &ranges.with_label_values(&[as_label(true)]));
-        seconds(&stats.failed_range_time, &ranges.with_label_values(&[as_label(false)]));
-        seconds(&stats.hash_time, &metrics.mvcc.hash_seconds);
-        seconds(&stats.hash_kv_time, &metrics.mvcc.hash_rev_seconds);
+        listen_in_seconds(&stats.range_time, &ranges.with_label_values(&[as_label(true)]));
+        listen_in_seconds(&stats.failed_range_time, &ranges.with_label_values(&[as_label(false)]));
+        listen_in_seconds(&stats.hash_time, &metrics.mvcc.hash_seconds);
+        listen_in_seconds(&stats.hash_kv_time, &metrics.mvcc.hash_rev_seconds);
         listen(&stats.index_compaction_time, &metrics.mvcc.index_compaction_pause_ms, 1e3);
         listen(&stats.compaction_pause_time, &metrics.mvcc.compaction_pause_ms, 1e3);
         listen(&stats.compaction_total_time, &metrics.mvcc.compaction_total_ms, 1e3);
@@ -113,16 +119,22 @@ fn as_label(success: bool) -> &'static str {
     if success { "true" } else { "false" }
 }
 
-/// Forwards each value of `observed` to the histogram `shown`, divided by `unit` (such as 1e6, from microseconds to
-/// seconds).
-fn listen(observed: &Observed, shown: &Histogram, unit: f64) {
-    let shown = shown.clone();
-    observed.listen(move |value| shown.observe(value / unit));
+/// Forwards each duration of `observed`, which is in microseconds, to a histogram in seconds.
+fn listen_in_seconds(observed: &Observed, histogram: &Histogram) {
+    listen(observed, histogram, 1e6);
+}
+
+/// Forwards each value of `observed` to `histogram`, divided by `unit` (such as 1e3, from microseconds to
+/// milliseconds).
+fn listen(observed: &Observed, histogram: &Histogram, unit: f64) {
+    let histogram = histogram.clone();
+    observed.listen(move |value| histogram.observe(value / unit));
 }
 
 /// Updates the gauges and counters that are computed only at a scrape. Does nothing if the member is gone.
 fn refresh(member: &WeakHandle<Production>, metrics: &Weak<Metrics>) {
-    let (Some(handle), Some(metrics)) = (member.upgrade(), metrics.upgrade()) else { return };
+    let Some(handle) = member.upgrade() else { return };
+    let Some(metrics) = metrics.upgrade() else { return };
     raft(&handle, &metrics);
     server(&handle, &metrics);
     mvcc(&handle, &metrics);

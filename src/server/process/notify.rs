@@ -32,8 +32,15 @@ pub(crate) fn report_status(startup: &Startup) -> JoinSet<()> {
             if matches!(status.phase(), Phase::Converting | Phase::Repairing | Phase::Checking) {
                 state += &format!("\nEXTEND_TIMEOUT_USEC={}", 6 * EXTEND_EVERY.as_micros());
             }
-            let is_last = !try_notify(&state) || status.phase() == Phase::Serving;
-            if is_last || matches!(tokio::time::timeout(EXTEND_EVERY, changes.changed()).await, Ok(Err(_))) {
+            let succeeded = try_notify(&state);
+            if !succeeded || status.phase() == Phase::Serving {
+                return;
+            }
+
+            // After a timeout, the same status is sent again, which extends the start timeout once more.
+            let waited = tokio::time::timeout(EXTEND_EVERY, changes.changed()).await;
+            let is_startup_dropped = matches!(waited, Ok(Err(_)));
+            if is_startup_dropped {
                 return;
             }
         }
@@ -58,9 +65,11 @@ pub(super) fn notify_ready() {
 /// Sends `state` to `NOTIFY_SOCKET`, if that is set. Returns `false`, and logs the error, only if sending fails.
 fn try_notify(state: &str) -> bool {
     let Some(socket) = env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return true };
-    send(&socket, state)
-        .inspect_err(|error| tracing::warn!(%error, socket = %socket.display(), state, "sd_notify failed"))
-        .is_ok()
+    if let Err(error) = send(&socket, state) {
+        tracing::warn!(%error, socket = %socket.display(), state, "sd_notify failed");
+        return false;
+    }
+    true
 }
 
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {

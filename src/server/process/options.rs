@@ -22,14 +22,13 @@ use crate::{
 /// Returns and logs the memory budget: the value of `--memory-budget-bytes`, or else a default derived from the
 /// process's memory limit.
 pub(super) fn memory_budget(extensions: &Extensions) -> MemoryBudget {
-    let limit = memory_limit();
+    let limit_bytes = memory_limit();
     let budget = match extensions.memory_budget_bytes {
-        0 => MemoryBudget::within(limit),
+        0 => MemoryBudget::within(limit_bytes),
         bytes => MemoryBudget::of(bytes),
     };
     let budget_bytes = budget.bytes();
-    let limit_bytes = limit;
-    if limit.is_some_and(|limit| limit <= budget_bytes) {
+    if limit_bytes.is_some_and(|limit| limit <= budget_bytes) {
         tracing::warn!(
             budget_bytes,
             limit_bytes,
@@ -99,14 +98,16 @@ fn member_options(config: &Config, memory: MemoryBudget) -> Result<MemberOptions
         range_bytes_max: memory.share(Part::Requests),
         ..Limits::default()
     };
-    let usual = Tuning::default();
-    let values = memory.share(Part::Values);
+
+    let default_tuning = Tuning::default();
+    let values_bytes = memory.share(Part::Values);
     let tuning = Tuning {
-        values_bytes_max: values,
-        unread_bytes_max: values / 4,
-        inflight_bytes_max: usual.inflight_bytes_max.min(memory.share(Part::Log) / 4),
-        ..usual
+        values_bytes_max: values_bytes,
+        unread_bytes_max: values_bytes / 4,
+        inflight_bytes_max: default_tuning.inflight_bytes_max.min(memory.share(Part::Log) / 4),
+        ..default_tuning
     };
+
     let defaults = MemberOptions::new(&config.name, config.data_dir.clone());
     Ok(MemberOptions {
         wal_dir: config.wal_dir.clone(),

@@ -17,7 +17,7 @@ use bytes::Bytes;
 use futures_util::FutureExt as _;
 use tokio::sync::mpsc;
 
-use super::threads::{Stop, Threads};
+use super::threads::Threads;
 use crate::{
     error::Fault,
     membership::{Member, resolved::Resolved},
@@ -108,8 +108,11 @@ impl Production {
     /// Returns the Prometheus metrics of the member `id`. They are created by the first call, and shared by all later
     /// calls.
     pub fn metrics(&self, id: NodeId) -> Arc<Metrics> {
-        let new = || Arc::new(Metrics::new(id, self.reported_version.as_str(), self.extensive_metrics));
-        self.metrics.get_or_init(new).clone()
+        self.metrics
+            .get_or_init(|| {
+                Arc::new(Metrics::new(id, self.reported_version.as_str(), self.extensive_metrics))
+            })
+            .clone()
     }
 }
 
@@ -150,13 +153,15 @@ impl Runtime for Production {
 
     fn read_backend(&self, dir: &Path) -> Result<Option<RocksBackend>, Fault> {
         let tables = RocksBackend::open_read_only(dir, &self.rocks_options())?;
-        tables.as_ref().map_or(Ok(()), RocksBackend::check_openable)?;
+        if let Some(tables) = &tables {
+            tables.check_openable()?;
+        }
         Ok(tables)
     }
 
     fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<HttpPeers, Fault> {
-        let own = peer::Local::of(local, self.election, Arc::clone(&self.peer_tls), self.clock());
-        let peers = HttpPeers::new(own, inbox, self.metrics(local.id));
+        let link_settings = peer::Local::of(local, self.election, Arc::clone(&self.peer_tls), self.clock());
+        let peers = HttpPeers::new(link_settings, inbox, self.metrics(local.id));
         peers.use_table_files(
             Paths::backend_beside(&local.snap_dir),
             |disk, from, to| disk.link(from, to),
@@ -196,8 +201,9 @@ impl Runtime for Production {
 
     fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
         let alarm = self.threads.panic_alarm();
+        let watched = AssertUnwindSafe(task).catch_unwind().map(move |ended| alarm.check(ended));
         // Boxed, a task is compiled once, and not for each kind of runtime.
-        tokio::spawn(AssertUnwindSafe(task).catch_unwind().map(move |ended| alarm.check(ended)).boxed());
+        tokio::spawn(watched.boxed());
     }
 
     fn spawn_worker<T: Send + 'static>(
@@ -207,7 +213,7 @@ impl Runtime for Production {
         batch_max: usize,
         mut work: impl FnMut(Vec<T>) + Send + 'static,
     ) {
-        let run = move |mut stop: Stop| {
+        let started = self.threads.spawn(name, move |mut stop| {
             while let Some(first) = stop.recv(&mut inbox) {
                 let mut batch = vec![first];
                 while batch.len() < batch_max
@@ -217,8 +223,8 @@ impl Runtime for Production {
                 }
                 work(batch);
             }
-        };
-        self.threads.spawn(name, run).expect("failed to start a worker thread");
+        });
+        started.expect("failed to start a worker thread");
     }
 }
 
@@ -239,8 +245,8 @@ impl Clock for WallClock {
     }
 
     fn unix_millis(&self) -> u64 {
-        let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-        since.map_or(0, |d| d.as_millis() as u64)
+        let since_epoch = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
+        since_epoch.unwrap_or_default().as_millis() as u64
     }
 
     async fn sleep(&self, duration: Duration) {

@@ -5,7 +5,7 @@
 use std::{
     env, io,
     os::unix::process::CommandExt as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{self, Command},
 };
 
@@ -36,26 +36,33 @@ pub(crate) struct Restart {
 impl Restart {
     /// Records the current umask for a later restart. Call this before the server starts and restricts the umask.
     pub fn prepare() -> Self {
-        let operators = umask(Mode::RWXG | Mode::RWXO);
-        umask(operators);
-        Self { umask: operators }
+        // The umask can be read only by replacing it.
+        let original = umask(Mode::RWXG | Mode::RWXO);
+        umask(original);
+        Self { umask: original }
     }
 
     /// Replaces this process with a new run of the same program and arguments, and returns only if that fails. The PID
     /// stays the same, so a service manager sees no restart.
     pub fn exec(self) -> io::Error {
         let mut args = env::args_os();
-        let called = PathBuf::from(args.next().unwrap_or_default());
-        // The process is named after the file, which may be a link called `etcd`. An upgrade may have deleted it.
-        let running = env::current_exe().ok().filter(|program| program.exists());
-        let program = match running {
-            Some(running) if called.is_absolute() && called.canonicalize().is_ok_and(|to| to == running) => {
-                called.clone()
-            }
-            Some(running) => running,
-            None => "/proc/self/exe".into(),
-        };
+        let called_as = PathBuf::from(args.next().unwrap_or_default());
+        let program = own_program(&called_as);
         umask(self.umask);
-        Command::new(program).arg0(called).args(args).env(RESTARTED, process::id().to_string()).exec()
+        Command::new(program).arg0(called_as).args(args).env(RESTARTED, process::id().to_string()).exec()
     }
+}
+
+/// Returns a path from which to run this process's program again. `called_as` is the process's argument 0.
+fn own_program(called_as: &Path) -> PathBuf {
+    let running = match env::current_exe() {
+        Ok(path) if path.exists() => path,
+        // An upgrade may have deleted the file.
+        _ => return "/proc/self/exe".into(),
+    };
+    // The process is named after the file, which may be a link called `etcd`.
+    if called_as.is_absolute() && called_as.canonicalize().is_ok_and(|target| target == running) {
+        return called_as.to_owned();
+    }
+    running
 }

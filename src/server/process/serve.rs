@@ -35,9 +35,10 @@ pub async fn serve(config: Config, set_level: SetLevel) -> Ended {
 /// Runs the server until it stops, like [`serve`], with additional options in `extensions` that [`Config`] has no field
 /// for.
 pub async fn serve_extended(config: Config, extensions: Extensions, set_level: SetLevel) -> Ended {
-    serve_with(config, extensions, set_level, None)
-        .await
-        .map_or_else(|reason| Ended::Exit(reason.into()), Ended::Signal)
+    match serve_with(config, extensions, set_level, None).await {
+        Ok(signal) => Ended::Signal(signal),
+        Err(reason) => Ended::Exit(reason.into()),
+    }
 }
 
 /// The result of running a server: the number of the signal that stopped it, or the reason why it stopped by itself.
@@ -53,16 +54,22 @@ pub(crate) async fn serve_with(
 ) -> Served {
     let starting = exit_on_signal_if_pid_1();
     let startup = hooks.map(Hooks::startup).unwrap_or_default();
+    // Dropping this ends the task that reports the phases to systemd.
     let _status = report_status(&startup);
     let server = start(config, extensions, set_level, startup, hooks).await?;
+
+    // The new handlers are installed first, so that no signal is ignored in between.
     let signals = signals();
     starting.store(false, SeqCst);
-    let report = |phase| match phase {
+    server.run(signals, hooks, report_to_systemd).await
+}
+
+fn report_to_systemd(event: Event) {
+    match event {
         Event::Started(_) => {}
         Event::Ready => notify_ready(),
         Event::Stopping => notify("STOPPING=1"),
-    };
-    server.run(signals, hooks, report).await
+    }
 }
 
 pub(super) async fn start(
@@ -73,8 +80,9 @@ pub(super) async fn start(
     hooks: Option<&dyn Hooks>,
 ) -> Result<Server, StopReason> {
     startup_log::settings(&config, &extensions);
-    let host =
-        Host { set_level: Some(set_level), startup, ..Host::open(&config, Connections::prepare()).await? };
+    let mut host = Host::open(&config, Connections::prepare()).await?;
+    host.set_level = Some(set_level);
+    host.startup = startup;
     // As with etcd, the modes of unix sockets and of the log's file follow the operator's umask. Both exist by now.
     OsDisk::restrict_umask();
     Server::start(config, extensions, host, hooks).await
@@ -123,12 +131,12 @@ pub enum Ended {
 /// Installs handlers for SIGTERM and SIGINT, and returns a future that yields the number of the first such signal.
 /// Signals are caught from this call on, even before the future is polled.
 pub fn signals() -> impl Future<Output = i32> {
-    let heard = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
+    let terminate = signal(SignalKind::terminate());
+    let interrupt = signal(SignalKind::interrupt());
     ENDS_ON_SIGNAL.store(false, SeqCst);
     async move {
-        let (Ok(mut terminate), Ok(mut interrupt)) = heard else {
-            return std::future::pending().await;
-        };
+        let Ok(mut terminate) = terminate else { return std::future::pending().await };
+        let Ok(mut interrupt) = interrupt else { return std::future::pending().await };
         let (number, name) = tokio::select! {
             biased;
             _ = terminate.recv() => (SignalKind::terminate().as_raw_value(), "terminated"),

@@ -11,7 +11,7 @@ use super::{
     options::{has_member, memory_budget, settings},
     production::Production,
     repairing, startup_log,
-    threads::{Stop, Threads},
+    threads::Threads,
     v2, v2_deprecation,
 };
 use crate::{
@@ -116,8 +116,9 @@ impl Host {
         let has_console = extensions.enable_console;
         let mut ports = ClientPorts::listen(config, has_console, sockets, &tls.clients, connections, startup);
         let starting = async {
-            let prepared = prepare(config, extensions, tls, self.threads.clone(), startup).await;
-            let (runtime, settings) = prepared.map_err(StopReason::without_restart)?;
+            let (runtime, settings) = prepare(config, extensions, tls, self.threads.clone(), startup)
+                .await
+                .map_err(StopReason::without_restart)?;
             let managed = hooks.and_then(Hooks::while_repairing);
             let running = tokio::select! {
                 biased;
@@ -126,7 +127,8 @@ impl Host {
                 }
                 reason = repairing::serve_peers(managed, startup, &sockets.peers, peer_secure, connections) => return Err(reason),
             };
-            Ok(v2_deprecation::enforce(running, extensions.v2.stage(config), ports.stop.subscribe()).await?)
+            let v2_stage = extensions.v2.stage(config);
+            Ok(v2_deprecation::enforce(running, v2_stage, ports.stop.subscribe()).await?)
         };
         let running = starting.await;
         if running.is_err() {
@@ -188,37 +190,47 @@ impl Server {
         let relay = relay(&handle, &tls, config, connections);
         let grpc = grpc.with_own(inspector.clone()).with_interceptor(relay.clone());
         handle.feed_memory_metrics(&grpc.services().budget);
+
         let endpoints = endpoints(config, &handle, &grpc, set_level);
         let v2 = v2_store.map(|store| v2::routes(config, store, &handle, &grpc, &stopped));
         let console = console::router(config, &extensions, &grpc, handle.metrics(), startup.clone());
         let origins = http::Origins::of(config, extensions.enable_console);
         let router =
             if config.listen_client_http.is_empty() { http::client_router } else { http::grpc_router };
-        let all =
+        let client_routes =
             router(grpc.clone(), endpoints(false)).with_v2(v2.clone()).with_console(console.clone(), origins);
         let routes = peer_routes(&handle, hooks)?.merge(inspector.peer_routes());
-        let peers = peer_service(config, &extensions, routes, &all, &relay, handle.peers().clone());
+        let peers = peer_service(config, &extensions, routes, &client_routes, &relay, handle.peers().clone());
         for bound in sockets.peers {
             server.listeners.serve_peers(bound.port(&secure, false), peers.clone(), connections);
         }
 
-        ports.clients.connect(all.clone());
-        ports
-            .clients_http
-            .connect(http::http_router(endpoints(false)).with_v2(v2).with_console(console, origins));
+        ports.clients.connect(client_routes.clone());
+        let http_routes = http::http_router(endpoints(false)).with_v2(v2).with_console(console, origins);
+        ports.clients_http.connect(http_routes);
         ports.metrics.connect(http::http_router(endpoints(true)));
         let member = handle.clone();
         startup.member_runs(move || is_stranded(&member));
+
         let options = client_options(config, connections);
-        let monitor = (!extensions.disable_relay).then(|| relay.monitor_until(server.listeners.stopped()));
+        let monitor = if extensions.disable_relay {
+            None
+        } else {
+            Some(relay.monitor_until(server.listeners.stopped()))
+        };
         server.clients = Some(Box::new(move |server| {
-            server.listeners.tasks.extend(monitor);
+            if let Some(monitor) = monitor {
+                server.listeners.tasks.spawn(monitor);
+            }
             startup.enter(Phase::Serving);
-            ports.serving_logs.into_iter().for_each(|log| log());
+            for log in ports.serving_logs {
+                log();
+            }
             if let Some(sockets) = sockets.in_process {
                 let sockets = accept_in_process(sockets);
                 let stopped = server.listeners.stopped();
-                server.listeners.tasks.spawn(listen::serve_in_process(sockets, all, options, stopped));
+                let serving = listen::serve_in_process(sockets, client_routes, options, stopped);
+                server.listeners.tasks.spawn(serving);
             }
         }));
         Ok(server)
@@ -261,6 +273,7 @@ impl Server {
                 }
             }
         };
+
         // A service manager would not expect the same process to continue after `STOPPING=1`.
         if !ended.as_ref().is_err_and(StopReason::starts_again) {
             report(Event::Stopping);
@@ -276,6 +289,7 @@ impl Server {
             );
             tracing::warn!("data-dir used by this member must be removed");
         }
+
         tracing::info!("closing etcd server");
         handle.peers().announce_stop();
         if ended.is_ok() {
@@ -289,16 +303,16 @@ impl Server {
         ended
     }
 
-    /// Shuts down the listeners and the member. If the server `was_asked` to stop, it finishes the requests in flight,
+    /// Shuts down the listeners and the member. If the stop `was_requested`, it finishes the requests in flight,
     /// flushes its backend, and refreshes `member/snap/db`.
-    async fn close(mut self, was_asked: bool) {
+    async fn close(mut self, was_requested: bool) {
         let handle = self.running.handle.clone();
-        self.listeners.close(self.running, was_asked).await;
+        self.listeners.close(self.running, was_requested).await;
         if let Some(spans) = self.spans.take() {
             // It blocks. If it panics, some traces are missing.
             let _ = tokio::task::spawn_blocking(move || spans.stop()).await;
         }
-        if was_asked {
+        if was_requested {
             tokio::time::sleep(CLOSE_DELAY).await;
             let close = async {
                 handle.close().await;
@@ -317,8 +331,12 @@ fn start_features(config: &Config) -> Result<Option<Arc<Spans>>, Fault> {
             "--enable-pprof: this build lacks the Cargo feature \"profiling\"".into(),
         ));
     }
-    let spans = config.tracing.enabled.then(|| Spans::start(&config.tracing)).transpose();
-    spans.map_err(|why| Fault::Refused(format!("--distributed-tracing-address: {why}")))
+    if !config.tracing.enabled {
+        return Ok(None);
+    }
+    let spans = Spans::start(&config.tracing)
+        .map_err(|why| Fault::Refused(format!("--distributed-tracing-address: {why}")))?;
+    Ok(Some(spans))
 }
 
 /// Prepares the member's start: creates the runtime, finds the initial members, and takes over etcd's data directory if
@@ -333,6 +351,7 @@ async fn prepare(
     // A member without data has nothing to check, and waits for its peers or for discovery.
     let opening = if has_member(config)? { Phase::Checking } else { Phase::Waiting };
     startup.enter(opening);
+
     let election = Duration::from_millis(config.election_ms);
     let disk = SyncOption::new(OsDisk, !config.unsafe_no_fsync);
     let memory = memory_budget(extensions);
@@ -340,10 +359,12 @@ async fn prepare(
         .with_threads(threads)
         .with_memory(memory)
         .with_reported_version(extensions.reported_version);
+
     let archive = store::of_member(config, extensions)?;
     find_initial_members(config, &disk, &tls.peers).await?;
     let settings = settings(config, extensions, memory, archive)?;
     convert::if_asked(config, extensions, &tls.peers, runtime.rocks_options(), startup).await?;
+    // A takeover has changed the phase to `Converting`.
     startup.enter(opening);
     Ok((runtime, settings))
 }
@@ -356,7 +377,8 @@ fn is_stranded(handle: &Handle<Production>) -> bool {
     let view = handle.view();
     let has_served = view.roster.member(handle.id()).is_some_and(|me| !me.client_urls.is_empty());
     // The commit index is 0 until the node has run.
-    has_served && status.leader.is_none() && (1..=status.applied.0).contains(&status.committed.0)
+    let has_reapplied = status.committed.0 > 0 && status.committed.0 <= status.applied.0;
+    has_served && status.leader.is_none() && has_reapplied
 }
 
 fn report_sources(
@@ -383,7 +405,8 @@ fn inspector(
     startup: Startup,
 ) -> Arc<Inspector<Production>> {
     // On all ports: a proxy with a certificate passes the metrics of a client port on.
-    let prefixes = extensions.metrics_prefixes.or(config.client_tls.asks_for_certificates().then_some(0));
+    let default_prefixes = if config.client_tls.asks_for_certificates() { Some(0) } else { None };
+    let prefixes = extensions.metrics_prefixes.or(default_prefixes);
     let usage = UsageState::start(&sources.member, sources.accounts.clone(), &sources.metrics, prefixes);
     let links = sources.member.peers().clone();
     Inspector::new(sources, links, tls.peers.clone(), tls.clients.clone(), usage, startup)
@@ -408,14 +431,14 @@ fn endpoints(
     grpc: &GrpcRouter,
     set_level: Option<SetLevel>,
 ) -> impl Fn(bool) -> Arc<Endpoints> {
-    let gateway = || gateway::routes(grpc.clone(), handle.metrics());
-    let gateway = config.enable_grpc_gateway.then(gateway);
+    let gateway =
+        if config.enable_grpc_gateway { Some(gateway::routes(grpc.clone(), handle.metrics())) } else { None };
     move |metrics_only: bool| {
         Arc::new(Endpoints {
             service: Arc::new(handle.clone()),
             metrics: handle.metrics(),
             access: Access { cors: config.cors.clone(), hosts: config.host_whitelist.clone() },
-            gateway: gateway.clone().filter(|_| !metrics_only),
+            gateway: if metrics_only { None } else { gateway.clone() },
             profiles: config.enable_pprof,
             set_level: set_level.clone(),
             metrics_only,
@@ -425,7 +448,11 @@ fn endpoints(
 
 fn peer_routes(handle: &Handle<Production>, hooks: Option<&dyn Hooks>) -> Result<Router, Fault> {
     let routes = peer::peer_router(handle.peers(), Arc::new(handle.clone()));
-    Ok(routes.merge(hooks.map_or(Ok(Router::new()), |hooks| hooks.started(handle))?))
+    let added_routes = match hooks {
+        Some(hooks) => hooks.started(handle)?,
+        None => Router::new(),
+    };
+    Ok(routes.merge(added_routes))
 }
 
 /// Starts the threads that watch the member's storage and refresh `member/snap/db`, and connects the member's metrics.
@@ -441,14 +468,20 @@ fn start_upkeep(
     if let Err(error) = wal_location::store(handle.paths()) {
         tracing::warn!(%error, "failed to record the path of --wal-dir in the data directory");
     }
+
     let snap_db = Refresher::new(handle, extensions, &metrics);
     let refresher = snap_db.clone();
-    let run = move |mut stop: Stop| refresher.run(&mut |pause| stop.sleep(pause));
-    let started = handle.runtime().threads.spawn("snap db", run);
-    started.map_err(|error| Fault::io("start the thread that writes member/snap/db", error))?;
+    handle
+        .runtime()
+        .threads
+        .spawn("snap db", move |mut stop| refresher.run(&mut |pause| stop.sleep(pause)))
+        .map_err(|error| Fault::io("start the thread that writes member/snap/db", error))?;
+
     handle.feed_metrics();
     running.checked.show_in(&metrics);
-    running.backup.iter().for_each(|feed| feed.show_in(&metrics, handle.runtime().clock()));
+    if let Some(feed) = &running.backup {
+        feed.show_in(&metrics, handle.runtime().clock());
+    }
     for (name, stage, on) in config.gates.all() {
         metrics.server.feature_enabled.with_label_values(&[name, stage]).set(on.into());
     }

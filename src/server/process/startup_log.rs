@@ -18,13 +18,12 @@ use crate::{
 
 /// Logs Kontiki's version, the etcd version that it reports, and the main settings in effect.
 pub(super) fn settings(config: &Config, extensions: &Extensions) {
-    let duration = |millis| go::format_duration(Duration::from_millis(millis));
     tracing::info!(
         version = VERSION,
         etcd_version = extensions.reported_version.as_str(),
         name = config.name,
-        heartbeat_interval = duration(config.heartbeat_ms),
-        election_timeout = duration(config.election_ms),
+        heartbeat_interval = go::format_duration(Duration::from_millis(config.heartbeat_ms)),
+        election_timeout = go::format_duration(Duration::from_millis(config.election_ms)),
         pre_vote = config.pre_vote,
         snapshot_count = config.snapshot_count,
         snapshot_catchup_entries = config.snapshot_catchup_entries,
@@ -44,8 +43,12 @@ pub(super) fn settings(config: &Config, extensions: &Extensions) {
 
 /// Logs where the server listens. Clients that connect wait until the member is ready.
 pub(super) fn addresses(handle: &Handle<Production>, config: &Config, extensions: &Extensions) {
-    config.listen_peer.iter().for_each(|url| tracing::info!(address = url.address(), "serving peer traffic"));
-    config.listen_metrics.iter().for_each(|url| tracing::info!(address = %url, "serving metrics"));
+    for url in &config.listen_peer {
+        tracing::info!(address = url.address(), "serving peer traffic");
+    }
+    for url in &config.listen_metrics {
+        tracing::info!(address = %url, "serving metrics");
+    }
     tracing::info!(
         local_member_id = %handle.header().member,
         listen_peer_urls = texts(&config.listen_peer).join(","),
@@ -56,7 +59,9 @@ pub(super) fn addresses(handle: &Handle<Production>, config: &Config, extensions
         "now serving peer/client/metrics"
     );
     if extensions.enable_console {
-        console::addresses(config).for_each(|address| tracing::info!(address, "serving the console"));
+        for address in console::addresses(config) {
+            tracing::info!(address, "serving the console");
+        }
     }
 }
 

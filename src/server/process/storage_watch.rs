@@ -13,7 +13,7 @@ use std::{
     time::Duration,
 };
 
-use super::{production::Production, quota_grace::QuotaGrace, threads::Stop};
+use super::{production::Production, quota_grace::QuotaGrace};
 use crate::{
     error::{Advice, Fault},
     server::member::{Handle, StopReason},
@@ -30,15 +30,14 @@ impl Handle<Production> {
         // A fatal error in this first check stops the member as in a later one, so that damage leads to a repair.
         watch.run_checks(self);
         let member = self.downgrade();
-        let run = move |mut stop: Stop| {
+        let started = self.runtime().threads.spawn("storage watch", move |mut stop| {
             while stop.sleep(EVERY) {
-                let looked = member.upgrade().and_then(|handle| watch.run_checks(&handle));
-                if looked.is_none() {
+                let Some(handle) = member.upgrade() else { return };
+                if !watch.run_checks(&handle) {
                     return;
                 }
             }
-        };
-        let started = self.runtime().threads.spawn("storage watch", run);
+        });
         started.map_err(|error| Fault::io("start the thread that watches the storage", error))
     }
 }
@@ -54,21 +53,24 @@ struct StorageWatch {
 
 impl StorageWatch {
     fn new(paths: &Paths) -> Result<Self, Fault> {
-        let open = |dir: &PathBuf| match File::open(dir) {
-            Ok(file) => Ok((dir.clone(), file)),
-            Err(error) => Err(Fault::io(format!("open {}", dir.display()), error)),
-        };
-        let directories = [&paths.member, &paths.wal, &paths.snap, &paths.backend];
-        let directories = directories.into_iter().map(open).collect::<Result<_, _>>()?;
+        let mut directories = Vec::new();
+        for dir in [&paths.member, &paths.wal, &paths.snap, &paths.backend] {
+            let file =
+                File::open(dir).map_err(|error| Fault::io(format!("open {}", dir.display()), error))?;
+            directories.push((dir.clone(), file));
+        }
         Ok(Self { directories, segment: None, grace: QuotaGrace::default() })
     }
 
-    /// Runs one round of storage checks and maintenance. Returns `None` if it found a fatal error and stopped the
+    /// Runs one round of storage checks and maintenance. Returns `false` if it found a fatal error and stopped the
     /// member.
-    fn run_checks(&mut self, handle: &Handle<Production>) -> Option<()> {
-        // Stop without a repair, which would cover up that files are gone.
-        self.check_files(handle.paths()).map_err(|fault| handle.stop(StopReason::Failed(fault))).ok()?;
-        handle.or_stop(self.tend_backend(handle))
+    fn run_checks(&mut self, handle: &Handle<Production>) -> bool {
+        if let Err(fault) = self.check_files(handle.paths()) {
+            // Stop without a repair, which would cover up that files are gone.
+            handle.stop(StopReason::Failed(fault));
+            return false;
+        }
+        handle.or_stop(self.tend_backend(handle)).is_some()
     }
 
     fn tend_backend(&mut self, handle: &Handle<Production>) -> Result<(), Fault> {
@@ -78,33 +80,40 @@ impl StorageWatch {
         tables.check_present()?;
         tables.check()?;
         let quota = handle.settings().limits.quota_bytes_max;
-        handle.stats().quota_allowance.set(self.grace.allowance(tables, quota)?);
+        let allowance = self.grace.allowance(tables, quota)?;
+        handle.stats().quota_allowance.set(allowance);
         Ok(())
     }
 
     /// Fails if one of the member's directories or its newest WAL segment was deleted, moved or unmounted. Writes to
     /// files that are already open would still succeed then, but be lost.
     fn check_files(&mut self, paths: &Paths) -> Result<(), Fault> {
-        for (path, held) in &self.directories {
-            let same = |now: fs::Metadata| {
-                held.metadata().map(|then| (now.dev(), now.ino()) == (then.dev(), then.ino()))
-            };
-            match fs::metadata(path).and_then(same) {
+        for (path, opened) in &self.directories {
+            match is_same_file(path, opened) {
                 Ok(true) => {}
                 Ok(false) => return Err(gone(path)),
                 Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(gone(path)),
                 Err(error) => return Err(Fault::io(format!("stat {}", path.display()), error)),
             }
         }
+
         // Listing needs a file descriptor, and clients may have taken all. The next round tries again.
         let Ok(names) = OsDisk.list(&paths.wal) else { return Ok(()) };
         let newest = names.into_iter().rfind(|name| name.ends_with(".wal"));
         if newest.is_none() || newest < self.segment {
-            return Err(gone(&paths.wal.join(self.segment.as_deref().unwrap_or("*.wal"))));
+            let missing = self.segment.as_deref().unwrap_or("*.wal");
+            return Err(gone(&paths.wal.join(missing)));
         }
         self.segment = newest;
         Ok(())
     }
+}
+
+/// Returns whether `path` still leads to the file or directory that was `opened`.
+fn is_same_file(path: &Path, opened: &File) -> io::Result<bool> {
+    let current = fs::metadata(path)?;
+    let original = opened.metadata()?;
+    Ok(current.dev() == original.dev() && current.ino() == original.ino())
 }
 
 fn gone(path: &Path) -> Fault {

@@ -27,8 +27,10 @@ impl Threads {
     pub fn spawn(&self, name: &str, work: impl FnOnce(Stop) + Send + 'static) -> io::Result<()> {
         let (stop, stopped) = oneshot::channel();
         let alarm = self.panic_alarm();
-        let run = move || alarm.check(catch_unwind(AssertUnwindSafe(|| work(Stop(Some(stopped))))));
-        let thread = thread::Builder::new().name(name.into()).spawn(run)?;
+        let thread = thread::Builder::new().name(name.into()).spawn(move || {
+            let ended = catch_unwind(AssertUnwindSafe(|| work(Stop(Some(stopped)))));
+            alarm.check(ended);
+        })?;
         lock(&self.running).push((stop, thread));
         Ok(())
     }
@@ -38,6 +40,7 @@ impl Threads {
         let running = std::mem::take(&mut *lock(&self.running));
         for (stop, thread) in running {
             let _ = stop.send(());
+            // This wakes a thread that waits in `Stop::sleep`.
             thread.thread().unpark();
             // `spawn` has caught its panic.
             let _ = thread.join();
@@ -79,9 +82,10 @@ impl Stop {
                 tokio::select! {
                     biased;
                     job = inbox.recv() => return job,
-                    asked = stop => if asked.is_ok() { return None },
+                    request = stop => if request.is_ok() { return None },
                 }
             }
+            // The `Threads` is gone, so no stop can arrive, and the thread goes on working.
             self.0 = None;
             inbox.recv().await
         })
@@ -94,8 +98,8 @@ impl Stop {
             if self.0.as_mut().is_some_and(|stop| stop.try_recv().is_ok()) {
                 return false;
             }
-            let Some(left) = end.checked_duration_since(Instant::now()) else { return true };
-            thread::park_timeout(left);
+            let Some(remaining) = end.checked_duration_since(Instant::now()) else { return true };
+            thread::park_timeout(remaining);
         }
     }
 }

@@ -49,7 +49,10 @@ pub(crate) fn run(
     };
     let ended = runtime.block_on(serve.boxed_local());
     runtime.shutdown_background();
-    ended.err().map_or(Exit::Stopped, Exit::from)
+    match ended {
+        Ok(()) => Exit::Stopped,
+        Err(reason) => reason.into(),
+    }
 }
 
 struct SendHandle(UnboundedSender<Handle<Production>>);

@@ -23,10 +23,10 @@ pub(super) fn store(
     if !options.enabled {
         return None;
     }
-    Some(match &options.v2v3_prefix {
-        Some(prefix) => Arc::new(V2OverV3::new(handle.clone(), prefix, grpc.services().clone())),
-        None => Arc::new(handle.clone()),
-    })
+    match &options.v2v3_prefix {
+        Some(prefix) => Some(Arc::new(V2OverV3::new(handle.clone(), prefix, grpc.services().clone()))),
+        None => Some(Arc::new(handle.clone())),
+    }
 }
 
 /// Returns the HTTP routes under `/v2/`, which serve `store`.

@@ -8,7 +8,7 @@ use rustix::{
     fs::{FlockOperation, flock},
     process::geteuid,
 };
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinError, spawn_blocking};
 
 use super::preflight::{self, Report};
 use crate::{
@@ -32,7 +32,10 @@ pub async fn check_others(config: &Config, tls: &Arc<Tls>) -> Result<(), Fault> 
     let members = config.initial_members().unwrap_or_default();
     let peer_urls: Vec<String> = members.values().flatten().cloned().collect();
     discovery::look_up_ahead(&peer_urls).await;
-    for (name, urls) in members.iter().filter(|(name, _)| **name != config.name) {
+    for (name, urls) in &members {
+        if *name == config.name {
+            continue;
+        }
         let Ok(Versions { server, .. }) = version_of(tls, urls, preflight::PEER_TIMEOUT).await else {
             continue;
         };
@@ -71,16 +74,22 @@ pub(crate) async fn if_asked(
     }
     startup.enter(Phase::Converting);
     tracing::info!(data_dir = %data.display(), "taking over the data directory of etcd");
+
     // Both steps block for long: `prepare` reads the whole store, and `finish` writes it.
-    let aborted = |error| Fault::Refused(format!("the takeover was aborted: {error}"));
     let preparing = spawn_blocking(move || Locked::prepare(&data, wal.as_deref(), Meter::logged()));
     let mut takeover = preparing.await.map_err(aborted)??;
     takeover.report.check_settings(config, extensions);
     takeover.report.check_peers(tls).await;
-    takeover.report.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    let taken = spawn_blocking(move || takeover.finish(false, &backend)).await.map_err(aborted)??;
-    tracing::info!("{taken}");
+    for warning in &takeover.report.warnings {
+        tracing::warn!("{warning}");
+    }
+    let summary = spawn_blocking(move || takeover.finish(false, &backend)).await.map_err(aborted)??;
+    tracing::info!("{summary}");
     Ok(())
+}
+
+fn aborted(error: JoinError) -> Fault {
+    Fault::Refused(format!("the takeover was aborted: {error}"))
 }
 
 /// Converts the etcd data directory `data` to Kontiki's in place, and keeps a copy of etcd's files in `etcd.old`. `wal`
@@ -97,7 +106,8 @@ pub(crate) fn take_over_with(data: &Path, wal: Option<&Path>, meter: Meter) -> R
     let takeover = Locked::prepare(data, wal, meter)?;
     let warnings: String =
         takeover.report.warnings.iter().map(|text| format!("Warning: {text}.\n")).collect();
-    Ok(warnings + &takeover.finish(geteuid().is_root(), &RocksOptions::default())?)
+    let summary = takeover.finish(geteuid().is_root(), &RocksOptions::default())?;
+    Ok(warnings + &summary)
 }
 
 /// A takeover that is ready to convert: it holds the lock that keeps etcd out of the data directory, and the results of
@@ -129,8 +139,7 @@ impl Locked {
         let report = self.takeover.finish(staged)?;
         if chown {
             let placeholder = paths.snap.join(SnapDb::NAME);
-            let given = OsDisk.give_to_owner_of(&paths.backend, &placeholder);
-            given.map_err(|error| Fault::io(format!("chown {}", placeholder.display()), error))?;
+            copy_owner(&paths.backend, &placeholder)?;
         }
         Ok(report)
     }
@@ -140,16 +149,22 @@ impl Locked {
         if !report.problems.is_empty() {
             return Err(Fault::Refused(report.problems.join("; also: ")));
         }
-        let open = |dir: &Path| RocksBackend::open(dir, backend);
-        let handed = takeover.stage(open, |from, to| OsDisk.link(from, to))?;
+        let handed = takeover
+            .stage(|dir: &Path| RocksBackend::open(dir, backend), |from, to| OsDisk.link(from, to))?;
         if chown {
             for dir in [&takeover.staged.data, &takeover.staged.backend] {
-                let given = OsDisk.give_to_owner_of(&takeover.from.snap.join("db"), dir);
-                given.map_err(|error| Fault::io(format!("chown {}", dir.display()), error))?;
+                copy_owner(&takeover.from.snap.join("db"), dir)?;
             }
         }
         Ok(handed)
     }
+}
+
+/// Gives `path` the owner of `model`.
+fn copy_owner(model: &Path, path: &Path) -> Result<(), Fault> {
+    OsDisk
+        .give_to_owner_of(model, path)
+        .map_err(|error| Fault::io(format!("chown {}", path.display()), error))
 }
 
 /// Locks etcd's database file, so that etcd can't run on the data directory until the returned file is dropped. Fails
@@ -164,6 +179,7 @@ fn lock(paths: &Paths) -> Result<File, Fault> {
     if matches!(SnapDb::of(&OsDisk, paths), Ok(SnapDb::Backup)) {
         return Err(Fault::Refused(SnapDb::advice(paths)));
     }
+
     let file = File::open(&database).map_err(|error| {
         let database = database.display();
         let text = go::io_text(&error);

@@ -11,14 +11,18 @@ pub(super) struct Leftovers {
     pub warnings: Vec<String>,
 }
 
-/// Judges the settings for a takeover of the etcd member that `found` describes.
-pub(super) fn check(found: &Inspection, config: &Config, extensions: &Extensions) -> Leftovers {
+/// Judges the settings for a takeover of the etcd member that `inspection` describes.
+pub(super) fn check(inspection: &Inspection, config: &Config, extensions: &Extensions) -> Leftovers {
     let mut leftovers = Leftovers::default();
     // No member runs an older etcd than the cluster's version.
-    let minor = found.roster.version().and_then(|version| version.split('.').nth(1)?.parse().ok());
-    for ignored in extensions.ignored_by_etcd.0.iter().filter(|one| one.applies_to(minor.unwrap_or(5))) {
+    let minor =
+        inspection.roster.version().and_then(|version| version.split('.').nth(1)?.parse().ok()).unwrap_or(5);
+    for ignored in &extensions.ignored_by_etcd.0 {
+        if !ignored.applies_to(minor) {
+            continue;
+        }
         let setting = &ignored.setting;
-        match harm(ignored, config, extensions, found.has_auth) {
+        match harm(ignored, config, extensions, inspection.has_auth) {
             Some(effect) => leftovers.problems.push(format!(
                 "etcd has ignored {setting}, but Kontiki would obey it, and then {effect}: remove it for the takeover"
             )),
@@ -28,6 +32,11 @@ pub(super) fn check(found: &Inspection, config: &Config, extensions: &Extensions
     leftovers
 }
 
+/// Returns whether `flag` is not among the settings that etcd has ignored.
+fn was_obeyed(extensions: &Extensions, flag: &str) -> bool {
+    extensions.ignored_by_etcd.0.iter().all(|ignored| ignored.flag != flag)
+}
+
 /// Returns the harm that obeying `ignored` would do, if any. `has_auth` is whether the cluster has authentication on.
 fn harm(
     ignored: &IgnoredByEtcd,
@@ -35,9 +44,10 @@ fn harm(
     extensions: &Extensions,
     has_auth: bool,
 ) -> Option<&'static str> {
-    let was_obeyed = |flag: &str| extensions.ignored_by_etcd.0.iter().all(|other| other.flag != flag);
-    let demanded_of_clients = config.client_tls.client_cert_auth && was_obeyed("client-cert-auth");
-    let demanded_of_peers = config.peer_tls.client_cert_auth && was_obeyed("peer-client-cert-auth");
+    let demanded_of_clients =
+        config.client_tls.client_cert_auth && was_obeyed(extensions, "client-cert-auth");
+    let demanded_of_peers =
+        config.peer_tls.client_cert_auth && was_obeyed(extensions, "peer-client-cert-auth");
     match ignored.flag {
         "enable-v2" if has_auth => Some("anybody could write through the v2 API without a login"),
         "client-cert-auth" if has_auth => Some("a certificate's common name would log in without a password"),

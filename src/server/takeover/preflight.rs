@@ -59,44 +59,11 @@ pub(crate) async fn check(config: &Config, extensions: &Extensions, meter: &Mete
     report.check_listeners(config);
     let peer_tls = report.check_files(config);
     let paths = Paths::new(&config.data_dir, config.wal_dir.as_deref());
-    report.problems.extend(paths.check_links(&OsDisk).err().map(|fault| fault.to_string()));
-    if paths.member.exists() && paths.data.join("proxy").exists() {
-        report.problems.push(format!("both member and proxy directories exist in {}", paths.data.display()));
+    report.check_layout(config, &paths);
+    report.check_database(&paths, meter);
+    if let Err(fault) = store::of_member(config, extensions) {
+        report.problems.push(fault.to_string());
     }
-    let certificates = (config.client_tls.auto || config.peer_tls.auto).then(|| paths.data.join("fixtures"));
-    for file in certificates.iter().chain([&paths.backend]).filter(|path| path.is_file()) {
-        report.problems.push(format!("{} is a file, and the server needs a directory there", file.display()));
-    }
-    let database = paths.snap.join("db");
-    match fs::metadata(&database) {
-        _ if matches!(BackendState::of(&OsDisk, &paths), Ok(BackendState::Current)) => {}
-        _ if matches!(SnapDb::of(&OsDisk, &paths), Ok(SnapDb::Placeholder)) => report.problems.push(format!(
-            "{} is not a data directory of etcd: {} is Kontiki's placeholder",
-            paths.data.display(),
-            database.display()
-        )),
-        _ if matches!(SnapDb::of(&OsDisk, &paths), Ok(SnapDb::Backup)) => {
-            report.problems.push(SnapDb::advice(&paths))
-        }
-        Ok(found) => {
-            let owner = found.uid();
-            let user = geteuid().as_raw();
-            if owner != user {
-                report.warnings.push(format!(
-                    "etcd's files belong to user {owner}, and permissions were checked for user {user}: run the \
-                     check as the user of the service"
-                ));
-            }
-            report.check_directory(&paths, meter);
-        }
-        Err(error) => report.problems.push(format!(
-            "{} is not a data directory of etcd (open {}: {}): give etcd's --data-dir",
-            paths.data.display(),
-            database.display(),
-            go::io_text(&error)
-        )),
-    }
-    report.problems.extend(store::of_member(config, extensions).err().map(|fault| fault.to_string()));
     report.check_settings(config, extensions);
     if let Some(tls) = peer_tls {
         report.check_peers(&tls).await;
@@ -130,6 +97,72 @@ fn is_before_3_5(version: &str) -> bool {
 }
 
 impl Report {
+    /// Checks that no link, file or directory in the data directory would keep the server from starting.
+    fn check_layout(&mut self, config: &Config, paths: &Paths) {
+        if let Err(fault) = paths.check_links(&OsDisk) {
+            self.problems.push(fault.to_string());
+        }
+        if paths.member.exists() && paths.data.join("proxy").exists() {
+            self.problems
+                .push(format!("both member and proxy directories exist in {}", paths.data.display()));
+        }
+        if config.client_tls.auto || config.peer_tls.auto {
+            self.check_is_no_file(&paths.data.join("fixtures"));
+        }
+        self.check_is_no_file(&paths.backend);
+    }
+
+    /// Reports a problem if there is a file at `path`, where the server will need a directory.
+    fn check_is_no_file(&mut self, path: &Path) {
+        if path.is_file() {
+            self.problems
+                .push(format!("{} is a file, and the server needs a directory there", path.display()));
+        }
+    }
+
+    /// Checks that the data directory has a database of etcd, and then checks its contents. Reports nothing if the
+    /// directory is already Kontiki's.
+    fn check_database(&mut self, paths: &Paths, meter: &Meter) {
+        let database = paths.snap.join("db");
+        let metadata = fs::metadata(&database);
+        if matches!(BackendState::of(&OsDisk, paths), Ok(BackendState::Current)) {
+            return;
+        }
+        if matches!(SnapDb::of(&OsDisk, paths), Ok(SnapDb::Placeholder)) {
+            self.problems.push(format!(
+                "{} is not a data directory of etcd: {} is Kontiki's placeholder",
+                paths.data.display(),
+                database.display()
+            ));
+            return;
+        }
+        if matches!(SnapDb::of(&OsDisk, paths), Ok(SnapDb::Backup)) {
+            self.problems.push(SnapDb::advice(paths));
+            return;
+        }
+
+        let owner = match metadata {
+            Ok(metadata) => metadata.uid(),
+            Err(error) => {
+                self.problems.push(format!(
+                    "{} is not a data directory of etcd (open {}: {}): give etcd's --data-dir",
+                    paths.data.display(),
+                    database.display(),
+                    go::io_text(&error)
+                ));
+                return;
+            }
+        };
+        let user = geteuid().as_raw();
+        if owner != user {
+            self.warnings.push(format!(
+                "etcd's files belong to user {owner}, and permissions were checked for user {user}: run the \
+                 check as the user of the service"
+            ));
+        }
+        self.check_directory(paths, meter);
+    }
+
     /// Checks that etcd's data directory is writable, that all its data can be read, and that there is enough disk
     /// space for a copy.
     pub(super) fn check_directory(&mut self, paths: &Paths, meter: &Meter) {
@@ -139,37 +172,47 @@ impl Report {
             written.extend(files(&paths.wal, "wal").into_iter().max());
         }
         self.problems.extend(written.iter().filter_map(|path| unwritable(path)));
+
         let _step = meter.step("checking etcd's data", database_bytes(paths));
-        match interchange::inspect(&meter.count(OsDisk), paths) {
-            Ok(mut found) => {
-                self.problems.append(&mut found.problems);
-                self.check_free_space(paths, found.data_bytes);
-                for alarm in &found.alarms {
-                    let kind = if alarm.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" };
-                    let member = alarm.member;
-                    self.warnings
-                        .push(format!("member {member} has raised the alarm {kind}, which stays raised"));
-                }
-                self.inspection = Some(found);
+        let mut inspection = match interchange::inspect(&meter.count(OsDisk), paths) {
+            Ok(inspection) => inspection,
+            Err(fault) => {
+                self.problems.push(fault.to_string());
+                return;
             }
-            Err(fault) => self.problems.push(fault.to_string()),
+        };
+        self.problems.append(&mut inspection.problems);
+        self.check_free_space(paths, inspection.data_bytes);
+        for alarm in &inspection.alarms {
+            let kind = if alarm.kind == AlarmKind::NoSpace { "NOSPACE" } else { "CORRUPT" };
+            let member = alarm.member;
+            self.warnings.push(format!("member {member} has raised the alarm {kind}, which stays raised"));
         }
+        self.inspection = Some(inspection);
     }
 
     /// Reports a problem for each file system that lacks the free space that the takeover needs. `data_bytes` is the
     /// uncompressed size of the new backend.
     fn check_free_space(&mut self, paths: &Paths, data_bytes: u64) {
-        let device = |path: &Path| fs::metadata(path).map(|found| found.dev()).ok();
         let mut copied = [files(&paths.wal, "wal"), files(&paths.snap, "snap")].concat();
-        copied
-            .extend(databases(&OsDisk, paths).into_iter().filter(|file| device(file) != device(&paths.data)));
-        let copied: u64 = copied.iter().filter_map(|file| Some(fs::metadata(file).ok()?.len())).sum();
+        for database in databases(&OsDisk, paths) {
+            // On the same file system, a hard link takes the place of a copy.
+            if device(&database) != device(&paths.data) {
+                copied.push(database);
+            }
+        }
+        let copied_bytes: u64 =
+            copied.iter().filter_map(|file| fs::metadata(file).ok()).map(|metadata| metadata.len()).sum();
+
         // The server will reserve one more segment.
         let segment = WalOptions::default().segment_bytes;
         let mut disks = BTreeMap::new();
-        for (dir, bytes) in [(&paths.data, copied), (&paths.member, data_bytes), (&paths.wal, segment)] {
-            disks.entry(device(dir)).or_insert((dir, 0)).1 += bytes;
+        for (dir, bytes) in [(&paths.data, copied_bytes), (&paths.member, data_bytes), (&paths.wal, segment)]
+        {
+            let (_, needed) = disks.entry(device(dir)).or_insert((dir, 0));
+            *needed += bytes;
         }
+
         for (dir, needed) in disks.into_values() {
             match OsDisk.room(dir) {
                 Ok(free) if free < needed => self.problems.push(format!(
@@ -189,16 +232,21 @@ impl Report {
     /// Reports a problem or warning if etcd has v2 data that the server would reject, delete or not serve, given
     /// `--v2-deprecation` (`stage`) and `--enable-v2` (`served`).
     fn check_v2_content(&mut self, stage: V2Deprecation, served: bool) {
-        let Some(found) = self.inspection.as_ref().filter(|found| found.has_v2_content) else { return };
-        let example = found.v2_keys.first().map(|key| format!(", such as {key:?}")).unwrap_or_default();
-        let has = format!("etcd has data of the v2 API ({} keys{example})", found.v2_keys.len());
+        let Some(inspection) = &self.inspection else { return };
+        if !inspection.has_v2_content {
+            return;
+        }
+
+        let example = inspection.v2_keys.first().map(|key| format!(", such as {key:?}")).unwrap_or_default();
+        let description = format!("etcd has data of the v2 API ({} keys{example})", inspection.v2_keys.len());
         if stage == V2Deprecation::WriteOnly {
-            self.problems.push(format!("{has}: {}", V2Deprecation::DISALLOWED));
+            self.problems.push(format!("{description}: {}", V2Deprecation::DISALLOWED));
         } else if stage.drops_data() {
-            self.warnings
-                .push(format!("{has}, which --v2-deprecation={stage} deletes if this is the only member"));
+            self.warnings.push(format!(
+                "{description}, which --v2-deprecation={stage} deletes if this is the only member"
+            ));
         } else if !served {
-            self.warnings.push(format!("{has}, which are kept, but served only with --enable-v2"));
+            self.warnings.push(format!("{description}, which are kept, but served only with --enable-v2"));
         }
     }
 
@@ -211,17 +259,18 @@ impl Report {
             self.problems.push(format!("--distributed-tracing-address: {error}"));
         }
         self.check_v2_content(extensions.v2.stage(config), extensions.v2.enabled);
-        let Some(found) = &self.inspection else { return };
-        self.problems
-            .extend([&config.client_tls, &config.peer_tls].into_iter().filter_map(skipped_authority));
-        let leftovers = leftovers::check(found, config, extensions);
+
+        let Some(inspection) = &self.inspection else { return };
+        self.problems.extend(skipped_authority(&config.client_tls));
+        self.problems.extend(skipped_authority(&config.peer_tls));
+        let leftovers = leftovers::check(inspection, config, extensions);
         self.problems.extend(leftovers.problems);
         self.warnings.extend(leftovers.warnings);
-        if found.data_bytes >= config.quota_bytes() {
+        if inspection.data_bytes >= config.quota_bytes() {
             self.problems.push(format!(
                 "the store has {} bytes, and its quota is {}, so the first write would raise the alarm NOSPACE: raise \
                  --quota-backend-bytes",
-                found.data_bytes,
+                inspection.data_bytes,
                 config.quota_bytes()
             ));
         }
@@ -230,18 +279,23 @@ impl Report {
     /// Checks that the other members are reachable with this member's peer certificate, and that they run etcd 3.5 or
     /// newer.
     pub(super) async fn check_peers(&mut self, tls: &Arc<Tls>) {
-        let Some(found) = &self.inspection else { return };
-        let peers: Vec<_> = found.roster.members().filter(|member| member.id != found.handed.node).collect();
+        let Some(inspection) = &self.inspection else { return };
+        let peers: Vec<_> =
+            inspection.roster.members().filter(|member| member.id != inspection.handed.node).collect();
         let peer_urls: Vec<String> = peers.iter().flat_map(|peer| peer.peer_urls.clone()).collect();
         discovery::look_up_ahead(&peer_urls).await;
-        let answers = join_all(peers.iter().map(|peer| version_of(tls, &peer.peer_urls, PEER_TIMEOUT))).await;
-        let none_answers = answers.iter().all(Result::is_err);
-        for (peer, answer) in peers.iter().zip(answers) {
+        let responses =
+            join_all(peers.iter().map(|peer| version_of(tls, &peer.peer_urls, PEER_TIMEOUT))).await;
+        let none_responded = responses.iter().all(Result::is_err);
+
+        for (peer, response) in peers.iter().zip(responses) {
             let name = if peer.name.is_empty() { peer.id.to_string() } else { peer.name.clone() };
-            let error = match answer {
+            let error = match response {
                 Ok(versions) => {
-                    self.problems.extend(check_peer_version(&name, &versions.server).err());
-                    if found.has_auth && has_laxer_permissions(&versions.server) {
+                    if let Err(problem) = check_peer_version(&name, &versions.server) {
+                        self.problems.push(problem);
+                    }
+                    if inspection.has_auth && has_laxer_permissions(&versions.server) {
                         self.warnings.push(format!(
                             "member {} runs etcd {}, which permits operations in transactions that Kontiki denies, so their \
                              data could diverge: upgrade all members to etcd 3.5.29 or newer first",
@@ -253,13 +307,14 @@ impl Report {
                 }
                 Err(error) => error,
             };
+
             let is_tls = matches!(&error, ClientError::Unreachable { error, .. } if TlsFailure::is(error));
             let unreachable = format!("member {} can't be reached ({error})", name.escape_debug());
-            if none_answers && is_tls {
+            if none_responded && is_tls {
                 self.problems.push(format!(
                     "{unreachable}: check --peer-cert-file, --peer-key-file and --peer-trusted-ca-file"
                 ));
-            } else if found.roster.version().is_some_and(is_before_3_5) {
+            } else if inspection.roster.version().is_some_and(is_before_3_5) {
                 self.problems.push(format!(
                     "{unreachable}, and the cluster's version is before 3.5: start that member with etcd 3.5 or \
                      newer first"
@@ -275,6 +330,7 @@ impl Report {
     fn check_listeners(&mut self, config: &Config) {
         let flags =
             [&config.listen_peer, &config.listen_client, &config.listen_client_http, &config.listen_metrics];
+        // The first flag that names each address.
         let mut first_flag = BTreeMap::new();
         for (flag, urls) in flags.into_iter().enumerate() {
             for url in urls {
@@ -284,13 +340,14 @@ impl Report {
                     unwritable(directory_of(Path::new(url.address())))
                 } else if is_exclusive && *first_flag.entry(address).or_insert(flag) != flag {
                     Some("another listener of this server has the same address".into())
+                } else if url.host().parse().is_ok_and(is_foreign) {
+                    Some("this machine does not have that address".into())
                 } else {
-                    url.host()
-                        .parse()
-                        .is_ok_and(is_foreign)
-                        .then(|| "this machine does not have that address".into())
+                    None
                 };
-                self.problems.extend(problem.map(|why| format!("can't listen at {url}: {why}")));
+                if let Some(why) = problem {
+                    self.problems.push(format!("can't listen at {url}: {why}"));
+                }
             }
         }
     }
@@ -298,14 +355,15 @@ impl Report {
     /// Checks the files that the server opens before a takeover: the JWT keys, the log outputs, and the TLS
     /// certificates and keys. Returns the TLS configuration for peers, if it is usable.
     fn check_files(&mut self, config: &Config) -> Option<Arc<Tls>> {
-        self.problems.extend(jwt::of_flag(&config.auth_token).err().map(|fault| fault.to_string()));
-        let is_file = |name: &&String| !["default", "stdout", "stderr", JOURNAL].contains(&name.as_str());
-        for name in config.logging.outputs.iter().filter(is_file) {
-            let file = Path::new(name.strip_prefix("file://").unwrap_or(name));
-            let problem = unwritable(if file.exists() { file } else { directory_of(file) });
-            let problem = problem.or_else(|| file.is_dir().then(|| format!("{name} is a directory")));
-            self.problems.extend(problem.map(|why| format!("--log-outputs: {why}")));
+        if let Err(fault) = jwt::of_flag(&config.auth_token) {
+            self.problems.push(fault.to_string());
         }
+        for name in &config.logging.outputs {
+            if let Some(why) = unusable_log_output(name) {
+                self.problems.push(format!("--log-outputs: {why}"));
+            }
+        }
+
         let listeners = [&config.listen_client, &config.listen_client_http, &config.listen_metrics];
         if listeners.into_iter().flatten().any(|url| url.scheme().is_tls()) {
             self.check_tls("clients", &config.client_tls, config);
@@ -315,37 +373,67 @@ impl Report {
     }
 
     fn check_tls(&mut self, side: &str, files: &TlsFiles, config: &Config) -> Option<Tls> {
-        let load = |files: TlsFiles| {
-            let tls = Tls::new(files, config.tls.clone());
-            tls.load().map(|()| tls).map_err(|error| format!("TLS for {side}: {error}"))
-        };
-        let none = TlsFiles::default;
         // With auto TLS, the server would generate a certificate. The checks need none, because no peer asks for it.
         let automatic = files.auto && files.cert.is_empty();
-        let first = match load(if automatic { TlsFiles { trust_any: true, ..none() } } else { files.clone() })
-        {
+        let all_files =
+            if automatic { TlsFiles { trust_any: true, ..TlsFiles::default() } } else { files.clone() };
+        let first_problem = match load_tls(side, all_files, config) {
             Ok(tls) => return Some(tls),
-            Err(first) => first,
+            Err(problem) => problem,
         };
+        self.problems.push(first_problem.clone());
+
         // Loading stops at the first bad file. To report all of them, load each one separately.
         let TlsFiles { cert, key, client_cert, client_key, trusted_ca, crl, .. } = files.clone();
         let parts = [
-            TlsFiles { cert, key, ..none() },
-            TlsFiles { client_cert, client_key, ..none() },
-            TlsFiles { trusted_ca, ..none() },
-            TlsFiles { crl, ..none() },
+            TlsFiles { cert, key, ..TlsFiles::default() },
+            TlsFiles { client_cert, client_key, ..TlsFiles::default() },
+            TlsFiles { trusted_ca, ..TlsFiles::default() },
+            TlsFiles { crl, ..TlsFiles::default() },
         ];
-        let others: Vec<_> =
-            parts.into_iter().filter_map(|part| load(part).err()).filter(|p| *p != first).collect();
-        self.problems.push(first);
-        self.problems.extend(others);
+        for part in parts {
+            if let Err(problem) = load_tls(side, part, config)
+                && problem != first_problem
+            {
+                self.problems.push(problem);
+            }
+        }
         None
     }
 }
 
+/// Loads the TLS `files` of `side`, which is "clients" or "peers". The error is the problem to report.
+fn load_tls(side: &str, files: TlsFiles, config: &Config) -> Result<Tls, String> {
+    let tls = Tls::new(files, config.tls.clone());
+    tls.load().map_err(|error| format!("TLS for {side}: {error}"))?;
+    Ok(tls)
+}
+
+/// Returns why the server could not log to `name`, an item of `--log-outputs`, or `None` if it could.
+fn unusable_log_output(name: &str) -> Option<String> {
+    if ["default", "stdout", "stderr", JOURNAL].contains(&name) {
+        return None;
+    }
+    let file = Path::new(name.strip_prefix("file://").unwrap_or(name));
+    let written = if file.exists() { file } else { directory_of(file) };
+    if let Some(problem) = unwritable(written) {
+        return Some(problem);
+    }
+    if file.is_dir() {
+        return Some(format!("{name} is a directory"));
+    }
+    None
+}
+
+/// Returns the id of the file system that holds `path`, or `None` if that can't be determined.
+fn device(path: &Path) -> Option<u64> {
+    fs::metadata(path).ok().map(|metadata| metadata.dev())
+}
+
 /// Returns the problem with a CA in `files` that etcd has skipped, and that Kontiki would trust.
 fn skipped_authority(files: &TlsFiles) -> Option<String> {
-    if !pem::has_block_after_mark(&fs::read(&files.trusted_ca).ok()?) {
+    let authorities = fs::read(&files.trusted_ca).ok()?;
+    if !pem::has_block_after_mark(&authorities) {
         return None;
     }
     Some(format!(
@@ -358,14 +446,18 @@ fn skipped_authority(files: &TlsFiles) -> Option<String> {
 /// Returns the size in bytes of etcd's database file, including free pages, or 0 if it is unknown. Used for progress
 /// reports.
 pub(crate) fn database_bytes(paths: &Paths) -> u64 {
-    fs::metadata(paths.snap.join(SnapDb::NAME)).map_or(0, |found| found.len())
+    fs::metadata(paths.snap.join(SnapDb::NAME)).map_or(0, |metadata| metadata.len())
 }
 
 /// Returns the files in `directory` that have `extension`. The list is empty if the directory can't be read, which
 /// other checks report.
 fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
-    let paths = fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path());
-    paths.filter(|path| path.extension().is_some_and(|found| found == extension)).collect()
+    let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
+    entries
+        .flatten()
+        .map(|entry| entry.path())
+        .filter(|path| path.extension().is_some_and(|actual| actual == extension))
+        .collect()
 }
 
 /// Returns whether `ip` is not an address of this machine. Tests that by binding a UDP socket, which sends nothing.
