@@ -47,7 +47,8 @@ pub(super) struct Cache {
 /// Returns the cache key for a range request. It ignores the `serializable` flag, so the response to a linearizable
 /// read can serve a later serializable one.
 fn key(caller: &Caller, request: &RangeRequest) -> Key {
-    (caller.clone(), RangeRequest { serializable: false, ..request.clone() }.encode_to_vec())
+    let linearizable = RangeRequest { serializable: false, ..request.clone() };
+    (caller.clone(), linearizable.encode_to_vec())
 }
 
 impl Cache {
@@ -76,27 +77,35 @@ impl Cache {
         Some(cached.response.clone())
     }
 
-    /// Caches the response to `request`, unless it could hide a write or its revision is compacted. `since` is the
-    /// write counter from before the read. Any response already cached for the request is evicted in either case.
+    /// Caches the response to `request`, unless it could hide a write or its revision is compacted. `writes_before`
+    /// is the write counter from before the read. Any response already cached for the request is evicted in either
+    /// case.
     pub(super) fn insert_fresh(
         &mut self,
         caller: &Caller,
         request: &RangeRequest,
         response: &RangeResponse,
-        since: u64,
+        writes_before: u64,
     ) {
         let key = key(caller, request);
         let revision = request.revision;
-        if let Some(before) = self.responses.remove(&key) {
-            self.by_use.remove(&before.used);
+        if let Some(previous) = self.responses.remove(&key) {
+            self.by_use.remove(&previous.used);
         }
-        let lags = request.serializable && ordering::revision(response.header) < self.written;
-        if self.writes != since || lags || (revision > 0 && revision < self.compacted) {
+
+        let overlapped_a_write = self.writes != writes_before;
+        let member_lags = request.serializable && ordering::revision(response.header) < self.written;
+        let is_compacted = revision > 0 && revision < self.compacted;
+        if overlapped_a_write || member_lags || is_compacted {
             return;
         }
-        let range = KeyRange::from_wire(request.key.clone(), request.range_end.clone());
+
+        let range = if revision > 0 {
+            None
+        } else {
+            Some(KeyRange::from_wire(request.key.clone(), request.range_end.clone()))
+        };
         self.clock += 1;
-        let range = (revision <= 0).then_some(range);
         let cached = CacheEntry { response: response.clone(), range, revision, used: self.clock };
         self.by_use.insert(self.clock, key.clone());
         self.responses.insert(key, cached);
@@ -113,7 +122,8 @@ impl Cache {
         self.writes += 1;
         self.written = self.written.max(revision);
         self.drop_if(|cached| {
-            cached.range.iter().any(|cached| ranges.iter().any(|range| overlap(cached, range)))
+            let Some(cached_range) = &cached.range else { return false };
+            ranges.iter().any(|range| overlap(cached_range, range))
         });
     }
 
@@ -123,10 +133,10 @@ impl Cache {
         self.drop_if(|cached| cached.revision > 0 && cached.revision < revision);
     }
 
-    fn drop_if(&mut self, stale: impl Fn(&CacheEntry) -> bool) {
+    fn drop_if(&mut self, is_stale: impl Fn(&CacheEntry) -> bool) {
         let by_use = &mut self.by_use;
         self.responses.retain(|_, cached| {
-            let stale = stale(cached);
+            let stale = is_stale(cached);
             if stale {
                 by_use.remove(&cached.used);
             }

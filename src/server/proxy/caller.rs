@@ -17,7 +17,10 @@ pub struct Caller([Option<String>; METADATA_KEYS.len()]);
 
 impl Caller {
     pub(super) fn of(metadata: &MetadataMap) -> Self {
-        Self(METADATA_KEYS.map(|name| Some(metadata.get(name)?.to_str().ok()?.to_owned())))
+        Self(METADATA_KEYS.map(|name| {
+            let value = metadata.get(name)?.to_str().ok()?;
+            Some(value.to_owned())
+        }))
     }
 
     /// Returns a caller without a token that requires a leader. The proxy uses it for its own streams that must fail
@@ -35,7 +38,9 @@ impl Caller {
     pub fn request<M>(&self, message: M) -> Request<M> {
         let mut request = Request::new(message);
         for (name, value) in METADATA_KEYS.into_iter().zip(&self.0) {
-            if let Some(value) = value.as_ref().and_then(|value| AsciiMetadataValue::try_from(value).ok()) {
+            if let Some(value) = value
+                && let Ok(value) = AsciiMetadataValue::try_from(value)
+            {
                 request.metadata_mut().insert(name, value);
             }
         }

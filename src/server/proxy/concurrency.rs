@@ -145,6 +145,8 @@ impl Election for ConcurrencyProxy {
 }
 
 fn leave_leader(namespace: &Namespace, mut response: election::LeaderResponse) -> election::LeaderResponse {
-    response.kv.iter_mut().for_each(|kv| namespace.leave(kv));
+    if let Some(kv) = &mut response.kv {
+        namespace.leave(kv);
+    }
     response
 }

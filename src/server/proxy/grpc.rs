@@ -146,6 +146,7 @@ impl Proxy {
         if !options.sync.is_zero() {
             tokio::spawn(upstream.clone().follow_members(options.sync));
         }
+
         let runtime = production::runtime(upstream.clone(), page.proxy.clone());
         let services =
             Services::new(runtime, &options.namespace, experimental.ordering, &experimental.leasing_prefix);
@@ -163,7 +164,8 @@ impl Proxy {
         if !register.prefix.is_empty() {
             tokio::spawn(register.clone().run());
         }
-        let max = options.request_bytes_max;
+
+        let request_bytes_max = options.request_bytes_max;
         let routes = Routes {
             pages: Pages {
                 upstream: upstream.clone(),
@@ -173,11 +175,11 @@ impl Proxy {
                 profiles: options.profiles,
                 protected,
             },
-            kv: KvServer::new(kv).max_decoding_message_size(max),
-            watch: WatchServer::new(watch).max_decoding_message_size(max),
-            lease: LeaseServer::new(lease).max_decoding_message_size(max),
-            lock: LockServer::new(concurrency.clone()).max_decoding_message_size(max),
-            election: ElectionServer::new(concurrency).max_decoding_message_size(max),
+            kv: KvServer::new(kv).max_decoding_message_size(request_bytes_max),
+            watch: WatchServer::new(watch).max_decoding_message_size(request_bytes_max),
+            lease: LeaseServer::new(lease).max_decoding_message_size(request_bytes_max),
+            lock: LockServer::new(concurrency.clone()).max_decoding_message_size(request_bytes_max),
+            election: ElectionServer::new(concurrency).max_decoding_message_size(request_bytes_max),
             register,
             services,
             upstream,
@@ -254,7 +256,7 @@ impl Routes {
         let Remote { namespace, ordering, .. } = &self.services.kv.remote;
         let path = request.uri().path();
         let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or((path, ""));
-        let answer = match (service, method) {
+        let result = match (service, method) {
             // Forwarding bypasses the cache, the namespace and the ordering check.
             ("etcdserverpb.KV", "RangeStream") if namespace.is_none() && ordering.is_none() => {
                 return upstream.forward(request).await;
@@ -271,18 +273,18 @@ impl Routes {
             _ if is_forwarded(service, method) => return upstream.forward(request).await,
             _ => return Status::unimplemented("unknown service or method").into_http(),
         };
-        match answer {
-            Ok(answer) => answer,
-            Err(never) => match never {},
-        }
+        let Ok(response) = result;
+        response
     }
 
     /// Routes a gRPC request through [`Self::call`], and records the call in the proxy's gRPC metrics.
     async fn counted(&self, request: Request<Received>) -> Response<Body> {
         let Some(call) = self.pages.page.grpc.begin(request.uri().path(), request.headers()) else {
-            return self.call(request.map(Counted::plain)).await.map(Body::new);
+            let response = self.call(request.map(Counted::plain)).await;
+            return response.map(Body::new);
         };
-        let (head, body) = self.call(request.map(|body| call.request(body))).await.into_parts();
+        let request = request.map(|body| call.request(body));
+        let (head, body) = self.call(request).await.into_parts();
         let body = call.response(&head.headers, body);
         Response::from_parts(head, Body::new(body))
     }
@@ -298,8 +300,8 @@ impl Service<Request<Incoming>> for Proxy {
     }
 
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
-        let answer = self.respond(request.map(Either::Left));
-        Box::pin(async { Ok(answer.await) })
+        let response = self.respond(request.map(Either::Left));
+        Box::pin(async { Ok(response.await) })
     }
 }
 
@@ -316,10 +318,11 @@ impl Respond for Proxy {
                 }
                 let method = request.method().clone();
                 let uri = request.uri().clone();
-                return routes.pages.answer(method, &uri).await;
+                return routes.pages.respond(method, &uri).await;
             }
-            let Some(logged) = routes.logging.then(|| Logged::of(request.uri().path(), peer)).flatten()
-            else {
+
+            let logged = if routes.logging { Logged::of(request.uri().path(), peer) } else { None };
+            let Some(logged) = logged else {
                 return routes.counted(request).await;
             };
             let request = request.map(|body| Either::Right(Body::new(Arc::clone(&logged).request(body))));

@@ -28,26 +28,53 @@ pub struct KvProxy {
     pub(super) cache: Arc<Mutex<Cache>>,
 }
 
+/// The response to a request that may write.
+trait WriteResponse {
+    fn header(&self) -> Option<pb::ResponseHeader>;
+}
+
+impl WriteResponse for pb::PutResponse {
+    fn header(&self) -> Option<pb::ResponseHeader> {
+        self.header
+    }
+}
+
+impl WriteResponse for pb::DeleteRangeResponse {
+    fn header(&self) -> Option<pb::ResponseHeader> {
+        self.header
+    }
+}
+
+impl WriteResponse for pb::TxnResponse {
+    fn header(&self) -> Option<pb::ResponseHeader> {
+        self.header
+    }
+}
+
 impl KvProxy {
     fn cache(&self) -> MutexGuard<'_, Cache> {
         // The cache is consistent after each of its methods, so a poisoned lock is harmless.
         lock(&self.cache)
     }
 
-    /// Runs `request`, a write to `ranges`, and evicts the affected cached responses both before and after it. `header`
-    /// extracts the header from the response.
-    async fn write<R>(
+    /// Runs `request`, a write to `ranges`, and evicts the affected cached responses both before and after it.
+    async fn write<R: WriteResponse>(
         &self,
         ranges: &[KeyRange],
-        header: fn(&R) -> Option<pb::ResponseHeader>,
         request: impl Future<Output = Result<R, Status>>,
     ) -> Result<Response<R>, Status> {
         self.cache().written(ranges, 0);
-        let answer = request.await;
+        let result = request.await;
+
+        // A write that failed may still have been applied, so its ranges are evicted too.
+        let write_revision = match &result {
+            Ok(response) => revision(response.header()),
+            Err(_) => 0,
+        };
         let mut cache = self.cache();
-        cache.written(ranges, revision(answer.as_ref().ok().and_then(header)));
+        cache.written(ranges, write_revision);
         self.remote.runtime.measure(Metric::CacheKeys(cache.len()));
-        answer.map(Response::new)
+        result.map(Response::new)
     }
 }
 
@@ -56,33 +83,35 @@ impl Kv for KvProxy {
     async fn range(&self, request: Request<pb::RangeRequest>) -> Result<Response<pb::RangeResponse>, Status> {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
-        let since = self.cache().write_count();
+        let writes_before = self.cache().write_count();
         if request.serializable {
             let cached = self.cache().get(&caller, &request);
-            if let Some(answer) = cached.filter(|cached| revision(cached.header) >= self.remote.floor()) {
+            if let Some(response) = cached
+                && revision(response.header) >= self.remote.floor()
+            {
                 self.remote.runtime.measure(Metric::CacheHit);
-                return Ok(Response::new(answer));
+                return Ok(Response::new(response));
             }
             self.remote.runtime.measure(Metric::CacheMiss);
         }
-        let answer = match &self.leasing {
+
+        let response = match &self.leasing {
             Some(leasing) => leasing.range(&caller, request.clone()).await?,
             None => self.remote.range(&caller, request.clone()).await?,
         };
         let mut cache = self.cache();
-        cache.insert_fresh(&caller, &request, &answer, since);
+        cache.insert_fresh(&caller, &request, &response, writes_before);
         self.remote.runtime.measure(Metric::CacheKeys(cache.len()));
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     async fn put(&self, request: Request<pb::PutRequest>) -> Result<Response<pb::PutResponse>, Status> {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
         let ranges = [KeyRange::single(request.key.clone())];
-        let header = |response: &pb::PutResponse| response.header;
         match &self.leasing {
-            Some(leasing) => self.write(&ranges, header, leasing.put(&caller, request)).await,
-            None => self.write(&ranges, header, self.remote.put(&caller, request)).await,
+            Some(leasing) => self.write(&ranges, leasing.put(&caller, request)).await,
+            None => self.write(&ranges, self.remote.put(&caller, request)).await,
         }
     }
 
@@ -93,10 +122,9 @@ impl Kv for KvProxy {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
         let ranges = [KeyRange::from_wire(request.key.clone(), request.range_end.clone())];
-        let header = |response: &pb::DeleteRangeResponse| response.header;
         match &self.leasing {
-            Some(leasing) => self.write(&ranges, header, leasing.delete(&caller, request)).await,
-            None => self.write(&ranges, header, self.remote.delete(&caller, request)).await,
+            Some(leasing) => self.write(&ranges, leasing.delete(&caller, request)).await,
+            None => self.write(&ranges, self.remote.delete(&caller, request)).await,
         }
     }
 
@@ -104,10 +132,9 @@ impl Kv for KvProxy {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
         let ranges = written(request.success.iter().chain(&request.failure));
-        let header = |response: &pb::TxnResponse| response.header;
         match &self.leasing {
-            Some(leasing) => self.write(&ranges, header, leasing.txn(&caller, request)).await,
-            None => self.write(&ranges, header, self.remote.txn(&caller, request)).await,
+            Some(leasing) => self.write(&ranges, leasing.txn(&caller, request)).await,
+            None => self.write(&ranges, self.remote.txn(&caller, request)).await,
         }
     }
 
@@ -118,9 +145,9 @@ impl Kv for KvProxy {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
         let revision = request.revision;
-        let answer = self.remote.compact(&caller, request).await?;
+        let response = self.remote.compact(&caller, request).await?;
         self.cache().compacted(revision);
-        Ok(Response::new(answer))
+        Ok(Response::new(response))
     }
 
     type RangeStreamStream = Empty<Result<pb::RangeStreamResponse, Status>>;

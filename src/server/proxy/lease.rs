@@ -71,14 +71,18 @@ impl LeaseProxy {
     /// Sends the queued lease renewals to the cluster with the credentials of `caller`, reopening the stream as needed.
     /// Exits when no renewal has arrived for `idle_max`.
     async fn run(self, caller: Caller, mut queued: mpsc::UnboundedReceiver<Renewal>) {
-        while let Some(Some(first)) = self.runtime.timeout(self.runtime.limits.idle_max, queued.recv()).await
+        let idle_max = self.runtime.limits.idle_max;
+        while let Some(received) = self.runtime.timeout(idle_max, queued.recv()).await
+            && let Some(first) = received
         {
             let mut waiting = BTreeMap::new();
             if let Err(status) = self.renew_all(&caller, first, &mut queued, &mut waiting).await {
-                let waiters = waiting.into_values().flatten();
-                waiters.for_each(|waiter: oneshot::Sender<Renewed>| drop(waiter.send(Err(status.clone()))));
+                for waiter in waiting.into_values().flatten() {
+                    let _ = waiter.send(Err(status.clone()));
+                }
             }
         }
+
         // Close the queue under the lock, so that no renewal is queued in between.
         let mut queues = self.queues();
         queued.close();
@@ -99,23 +103,26 @@ impl LeaseProxy {
         waiting: &mut BTreeMap<i64, Vec<oneshot::Sender<Renewed>>>,
     ) -> Result<(), Status> {
         waiting.insert(first, vec![waiter]);
-        let (requests, sent) = mpsc::unbounded_channel();
+        let (requests, outgoing) = mpsc::unbounded_channel();
         let _ = requests.send(pb::LeaseKeepAliveRequest { id: first });
-        let mut answers = self.runtime.cluster.lease_keep_alive(caller, sent).await?;
+        let mut responses = self.runtime.cluster.lease_keep_alive(caller, outgoing).await?;
+
         loop {
             tokio::select! {
                 biased;
-                answer = answers.next() => {
-                    let answer = answer.transpose()?
-                        .ok_or_else(|| Status::unavailable("the cluster closed the lease keepalive stream"))?;
-                    for waiter in waiting.remove(&answer.id).unwrap_or_default() {
-                        let _ = waiter.send(Ok(answer));
+                response = responses.next() => {
+                    let Some(response) = response.transpose()? else {
+                        return Err(Status::unavailable("the cluster closed the lease keepalive stream"));
+                    };
+                    for waiter in waiting.remove(&response.id).unwrap_or_default() {
+                        let _ = waiter.send(Ok(response));
                     }
                 }
-                more = queued.recv() => {
-                    let Some((id, waiter)) = more else { return Ok(()) };
+                renewal = queued.recv() => {
+                    let Some((id, waiter)) = renewal else { return Ok(()) };
                     let waiters = waiting.entry(id).or_default();
                     waiters.push(waiter);
+                    // A renewal that is already in flight for this lease serves this client too.
                     if waiters.len() == 1 {
                         let _ = requests.send(pb::LeaseKeepAliveRequest { id });
                     }
@@ -158,10 +165,10 @@ impl Lease for LeaseProxy {
         request: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
         let caller = Caller::of(request.metadata());
-        let mut answer = self.runtime.cluster.lease_time_to_live(&caller, request.into_inner()).await?;
-        let keys = std::mem::take(&mut answer.get_mut().keys);
-        answer.get_mut().keys = self.namespace.leave_keys(keys);
-        Ok(answer)
+        let mut response = self.runtime.cluster.lease_time_to_live(&caller, request.into_inner()).await?;
+        let keys = std::mem::take(&mut response.get_mut().keys);
+        response.get_mut().keys = self.namespace.leave_keys(keys);
+        Ok(response)
     }
 
     async fn lease_leases(

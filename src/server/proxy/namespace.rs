@@ -35,10 +35,10 @@ impl Namespace {
     }
 
     pub(super) fn prefixed(&self, key: &[u8]) -> Bytes {
-        let mut whole = BytesMut::with_capacity(self.0.len() + key.len());
-        whole.extend_from_slice(&self.0);
-        whole.extend_from_slice(key);
-        whole.freeze()
+        let mut prefixed = BytesMut::with_capacity(self.0.len() + key.len());
+        prefixed.extend_from_slice(&self.0);
+        prefixed.extend_from_slice(key);
+        prefixed.freeze()
     }
 
     /// Translates a client's key range into the cluster's key space by adding the prefix. An empty `key` is rejected
@@ -80,7 +80,8 @@ impl Namespace {
 
     /// Strips the prefix from a key that the cluster has returned.
     pub(super) fn leave_key(&self, key: &mut Bytes) {
-        *key = key.slice(self.0.len().min(key.len())..);
+        let prefix_len = self.0.len().min(key.len());
+        *key = key.slice(prefix_len..);
     }
 
     /// Strips the prefix from the key of an encoded key-value pair that the cluster has returned.
@@ -94,14 +95,19 @@ impl Namespace {
         }
     }
 
+    /// Strips the prefix from the keys of all `kvs`, like [`Self::leave`].
+    pub(super) fn leave_all<'a>(&self, kvs: impl IntoIterator<Item = &'a mut RawKeyValue>) {
+        for kv in kvs {
+            self.leave(kv);
+        }
+    }
+
     pub(super) fn leave_txn(&self, txn: &mut TxnResponse) {
         for ResponseOp { response } in &mut txn.responses {
             match response {
-                Some(Response::ResponseRange(range)) => range.kvs.iter_mut().for_each(|kv| self.leave(kv)),
-                Some(Response::ResponsePut(put)) => put.prev_kv.iter_mut().for_each(|kv| self.leave(kv)),
-                Some(Response::ResponseDeleteRange(delete)) => {
-                    delete.prev_kvs.iter_mut().for_each(|kv| self.leave(kv));
-                }
+                Some(Response::ResponseRange(range)) => self.leave_all(&mut range.kvs),
+                Some(Response::ResponsePut(put)) => self.leave_all(&mut put.prev_kv),
+                Some(Response::ResponseDeleteRange(delete)) => self.leave_all(&mut delete.prev_kvs),
                 Some(Response::ResponseTxn(txn)) => self.leave_txn(txn),
                 None => {}
             }
@@ -109,13 +115,13 @@ impl Namespace {
     }
 
     pub(super) fn leave_event(&self, event: &mut Event) {
-        event.kv.iter_mut().chain(&mut event.prev_kv).for_each(|kv| self.leave(kv));
+        self.leave_all(&mut event.kv);
+        self.leave_all(&mut event.prev_kv);
     }
 
     /// Returns those of a lease's `keys` that are inside the namespace, with the prefix stripped.
     pub(super) fn leave_keys(&self, keys: Vec<Bytes>) -> Vec<Bytes> {
-        let inside = |key: Bytes| key.starts_with(&self.0).then(|| key.slice(self.0.len()..));
-        keys.into_iter().filter_map(inside).collect()
+        keys.into_iter().filter(|key| key.starts_with(&self.0)).map(|key| key.slice(self.0.len()..)).collect()
     }
 }
 

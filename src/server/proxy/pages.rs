@@ -48,7 +48,7 @@ pub(super) struct Pages {
 }
 
 impl Pages {
-    pub(super) async fn answer(&self, method: Method, uri: &Uri) -> Response<Body> {
+    pub(super) async fn respond(&self, method: Method, uri: &Uri) -> Response<Body> {
         let path = uri.path();
         if let Some(name) = path.strip_prefix(profiles::PATH)
             && self.profiles
@@ -65,10 +65,7 @@ impl Pages {
             "/proxy/metrics" => answer(StatusCode::OK, metrics::CONTENT_TYPE, self.page.render()),
             "/health" | "/proxy/health" if method != Method::GET => not_allowed("GET"),
             "/health" => health(self.read().await),
-            "/proxy/health" => health(match self.read().await {
-                Ok(()) => self.try_watch().await,
-                Err(reason) => Err(reason),
-            }),
+            "/proxy/health" => health(self.read_and_watch().await),
             _ => not_found(),
         }
     }
@@ -78,22 +75,34 @@ impl Pages {
     async fn read(&self) -> Result<(), String> {
         let caller = Caller::default();
         let read = self.remote.range(&caller, RangeRequest { key: KEY, ..RangeRequest::default() });
-        let late = |_| Status::deadline_exceeded("context deadline exceeded");
-        match timeout(READ_TIMEOUT, read).await.map_err(late).flatten() {
+        let result = match timeout(READ_TIMEOUT, read).await {
+            Ok(result) => result,
+            Err(_) => Err(Status::deadline_exceeded("context deadline exceeded")),
+        };
+        match result {
             Ok(_) => Ok(()),
             Err(status) if status.code() == Code::PermissionDenied => Ok(()),
             Err(status) => Err(format!("GET ERROR:{}", status.message())),
         }
     }
 
-    async fn try_watch(&self) -> Result<(), String> {
-        let watched = timeout(WATCH_TIMEOUT, self.watch.is_served(KEY)).await;
-        watched.map_err(|_| "WATCH TIMEOUT".to_owned())?.map_err(|status| status.message().to_owned())
+    /// Checks the proxy's health by reading a key, and then creating a watch on it.
+    async fn read_and_watch(&self) -> Result<(), String> {
+        self.read().await?;
+        match timeout(WATCH_TIMEOUT, self.watch.is_served(KEY)).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(status)) => Err(status.message().to_owned()),
+            Err(_) => Err("WATCH TIMEOUT".to_owned()),
+        }
     }
 
     /// Handles `/metrics` by fetching and returning the metrics page of one of the cluster's members.
     async fn member_metrics(&self) -> Response<Body> {
-        match timeout(METRICS_TIMEOUT, self.fetch("/metrics")).await.map_err(io::Error::from).flatten() {
+        let fetched = match timeout(METRICS_TIMEOUT, self.fetch("/metrics")).await {
+            Ok(fetched) => fetched,
+            Err(elapsed) => Err(elapsed.into()),
+        };
+        match fetched {
             Ok(page) if self.protected => {
                 answer(StatusCode::OK, metrics::CONTENT_TYPE, without_prefixes(&page))
             }
@@ -107,9 +116,10 @@ impl Pages {
 
     async fn fetch(&self, path: &str) -> io::Result<Bytes> {
         let (stream, host) = self.upstream.open_http().await?;
-        let request = Request::get(path).header(header::HOST, host).body(Body::empty());
-        let sent = send_once(stream, request.map_err(io::Error::other)?).await;
-        let (head, body) = sent.map_err(io::Error::other)?.into_parts();
+        let request =
+            Request::get(path).header(header::HOST, host).body(Body::empty()).map_err(io::Error::other)?;
+        let response = send_once(stream, request).await.map_err(io::Error::other)?;
+        let (head, body) = response.into_parts();
         let body = Limited::new(body, PAGE_BYTES_MAX).collect().await;
         if head.status != StatusCode::OK {
             return Err(io::Error::other(format!("the member responded with {}", head.status)));

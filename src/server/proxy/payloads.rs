@@ -31,7 +31,8 @@ impl Logged {
         let (service, name) = path.trim_start_matches('/').split_once('/')?;
         let method =
             DESCRIPTORS.get_service_by_name(service)?.methods().find(|method| method.name() == name)?;
-        Some(Arc::new(Self { method, peer: peer.map(|peer| peer.to_string()).unwrap_or_default() }))
+        let peer = peer.map(|peer| peer.to_string()).unwrap_or_default();
+        Some(Arc::new(Self { method, peer }))
     }
 
     /// Wraps a request body so that each gRPC message in it is logged as it is read.
@@ -41,7 +42,8 @@ impl Logged {
     {
         let mut messages = Messages::default();
         body.map_frame(move |frame| {
-            for message in frame.data_ref().map(|data| messages.feed(data)).unwrap_or_default() {
+            let Some(data) = frame.data_ref() else { return frame };
+            for message in messages.feed(data) {
                 tracing::info!(
                     "grpc.request.content" = content(self.method.input(), message),
                     "grpc.service" = self.method.parent_service().full_name(),
@@ -67,8 +69,10 @@ impl Logged {
         self.log_status(headers);
         let mut messages = Messages::default();
         body.map_frame(move |frame| {
-            for message in frame.data_ref().map(|data| messages.feed(data)).unwrap_or_default() {
-                self.log_response(&content(self.method.output(), message), None);
+            if let Some(data) = frame.data_ref() {
+                for message in messages.feed(data) {
+                    self.log_response(&content(self.method.output(), message), None);
+                }
             }
             if let Some(trailers) = frame.trailers_ref() {
                 self.log_status(trailers);
@@ -78,7 +82,9 @@ impl Logged {
     }
 
     fn log_status(&self, headers: &HeaderMap) {
-        if let Some(status) = Status::from_header_map(headers).filter(|status| status.code() != Code::Ok) {
+        if let Some(status) = Status::from_header_map(headers)
+            && status.code() != Code::Ok
+        {
             let error = format!("rpc error: code = {:?} desc = {}", status.code(), status.message());
             self.log_response("", Some(&error));
         }
@@ -99,9 +105,8 @@ impl Logged {
 /// Formats a protobuf message of the type `kind` as JSON, with secrets redacted. Returns an empty string if `message`
 /// is `None` or cannot be decoded.
 fn content(kind: MessageDescriptor, message: Option<Bytes>) -> String {
-    let Some(Ok(mut message)) = message.map(|bytes| DynamicMessage::decode(kind, bytes)) else {
-        return String::new();
-    };
+    let Some(bytes) = message else { return String::new() };
+    let Ok(mut message) = DynamicMessage::decode(kind, bytes) else { return String::new() };
     for name in SECRETS {
         if message.has_field_by_name(name) {
             message.set_field_by_name(name, Value::String("[redacted]".into()));
@@ -128,16 +133,17 @@ impl Messages {
             let skipped = self.skipped.min(self.buffer.len());
             self.skipped -= skipped;
             self.buffer.advance(skipped);
-            let Some(&[compressed, a, b, c, d]) = self.buffer.first_chunk::<PREFIX_BYTES>() else {
+
+            let Some(&[compressed, length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>() else {
                 return messages;
             };
-            let length = u32::from_be_bytes([a, b, c, d]) as usize;
+            let length = u32::from_be_bytes(length) as usize;
             if compressed != 0 || length > MESSAGE_BYTES_MAX {
                 self.skipped = PREFIX_BYTES + length;
                 messages.push(None);
             } else if self.buffer.len() >= PREFIX_BYTES + length {
-                messages
-                    .push(Some(self.buffer.split_to(PREFIX_BYTES + length).freeze().slice(PREFIX_BYTES..)));
+                let framed = self.buffer.split_to(PREFIX_BYTES + length).freeze();
+                messages.push(Some(framed.slice(PREFIX_BYTES..)));
             } else {
                 return messages;
             }

@@ -59,7 +59,7 @@ impl Process for Tokio {
 
 impl Upstream {
     fn kv(&self, channel: Channel) -> KvClient<Channel> {
-        KvClient::new(channel).max_decoding_message_size(self.answer_bytes_max())
+        KvClient::new(channel).max_decoding_message_size(self.response_bytes_max())
     }
 }
 
@@ -155,6 +155,7 @@ impl Cluster for Upstream {
         caller: &Caller,
         requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
     ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status> {
+        // `call_once` may call the closure again after a failure to send, but the receiver can be used only once.
         let requests = Mutex::new(Some(requests));
         let opened = self.call_once(caller, &(), |channel, request| {
             let requests = lock(&requests).take();
@@ -174,7 +175,7 @@ impl Cluster for Upstream {
     ) -> Result<Answers<pb::WatchResponse>, Status> {
         let (pool, picked) = pick(self.watch_pool()).await?;
         let mut client =
-            WatchClient::new(picked.channel.clone()).max_decoding_message_size(self.answer_bytes_max());
+            WatchClient::new(picked.channel.clone()).max_decoding_message_size(self.response_bytes_max());
         let opened = client.watch(caller.request(UnboundedReceiverStream::new(requests))).await;
         if opened.as_ref().is_err_and(is_transport) {
             pool.broken(&picked);
@@ -189,19 +190,19 @@ impl Cluster for Upstream {
     ) -> Result<Answers<pb::WatchResponse>, Status> {
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let opened = self.call(caller, create, |channel, request| async move {
-            let (requests, sent) = mpsc::channel(1);
+            let (requests, outgoing) = mpsc::channel(1);
             requests.try_send(request.get_ref().clone()).expect("new channel is full or closed");
-            let request = request.map(|_| ReceiverStream::new(sent));
-            let max = self.answer_bytes_max();
-            let answers = WatchClient::new(channel).max_decoding_message_size(max).watch(request).await?;
-            Ok(answers.map(|answers| (answers, requests)))
+            let request = request.map(|_| ReceiverStream::new(outgoing));
+            let max = self.response_bytes_max();
+            let responses = WatchClient::new(channel).max_decoding_message_size(max).watch(request).await?;
+            Ok(responses.map(|responses| (responses, requests)))
         });
-        let (answers, requests) = opened.await?.into_inner();
+        let (responses, requests) = opened.await?.into_inner();
         // Tie the request sender to the response stream. Dropping the sender closes the stream, whereas the cluster
         // would not notice that nobody reads the responses.
-        let answers = answers.inspect(move |_| {
-            let _kept = &requests;
+        let responses = responses.inspect(move |_| {
+            let _keep_open = &requests;
         });
-        Ok(answers.boxed())
+        Ok(responses.boxed())
     }
 }

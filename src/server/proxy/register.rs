@@ -65,10 +65,10 @@ impl Register {
             let key = Bytes::from(format!("{}/", self.prefix));
             let range_end = prefix_end(&key);
             let request = pb::RangeRequest { key, range_end, ..pb::RangeRequest::default() };
-            for kv in self.kv.range(Request::new(request)).await?.into_inner().kvs {
-                let entry =
-                    kv.decode_kv().ok().and_then(|kv| serde_json::from_slice::<Entry>(&kv.value).ok());
-                let Some(entry) = entry else { continue };
+            let response = self.kv.range(Request::new(request)).await?.into_inner();
+            for raw in response.kvs {
+                let Ok(kv) = raw.decode_kv() else { continue };
+                let Ok(entry) = serde_json::from_slice::<Entry>(&kv.value) else { continue };
                 let metadata = serde_json::from_str::<Metadata>(&entry.metadata).unwrap_or_default();
                 members.push(member(metadata.name, entry.addr));
             }
@@ -94,6 +94,7 @@ impl Register {
     async fn register(&self) -> Result<(), Status> {
         let grant = pb::LeaseGrantRequest { ttl: self.ttl, id: 0 };
         let lease = self.lease.lease_grant(Request::new(grant)).await?.into_inner().id;
+
         let metadata = json!({ "name": host_name() }).to_string();
         let entry = Entry { op: 0, addr: self.address.clone(), metadata };
         let value = serde_json::to_vec(&entry).map_err(io::Error::from)?;
@@ -101,10 +102,12 @@ impl Register {
         let put = pb::PutRequest { key, value: value.into(), lease, ..pb::PutRequest::default() };
         self.kv.put(Request::new(put)).await?;
         tracing::info!(addr = self.address, lease_ttl = self.ttl, "registered session with lease");
+
         let pause = Duration::from_millis(self.ttl.unsigned_abs() * 1_000 / 3);
         loop {
             tokio::time::sleep(pause).await;
-            if self.lease.renew(&Default::default(), lease).await?.ttl <= 0 {
+            let renewed = self.lease.renew(&Default::default(), lease).await?;
+            if renewed.ttl <= 0 {
                 tracing::warn!("session expired; possible network partition or server restart");
                 return Ok(());
             }

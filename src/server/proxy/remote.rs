@@ -65,9 +65,9 @@ impl Remote {
         mut request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
         self.namespace.enter(&mut request.key, &mut request.range_end)?;
-        let range = || self.runtime.cluster.range(caller, request.clone());
-        let mut response = self.read(range, |response: &pb::RangeResponse| response.header).await?;
-        response.kvs.iter_mut().for_each(|kv| self.namespace.leave(kv));
+        let send = || self.runtime.cluster.range(caller, request.clone());
+        let mut response = self.read(send, |response: &pb::RangeResponse| response.header).await?;
+        self.namespace.leave_all(&mut response.kvs);
         Ok(response)
     }
 
@@ -79,7 +79,7 @@ impl Remote {
         self.namespace.enter(&mut request.key, &mut Bytes::new())?;
         let mut response = self.runtime.cluster.put(caller, request).await?.into_inner();
         self.wrote(response.header);
-        response.prev_kv.iter_mut().for_each(|kv| self.namespace.leave(kv));
+        self.namespace.leave_all(&mut response.prev_kv);
         Ok(response)
     }
 
@@ -91,7 +91,7 @@ impl Remote {
         self.namespace.enter(&mut request.key, &mut request.range_end)?;
         let mut response = self.runtime.cluster.delete_range(caller, request).await?.into_inner();
         self.wrote(response.header);
-        response.prev_kvs.iter_mut().for_each(|kv| self.namespace.leave(kv));
+        self.namespace.leave_all(&mut response.prev_kvs);
         Ok(response)
     }
 
@@ -101,11 +101,13 @@ impl Remote {
         mut request: pb::TxnRequest,
     ) -> Result<pb::TxnResponse, Status> {
         self.namespace.enter_txn(&mut request)?;
-        let txn = || self.runtime.cluster.txn(caller, request.clone());
-        let mut response = if written(request.success.iter().chain(&request.failure)).is_empty() {
-            self.read(txn, |response: &pb::TxnResponse| response.header).await?
+        let send = || self.runtime.cluster.txn(caller, request.clone());
+        // `read` may send the request several times, which is safe only if it writes nothing.
+        let is_read_only = written(request.success.iter().chain(&request.failure)).is_empty();
+        let mut response = if is_read_only {
+            self.read(send, |response: &pb::TxnResponse| response.header).await?
         } else {
-            txn().await?.into_inner()
+            send().await?.into_inner()
         };
         self.wrote(response.header);
         self.namespace.leave_txn(&mut response);

@@ -179,7 +179,11 @@ impl Runtime {
 
     /// Runs `work` and returns its result, or `None` if it does not finish within `duration`.
     pub(super) async fn timeout<R>(&self, duration: Duration, work: impl Future<Output = R>) -> Option<R> {
-        tokio::select! { biased; result = work => Some(result), () = self.sleep(duration) => None }
+        tokio::select! {
+            biased;
+            result = work => Some(result),
+            () = self.sleep(duration) => None,
+        }
     }
 
     pub(super) fn measure(&self, metric: Metric) {

@@ -28,9 +28,13 @@ impl Services {
         let cache = Arc::new(Mutex::new(Cache::new(runtime.limits.cached_max)));
         let lease = LeaseProxy::new(runtime.clone(), namespace.clone());
         let watch = WatchProxy::new(runtime.clone(), namespace.clone());
-        let remote = Remote { runtime, namespace, ordering: ordering.then(Arc::default) };
-        let leasing =
-            (!leasing_prefix.is_empty()).then(|| Leasing::new(remote.clone(), lease.clone(), leasing_prefix));
+        let ordering = if ordering { Some(Arc::default()) } else { None };
+        let remote = Remote { runtime, namespace, ordering };
+        let leasing = if leasing_prefix.is_empty() {
+            None
+        } else {
+            Some(Leasing::new(remote.clone(), lease.clone(), leasing_prefix))
+        };
         Self { kv: KvProxy { remote, leasing, cache }, watch, lease }
     }
 
@@ -53,10 +57,11 @@ async fn recover_ordering(remote: &Remote) {
     while let Err(status) = remote.range(&Caller::default(), read.clone()).await {
         let error = status.message();
         if matches!(status.code(), Code::InvalidArgument | Code::PermissionDenied) {
-            return tracing::warn!(
+            tracing::warn!(
                 error,
                 "the proxy has no user to read with; ordering begins with the first response"
             );
+            return;
         }
         tracing::warn!(error, "ordering recovery failed, retrying in 1s");
         remote.runtime.sleep(Duration::from_secs(1)).await;

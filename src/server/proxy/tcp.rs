@@ -77,19 +77,20 @@ impl Gateway {
             let active: Vec<&Remote> =
                 self.remotes.iter().filter(|remote| remote.active.load(Relaxed)).collect();
             let targets: Vec<&Target> = active.iter().map(|remote| &remote.target).collect();
-            let picked = pick(&targets, self.turn.fetch_add(1, Relaxed), rand::random())?;
-            match dial(&active[picked].target).await {
+            let turn = self.turn.fetch_add(1, Relaxed);
+            let picked = pick(&targets, turn, rand::random())?;
+            let remote = active[picked];
+            let error = match dial(&remote.target).await {
                 Ok(server) => return Some(server),
-                Err(error) => {
-                    let remote = active[picked];
-                    let address = remote.target.address();
-                    tracing::warn!(address, interval = ?self.retry, %error, "deactivated endpoint");
-                    // Other connections may have failed at the same time; only the first starts the retry task.
-                    if remote.active.swap(false, Relaxed) {
-                        let index = self.remotes.iter().position(|other| std::ptr::eq(other, remote))?;
-                        tokio::spawn(Arc::clone(self).revive(index));
-                    }
-                }
+                Err(error) => error,
+            };
+
+            let address = remote.target.address();
+            tracing::warn!(address, interval = ?self.retry, %error, "deactivated endpoint");
+            // Other connections may have failed at the same time; only the first starts the retry task.
+            if remote.active.swap(false, Relaxed) {
+                let index = self.remotes.iter().position(|other| std::ptr::eq(other, remote))?;
+                tokio::spawn(Arc::clone(self).revive(index));
             }
         }
     }
@@ -122,20 +123,21 @@ async fn dial(target: &Target) -> io::Result<Socket> {
 /// if all weights are 0.
 fn pick(targets: &[&Target], turn: usize, drawn: u32) -> Option<usize> {
     let best = targets.iter().map(|target| target.priority).min()?;
-    let mut group: Vec<usize> = (0..targets.len()).filter(|at| targets[*at].priority == best).collect();
-    let total: u32 = group.iter().map(|at| u32::from(targets[*at].weight)).sum();
+    let mut group: Vec<usize> = (0..targets.len()).filter(|index| targets[*index].priority == best).collect();
+    let total: u32 = group.iter().map(|index| u32::from(targets[*index].weight)).sum();
     if total == 0 {
         return Some(group[turn % group.len()]);
     }
+
     // Targets with weight 0 come first, so that they are still picked occasionally.
-    group.sort_by_key(|at| targets[*at].weight > 0);
-    let mut left = drawn % (total + 1);
-    for at in &group {
-        let weight = u32::from(targets[*at].weight);
-        if left <= weight {
-            return Some(*at);
+    group.sort_by_key(|index| targets[*index].weight > 0);
+    let mut remaining = drawn % (total + 1);
+    for index in &group {
+        let weight = u32::from(targets[*index].weight);
+        if remaining <= weight {
+            return Some(*index);
         }
-        left -= weight;
+        remaining -= weight;
     }
     group.last().copied()
 }

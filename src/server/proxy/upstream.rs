@@ -68,13 +68,13 @@ impl Pools {
 pub(super) struct Upstream {
     /// The current connection pools, which are replaced when the members' client URLs change.
     pools: watch::Sender<Pools>,
-    answer_bytes_max: usize,
+    response_bytes_max: usize,
 }
 
 impl Upstream {
     /// Creates the client, and starts connecting to the endpoints in `reach` in the background.
-    pub(super) fn open(reach: Reach, answer_bytes_max: usize) -> Self {
-        Self { pools: watch::Sender::new(Pools::open(reach)), answer_bytes_max }
+    pub(super) fn open(reach: Reach, response_bytes_max: usize) -> Self {
+        Self { pools: watch::Sender::new(Pools::open(reach)), response_bytes_max }
     }
 
     pub(super) fn pool(&self) -> Arc<Pool> {
@@ -88,8 +88,8 @@ impl Upstream {
     }
 
     /// Returns the maximum size of a response that the proxy accepts from the cluster, in bytes.
-    pub(super) fn answer_bytes_max(&self) -> usize {
-        self.answer_bytes_max
+    pub(super) fn response_bytes_max(&self) -> usize {
+        self.response_bytes_max
     }
 
     /// Fetches the member list every `period`, and replaces the proxy's endpoints with the voters' client URLs if they
@@ -103,12 +103,13 @@ impl Upstream {
                 ClusterClient::new(channel).member_list(request).await
             });
             let members = match list.await {
-                Ok(answer) => answer.into_inner().members,
+                Ok(response) => response.into_inner().members,
                 Err(status) => {
                     tracing::warn!(%status, "failed to sync endpoints; keeping the current ones");
                     continue;
                 }
             };
+
             let voters = members.into_iter().filter(|member| !member.is_learner);
             let endpoints: Vec<String> = voters.flat_map(|member| member.client_ur_ls).collect();
             let reach = self.pool().reach().clone();
@@ -123,14 +124,14 @@ impl Upstream {
     /// `Host` header.
     pub(super) async fn open_http(&self) -> io::Result<(Stream, String)> {
         let pool = self.pool();
-        let mut failed = io::Error::other("no endpoints available");
+        let mut last_error = io::Error::other("no endpoints available");
         for endpoint in &pool.reach().endpoints {
             match pool.reach().security.open(endpoint).await {
                 Ok(stream) => return Ok((stream, without_scheme(endpoint).to_owned())),
-                Err(error) => failed = error,
+                Err(error) => last_error = error,
             }
         }
-        Err(failed)
+        Err(last_error)
     }
 
     /// Calls the gRPC `method` on the cluster with the credentials of `caller`. If a learner rejects the request, it is
@@ -199,6 +200,7 @@ impl Upstream {
             Ok(picked) => picked,
             Err(status) => return status.into_http(),
         };
+
         let (head, body) = request.into_parts();
         let mut request = http::Request::new(Body::new(body));
         *request.method_mut() = head.method;
@@ -206,13 +208,17 @@ impl Upstream {
         *request.version_mut() = Version::HTTP_2;
         *request.headers_mut() = head.headers;
         request.headers_mut().remove(header::HOST);
-        let answered = match picked.channel.ready().await {
+
+        let result = match picked.channel.ready().await {
             Ok(channel) => channel.call(request).await,
             Err(error) => Err(error),
         };
-        answered.unwrap_or_else(|error| {
-            pool.broken(&picked);
-            Status::unavailable(error.to_string()).into_http()
-        })
+        match result {
+            Ok(response) => response,
+            Err(error) => {
+                pool.broken(&picked);
+                Status::unavailable(error.to_string()).into_http()
+            }
+        }
     }
 }

@@ -57,14 +57,53 @@ struct Entry {
     /// The create revision of the leasing key for this cache entry, or `None` while the proxy is still trying to create
     /// that key.
     created: Option<Revision>,
-    /// The cached key-value pair. `None` if the value is unknown, and `Some(None)` if the key is known not to exist.
-    value: Option<Option<KeyValue>>,
+    /// `None` if the key's current value is unknown.
+    value: Option<Cached>,
 }
 
 impl Entry {
+    /// Forgets the cached value, and returns its size in bytes.
     fn take_value(&mut self) -> usize {
-        self.value.take().flatten().map_or(0, |kv| kv.value.len())
+        self.value.take().map_or(0, |cached| cached.value_bytes())
     }
+}
+
+/// The current state of a key that the proxy holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Cached {
+    /// The key is known not to exist.
+    Absent,
+    Present(KeyValue),
+}
+
+impl Cached {
+    pub fn key_value(&self) -> Option<&KeyValue> {
+        match self {
+            Self::Absent => None,
+            Self::Present(kv) => Some(kv),
+        }
+    }
+
+    fn value_bytes(&self) -> usize {
+        self.key_value().map_or(0, |kv| kv.value.len())
+    }
+}
+
+impl From<Option<KeyValue>> for Cached {
+    fn from(value: Option<KeyValue>) -> Self {
+        match value {
+            Some(kv) => Self::Present(kv),
+            None => Self::Absent,
+        }
+    }
+}
+
+/// A write that [`Held::begin_write`] has registered.
+pub(super) struct BegunWrite {
+    /// The id to pass to [`Held::end_write`].
+    pub id: u64,
+    /// Tickets for the held keys that the write's transaction can read back to refill the cache.
+    pub tickets: Vec<Ticket>,
 }
 
 /// A permit to cache the result of one read of `key`. It records when the read began, so that the result is discarded
@@ -110,12 +149,14 @@ impl Held {
     /// Clears the session and all cached keys. Their leasing keys need no deletion, because they disappear with the
     /// session's lease.
     pub fn end_session(&mut self) {
-        *self =
-            Self { writes: std::mem::take(&mut self.writes), clock: self.clock, ..Self::new(self.limits) };
+        // Writes in flight outlast the session. So does the clock, from which their ids come.
+        let writes = std::mem::take(&mut self.writes);
+        *self = Self { writes, clock: self.clock, ..Self::new(self.limits) };
     }
 
     fn live_session(&self, now: Instant) -> Option<LeaseId> {
-        self.session.filter(|(_, deadline)| now < *deadline).map(|(lease, _)| lease)
+        let (lease, deadline) = self.session?;
+        if now < deadline { Some(lease) } else { None }
     }
 
     fn tick(&mut self) -> u64 {
@@ -133,13 +174,13 @@ impl Held {
         self.header
     }
 
-    /// Returns the cached value of `key`, or `Some(None)` if the key is known not to exist. Returns `None` if nothing
-    /// is cached or the session may have expired.
-    pub fn value(&mut self, key: &Bytes, now: Instant) -> Option<Option<KeyValue>> {
+    /// Returns the cached state of `key`. Returns `None` if nothing is cached or the session may have expired.
+    pub fn value(&mut self, key: &Bytes, now: Instant) -> Option<Cached> {
         self.live_session(now)?;
         let used = self.tick();
         let entry = self.entries.get_mut(key)?;
-        if let Some(key) = self.by_use.remove(&std::mem::replace(&mut entry.used, used)) {
+        let previously_used = std::mem::replace(&mut entry.used, used);
+        if let Some(key) = self.by_use.remove(&previously_used) {
             self.by_use.insert(used, key);
         }
         entry.value.clone()
@@ -163,10 +204,12 @@ impl Held {
         let ticket = Ticket { key: Bytes::copy_from_slice(key), session, issued: self.tick() };
         match self.entries.get(key) {
             Some(Entry { created: Some(_), .. }) => return Next::Reload(ticket),
+            // Another read is acquiring the key.
             Some(_) => return Next::Forward,
             None if self.backoff.get(key).is_some_and(|until| now < *until) => return Next::Forward,
             None => {}
         }
+
         let added = ticket.issued;
         let entry = Entry { added, written: added, used: added, created: None, value: None };
         self.entries.insert(ticket.key.clone(), entry);
@@ -179,19 +222,21 @@ impl Held {
     /// If the key's entry was removed in the meantime, releases the leasing key instead.
     pub fn acquired(&mut self, ticket: &Ticket, value: Option<KeyValue>, header: Option<ResponseHeader>) {
         let created = Revision(header.unwrap_or_default().revision);
-        match self.entries.get_mut(&ticket.key).filter(|entry| entry.added == ticket.issued) {
-            Some(entry) => {
-                entry.created = Some(created);
-                self.store(ticket, value, header);
-            }
-            None => self.give_up(&ticket.key, created),
+        if let Some(entry) = self.entries.get_mut(&ticket.key)
+            && entry.added == ticket.issued
+        {
+            entry.created = Some(created);
+            self.store(ticket, value, header);
+        } else {
+            self.give_up(&ticket.key, created);
         }
     }
 
     /// Finishes an attempt to acquire the ticket's key. If the attempt did not create the leasing key, removes the
     /// key's cache entry.
     pub fn abandon(&mut self, ticket: &Ticket) {
-        if self.entries.get(&ticket.key).is_some_and(|e| e.added == ticket.issued && e.created.is_none()) {
+        let Some(entry) = self.entries.get(&ticket.key) else { return };
+        if entry.added == ticket.issued && entry.created.is_none() {
             self.remove(&ticket.key);
         }
     }
@@ -199,23 +244,34 @@ impl Held {
     /// Caches `value` for the ticket's key, unless a write to the key began after the ticket was issued. If the value
     /// is attached to a lease, releases the key instead.
     pub fn store(&mut self, ticket: &Ticket, value: Option<KeyValue>, header: Option<ResponseHeader>) {
-        let Some(entry) = self.entries.get_mut(&ticket.key).filter(|entry| entry.written <= ticket.issued)
-        else {
+        let Some(entry) = self.entries.get_mut(&ticket.key) else { return };
+        if entry.written > ticket.issued {
             return;
-        };
-        if value.as_ref().is_some_and(|kv| kv.lease != LeaseId(0)) {
-            return self.remove(&ticket.key);
         }
+        // A key with a lease can expire without a write, so its cached value could become stale.
+        if value.as_ref().is_some_and(|kv| kv.lease != LeaseId(0)) {
+            self.remove(&ticket.key);
+            return;
+        }
+
+        let cached = Cached::from(value);
         self.value_bytes -= entry.take_value();
-        self.value_bytes += value.as_ref().map_or(0, |kv| kv.value.len());
-        entry.value = Some(value);
-        self.header = header.filter(|header| header.revision > self.header.revision).unwrap_or(self.header);
+        self.value_bytes += cached.value_bytes();
+        entry.value = Some(cached);
+        if let Some(header) = header
+            && header.revision > self.header.revision
+        {
+            self.header = header;
+        }
         self.evict();
     }
 
+    fn exceeds_limits(&self) -> bool {
+        self.entries.len() > self.limits.held_keys_max || self.value_bytes > self.limits.held_bytes_max
+    }
+
     fn evict(&mut self) {
-        while (self.entries.len() > self.limits.held_keys_max
-            || self.value_bytes > self.limits.held_bytes_max)
+        while self.exceeds_limits()
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
             self.remove(&oldest);
@@ -227,7 +283,9 @@ impl Held {
         let Some(mut entry) = self.entries.remove(key) else { return };
         self.by_use.remove(&entry.used);
         self.value_bytes -= entry.take_value();
-        if let (Some(created), Some(session)) = (entry.created, self.session()) {
+        if let Some(created) = entry.created
+            && let Some(session) = self.session()
+        {
             self.releases.push(Release { key: key.clone(), created, session });
         }
     }
@@ -235,6 +293,7 @@ impl Held {
     /// Queues the deletion of this proxy's leasing key for `key` that has the create revision `created`, even if no
     /// cache entry refers to it. Also removes any cache entry for `key`.
     pub fn give_up(&mut self, key: &Bytes, created: Revision) {
+        // If the entry refers to this leasing key, `remove` queues the deletion.
         if let Some(session) = self.session()
             && self.created(key) != Some(created)
         {
@@ -262,40 +321,52 @@ impl Held {
     }
 
     fn keys_in(&self, ranges: &[KeyRange]) -> Vec<Bytes> {
-        let keys = |range: &KeyRange| {
-            let from = self.entries.range(range.start.clone()..).map(|(key, _)| key);
-            from.take_while(|key| range.contains(key)).cloned().collect::<Vec<_>>()
-        };
-        ranges.iter().flat_map(keys).collect()
+        let mut keys = Vec::new();
+        for range in ranges {
+            for (key, _) in self.entries.range(range.start.clone()..) {
+                if !range.contains(key) {
+                    break;
+                }
+                keys.push(key.clone());
+            }
+        }
+        keys
     }
 
-    /// Registers a write to `ranges`, and clears the cached values that it may change. Returns the write's id for
-    /// `end_write`, and tickets for the held keys that the write's transaction can read back to refill the cache.
-    pub fn begin_write(&mut self, ranges: Vec<KeyRange>) -> (u64, Vec<Ticket>) {
+    /// Registers a write to `ranges`, and clears the cached values that it may change.
+    pub fn begin_write(&mut self, ranges: Vec<KeyRange>) -> BegunWrite {
         let write = self.tick();
         let mut tickets = Vec::new();
         for key in self.keys_in(&ranges) {
-            let session = self.session().filter(|_| !self.is_written(&key));
-            let Some(entry) = self.entries.get_mut(&key).filter(|entry| entry.written != write) else {
+            let Some(entry) = self.entries.get_mut(&key) else { continue };
+            // A key that is in several of the ranges appears several times.
+            if entry.written == write {
                 continue;
-            };
+            }
             entry.written = write;
             self.value_bytes -= entry.take_value();
-            if let (Some(session), Some(_)) = (session, entry.created) {
+
+            // Another write in flight may be applied after this one, so the value read back could be stale.
+            if entry.created.is_some()
+                && !self.is_written(&key)
+                && let Some(session) = self.session()
+            {
                 tickets.push(Ticket { key, session, issued: write });
             }
         }
         self.writes.insert(write, ranges);
-        (write, tickets)
+        BegunWrite { id: write, tickets }
     }
 
     /// Unregisters the in-flight write with the id `write`. If `keep` is false, the proxy also releases all keys that
     /// it holds in the write's ranges.
     pub fn end_write(&mut self, write: u64, keep: bool) {
-        if let Some(ranges) = self.writes.remove(&write)
-            && !keep
-        {
-            self.keys_in(&ranges).iter().for_each(|key| self.remove(key));
+        let Some(ranges) = self.writes.remove(&write) else { return };
+        if keep {
+            return;
+        }
+        for key in self.keys_in(&ranges) {
+            self.remove(&key);
         }
     }
 }
@@ -334,7 +405,8 @@ mod tests {
     }
 
     fn write(held: &mut Held) -> (u64, Vec<Ticket>) {
-        held.begin_write(vec![KeyRange::from_wire("a".into(), "z".into())])
+        let begun = held.begin_write(vec![KeyRange::from_wire("a".into(), "z".into())]);
+        (begun.id, begun.tickets)
     }
 
     fn release(key: &Bytes) -> [Release; 1] {
@@ -345,7 +417,7 @@ mod tests {
     fn a_value_lasts_until_the_deadline_or_the_end_of_the_session() {
         let (mut held, now) = with_session();
         acquire(&mut held, &KEY, kv("1"), now);
-        assert_eq!(held.value(&KEY, now.after(59_000)), Some(kv("1")));
+        assert_eq!(held.value(&KEY, now.after(59_000)), Some(kv("1").into()));
         assert_eq!(held.value(&KEY, now.after(60_000)), None);
         held.end_session();
         held.renewed(LeaseId(8), now.after(60_000));
@@ -386,7 +458,7 @@ mod tests {
 
         let after = ticket(held.next(&KEY, now));
         held.store(&after, kv("third"), at(7));
-        assert_eq!((held.value(&KEY, now), held.header().revision), (Some(kv("third")), 7));
+        assert_eq!((held.value(&KEY, now), held.header().revision), (Some(kv("third").into()), 7));
     }
 
     #[test]

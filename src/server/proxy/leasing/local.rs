@@ -28,25 +28,24 @@ pub(super) fn response(
     value: Option<&KeyValue>,
     header: Option<ResponseHeader>,
 ) -> RangeResponse {
-    // A bound of 0 means no bound.
-    let within = |revision: Revision, min: Revision, max: Revision| {
-        revision >= min && (max == Revision(0) || revision <= max)
+    let Some(kv) = value else {
+        return RangeResponse { header, kvs: Vec::new(), more: false, count: 0 };
     };
-    let shown = value.filter(|kv| {
-        !read.count_only
-            && within(kv.modified, read.min_mod_revision, read.max_mod_revision)
-            && within(kv.created, read.min_create_revision, read.max_create_revision)
-    });
-    let encode = |kv: &KeyValue| match read.keys_only {
-        true => RawKeyValue::encode(&KeyValue { value: Default::default(), ..kv.clone() }),
-        false => RawKeyValue::encode(kv),
+    let passes_filters = is_within(kv.modified, read.min_mod_revision, read.max_mod_revision)
+        && is_within(kv.created, read.min_create_revision, read.max_create_revision);
+    let kvs = if read.count_only || !passes_filters {
+        Vec::new()
+    } else if read.keys_only {
+        vec![RawKeyValue::encode(&KeyValue { value: Default::default(), ..kv.clone() })]
+    } else {
+        vec![RawKeyValue::encode(kv)]
     };
-    RangeResponse {
-        header,
-        kvs: Vec::from_iter(shown.map(encode)),
-        more: false,
-        count: value.is_some().into(),
-    }
+    RangeResponse { header, kvs, more: false, count: 1 }
+}
+
+/// Returns whether `revision` is within the inclusive bounds of a revision filter. A bound of 0 means no bound.
+fn is_within(revision: Revision, min: Revision, max: Revision) -> bool {
+    revision >= min && (max == Revision(0) || revision <= max)
 }
 
 /// Returns the header for a response from the leasing cache, with a revision of at least `floor`. Raising the revision
@@ -58,8 +57,11 @@ fn header(held: &Held, floor: i64) -> ResponseHeader {
 /// Serves `read` from the leasing cache, with a header revision of at least `floor`. Returns `None` if the read must go
 /// to the cluster.
 pub(super) fn range(held: &mut Held, read: &RangeRequest, floor: i64, now: Instant) -> Option<RangeResponse> {
-    let value = held.value(is_simple(read).then_some(&read.range.start)?, now)?;
-    Some(response(read, value.as_ref(), Some(header(held, floor))))
+    if !is_simple(read) {
+        return None;
+    }
+    let value = held.value(&read.range.start, now)?;
+    Some(response(read, value.key_value(), Some(header(held, floor))))
 }
 
 /// Serves a transaction from the leasing cache if it compares only cached keys, and the chosen branch only reads cached
@@ -67,19 +69,24 @@ pub(super) fn range(held: &mut Held, read: &RangeRequest, floor: i64, now: Insta
 pub(super) fn txn(held: &mut Held, txn: &TxnRequest, floor: i64, now: Instant) -> Option<TxnResponse> {
     let mut succeeded = true;
     for compare in &txn.compare {
-        let key = (compare.range.end == RangeEnd::Single).then_some(&compare.range.start)?;
-        succeeded &= holds_for_key(compare, held.value(key, now)?.as_ref());
+        if compare.range.end != RangeEnd::Single {
+            return None;
+        }
+        let value = held.value(&compare.range.start, now)?;
+        succeeded &= holds_for_key(compare, value.key_value());
     }
+
     let ops = if succeeded { &txn.success } else { &txn.failure };
-    let read = |op: &Op| {
+    let mut responses = Vec::new();
+    for op in ops {
         let Op::Range(read) = op else { return None };
-        Some(ResponseOp { response: Some(Response::ResponseRange(range(held, read, floor, now)?)) })
-    };
-    let responses: Vec<_> = ops.iter().map(read).collect::<Option<_>>()?;
+        let response = range(held, read, floor, now)?;
+        responses.push(ResponseOp { response: Some(Response::ResponseRange(response)) });
+    }
+
     let uses_held_keys = !txn.compare.is_empty() || !responses.is_empty();
-    (uses_held_keys && check_txn(txn, TXN_OPS_MAX).is_ok()).then(|| TxnResponse {
-        header: Some(header(held, floor)),
-        succeeded,
-        responses,
-    })
+    if !uses_held_keys || check_txn(txn, TXN_OPS_MAX).is_err() {
+        return None;
+    }
+    Some(TxnResponse { header: Some(header(held, floor)), succeeded, responses })
 }

@@ -87,16 +87,21 @@ impl Leasing {
         if caller.has_token() || !local::is_simple(&read) || self.prefix.all().contains(&request.key) {
             return self.remote.range(caller, request).await;
         }
+
         let now = self.runtime().now();
-        if let Some(response) = self.change(|held| local::range(held, &read, self.remote.floor(), now)) {
+        let cached = self.change(|held| local::range(held, &read, self.remote.floor(), now));
+        if let Some(response) = cached {
             return Ok(response);
         }
+
         let next =
             if read.serializable { Next::Forward } else { self.change(|held| held.next(&request.key, now)) };
         let found = match next {
             Next::Forward => return self.remote.range(caller, request).await,
             Next::Reload(ticket) => {
-                let found = self.remote.range(caller, kv::range_to_wire(&get(&request.key))).await?;
+                // The client's request may have filters, but the cache needs the whole key-value pair.
+                let plain_read = kv::range_to_wire(&get(&request.key));
+                let found = self.remote.range(caller, plain_read).await?;
                 let value = first(&found)?;
                 self.change(|held| held.store(&ticket, value, found.header));
                 found
@@ -106,7 +111,8 @@ impl Leasing {
                 let (done, acquired) = oneshot::channel();
                 let acquire = Arc::clone(self).acquire(caller.clone(), ticket);
                 self.runtime().spawn(async move { drop(done.send(acquire.await)) });
-                match acquired.await.map_err(|error| Status::internal(error.to_string()))? {
+                let result = acquired.await.map_err(|error| Status::internal(error.to_string()))?;
+                match result {
                     Ok(found) => found,
                     Err(status) if status.code() == Code::Unavailable => return Err(status),
                     // A cluster that rejects writes may still serve the read.
@@ -114,46 +120,61 @@ impl Leasing {
                 }
             }
         };
-        Ok(local::response(&read, first(&found)?.as_ref(), found.header))
+        let value = first(&found)?;
+        Ok(local::response(&read, value.as_ref(), found.header))
     }
 
     /// Reads the ticket's key and, in the same transaction, creates its leasing key if no proxy has one, so that the
     /// value can be cached. A key that is attached to a lease is not acquired, because it can expire without a write.
     async fn acquire(self: Arc<Self>, caller: Caller, ticket: Ticket) -> Result<pb::RangeResponse, Status> {
+        let result = self.try_acquire(&caller, &ticket).await;
+        self.held().abandon(&ticket);
+        // The cluster responds with `NotFound` to a put whose lease does not exist.
+        if result.as_ref().is_err_and(|status| status.code() == Code::NotFound) {
+            self.lease_suspect.notify_one();
+        }
+        result
+    }
+
+    /// Sends the transaction of [`Self::acquire`], and records its outcome in the cache.
+    async fn try_acquire(
+        self: &Arc<Self>,
+        caller: &Caller,
+        ticket: &Ticket,
+    ) -> Result<pb::RangeResponse, Status> {
         let leasing_key = self.prefix.prefixed(&ticket.key);
         let unleased = Compare {
             range: KeyRange::single(ticket.key.clone()),
             target: CompareTarget::Lease(LeaseId(0)),
             result: CompareResult::Equal,
         };
-        let take = PutRequest { key: leasing_key.clone(), lease: ticket.session, ..PutRequest::default() };
+        let put_leasing_key =
+            PutRequest { key: leasing_key.clone(), lease: ticket.session, ..PutRequest::default() };
         let txn = TxnRequest {
             compare: vec![created_at(&leasing_key, Revision(0)), unleased],
-            success: vec![Op::Range(get(&ticket.key)), Op::Put(take)],
+            success: vec![Op::Range(get(&ticket.key)), Op::Put(put_leasing_key)],
             failure: vec![Op::Range(get(&ticket.key)), Op::Range(get(&leasing_key))],
         };
-        let acquired = async {
-            let response = self.remote.txn(&caller, kv::txn_to_wire(&txn)).await?;
-            let header = response.header;
-            let mut reads = ranges(response.responses);
-            let found = pb::RangeResponse { header, ..reads.next().ok_or_else(unexpected)? };
-            let value = first(&found)?;
-            if response.succeeded {
-                self.change(|held| held.acquired(&ticket, value, header));
-            } else if let Some(owner) = first(&reads.next().ok_or_else(unexpected)?)?
-                && owner.lease == ticket.session
-            {
-                // This proxy's leasing key is left over from a request whose outcome was unknown.
-                self.change(|held| held.give_up(&ticket.key, owner.created));
-            }
-            Ok::<_, Status>(found)
-        };
-        let found = acquired.await;
-        self.held().abandon(&ticket);
-        if found.as_ref().is_err_and(|status| status.code() == Code::NotFound) {
-            self.lease_suspect.notify_one();
+        let response = self.remote.txn(caller, kv::txn_to_wire(&txn)).await?;
+
+        let header = response.header;
+        let mut reads = ranges(response.responses);
+        let mut found = reads.next().ok_or_else(unexpected)?;
+        found.header = header;
+        let value = first(&found)?;
+        if response.succeeded {
+            self.change(|held| held.acquired(ticket, value, header));
+            return Ok(found);
         }
-        found
+
+        let leasing_key_read = reads.next().ok_or_else(unexpected)?;
+        if let Some(owner) = first(&leasing_key_read)?
+            && owner.lease == ticket.session
+        {
+            // This proxy's leasing key is left over from a request whose outcome was unknown.
+            self.change(|held| held.give_up(&ticket.key, owner.created));
+        }
+        Ok(found)
     }
 }
 
@@ -176,8 +197,11 @@ fn ranges(responses: impl IntoIterator<Item = pb::ResponseOp>) -> impl Iterator<
     })
 }
 
-fn first(found: &pb::RangeResponse) -> Result<Option<KeyValue>, Status> {
-    found.kvs.first().map(|kv| kv.decode_kv().map_err(|_| unexpected())).transpose()
+/// Decodes the first key-value pair of `response`, if it has one.
+fn first(response: &pb::RangeResponse) -> Result<Option<KeyValue>, Status> {
+    let Some(raw) = response.kvs.first() else { return Ok(None) };
+    let kv = raw.decode_kv().map_err(|_| unexpected())?;
+    Ok(Some(kv))
 }
 
 fn unexpected() -> Status {

@@ -33,39 +33,42 @@ struct Session {
     revision: i64,
 }
 
-/// Returns the time before which a lease has certainly not expired, given that its grant or renewal was sent at `sent`
-/// and returned `ttl` seconds.
-fn deadline(sent: Instant, ttl: i64) -> Instant {
-    sent.after((ttl.unsigned_abs() * 1_000).saturating_sub(DRIFT_MS))
+/// Returns the time before which a lease has certainly not expired, given that its grant or renewal was sent at
+/// `sent_at` and returned `ttl` seconds.
+fn deadline(sent_at: Instant, ttl: i64) -> Instant {
+    sent_at.after((ttl.unsigned_abs() * 1_000).saturating_sub(DRIFT_MS))
 }
 
 impl Leasing {
     /// Spawns the task that maintains a leasing session and replaces it whenever it is lost. Returns after the first
     /// attempt to create a session, even if that attempt failed.
     pub(in crate::server::proxy) async fn start(self: Arc<Self>) {
-        let mut begun = self.begin().await;
-        self.runtime().clone().spawn(async move {
-            let mut logged = None;
-            loop {
-                match begun {
-                    Ok(session) => {
-                        logged = None;
-                        self.serve(session).await;
-                    }
-                    Err(status) => {
-                        if logged.replace(status.code()) != Some(status.code()) {
-                            let error = status.message();
-                            tracing::warn!(
-                                error,
-                                "failed to create a leasing session; reads go to the cluster"
-                            );
-                        }
-                        self.runtime().sleep(RETRY_PAUSE).await;
-                    }
+        let first_attempt = self.begin().await;
+        let runtime = self.runtime().clone();
+        runtime.spawn(self.maintain(first_attempt));
+    }
+
+    /// Serves one session after another. `begun` is the outcome of the first attempt to create one.
+    async fn maintain(self: Arc<Self>, mut begun: Result<Session, Status>) {
+        // A failure that repeats is logged only once.
+        let mut logged = None;
+        loop {
+            match begun {
+                Ok(session) => {
+                    logged = None;
+                    self.serve(session).await;
                 }
-                begun = self.begin().await;
+                Err(status) => {
+                    if logged != Some(status.code()) {
+                        logged = Some(status.code());
+                        let error = status.message();
+                        tracing::warn!(error, "failed to create a leasing session; reads go to the cluster");
+                    }
+                    self.runtime().sleep(RETRY_PAUSE).await;
+                }
             }
-        });
+            begun = self.begin().await;
+        }
     }
 
     fn ttl(&self) -> Duration {
@@ -73,11 +76,11 @@ impl Leasing {
     }
 
     async fn begin(&self) -> Result<Session, Status> {
-        let sent = self.runtime().now();
+        let sent_at = self.runtime().now();
         let grant = Request::new(pb::LeaseGrantRequest { ttl: self.runtime().limits.session_ttl, id: 0 });
         let granted = self.leases.lease_grant(grant).await?.into_inner();
         let lease = LeaseId(granted.id);
-        let deadline = deadline(sent, granted.ttl);
+        let deadline = deadline(sent_at, granted.ttl);
         self.held().renewed(lease, deadline);
         tracing::info!(lease = format!("{:016x}", lease.0), "created leasing session");
         Ok(Session { lease, deadline, revision: revision(granted.header) })
@@ -107,7 +110,8 @@ impl Leasing {
                 Some(Err(status)) if status.code() == Code::NotFound => return,
                 Some(Err(status)) if status.code() != Code::Unavailable => {
                     let error = status.message();
-                    return tracing::warn!(error, "failed to revoke the lease of the lost leasing session");
+                    tracing::warn!(error, "failed to revoke the lease of the lost leasing session");
+                    return;
                 }
                 Some(Err(_)) | None => self.runtime().sleep(RETRY_PAUSE).await,
             }
@@ -117,21 +121,22 @@ impl Leasing {
     async fn keep_alive(&self, session: &Session) -> &'static str {
         let caller = Caller::default();
         let period = self.ttl() / 3;
-        let mut until = session.deadline;
+        let mut valid_until = session.deadline;
         let mut pause = period;
         loop {
             // Renew when the pause ends, or earlier if the lease is suspected to be gone.
             self.runtime().timeout(pause, self.lease_suspect.notified()).await;
-            let sent = self.runtime().now();
-            let left = Duration::from_millis(until.since(sent));
-            pause = match self.runtime().timeout(left, self.leases.renew(&caller, session.lease.0)).await {
+            let sent_at = self.runtime().now();
+            let remaining = Duration::from_millis(valid_until.since(sent_at));
+            let renewal = self.leases.renew(&caller, session.lease.0);
+            pause = match self.runtime().timeout(remaining, renewal).await {
                 Some(Ok(renewed)) if renewed.ttl <= 0 => return "the lease has expired or was revoked",
                 Some(Ok(renewed)) => {
-                    until = deadline(sent, renewed.ttl);
-                    self.held().renewed(session.lease, until);
+                    valid_until = deadline(sent_at, renewed.ttl);
+                    self.held().renewed(session.lease, valid_until);
                     period
                 }
-                Some(Err(_)) if sent < until => RETRY_PAUSE,
+                Some(Err(_)) if sent_at < valid_until => RETRY_PAUSE,
                 Some(Err(_)) | None => return "the lease could not be renewed in time",
             };
         }
@@ -158,7 +163,8 @@ impl Leasing {
                     if response.canceled {
                         return "the watch of the leasing keys was canceled";
                     }
-                    if response.events.is_empty() && !response.created {
+                    let is_progress_notification = response.events.is_empty() && !response.created;
+                    if is_progress_notification {
                         create.start_revision = create.start_revision.max(revision(response.header) + 1);
                     }
                     for event in response.events {
@@ -199,8 +205,10 @@ impl Leasing {
             success: vec![Op::Delete(delete)],
             failure: Vec::new(),
         };
-        let is_current = || self.held().session() == Some(session);
-        while is_current() && self.remote.txn(&Caller::default(), kv::txn_to_wire(&txn)).await.is_err() {
+        while self.held().session() == Some(session) {
+            if self.remote.txn(&Caller::default(), kv::txn_to_wire(&txn)).await.is_ok() {
+                return;
+            }
             self.runtime().sleep(RETRY_PAUSE).await;
         }
     }

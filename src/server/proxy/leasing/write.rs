@@ -6,7 +6,11 @@ use std::{sync::Arc, time::Duration};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tonic::Status;
 
-use super::{Leasing, REVOKE, created_at, first, get, held::Ticket, local, ranges, unexpected};
+use super::{
+    Leasing, REVOKE, created_at, first, get,
+    held::{BegunWrite, Held, Ticket},
+    local, ranges, unexpected,
+};
 use crate::{
     mvcc::{Compare, CompareResult, CompareTarget, Op, PutRequest, RangeRequest, TxnRequest},
     server::proxy::{cache::overlap, caller::Caller, ordering::revision, remote::written},
@@ -33,13 +37,13 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// the held keys in the write's ranges unless `keep` was set after a successful write.
 struct Write<'a> {
     leasing: &'a Arc<Leasing>,
-    number: u64,
+    id: u64,
     keep: bool,
 }
 
 impl Drop for Write<'_> {
     fn drop(&mut self) {
-        self.leasing.change(|held| held.end_write(self.number, self.keep));
+        self.leasing.change(|held| held.end_write(self.id, self.keep));
     }
 }
 
@@ -75,9 +79,9 @@ impl Leasing {
     ) -> Result<pb::TxnResponse, Status> {
         if !caller.has_token() {
             let txn = kv::txn(request.clone());
-            if let Some(response) =
-                self.change(|held| local::txn(held, &txn, self.remote.floor(), self.runtime().now()))
-            {
+            let cached =
+                self.change(|held| local::txn(held, &txn, self.remote.floor(), self.runtime().now()));
+            if let Some(response) = cached {
                 return Ok(response);
             }
         }
@@ -100,9 +104,15 @@ impl Leasing {
         let mut guards = self.guards(&changed)?;
         // A write that overlaps the leasing prefix may delete this proxy's own leasing keys.
         let keep = !changed.iter().any(|range| overlap(range, &self.prefix.all()));
-        let (number, mut tickets) = self.held().begin_write(changed);
-        let mut write = Write { leasing: self, number, keep: false };
-        tickets.truncate(if keep && !caller.has_token() { EXTRA_OPS_MAX - 1 } else { 0 });
+        let BegunWrite { id, mut tickets } = self.held().begin_write(changed);
+        // `keep` is set only after a success: a write that fails or is canceled may still be applied later.
+        let mut write = Write { leasing: self, id, keep: false };
+        if keep && !caller.has_token() {
+            tickets.truncate(EXTRA_OPS_MAX - 1);
+        } else {
+            tickets.clear();
+        }
+
         loop {
             let mut txn = kv::txn_to_wire(&guarded(&guards, &tickets));
             txn.success.insert(0, op.clone());
@@ -110,59 +120,71 @@ impl Leasing {
             let mut responses = responses.into_iter();
             if succeeded {
                 let response = responses.next().and_then(|op| op.response).ok_or_else(unexpected)?;
-                for (ticket, found) in tickets.iter().zip(ranges(responses)) {
-                    let value = first(&found)?;
+                for (ticket, read) in tickets.iter().zip(ranges(responses)) {
+                    let value = first(&read)?;
                     self.change(|held| held.store(ticket, value, header));
                 }
                 write.keep = keep;
                 return Ok((response, header));
             }
-            let owners = ranges(responses).flat_map(|found| found.kvs).map(|kv| kv.decode_kv());
-            let mut owners: Vec<KeyValue> = owners.collect::<Result<_, _>>().map_err(|_| unexpected())?;
+
+            // A guard has failed, and the responses list the leasing keys in the guarded ranges.
+            let mut owners = Vec::new();
+            for raw in ranges(responses).flat_map(|read| read.kvs) {
+                owners.push(raw.decode_kv().map_err(|_| unexpected())?);
+            }
             let session = self.held().session();
             owners.retain(|owner| Some(owner.lease) != session);
-            let revoked = stream::iter(owners).map(Ok::<_, Status>);
-            revoked.try_for_each_concurrent(REVOKES_MAX, |owner| self.revoke(caller, owner)).await?;
+            stream::iter(owners)
+                .map(Ok::<_, Status>)
+                .try_for_each_concurrent(REVOKES_MAX, |owner| self.revoke(caller, owner))
+                .await?;
             // All other proxies' leasing keys created up to this revision are gone.
-            guards.iter_mut().for_each(|guard| guard.newest = Revision(revision(header)));
+            for guard in &mut guards {
+                guard.newest = Revision(revision(header));
+            }
         }
     }
 
     fn guards(&self, changed: &[KeyRange]) -> Result<Vec<Guard>, Status> {
         let held = self.held();
-        let guard = |range: &KeyRange| -> Result<Guard, Status> {
-            let own = held.created(&range.start).filter(|_| range.end == RangeEnd::Single);
-            let mut key = range.start.clone();
-            let mut end = range.wire_end();
-            self.prefix.enter(&mut key, &mut end)?;
-            Ok(Guard { leasing_keys: KeyRange::from_wire(key, end), newest: own.unwrap_or_default() })
-        };
         if changed.len() > EXTRA_OPS_MAX {
-            [cover(changed)].iter().map(guard).collect()
-        } else {
-            changed.iter().map(guard).collect()
+            return Ok(vec![self.guard(&held, &cover(changed))?]);
         }
+        changed.iter().map(|range| self.guard(&held, range)).collect()
+    }
+
+    /// Returns the guard for a write to `range`. If that is a single key which this proxy holds, the guard accepts this
+    /// proxy's leasing key.
+    fn guard(&self, held: &Held, range: &KeyRange) -> Result<Guard, Status> {
+        let own_created = if range.end == RangeEnd::Single { held.created(&range.start) } else { None };
+        let mut key = range.start.clone();
+        let mut end = range.wire_end();
+        self.prefix.enter(&mut key, &mut end)?;
+        Ok(Guard { leasing_keys: KeyRange::from_wire(key, end), newest: own_created.unwrap_or_default() })
     }
 
     /// Sets the leasing key `owner`, which belongs to another proxy, to `REVOKE`, and waits until that key has been
     /// deleted.
     async fn revoke(&self, caller: &Caller, owner: KeyValue) -> Result<(), Status> {
         let KeyValue { key, created, .. } = owner;
-        let ask =
+        let mark =
             PutRequest { key: key.clone(), value: REVOKE.into(), ignore_lease: true, ..Default::default() };
         let txn = TxnRequest {
             compare: vec![created_at(&key, created)],
-            success: vec![Op::Put(ask)],
+            success: vec![Op::Put(mark)],
             failure: Vec::new(),
         };
         loop {
-            let asked = self.remote.txn(caller, kv::txn_to_wire(&txn)).await?;
-            if !asked.succeeded {
+            let marked = self.remote.txn(caller, kv::txn_to_wire(&txn)).await?;
+            if !marked.succeeded {
+                // The leasing key has already been deleted.
                 return Ok(());
             }
+
             let create = pb::WatchCreateRequest {
                 key: self.remote.namespace.prefixed(&key),
-                start_revision: revision(asked.header) + 1,
+                start_revision: revision(marked.header) + 1,
                 ..Default::default()
             };
             let mut responses = self.runtime().cluster.watch(caller, create).await?;
@@ -185,16 +207,21 @@ struct Guard {
     newest: Revision,
 }
 
+impl Guard {
+    fn compare(&self) -> Compare {
+        Compare {
+            range: self.leasing_keys.clone(),
+            target: CompareTarget::Create(self.newest.next()),
+            result: CompareResult::Less,
+        }
+    }
+}
+
 /// Builds the transaction that wraps a write; the caller inserts the write itself. If `guards` hold, it reads back the
 /// keys of `tickets` to refill the cache. Otherwise it lists the leasing keys in the guarded ranges.
 fn guarded(guards: &[Guard], tickets: &[Ticket]) -> TxnRequest {
-    let compare = |guard: &Guard| Compare {
-        range: guard.leasing_keys.clone(),
-        target: CompareTarget::Create(guard.newest.next()),
-        result: CompareResult::Less,
-    };
     TxnRequest {
-        compare: guards.iter().map(compare).collect(),
+        compare: guards.iter().map(Guard::compare).collect(),
         success: tickets.iter().map(|ticket| Op::Range(get(&ticket.key))).collect(),
         failure: guards.iter().map(|guard| Op::Range(RangeRequest::of(guard.leasing_keys.clone()))).collect(),
     }
@@ -202,16 +229,18 @@ fn guarded(guards: &[Guard], tickets: &[Ticket]) -> TxnRequest {
 
 /// Returns the smallest single key range that contains all of `ranges`.
 fn cover(ranges: &[KeyRange]) -> KeyRange {
-    let end = |range: &KeyRange| match &range.end {
-        RangeEnd::Single => Some([&range.start[..], &[0]].concat().into()),
-        RangeEnd::Before(end) => Some(end.clone()),
-        RangeEnd::Unbounded => None,
-    };
-    let ends: Option<Vec<bytes::Bytes>> = ranges.iter().map(end).collect();
-    KeyRange {
-        start: ranges.iter().map(|range| range.start.clone()).min().unwrap_or_default(),
-        end: ends.into_iter().flatten().max().map_or(RangeEnd::Unbounded, RangeEnd::Before),
+    let start = ranges.iter().map(|range| range.start.clone()).min().unwrap_or_default();
+    let mut highest_end = None;
+    for range in ranges {
+        let end: bytes::Bytes = match &range.end {
+            // The first key after `start` is `start` with a zero byte appended.
+            RangeEnd::Single => [&range.start[..], &[0]].concat().into(),
+            RangeEnd::Before(end) => end.clone(),
+            RangeEnd::Unbounded => return KeyRange { start, end: RangeEnd::Unbounded },
+        };
+        highest_end = highest_end.max(Some(end));
     }
+    KeyRange { start, end: highest_end.map_or(RangeEnd::Unbounded, RangeEnd::Before) }
 }
 
 #[cfg(test)]

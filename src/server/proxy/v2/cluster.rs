@@ -49,11 +49,11 @@ impl Cluster {
             Some(urls) => {
                 let file = file.display();
                 if config.discovery.is_asked() {
-                    let way =
+                    let kind =
                         if config.discovery.has_registry() { "discovery token" } else { "DNS SRV discovery" };
                     tracing::warn!(
                         "cluster-file" = %file,
-                        "{way} ignored since the proxy has already been initialized; valid cluster file found"
+                        "{kind} ignored since the proxy has already been initialized; valid cluster file found"
                     );
                 }
                 tracing::info!(
@@ -79,13 +79,15 @@ impl Cluster {
             .peer_urls
             .iter()
             .map(|url| peer::cluster_members(&self.tls, slice::from_ref(url), LIST_TIMEOUT).boxed());
-        let listed = select_ok(requests).await.map(|(view, _)| view.members);
-        let members = listed
-            .inspect_err(|error| {
+        let members = match select_ok(requests).await {
+            Ok((view, _)) => view.members,
+            Err(error) => {
                 let urls = self.peer_urls.join(",");
                 tracing::warn!("peer-urls" = urls, %error, "failed to get cluster from remote peers");
-            })
-            .ok()?;
+                return None;
+            }
+        };
+
         let peer_urls = sorted(&members, |member| &member.peer_urls);
         if peer_urls.is_empty() {
             return None;
@@ -109,13 +111,13 @@ impl Cluster {
     async fn save(&self) -> io::Result<()> {
         let dir = self.dir.clone();
         let content = serde_json::to_vec(&Saved { peer_urls: self.peer_urls.clone() })?;
-        let write = move || {
+        tokio::task::spawn_blocking(move || {
             let mut file = StagedFile::create(OsDisk, &dir, FILE, 0)?;
             file.write(&content)?;
             file.sync()?;
             file.keep().map(drop)
-        };
-        tokio::task::spawn_blocking(write).await?
+        })
+        .await?
     }
 }
 
@@ -130,7 +132,8 @@ fn sorted(members: &[Member], urls: fn(&Member) -> &Vec<String>) -> Vec<String> 
 fn load(path: &Path) -> Result<Option<Vec<String>>, Fault> {
     let content = match OsDisk.open(path, OpenMode::Read).and_then(|file| read_all(&file)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        read => read.map_err(|error| Fault::io(format!("read {}", path.display()), error))?,
+        Err(error) => return Err(Fault::io(format!("read {}", path.display()), error)),
+        Ok(content) => content,
     };
     let why = match serde_json::from_slice(&content) {
         Ok(Saved { peer_urls }) if !peer_urls.is_empty() => return Ok(Some(peer_urls)),

@@ -39,20 +39,31 @@ impl Director {
     pub(super) async fn refresh(&self, cluster: &mut Cluster) {
         let Some(urls) = cluster.refresh().await else { return };
         let known = self.lock().clone();
-        let endpoint = |text: &String| {
-            let url =
-                Url::parse(text).inspect_err(|error| tracing::info!(%error, "upstream URL invalid")).ok()?;
+        let mut endpoints = Vec::new();
+        for text in &urls {
+            let url = match Url::parse(text) {
+                Ok(url) => url,
+                Err(error) => {
+                    tracing::info!(%error, "upstream URL invalid");
+                    continue;
+                }
+            };
             // Reuse a known endpoint, so that it keeps its idle connections.
-            let kept = known.iter().find(|endpoint| *endpoint.url() == url).cloned();
-            Some(kept.unwrap_or_else(|| Arc::new(Endpoint::new(url, Arc::clone(&self.tls), &self.options))))
-        };
-        let mut endpoints: Vec<_> = urls.iter().filter_map(endpoint).collect();
+            let endpoint = match known.iter().find(|endpoint| *endpoint.url() == url) {
+                Some(endpoint) => Arc::clone(endpoint),
+                None => Arc::new(Endpoint::new(url, Arc::clone(&self.tls), &self.options)),
+            };
+            endpoints.push(endpoint);
+        }
         if known.is_empty() && !endpoints.is_empty() {
             tracing::info!(endpoints = urls.join(","), "endpoints found");
         }
+
         // Requests go to the first available endpoint, so shuffling spreads a cluster's proxies over its members.
         endpoints.shuffle(&mut rand::rng());
-        endpoints.iter().for_each(|endpoint| endpoint.reset());
+        for endpoint in &endpoints {
+            endpoint.reset();
+        }
         *self.lock() = endpoints;
     }
 

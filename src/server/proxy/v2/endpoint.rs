@@ -94,6 +94,7 @@ impl Endpoint {
         if let Ok(route) = &self.route {
             route.authorize(request.headers_mut());
         }
+
         let (failed, error) = match within(self.read_timeout, self.client.request(request)).await {
             Ok(Ok(response)) => return Ok(response.map(|body| relay(body, self.read_timeout))),
             Ok(Err(error)) if error.is_connect() => (Failed::Unsent, cause(&error)),
@@ -135,8 +136,9 @@ pub(super) enum Failed {
 /// without an error: v2 clients repeat a watch whose response is empty, and so move on to another member.
 fn relay(body: Incoming, read_timeout: Duration) -> Body {
     Body::from_stream(stream::unfold(body, move |mut body| async move {
-        let frame = within(read_timeout, body.frame()).await.ok()??.ok()?;
-        Some((io::Result::Ok(frame.into_data().ok()?), body))
+        let Ok(Some(Ok(frame))) = within(read_timeout, body.frame()).await else { return None };
+        let data = frame.into_data().ok()?;
+        Some((io::Result::Ok(data), body))
     }))
 }
 
@@ -173,7 +175,8 @@ impl Service<Uri> for Connector {
         Box::pin(async move {
             let route = route.map_err(io::Error::other)?;
             let stream = within(dial_timeout, route.dial()).await??;
-            let io = TimedIo::new(stream, Some(write_timeout).filter(|limit| !limit.is_zero()));
+            let write_timeout = if write_timeout.is_zero() { None } else { Some(write_timeout) };
+            let io = TimedIo::new(stream, write_timeout);
             Ok(Link { io, is_forwarded: route.forwarder().is_some() })
         })
     }

@@ -98,14 +98,16 @@ impl Forwarder {
             *response.status_mut() = StatusCode::NOT_IMPLEMENTED;
             return response;
         }
-        let route = |request: Request<Body>| async move {
-            match request.uri().path() {
-                "/v2/config/local/proxy" if request.method() == Method::GET => self.endpoints(),
-                "/v2/config/local/proxy" => not_allowed("GET"),
-                _ => self.forward(request, client).await.unwrap_or_else(ProxyError::into_response),
-            }
-        };
-        self.access.guard(request, self.origins, route).await
+        self.access.guard(request, self.origins, |request| self.route(request, client)).await
+    }
+
+    /// Handles a request that has passed the access checks.
+    async fn route(&self, request: Request<Body>, client: Option<IpAddr>) -> Response<Body> {
+        match request.uri().path() {
+            "/v2/config/local/proxy" if request.method() == Method::GET => self.endpoints(),
+            "/v2/config/local/proxy" => not_allowed("GET"),
+            _ => self.forward(request, client).await.unwrap_or_else(ProxyError::into_response),
+        }
     }
 
     fn endpoints(&self) -> Response<Body> {
@@ -125,10 +127,12 @@ impl Forwarder {
         let metrics = &self.page.proxy;
         let method = label(&head.method);
         let started = Instant::now();
-        let dropped = |reason| metrics.dropped.with_label_values(&[method, reason]).inc();
+        let count_dropped = |reason| metrics.dropped.with_label_values(&[method, reason]).inc();
         metrics.requests.with_label_values(&[method]).inc();
-        let (body, _held) = self.read(body).await?;
+        // The body counts against the memory limit until this function returns.
+        let (body, _reservation) = self.read(body).await?;
         rewrite(&mut head, client)?;
+
         let mut tried = 0;
         for endpoint in self.director.available() {
             tried += 1;
@@ -140,36 +144,41 @@ impl Forwarder {
                     return Ok(response);
                 }
                 Err(failed) => {
-                    dropped("failed_sending_request");
+                    count_dropped("failed_sending_request");
                     if failed == Failed::MaybeSent && !head.method.is_safe() {
                         break;
                     }
                 }
             }
         }
+
         if tried == 0 {
-            dropped("zero_endpoints");
+            count_dropped("zero_endpoints");
             return Err(ProxyError::NoEndpoints);
         }
-        dropped("failed_getting_response");
+        count_dropped("failed_getting_response");
         Err(ProxyError::NoResponse(tried))
     }
 
     /// Buffers a whole request body, so that it can be sent to more than one endpoint. The returned permit counts it
     /// against the memory limit.
     async fn read(&self, mut body: Body) -> Result<(Bytes, SemaphorePermit<'_>), ProxyError> {
-        let reserve = |bytes: usize| self.memory.try_acquire_many(bytes as u32).map_err(|_| ProxyError::Busy);
         let mut bytes = Vec::new();
-        let mut held = reserve(0)?;
+        let mut reservation = self.reserve(0)?;
         while let Some(frame) = body.frame().await {
-            let Ok(data) = frame.map_err(ProxyError::Read)?.into_data() else { continue };
+            let frame = frame.map_err(ProxyError::Read)?;
+            let Ok(data) = frame.into_data() else { continue };
             if bytes.len() + data.len() > BODY_BYTES_MAX {
                 return Err(ProxyError::TooLarge);
             }
-            held.merge(reserve(data.len())?);
+            reservation.merge(self.reserve(data.len())?);
             bytes.extend_from_slice(&data);
         }
-        Ok((bytes.into(), held))
+        Ok((bytes.into(), reservation))
+    }
+
+    fn reserve(&self, bytes: usize) -> Result<SemaphorePermit<'_>, ProxyError> {
+        self.memory.try_acquire_many(bytes as u32).map_err(|_| ProxyError::Busy)
     }
 }
 
@@ -189,25 +198,38 @@ fn rewrite(head: &mut Parts, client: Option<IpAddr>) -> Result<(), ProxyError> {
     headers.remove(header::EXPECT);
     headers.remove(header::CONTENT_LENGTH);
     // HTTP/2 has the host in the URI.
-    if let Some(host) = head.uri.authority().and_then(|host| HeaderValue::from_str(host.as_str()).ok()) {
+    if let Some(host) = head.uri.authority()
+        && let Ok(host) = HeaderValue::from_str(host.as_str())
+    {
         headers.insert(header::HOST, host);
     }
+
     let client = client.map(|client| client.to_string());
-    let before = headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes);
-    let hops = before.chain(client.as_deref().map(str::as_bytes)).collect::<Vec<_>>().join(&b", "[..]);
+    let mut hop_lists: Vec<&[u8]> =
+        headers.get_all(FORWARDED_FOR).iter().map(HeaderValue::as_bytes).collect();
+    if let Some(client) = &client {
+        hop_lists.push(client.as_bytes());
+    }
+    let hops = hop_lists.join(&b", "[..]);
     if hops.split(|byte| *byte == b',').count() > HOPS_MAX {
         return Err(ProxyError::Loop);
     }
-    if let Some(hops) = HeaderValue::from_bytes(&hops).ok().filter(|hops| !hops.is_empty()) {
+    if !hops.is_empty()
+        && let Ok(hops) = HeaderValue::from_bytes(&hops)
+    {
         headers.insert(FORWARDED_FOR, hops);
     }
     Ok(())
 }
 
 fn remove_hop_by_hop(headers: &mut HeaderMap) {
-    let lists = headers.get_all(header::CONNECTION).iter().filter_map(|list| list.to_str().ok());
-    let named: Vec<String> =
-        lists.flat_map(|list| list.split(',')).map(|name| name.trim().to_owned()).collect();
+    let named: Vec<String> = headers
+        .get_all(header::CONNECTION)
+        .iter()
+        .filter_map(|list| list.to_str().ok())
+        .flat_map(|list| list.split(','))
+        .map(|name| name.trim().to_owned())
+        .collect();
     for name in named.iter().map(String::as_str).chain(HOP_BY_HOP) {
         headers.remove(name);
     }

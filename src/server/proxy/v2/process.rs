@@ -41,32 +41,34 @@ pub(crate) async fn serve(
     set_level: SetLevel,
     managed: bool,
 ) -> Served {
-    let failed = |fault: Fault| Err(fault.into());
     let data = config.data_dir.display();
     let options = extensions.proxy.clone();
     let was_member = Paths::new(&config.data_dir, None).member.exists();
     let was_proxy = directory(&config).exists();
-    let asked = options.mode != V2ProxyMode::Off;
+    let proxy_requested = options.mode != V2ProxyMode::Off;
     if was_member && was_proxy {
-        return failed(Fault::Refused(format!(
+        let message = format!(
             "invalid datadir; both member and proxy directories exist in {data}: remove {data}/proxy, which has no keys"
-        )));
+        );
+        return Err(Fault::Refused(message).into());
     }
-    if managed && (was_proxy || asked) {
-        return failed(Fault::Refused(format!(
+    if managed && (was_proxy || proxy_requested) {
+        let message = format!(
             "managed membership needs a member: leave out --proxy, and remove {} if it exists",
             directory(&config).display()
-        )));
+        );
+        return Err(Fault::Refused(message).into());
     }
     if managed {
         return managed::process::serve(config, extensions, set_level).await;
     }
-    if was_member && asked {
+
+    if was_member && proxy_requested {
         tracing::warn!("data-dir" = %data, "--proxy is ignored: the data directory is a member's");
     }
     if was_proxy {
         tracing::info!("data-dir" = %data, "dir-type" = "proxy", "server has been already initialized");
-    } else if was_member || !asked {
+    } else if was_member || !proxy_requested {
         let may_fall_back = !was_member && options.may_run(&config);
         match serve_with(config.clone(), extensions, set_level, None).await {
             Err(StopReason::ClusterFull(fault)) if may_fall_back => {
@@ -92,19 +94,23 @@ async fn run(config: &Config, options: V2ProxyOptions) -> Result<i32, Fault> {
         number = signal.clone() => return Ok(number),
         started = start(config, options) => started?,
     };
+
     let access = Access { cors: config.cors.clone(), hosts: config.host_whitelist.clone() };
     let origins = Origins::of(config, false);
     let service = Forwarder::service(Arc::clone(&director), access, origins, read_only);
     let options = ServeOptions { grace: GRACE, ..listeners.options };
     let slot_pool = SlotPool::new(options.connections_max, listeners.ports.len());
-    let serve = |port| {
-        listen::serve_http(port, slot_pool.for_port(), service.clone(), options, signal.clone().map(drop))
-    };
-    let serving = tokio::spawn(join_all(listeners.ports.into_iter().map(serve)));
+    let mut servers = Vec::new();
+    for port in listeners.ports {
+        let stopped = signal.clone().map(drop);
+        servers.push(listen::serve_http(port, slot_pool.for_port(), service.clone(), options, stopped));
+    }
+    let serving = tokio::spawn(join_all(servers));
     for url in &config.listen_client {
         tracing::info!(host = %url, "v2 proxy started listening on client requests");
     }
     notify("READY=1");
+
     let number = tokio::select! {
         biased;
         number = signal => number,

@@ -76,7 +76,10 @@ impl EventBatch {
     /// Returns the first revision that this response does not cover. It is derived from the last event if there is one,
     /// because not every member sets the header to that event's revision.
     fn next(&self) -> i64 {
-        self.events.last().map_or(self.header.revision, |(revision, _)| *revision) + 1
+        match self.events.last() {
+            Some((revision, _)) => revision + 1,
+            None => self.header.revision + 1,
+        }
     }
 }
 
@@ -113,13 +116,22 @@ impl Watcher {
         if notifies && batch.events.is_empty() && batch.header.revision >= self.complete() {
             self.send(WatchResponse { header: Some(batch.header), ..WatchResponse::default() });
         }
-        let wanted =
-            batch.events.iter().filter(|(revision, event)| *revision >= self.next && self.wants(event));
-        let mut events: Vec<Change> = wanted.cloned().collect();
-        if !prev_kv {
-            events.iter_mut().for_each(|(_, event)| event.prev_kv = None);
+
+        let mut events = Vec::new();
+        for (revision, event) in &batch.events {
+            if *revision < self.next || !self.wants(event) {
+                continue;
+            }
+            let mut event = event.clone();
+            // The upstream watch always requests previous values, because any of its clients may want them.
+            if !prev_kv {
+                event.prev_kv = None;
+            }
+            events.push((*revision, event));
         }
-        split::responses(batch.header, events, fragment).into_iter().for_each(|response| self.send(response));
+        for response in split::responses(batch.header, events, fragment) {
+            self.send(response);
+        }
         self.next = self.next.max(batch.next());
     }
 
@@ -163,10 +175,11 @@ impl Broadcast {
     /// Cancels the client watches by sending them `last`, the member's final response for the upstream watch. If it
     /// reports a compaction, only the watches that still need a compacted revision are canceled.
     pub(super) fn end(&mut self, last: &WatchResponse) {
-        let ends = |_: &_, watcher: &mut Watcher| {
-            last.compact_revision == 0 || watcher.complete() + 1 < last.compact_revision
-        };
-        for (_, watcher) in self.watchers.extract_if(.., ends) {
+        let is_compaction = last.compact_revision != 0;
+        let canceled = self
+            .watchers
+            .extract_if(.., |_, watcher| !is_compaction || watcher.complete() + 1 < last.compact_revision);
+        for (_, watcher) in canceled {
             watcher.send(WatchResponse { created: false, ..last.clone() });
         }
         self.next = self.next.max(last.compact_revision);
@@ -181,6 +194,13 @@ pub(super) struct Broadcasts {
     pub(super) all: BTreeMap<u64, Broadcast>,
 }
 
+/// A client watch that [`Broadcasts::watcher`] has found.
+pub(super) struct FoundWatcher<'a> {
+    pub(super) watcher: &'a mut Watcher,
+    /// Whether the member has created the upstream watch that serves it.
+    pub(super) has_upstream: bool,
+}
+
 impl Broadcasts {
     /// Returns the number of client watches beyond the first in each broadcast, which is how many upstream watches the
     /// sharing saves.
@@ -191,8 +211,14 @@ impl Broadcasts {
     /// Adds a client watch to a broadcast that has caught up and has not passed the watch's start revision. If there is
     /// none, creates a broadcast with the id `number`. `now` is the member's current revision.
     pub(super) fn add(&mut self, watcher: Watcher, now: i64, number: u64) {
-        let fits = self.all.iter().find(|(_, one)| one.is_current() && one.next <= watcher.next);
-        let number = fits.map_or(number, |(number, _)| *number);
+        let name = (watcher.client.number, watcher.create.watch_id);
+        for broadcast in self.all.values_mut() {
+            if broadcast.is_current() && broadcast.next <= watcher.next {
+                broadcast.watchers.insert(name, watcher);
+                return;
+            }
+        }
+
         // An upstream watch that starts in the future would hold back the progress of its whole stream.
         let new = Broadcast {
             next: watcher.next.min(now + 1),
@@ -200,30 +226,42 @@ impl Broadcasts {
             upstream: None,
             watchers: BTreeMap::new(),
         };
-        let name = (watcher.client.number, watcher.create.watch_id);
         self.all.entry(number).or_insert(new).watchers.insert(name, watcher);
     }
 
-    /// Finds the client watch with the given (client number, watch id). The `bool` is whether the member has created
-    /// the upstream watch that serves it.
-    pub(super) fn watcher(&mut self, name: (u64, i64)) -> Option<(&mut Watcher, bool)> {
-        self.all.values_mut().find_map(|one| Some((one.watchers.get_mut(&name)?, one.upstream.is_some())))
+    /// Finds the client watch with the given (client number, watch id).
+    pub(super) fn watcher(&mut self, name: (u64, i64)) -> Option<FoundWatcher<'_>> {
+        for broadcast in self.all.values_mut() {
+            if let Some(watcher) = broadcast.watchers.get_mut(&name) {
+                return Some(FoundWatcher { watcher, has_upstream: broadcast.upstream.is_some() });
+            }
+        }
+        None
     }
 
     /// Delivers `batch` to all client watches of the broadcast `number`, then merges the broadcasts that have caught up.
     /// Returns the number of recipients beyond the first, for the coalescing metric.
     pub(super) fn publish(&mut self, number: u64, batch: &EventBatch) -> usize {
         let Some(broadcast) = self.all.get_mut(&number) else { return 0 };
-        broadcast.watchers.values_mut().for_each(|watcher| watcher.deliver(batch));
+        for watcher in broadcast.watchers.values_mut() {
+            watcher.deliver(batch);
+        }
         broadcast.next = broadcast.next.max(batch.next());
         let copies = broadcast.watchers.len().saturating_sub(1);
-        // Merge the caught-up broadcasts into the least advanced one, which will receive every event that the others
-        // still need.
-        self.all.values_mut().filter(|one| one.is_current()).reduce(|a, b| {
-            let (kept, merged) = if a.next <= b.next { (a, b) } else { (b, a) };
-            kept.watchers.extend(std::mem::take(&mut merged.watchers));
-            kept
-        });
+        self.merge_caught_up();
         copies
+    }
+
+    /// Moves the client watches of all broadcasts that have caught up to the least advanced of them, which will receive
+    /// every event that the others still need.
+    fn merge_caught_up(&mut self) {
+        let mut caught_up = self.all.values_mut().filter(|broadcast| broadcast.is_current());
+        let Some(mut target) = caught_up.next() else { return };
+        for mut other in caught_up {
+            if other.next < target.next {
+                std::mem::swap(&mut target, &mut other);
+            }
+            target.watchers.extend(std::mem::take(&mut other.watchers));
+        }
     }
 }

@@ -23,7 +23,8 @@ use tonic::{Code, Status};
 
 use super::{
     super::namespace::Namespace,
-    broadcast::{Broadcast, Broadcasts, Client, EventBatch, NO_WATCH, UpstreamWatch, Watcher},
+    broadcast::{Broadcast, Broadcasts, Client, EventBatch, FoundWatcher, NO_WATCH, UpstreamWatch, Watcher},
+    split::have_same_revision,
 };
 use crate::{
     error::Refusal,
@@ -125,7 +126,8 @@ impl Feed {
 
     pub(super) fn leave(&mut self, client: u64) {
         self.waiting.remove(&client);
-        for (id, range) in self.clients.remove(&client).into_iter().flat_map(|stream| stream.watches) {
+        let Some(stream) = self.clients.remove(&client) else { return };
+        for (id, range) in stream.watches {
             self.remove(&range, (client, id));
         }
     }
@@ -161,22 +163,27 @@ impl Feed {
         if key.is_empty() {
             *key = Bytes::from_static(&[0]);
         }
+
         if *start_revision < 0 {
-            Err(Refusal::Compacted.to_string())
-        } else if !range_end.is_empty() && *range_end != [0][..] && range_end <= key {
-            Err(EMPTY_RANGE.into())
-        } else if stream.watches.len() >= WATCHES_MAX {
-            Err(Refusal::TooManyRequests.to_string())
-        } else if *watch_id != 0 && stream.watches.contains_key(watch_id) {
-            Err(DUPLICATE_ID.into())
-        } else {
-            self.namespace.enter(key, range_end).map_err(|refusal| refusal.to_string())
+            return Err(Refusal::Compacted.to_string());
         }
+        // An empty end means a single key, and a zero byte means no upper bound.
+        let has_upper_bound = !range_end.is_empty() && *range_end != [0][..];
+        if has_upper_bound && range_end <= key {
+            return Err(EMPTY_RANGE.into());
+        }
+        if stream.watches.len() >= WATCHES_MAX {
+            return Err(Refusal::TooManyRequests.to_string());
+        }
+        if *watch_id != 0 && stream.watches.contains_key(watch_id) {
+            return Err(DUPLICATE_ID.into());
+        }
+        self.namespace.enter(key, range_end).map_err(|refusal| refusal.to_string())
     }
 
     fn remove(&mut self, range: &Range, name: (u64, i64)) {
         self.change(range, |broadcasts| {
-            broadcasts.all.values_mut().find_map(|one| one.watchers.remove(&name))
+            broadcasts.all.values_mut().find_map(|broadcast| broadcast.watchers.remove(&name))
         });
     }
 
@@ -204,21 +211,30 @@ impl Feed {
     /// `synced` means that the member has sent all events up to that revision for every upstream watch that it has
     /// created.
     fn report_progress(&mut self, client: u64, header: ResponseHeader, synced: bool) {
-        let (Some(stream), Some(floor)) = (self.clients.get(&client), self.waiting.get(&client)) else {
-            return;
-        };
+        let Some(stream) = self.clients.get(&client) else { return };
+        let Some(floor) = self.waiting.get(&client) else { return };
         let revision = header.revision;
-        let is_ready = |(id, range): (&i64, &Range)| {
-            let found = self.ranges.get_mut(range).and_then(|broadcasts| broadcasts.watcher((client, *id)));
-            found.is_none_or(|(watcher, is_created)| {
-                watcher.complete() == revision || (watcher.complete() < revision && synced && is_created)
-            })
-        };
-        if revision < *floor || !stream.watches.iter().all(is_ready) {
+        if revision < *floor {
             return;
         }
+
         for (id, range) in &stream.watches {
-            if let Some((watcher, _)) = self.ranges.get_mut(range).and_then(|all| all.watcher((client, *id)))
+            // A watch that the member has canceled has no watcher any more.
+            let Some(broadcasts) = self.ranges.get_mut(range) else { continue };
+            let Some(FoundWatcher { watcher, has_upstream }) = broadcasts.watcher((client, *id)) else {
+                continue;
+            };
+            let has_no_more_events = synced && has_upstream;
+            let is_ready =
+                watcher.complete() == revision || (watcher.complete() < revision && has_no_more_events);
+            if !is_ready {
+                return;
+            }
+        }
+
+        for (id, range) in &stream.watches {
+            if let Some(broadcasts) = self.ranges.get_mut(range)
+                && let Some(FoundWatcher { watcher, .. }) = broadcasts.watcher((client, *id))
             {
                 watcher.bookmark = revision;
             }
@@ -241,17 +257,25 @@ impl Feed {
         self.requests = requests;
         self.routes.clear();
         self.fragments.clear();
-        let mut again = Vec::new();
+
+        let mut resent = Vec::new();
         for (range, broadcasts) in &mut self.ranges {
             for (number, broadcast) in &mut broadcasts.all {
                 broadcast.upstream = None;
-                again.push(Pending::Broadcast(range.clone(), *number));
+                resent.push(Pending::Broadcast(range.clone(), *number));
             }
         }
-        let is_awaited =
-            |one: &Pending| matches!(one, Pending::Query { client, .. } if self.clients.contains_key(client));
-        again.extend(self.pending.drain(..).filter(is_awaited));
-        again.into_iter().for_each(|pending| self.request(pending));
+        // The loop above has covered the pending broadcasts.
+        for pending in self.pending.drain(..) {
+            if let Pending::Query { client, .. } = &pending
+                && self.clients.contains_key(client)
+            {
+                resent.push(pending);
+            }
+        }
+        for pending in resent {
+            self.request(pending);
+        }
         receiver
     }
 
@@ -260,7 +284,9 @@ impl Feed {
     pub(super) fn failed(&self, status: &Status) {
         // `OutOfRange` is tonic's code for a response above `--max-recv-bytes`.
         if status.message() == Refusal::NoLeader.to_string() || status.code() == Code::OutOfRange {
-            self.clients.values().for_each(|stream| stream.client.close_with(status.clone()));
+            for stream in self.clients.values() {
+                stream.client.close_with(status.clone());
+            }
         } else if status.code() == Code::ResourceExhausted && status.message().contains("larger than max") {
             // gRPC's text for a request above the member's limit, which would break each new stream, too.
             let sizes = self.pending.iter().filter_map(|pending| match pending {
@@ -269,7 +295,10 @@ impl Feed {
                 }
                 _ => None,
             });
-            if let Some(stream) = sizes.max().and_then(|(_, client)| self.clients.get(client)) {
+            // The status does not name the request, so the largest one in flight is taken to be the cause.
+            if let Some((_, client)) = sizes.max()
+                && let Some(stream) = self.clients.get(client)
+            {
                 stream.client.close_with(status.clone());
             }
         }
@@ -286,6 +315,7 @@ impl Feed {
             Pending::Query { query: Query::Create(create), .. } => {
                 ((create.key.clone(), create.range_end.clone()), 0)
             }
+            // The member rejects this empty range, and its response carries the current revision.
             Pending::Query { .. } => (("_".into(), "_".into()), 0),
         };
         self.pending.push_back(pending);
@@ -312,8 +342,12 @@ impl Feed {
         if header.revision >= self.header.revision {
             self.header = header;
         }
+
         if response.created {
-            match self.pending.pop_front().ok_or_else(|| Status::internal("no watch was requested"))? {
+            // A member responds to create requests in order.
+            let pending =
+                self.pending.pop_front().ok_or_else(|| Status::internal("no watch was requested"))?;
+            match pending {
                 Pending::Query { client, query, .. } => self.respond(client, query, response),
                 Pending::Broadcast(range, number) if response.canceled => self.end(range, number, &response),
                 Pending::Broadcast(range, number) => self.attach(range, number, self.upstream(&response)),
@@ -343,12 +377,13 @@ impl Feed {
         let mut events = Vec::with_capacity(self.fragments.len());
         for mut event in std::mem::take(&mut self.fragments) {
             self.namespace.leave_event(&mut event);
-            let kv = event.kv.as_ref().and_then(|kv| kv.decode_kv().ok());
-            let kv = kv.ok_or_else(|| Status::internal("watch event has no key-value"))?;
+            let Some(kv) = event.kv.as_ref().and_then(|kv| kv.decode_kv().ok()) else {
+                return Err(Status::internal("watch event has no key-value"));
+            };
             events.push((kv.modified.0, event));
         }
         if let Some((last, _)) = events.last()
-            && events.chunk_by(|a, b| a.0 == b.0).count() >= ETCD_BATCH_REVISIONS
+            && events.chunk_by(have_same_revision).count() >= ETCD_BATCH_REVISIONS
         {
             header.revision = *last;
         }
@@ -358,7 +393,8 @@ impl Feed {
     /// Completes a client's query, given the member's `response` to the create request that was sent for it.
     fn respond(&mut self, client: u64, query: Query, response: WatchResponse) {
         let header = response.header.unwrap_or_default();
-        let upstream = (!response.canceled).then(|| self.upstream(&response));
+        // This comes first, so that the member's watch is canceled by the drop if the client has left.
+        let upstream = if response.canceled { None } else { Some(self.upstream(&response)) };
         let Some(stream) = self.clients.get(&client) else { return };
         let refusal = WatchResponse { watch_id: NO_WATCH, canceled: true, ..response };
         match (query, upstream) {
@@ -395,18 +431,23 @@ impl Feed {
                 (stream.next_id..).find(|id| !stream.watches.contains_key(id)).unwrap_or_default();
             stream.next_id = create.watch_id + 1;
         }
+
         let range = (create.key.clone(), create.range_end.clone());
         let now = header.revision;
         stream.watches.insert(create.watch_id, range.clone());
         let next = if create.start_revision == 0 { now + 1 } else { create.start_revision };
         let watcher = Watcher { client: stream.client.clone(), create, next, bookmark: 0 };
         watcher.send(WatchResponse { header: Some(header), created: true, ..WatchResponse::default() });
+
         let number = self.next_broadcast;
         self.next_broadcast += 1;
         self.change(&range, |broadcasts| broadcasts.add(watcher, now, number));
+        // If the watch has joined an existing broadcast, there is none with `number`, and both branches only cancel
+        // `upstream`.
         if next > now {
             self.attach(range, number, upstream);
         } else {
+            // The watch needs revisions from before the start of `upstream`.
             drop(upstream);
             self.request(Pending::Broadcast(range, number));
         }
@@ -420,20 +461,23 @@ impl Feed {
     /// cancels the upstream watch.
     fn attach(&mut self, range: Range, number: u64, upstream: UpstreamWatch) {
         let Some(broadcast) = self.broadcast(&range, number) else { return };
-        let id = broadcast.upstream.insert(upstream).id;
+        let id = upstream.id;
+        broadcast.upstream = Some(upstream);
         self.routes.insert(id, (range, number));
     }
 
     /// Handles the member's rejection or cancellation of a broadcast's upstream watch. Cancels the affected client
     /// watches, and requests another upstream watch for any that remain.
     fn end(&mut self, range: Range, number: u64, last: &WatchResponse) {
-        let stale = [Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
+        let token_refusals = [Refusal::InvalidAuthToken, Refusal::UserEmpty, Refusal::AuthOldRevision];
         self.change(&range, |broadcasts| {
             let Some(broadcast) = broadcasts.all.get_mut(&number) else { return };
-            if stale.iter().any(|refusal| last.cancel_reason.contains(&refusal.to_string())) {
+            if token_refusals.iter().any(|refusal| last.cancel_reason.contains(&refusal.to_string())) {
                 // The token is no longer valid. Breaking the clients' streams makes them log in again and resume.
                 let status = Status::unavailable(&last.cancel_reason);
-                broadcast.watchers.values().for_each(|watcher| watcher.client.close_with(status.clone()));
+                for watcher in broadcast.watchers.values() {
+                    watcher.client.close_with(status.clone());
+                }
             }
             broadcast.upstream = None;
             broadcast.end(last);

@@ -84,8 +84,14 @@ struct Hub {
 
 impl WatchProxy {
     pub(super) fn new(runtime: Runtime, namespace: Namespace) -> Self {
-        let (links, shared, next_client) = Default::default();
-        Self { hub: Arc::new(Hub { runtime, namespace, links, shared, next_client }) }
+        let hub = Hub {
+            runtime,
+            namespace,
+            links: Mutex::default(),
+            shared: Mutex::default(),
+            next_client: AtomicU64::new(0),
+        };
+        Self { hub: Arc::new(hub) }
     }
 
     /// Serves [`Watch::watch`] from any stream of requests, so that it can be called without a gRPC transport.
@@ -93,36 +99,42 @@ impl WatchProxy {
         &self,
         request: Request<impl Requests>,
     ) -> BoxStream<'static, Result<WatchResponse, Status>> {
-        let (out, mut answers) = mpsc::channel(self.hub.runtime.limits.unread_max);
+        let (out, mut responses) = mpsc::channel(self.hub.runtime.limits.unread_max);
         let (end, mut ended) = oneshot::channel();
-        let client = Client::new(self.hub.next_client.fetch_add(1, Ordering::Relaxed), out, end);
-        let session = Session { link: self.hub.link(Caller::of(request.metadata())), client };
+        let number = self.hub.next_client.fetch_add(1, Ordering::Relaxed);
+        let client = Client::new(number, out, end);
+        let link = self.hub.link(Caller::of(request.metadata()));
+        let session = Session { link, client };
         session.with(|feed| feed.join(session.client.clone()));
         self.hub.runtime.spawn(session.run(request.into_inner()));
-        let answers = async_stream::stream! {
+
+        let responses = async_stream::stream! {
             loop {
-                let answer = tokio::select! {
+                let response = tokio::select! {
                     biased;
                     // If the sender was dropped without a status, the client has closed the stream.
                     status = &mut ended => status.ok().map(Err),
-                    answer = answers.recv() => answer.map(Ok),
+                    response = responses.recv() => response.map(Ok),
                 };
-                let goes_on = matches!(answer, Some(Ok(_)));
-                if let Some(answer) = answer {
-                    yield answer;
-                }
-                if !goes_on {
+                let Some(response) = response else { return };
+                let is_error = response.is_err();
+                yield response;
+                if is_error {
                     return;
                 }
             }
         };
-        answers.boxed()
+        responses.boxed()
     }
 
     /// Checks that the cluster serves watches, by creating a watch on `key` and waiting for the first response.
     pub async fn is_served(&self, key: Bytes) -> Result<(), Status> {
         let create = WatchCreateRequest { key, ..WatchCreateRequest::default() };
-        self.hub.runtime.cluster.watch(&Caller::default(), create).await?.next().await.transpose().map(drop)
+        let mut responses = self.hub.runtime.cluster.watch(&Caller::default(), create).await?;
+        match responses.next().await {
+            Some(Err(status)) => Err(status),
+            Some(Ok(_)) | None => Ok(()),
+        }
     }
 }
 
@@ -134,6 +146,7 @@ impl Hub {
         if let Some(link) = links.get(&caller).and_then(Weak::upgrade) {
             return link;
         }
+
         let feed = Arc::new(Mutex::new(Feed::new(self.namespace.clone())));
         let (run, task) = abortable(self.clone().run(caller.clone(), feed.clone()));
         self.runtime.spawn(run.map(drop));
@@ -173,7 +186,9 @@ impl Hub {
         let requests = lock(feed).reopen();
         let mut responses = match self.runtime.cluster.watches(caller, requests).await {
             Err(status) if status.code() == tonic::Code::Unimplemented => {
-                separate::watches(self.runtime.clone(), caller.clone(), lock(feed).reopen())
+                // The failed call has consumed the first receiver, with the requests in it.
+                let requests = lock(feed).reopen();
+                separate::watches(self.runtime.clone(), caller.clone(), requests)
             }
             opened => opened?,
         };
@@ -239,11 +254,15 @@ impl Session {
         let mut requests = requests.chain(futures_util::stream::pending());
         let client = self.client.number;
         let runtime = &self.link.hub.runtime;
-        let owes_progress = || self.with(|feed| feed.owes_progress(client));
+
         let mut retry = None;
         loop {
-            // Other requests do not restart the pause.
-            retry = owes_progress().then(|| retry.unwrap_or_else(|| runtime.process.sleep(PROGRESS_PAUSE)));
+            if !self.owes_progress() {
+                retry = None;
+            } else if retry.is_none() {
+                // Other requests do not restart the pause.
+                retry = Some(runtime.process.sleep(PROGRESS_PAUSE));
+            }
             let request = tokio::select! {
                 biased;
                 Some(()) = OptionFuture::from(retry.as_mut()) => None,
@@ -251,6 +270,7 @@ impl Session {
             };
             // A client that sends faster than it reads has to wait.
             drop(self.client.out.reserve().await);
+
             match request {
                 Some(Ok(WatchRequest { request_union })) => match request_union {
                     Some(RequestUnion::CreateRequest(create)) => self.query(Query::Create(create)).await,
@@ -264,14 +284,19 @@ impl Session {
                     None => {}
                 },
                 Some(Err(status)) => return status,
+                // The pause has ended. The stream of requests never does.
                 None => {
                     retry = None;
-                    if owes_progress() {
+                    if self.owes_progress() {
                         self.query(Query::ProgressAgain).await;
                     }
                 }
             }
         }
+    }
+
+    fn owes_progress(&self) -> bool {
+        self.with(|feed| feed.owes_progress(self.client.number))
     }
 
     /// Sends a client's create or progress request upstream, and waits until a member has responded to it.
@@ -280,6 +305,7 @@ impl Session {
         let Ok(permit) = self.link.queries.clone().acquire_owned().await else { return };
         let (done, finished) = oneshot::channel();
         self.with(|feed| feed.query(self.client.number, query, (done, permit)));
+        // Nothing is ever sent: the feed drops the sender when the query completes.
         let _ = finished.await;
     }
 }

@@ -28,6 +28,12 @@ pub(super) fn watches(
     })
 }
 
+/// What [`merged`] handles next: a request from the proxy, or a response on one of the streams.
+enum Input {
+    Request(Option<RequestUnion>),
+    Response(Result<WatchResponse, Status>),
+}
+
 /// Serves the create and cancel `requests` by calling `watch` to open one stream for each watch. Returns the merged
 /// responses, in which each watch has a distinct id.
 fn merged<F: Future<Output = Result<Answers<WatchResponse>, Status>> + Send>(
@@ -39,21 +45,23 @@ fn merged<F: Future<Output = Result<Answers<WatchResponse>, Status>> + Send>(
         let mut open = BTreeMap::<i64, AbortHandle>::new();
         let mut watch_id = 0;
         loop {
-            let next = tokio::select! {
+            let input = tokio::select! {
                 biased;
-                Some(request) = requests.recv() => Ok(request),
-                Some(response) = streams.next() => Err(response),
+                Some(request) = requests.recv() => Input::Request(request.request_union),
+                Some(response) = streams.next() => Input::Response(response),
                 else => return,
             };
-            match next.map(|request| request.request_union) {
-                Ok(Some(RequestUnion::CreateRequest(create))) => {
+            match input {
+                Input::Request(Some(RequestUnion::CreateRequest(create))) => {
                     // Turn fragments off, because those of different streams would be interleaved.
                     let create = WatchCreateRequest { fragment: false, ..create };
                     let ended = stream::once(async { Err(Status::unavailable("upstream watch has ended")) });
                     watch_id += 1;
                     let opening = watch(create);
-                    let responses = opening.await?.chain(ended);
-                    let responses = responses.map(move |response| Ok::<_, Status>(WatchResponse { watch_id, ..response? }));
+                    let responses = opening
+                        .await?
+                        .chain(ended)
+                        .map(move |response| Ok::<_, Status>(WatchResponse { watch_id, ..response? }));
                     let (mut responses, abort) = stream::abortable(responses.boxed());
                     let created: WatchResponse = responses.next().await.expect("the stream ends with an error")?;
                     if !created.canceled {
@@ -62,14 +70,14 @@ fn merged<F: Future<Output = Result<Answers<WatchResponse>, Status>> + Send>(
                     }
                     yield created;
                 }
-                Ok(Some(RequestUnion::CancelRequest(cancel))) => {
+                Input::Request(Some(RequestUnion::CancelRequest(cancel))) => {
                     if let Some(abort) = open.remove(&cancel.watch_id) {
                         abort.abort();
                         yield WatchResponse { watch_id: cancel.watch_id, canceled: true, ..Default::default() };
                     }
                 }
-                Ok(Some(RequestUnion::ProgressRequest(_)) | None) => {}
-                Err(response) => {
+                Input::Request(Some(RequestUnion::ProgressRequest(_)) | None) => {}
+                Input::Response(response) => {
                     let response = response?;
                     if response.canceled && let Some(abort) = open.remove(&response.watch_id) {
                         abort.abort();
