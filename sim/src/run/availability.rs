@@ -25,8 +25,9 @@ use crate::{
     plan::{ClusterSettings, Plan, ScenarioOption},
 };
 
-/// How soon after the faults a healthy majority must accept a write: a number of election timeouts, plus a fixed time.
-const WRITES_WITHIN: (Micros, Micros) = (14, 5_000_000);
+/// How soon after the faults a healthy majority must accept a write, in election timeouts. `WRITE_MARGIN` is added.
+const WRITES_WITHIN: Micros = 14;
+const WRITE_MARGIN: Micros = 5_000_000;
 
 /// How many keys are written for the read-load check. Each of its long reads covers all of them.
 const KEYS: usize = 100;
@@ -38,12 +39,12 @@ const READERS: usize = 3;
 /// compaction can still respond in time. If they would take longer, the check is skipped.
 const COMPACTION_MAX: Micros = 4_500_000;
 
-/// Checks that some voter accepts a write within the bound `WRITES_WITHIN`. Call this right after the faults have ended, while a
-/// majority of the members is healthy.
+/// Checks that some voter accepts a write within the bound `WRITES_WITHIN`. Call this right after the faults have
+/// ended, while a majority of the members is healthy.
 pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
     let election = plan.knobs.election();
     let began = world.host.now();
-    let until = began + WRITES_WITHIN.0 * election + WRITES_WITHIN.1;
+    let until = began + WRITES_WITHIN * election + WRITE_MARGIN;
     let client = Client::new(world.clone(), 907, (2 * election).max(1_000_000)).as_root();
     let mut last = None;
     judge::judged!("liveness/soon");
@@ -51,7 +52,10 @@ pub(super) async fn writes_soon<H: Host>(world: World<H>, plan: Plan) {
         for member in live_voters(&world) {
             let put = pb::PutRequest { key: "soon".into(), ..Default::default() };
             match client.call(member, put).await {
-                Outcome::Ok(_) => return world.probe.count("write soon after the faults"),
+                Outcome::Ok(_) => {
+                    world.probe.count("write soon after the faults");
+                    return;
+                }
                 other => last = Some(other),
             }
         }
@@ -72,8 +76,13 @@ pub(super) fn is_steady(knobs: &ClusterSettings) -> bool {
 /// service, and no disk has an injected fault.
 pub(super) fn leader_of_healthy<H: Host>(world: &World<H>) -> Option<(Address, u64)> {
     let serving = live_voters(world);
-    let is_whole = world.voters().iter().all(|voter| serving.contains(voter)) && world.excused().is_empty();
-    leads(world).filter(|_| is_whole && is_steady(&world.knobs))
+    let all_are_healthy =
+        world.voters().iter().all(|voter| serving.contains(voter)) && world.excused().is_empty();
+    let leader_and_term = leads(world)?;
+    if !all_are_healthy || !is_steady(&world.knobs) {
+        return None;
+    }
+    Some(leader_and_term)
 }
 
 /// Returns the leader and its term as [`leader_of_healthy`] does, for a check in which no request may fail. It first
@@ -96,9 +105,13 @@ pub(super) async fn leader_without_relays<H: Host>(world: &World<H>) -> Option<(
 /// timeout has to pass. This must be the run's last step.
 pub(super) async fn stop_the_leader<H: Host>(world: &World<H>, plan: &Plan) {
     let voters = world.voters();
-    let serve = live_voters(world);
-    let whole = voters.len() >= 3 && voters.iter().all(|voter| serve.contains(voter));
-    let Some((leader, term)) = leads(world).filter(|_| whole && is_steady(&plan.knobs)) else { return };
+    let serving = live_voters(world);
+    let all_serve = voters.iter().all(|voter| serving.contains(voter));
+    let Some((leader, term)) = leads(world) else { return };
+    if voters.len() < 3 || !all_serve || !is_steady(&plan.knobs) {
+        return;
+    }
+
     judge::judged!("liveness/hand-over");
     world.probe.count("leader stopped in peace");
     world.stop(leader, CHECK_TIMEOUT).await;
@@ -117,9 +130,13 @@ pub(super) async fn lead_under_load<H: Host>(world: &World<H>, plan: &Plan) {
     let Some((leader, term)) = leads(world) else { return };
     world.probe.count("peace under load");
     let client = Client::new(world.clone(), 908, CHECK_TIMEOUT).as_root();
-    let put = |n| pb::PutRequest { key: format!("peace{n:03}").into(), ..Default::default() };
-    let success = (0..KEYS).map(|n| pb::RequestOp { request: Some(Request::RequestPut(put(n))) }).collect();
+    let mut success = Vec::with_capacity(KEYS);
+    for number in 0..KEYS {
+        let put = pb::PutRequest { key: format!("peace{number:03}").into(), ..Default::default() };
+        success.push(pb::RequestOp { request: Some(Request::RequestPut(put)) });
+    }
     client.call(leader, pb::TxnRequest { success, ..Default::default() }).await;
+
     let until = world.host.now() + 6 * knobs.election() + 500_000;
     for _ in 0..READERS {
         let reading = read_all(world.clone(), client.clone(), leader, until);
@@ -167,8 +184,10 @@ async fn compact_under_a_reader<H: Host>(world: &World<H>, client: &Client<H>, m
     // A compaction reads each row to hash it, and may read it again to learn its size.
     let rows = 2 * rows + ((READERS + 1) * KEYS) as Micros;
     if !matches!(counted, Some(Ok(()))) || rows * world.knobs.read > COMPACTION_MAX {
-        return Exemption::SlowCompaction.count();
+        Exemption::SlowCompaction.count();
+        return;
     }
+
     world.probe.count("compaction under a reader");
     let reading = read_all(world.clone(), client.clone(), member, world.host.now() + world.knobs.election());
     world.host.spawn(Process::WORLD, Box::pin(reading));

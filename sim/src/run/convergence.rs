@@ -41,7 +41,8 @@ pub(super) async fn are_done<H: Host>(world: &World<H>) {
         judge::judged!("liveness/duty");
         while let Some(pending) = pending_work(world, member, written) {
             if world.host.now() >= until {
-                return world.fail(format!("liveness/duty: member {member} {pending}"));
+                world.fail(format!("liveness/duty: member {member} {pending}"));
+                return;
             }
             world.host.sleep(POLL_INTERVAL).await;
         }
@@ -50,12 +51,13 @@ pub(super) async fn are_done<H: Host>(world: &World<H>) {
 
 /// Whether all live voters have already finished their background work. Does not wait.
 pub(super) fn are_done_now<H: Host>(world: &World<H>) -> bool {
-    let done = |member: &Address| {
-        world
-            .handle(*member)
-            .is_some_and(|handle| pending_work(world, *member, handle.header().revision).is_none())
-    };
-    live_voters(world).iter().all(done)
+    for member in live_voters(world) {
+        let Some(handle) = world.handle(member) else { return false };
+        if pending_work(world, member, handle.header().revision).is_some() {
+            return false;
+        }
+    }
+    true
 }
 
 /// Describes background work that `member` has not finished yet, or returns `None` if there is none. `written` is the
@@ -76,7 +78,10 @@ fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option
     if listed != flags {
         return Some(format!("is listed as {listed:?}, and its flags say {flags:?}"));
     }
-    handle.status().cluster_version.is_none().then(|| "has no cluster version".into())
+    if handle.status().cluster_version.is_none() {
+        return Some("has no cluster version".into());
+    }
+    None
 }
 
 /// Describes a peer that `member` dials elsewhere than its own member list says. The peer's own connections hide that
@@ -104,16 +109,19 @@ fn uncompacted<H: Host>(
     }
     let finished = handle.compaction_finished(compacted).now_or_never().is_some()
         && !has_unfinished_compaction(world, member);
-    (!finished
-        && !Exemption::SlowCompaction.applies(world.knobs.compaction_pause_ms > COMPACTION_PAUSE_MAX_MS))
-    .then(|| format!("has not finished the compaction to {compacted}"))
+    if finished
+        || Exemption::SlowCompaction.applies(world.knobs.compaction_pause_ms > COMPACTION_PAUSE_MAX_MS)
+    {
+        return None;
+    }
+    Some(format!("has not finished the compaction to {compacted}"))
 }
 
 /// Whether a member's backend records an unfinished compaction, regardless of what the member reports. For a finished
 /// compaction, the audits check the remaining rows.
 fn has_unfinished_compaction<H: Host>(world: &World<H>, member: Address) -> bool {
-    let tables = world.copy_of_tables(member).filter(|_| world.has_sound_data(member));
-    tables.is_some_and(|tables| finished_compaction(&tables).is_none())
+    let Some(tables) = world.copy_of_tables(member) else { return false };
+    world.has_sound_data(member) && finished_compaction(&tables).is_none()
 }
 
 /// Describes what would eventually fill the disk of `member`: an overdue checkpoint, or a file of a snapshot that its
@@ -129,11 +137,12 @@ fn unpurged<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -
     if applied >= newest + world.started_with(member)?.snapshot_entries {
         return Some(format!("has applied {applied} entries, and its last checkpoint is at {newest}"));
     }
-    let served = live_voters(world).into_iter().filter_map(|peer| world.id(peer));
-    let served: Vec<String> = served.map(|id| id.to_string()).collect();
+
+    let peer_ids: Vec<String> =
+        live_voters(world).into_iter().filter_map(|peer| world.id(peer)).map(|id| id.to_string()).collect();
     let body = files
         .into_iter()
         .chain(disk.list(&backend).unwrap_or_default())
-        .find(|file| served.iter().any(|id| file.contains(id)))?;
+        .find(|file| peer_ids.iter().any(|id| file.contains(id)))?;
     Some(format!("keeps the snapshot file {body}, which its peer no longer needs"))
 }

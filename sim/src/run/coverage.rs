@@ -130,6 +130,16 @@ const TARGETED: [&str; 24] = [
     "rush of clients",
 ];
 
+// The position of each table in `TABLES`.
+const RANGES: usize = 0;
+const WRITES: usize = 1;
+const CALLS_BY_OUTCOME: usize = 2;
+const CALLS_BY_FAULT: usize = 3;
+const WATCHES: usize = 4;
+const FAULTS_BY_TARGET: usize = 5;
+const OTHER_CALLS_BY_OUTCOME: usize = 6;
+const USERS: usize = 7;
+
 const TABLES: [Table; 8] = [
     Table {
         name: "ranges by option and outcome",
@@ -252,21 +262,24 @@ type Cell = (String, String, String, u64);
 
 impl From<Coverage> for Vec<Cell> {
     fn from(coverage: Coverage) -> Self {
-        let cells = coverage.0.into_iter();
-        cells.map(|((table, row, column), count)| (table.into(), row.into(), column.into(), count)).collect()
+        coverage
+            .0
+            .into_iter()
+            .map(|((table, row, column), count)| (table.into(), row.into(), column.into(), count))
+            .collect()
     }
 }
 
 impl From<Vec<Cell>> for Coverage {
     /// Rebuilds the coverage from its serialized cells, and ignores those that are in no known table.
     fn from(cells: Vec<Cell>) -> Self {
-        let known = |names: &[&'static str], name: &str| names.iter().find(|known| **known == name).copied();
         let mut coverage = Self::default();
         for (table, row, column, count) in &cells {
             if let Some(table) = TABLES.iter().find(|known| known.name == table)
-                && let (Some(row), Some(column)) = (known(table.rows, row), known(table.columns, column))
+                && let Some(row) = table.rows.iter().find(|known| **known == row.as_str())
+                && let Some(column) = table.columns.iter().find(|known| **known == column.as_str())
             {
-                coverage.0.insert((table.name, row, column), *count);
+                coverage.0.insert((table.name, *row, *column), *count);
             }
         }
         coverage
@@ -285,7 +298,7 @@ impl Coverage {
             coverage.take_watch(watch);
         }
         for ((fault, state), count) in hits {
-            *coverage.0.entry((TABLES[5].name, fault, state)).or_default() += count;
+            *coverage.0.entry((TABLES[FAULTS_BY_TARGET].name, fault, state)).or_default() += count;
         }
         coverage
     }
@@ -309,47 +322,47 @@ impl Coverage {
         };
         let name = op.call.name();
         if CALLS.contains(&name) {
-            self.reach(2, name, how);
+            self.reach(CALLS_BY_OUTCOME, name, how);
         } else if OTHER_CALLS.contains(&name) {
-            self.reach(6, name, how);
+            self.reach(OTHER_CALLS_BY_OUTCOME, name, how);
         }
         if plan.knobs.auth {
             self.take_user(op);
         }
-        let mut said = BTreeSet::new();
+        let mut rows = BTreeSet::new();
         let table = match &op.call {
             Call::Range(range) => {
                 let future = Refusal::FutureRevision.to_string();
                 let is_future = matches!(&op.outcome, Outcome::Refused { message, .. } if *message == future);
-                of_range(range, is_future, &mut said);
-                0
+                add_range_rows(range, is_future, &mut rows);
+                RANGES
             }
             Call::Put(put) => {
-                of_put(put, &mut said);
-                1
+                add_put_rows(put, &mut rows);
+                WRITES
             }
             Call::DeleteRange(delete) => {
-                of_delete(delete, &mut said);
-                1
+                add_delete_rows(delete, &mut rows);
+                WRITES
             }
             Call::Txn(txn) => {
-                of_txn(txn, op, &mut said);
-                1
+                add_txn_rows(txn, op, &mut rows);
+                WRITES
             }
             Call::Compact(compact) => {
-                said.insert(if compact.physical { "compact physical" } else { "compact" });
-                1
+                rows.insert(if compact.physical { "compact physical" } else { "compact" });
+                WRITES
             }
-            _ => 1,
+            _ => WRITES,
         };
-        for option in said {
+        for option in rows {
             self.reach(table, option, how);
         }
         let end = op.end.map_or(u64::MAX, |end| end.0);
         for fault in &plan.faults {
             let until = (fault.at + fault.what.span()).min(plan.calm_from);
             if CALLS.contains(&name) && fault.at <= end && op.start.0 <= until {
-                self.reach(3, op.call.name(), fault.what.name());
+                self.reach(CALLS_BY_FAULT, op.call.name(), fault.what.name());
             }
         }
     }
@@ -360,22 +373,13 @@ impl Coverage {
             Some(_) => "a user",
             None => "nobody",
         };
-        let said = |message: &str| {
-            let texts = [
-                (Refusal::PermissionDenied, "permission denied"),
-                (Refusal::UserEmpty, "no user"),
-                (Refusal::InvalidAuthToken, "invalid token"),
-                (Refusal::AuthOldRevision, "old revision"),
-            ];
-            texts.into_iter().find(|(refusal, _)| refusal.to_string() == message).map(|(_, name)| name)
-        };
         let how = match &op.outcome {
             Outcome::Ok(_) => Some("ok"),
-            Outcome::Refused { message, .. } => said(message),
+            Outcome::Refused { message, .. } => auth_error_column(message),
             Outcome::Unknown(_) => None,
         };
         if let Some(how) = how {
-            self.reach(7, who, how);
+            self.reach(USERS, who, how);
         }
     }
 
@@ -416,7 +420,7 @@ impl Coverage {
         }
         for row in rows {
             for column in &columns {
-                self.reach(4, row, column);
+                self.reach(WATCHES, row, column);
             }
         }
     }
@@ -439,10 +443,16 @@ impl Coverage {
     }
 
     fn missing_of(&self, table: &Table) -> Vec<(&'static str, &'static str, &'static str)> {
-        let cells = table.rows.iter().flat_map(|row| table.columns.iter().map(move |column| (*row, *column)));
-        let missing = cells.filter(|cell| !table.never.contains(cell));
-        let missing = missing.map(|(row, column)| (table.name, row, column));
-        missing.filter(|cell| !self.0.contains_key(cell)).collect()
+        let mut missing = Vec::new();
+        for &row in table.rows {
+            for &column in table.columns {
+                let cell = (table.name, row, column);
+                if !table.never.contains(&(row, column)) && !self.0.contains_key(&cell) {
+                    missing.push(cell);
+                }
+            }
+        }
+        missing
     }
 
     /// Prints to stdout how many cells of each coverage table were reached, and lists the cells that were not.
@@ -467,14 +477,25 @@ impl Coverage {
     }
 }
 
-fn of_range(range: &pb::RangeRequest, is_future: bool, said: &mut BTreeSet<&'static str>) {
-    said.insert(match &range.range_end[..] {
+/// Returns the column of the users' table for the error `message`, or `None` if that error has none.
+fn auth_error_column(message: &str) -> Option<&'static str> {
+    let columns = [
+        (Refusal::PermissionDenied, "permission denied"),
+        (Refusal::UserEmpty, "no user"),
+        (Refusal::InvalidAuthToken, "invalid token"),
+        (Refusal::AuthOldRevision, "old revision"),
+    ];
+    columns.into_iter().find(|(refusal, _)| refusal.to_string() == message).map(|(_, column)| column)
+}
+
+fn add_range_rows(range: &pb::RangeRequest, is_future: bool, rows: &mut BTreeSet<&'static str>) {
+    rows.insert(match &range.range_end[..] {
         b"" => "one key",
         b"\0" if range.key[..] == b"\0"[..] => "everything",
         b"\0" => "from a key",
         _ => "interval",
     });
-    said.insert(match range.revision {
+    rows.insert(match range.revision {
         0 => "now",
         _ if is_future => "future",
         _ => "past",
@@ -488,11 +509,11 @@ fn of_range(range: &pb::RangeRequest, is_future: bool, said: &mut BTreeSet<&'sta
         (range.min_mod_revision != 0 || range.max_mod_revision != 0, "mod bounds"),
         (range.min_create_revision != 0 || range.max_create_revision != 0, "create bounds"),
     ];
-    said.extend(options.iter().filter(|(set, _)| *set).map(|(_, name)| name));
+    rows.extend(options.iter().filter(|(set, _)| *set).map(|(_, name)| name));
 }
 
-fn of_put(put: &pb::PutRequest, said: &mut BTreeSet<&'static str>) {
-    said.insert("put");
+fn add_put_rows(put: &pb::PutRequest, rows: &mut BTreeSet<&'static str>) {
+    rows.insert("put");
     let options = [
         (put.lease != 0, "put on a lease"),
         (put.prev_kv, "put prev_kv"),
@@ -500,36 +521,37 @@ fn of_put(put: &pb::PutRequest, said: &mut BTreeSet<&'static str>) {
         (put.ignore_lease, "put ignore_lease"),
         (put.value.len() > 10_000, "put of 10 kB"),
     ];
-    said.extend(options.iter().filter(|(set, _)| *set).map(|(_, name)| name));
+    rows.extend(options.iter().filter(|(set, _)| *set).map(|(_, name)| name));
 }
 
-fn of_delete(delete: &pb::DeleteRangeRequest, said: &mut BTreeSet<&'static str>) {
-    said.insert(if delete.range_end.is_empty() { "delete one key" } else { "delete interval" });
+fn add_delete_rows(delete: &pb::DeleteRangeRequest, rows: &mut BTreeSet<&'static str>) {
+    rows.insert(if delete.range_end.is_empty() { "delete one key" } else { "delete interval" });
     if delete.prev_kv {
-        said.insert("delete prev_kv");
+        rows.insert("delete prev_kv");
     }
 }
 
-fn of_txn(txn: &pb::TxnRequest, op: &Op, said: &mut BTreeSet<&'static str>) {
+fn add_txn_rows(txn: &pb::TxnRequest, op: &Op, rows: &mut BTreeSet<&'static str>) {
     use pb::request_op::Request;
     let held = match &op.outcome {
         Outcome::Ok(crate::history::Reply::Txn(done)) => Some(done.succeeded),
         _ => None,
     };
-    match (txn.compare.is_empty(), held) {
-        (true, _) => drop(said.insert("txn without guards")),
-        (false, Some(true)) => drop(said.insert("txn guards held")),
-        (false, Some(false)) => drop(said.insert("txn guards failed")),
-        (false, None) => {}
+    if txn.compare.is_empty() {
+        rows.insert("txn without guards");
+    } else if let Some(held) = held {
+        rows.insert(if held { "txn guards held" } else { "txn guards failed" });
     }
-    let ops = || txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref());
+
+    let requests: Vec<&Request> =
+        txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()).collect();
     let options = [
-        (ops().all(|op| matches!(op, Request::RequestRange(_))), "txn of ranges only"),
-        (ops().any(|op| matches!(op, Request::RequestPut(_))), "txn with puts"),
-        (ops().any(|op| matches!(op, Request::RequestDeleteRange(_))), "txn with deletes"),
-        (ops().any(|op| matches!(op, Request::RequestTxn(_))), "txn nested"),
+        (requests.iter().all(|op| matches!(op, Request::RequestRange(_))), "txn of ranges only"),
+        (requests.iter().any(|op| matches!(op, Request::RequestPut(_))), "txn with puts"),
+        (requests.iter().any(|op| matches!(op, Request::RequestDeleteRange(_))), "txn with deletes"),
+        (requests.iter().any(|op| matches!(op, Request::RequestTxn(_))), "txn nested"),
     ];
-    said.extend(options.iter().filter(|(set, _)| *set).map(|(_, name)| name));
+    rows.extend(options.iter().filter(|(set, _)| *set).map(|(_, name)| name));
 }
 
 /// Whether `name`, the name of a counted event, is that of a kind of fault.

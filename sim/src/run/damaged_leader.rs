@@ -62,14 +62,18 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let mut lagging = world.voters();
     lagging.retain(|voter| *voter != leader);
     lagging.truncate(lagging.len() / 2);
-    lagging.iter().for_each(|member| world.crash(*member, End::Kill));
+    for member in &lagging {
+        world.crash(*member, End::Kill);
+    }
+
     let client = Client::new(world.clone(), CLIENT, CHECK_TIMEOUT).as_root();
     for number in 0..MISSED_WRITES {
         let value = number.to_string().into();
         client.call(leader, pb::PutRequest { key: "missed".into(), value, ..Default::default() }).await;
     }
-    let applied = |member: &Address| world.handle(*member).map(|handle| handle.status().applied);
-    let written = applied(&leader);
+    let applied_index = |member: Address| world.handle(member).map(|handle| handle.status().applied);
+    let written = applied_index(leader);
+
     world.probe.count("damaged leader: followers lag");
     world.set_flaw(leader, Some(Flaw::BadBlock));
     world.excuse_from_starting(leader);
@@ -79,11 +83,14 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     {
         leadership_moves_for_good(world, leader).await;
     }
+
     for member in &lagging {
         world.start(*member);
     }
     judge::judged!("liveness/damaged-leader");
-    if !eventually(world, || lagging.iter().all(|member| applied(member) >= written)).await {
+    let have_caught_up =
+        eventually(world, || lagging.iter().all(|member| applied_index(*member) >= written)).await;
+    if !have_caught_up {
         world.fail(format!(
             "liveness/damaged-leader: members {lagging:?} do not catch up, although a voter has intact data"
         ));
@@ -97,7 +104,8 @@ async fn leadership_moves_for_good<H: Host>(world: &World<H>, damaged: Address) 
     world.probe.count("damaged leader: it has the highest priority");
     world.net.set_leader_priority(id, 1);
     if !eventually(world, || world.leader().is_some_and(|leader| leader != damaged)).await {
-        return world.fail(format!("liveness/damaged-leader: member {damaged} still leads"));
+        world.fail(format!("liveness/damaged-leader: member {damaged} still leads"));
+        return;
     }
     let before = leads(world);
     world.host.sleep(STABLE_FOR * world.knobs.election()).await;

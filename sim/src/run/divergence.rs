@@ -42,8 +42,8 @@ fn serving<H: Host>(world: &World<H>) -> Vec<Address> {
 /// `None` if none responds.
 async fn alarmed<H: Host>(client: &Client<H>, members: &[Address]) -> Option<Vec<u64>> {
     for member in members {
-        if let Outcome::Ok(Reply::Alarm(told)) = client.call(*member, pb::AlarmRequest::default()).await {
-            let corrupt = told.alarms.iter().filter(|alarm| alarm.alarm == pb::AlarmType::Corrupt as i32);
+        if let Outcome::Ok(Reply::Alarm(response)) = client.call(*member, pb::AlarmRequest::default()).await {
+            let corrupt = response.alarms.iter().filter(|alarm| alarm.alarm == pb::AlarmType::Corrupt as i32);
             return Some(corrupt.map(|alarm| alarm.member_id).collect());
         }
     }
@@ -68,21 +68,29 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
         return;
     }
     let rng = Rng::of(plan.seed, "split");
-    let mut serve = serving(world);
+    let mut members = serving(world);
     world.probe.count("members without a majority for their data");
-    let first = rng.below(serve.len() as u64) as usize;
-    serve.rotate_left(first);
-    serve.drain(2..).for_each(|third| world.crash(third, End::Kill));
+    let first = rng.below(members.len() as u64) as usize;
+    members.rotate_left(first);
+    for third in members.drain(2..) {
+        world.crash(third, End::Kill);
+    }
+
     let client = Client::new(world.clone(), 905, CHECK_TIMEOUT).as_root();
     let row = if world.has(ScenarioOption::VariedFaults) { rng.bits() } else { 0 };
     judge::judged!("state/split");
     for (flaw, demand) in [(Some(Flaw::WrongRow(row)), "raised"), (None, "withdrawn")] {
-        world.set_flaw(serve[0], flaw);
-        let due = world.host.now() + CHECKED_WITHIN;
-        while alarmed(&client, &serve).await.is_none_or(|ids| ids.is_empty() == flaw.is_some()) {
-            if world.host.now() > due {
-                return world
-                    .fail(format!("state/split: the alarms of members that differ are not {demand}"));
+        world.set_flaw(members[0], flaw);
+        let expects_alarm = flaw.is_some();
+        let deadline = world.host.now() + CHECKED_WITHIN;
+        loop {
+            let has_alarm = alarmed(&client, &members).await.map(|ids| !ids.is_empty());
+            if has_alarm == Some(expects_alarm) {
+                break;
+            }
+            if world.host.now() > deadline {
+                world.fail(format!("state/split: the alarms of members that differ are not {demand}"));
+                return;
             }
             world.host.sleep(POLL_INTERVAL).await;
         }
@@ -93,32 +101,54 @@ pub(super) async fn no_majority_agrees<H: Host>(world: &World<H>, plan: &Plan) {
 /// member repairs itself, or gets an alarm if repairs are off, even if it is the leader. This must be the run's last
 /// step.
 pub(super) async fn one_member_diverges<H: Host>(world: &World<H>, plan: &Plan) {
-    let serve = serving(world);
-    if Exemption::KeepMajority.applies(serve.len() - serve.len().min(1) <= world.voters().len() / 2) {
+    let members = serving(world);
+    let others = members.len().saturating_sub(1);
+    if Exemption::KeepMajority.applies(others <= world.voters().len() / 2) {
         return;
     }
+
     let rng = Rng::of(plan.seed, "apart");
-    let leader = world.leader().filter(|leader| serve.contains(leader) && rng.chance(500_000));
-    let apart = leader.unwrap_or_else(|| *rng.pick(&serve));
+    let diverging = match world.leader() {
+        Some(leader) if members.contains(&leader) && rng.chance(500_000) => leader,
+        _ => *rng.pick(&members),
+    };
     world.probe.count("member with another state");
-    world.probe.event(|| Event::Fault { member: apart, text: "its state hash is made to diverge".into() });
-    world.addresses().into_iter().for_each(|member| world.excuse(member));
-    let beyond =
+    world
+        .probe
+        .event(|| Event::Fault { member: diverging, text: "its state hash is made to diverge".into() });
+    for member in world.addresses() {
+        world.excuse(member);
+    }
+    let last_applied =
         world.record(|history| history.applied.iter().map(|applied| applied.index).max().unwrap_or(0));
-    let repairs = || serve.iter().map(|member| world.repairs(*member));
-    let before: Vec<u64> = repairs().collect();
-    world.net.set_apart(apart, beyond);
+    let repairs_before: Vec<u64> = members.iter().map(|member| world.repairs(*member)).collect();
+    world.net.set_apart(diverging, last_applied);
+
     let client = Client::new(world.clone(), 905, CHECK_TIMEOUT).as_root();
     let put = pb::PutRequest { key: "apart".into(), ..Default::default() };
-    client.call(serve[0], put).await;
+    client.call(members[0], put).await;
     world.until(world.host.now() + CALM).await;
     if world.integrity().repair {
         world.until(world.host.now() + SETTLE).await;
-        let repaired = serve.iter().zip(repairs().zip(before)).filter(|(_, (now, before))| now > before);
-        let repaired: Vec<u64> = repaired.filter_map(|(member, _)| Some(world.id(*member)?.0)).collect();
-        return world.fail_if(world.id(apart).and_then(|id| check::state_hash::blame(id.0, &repaired)));
+        let mut repaired = Vec::new();
+        for (member, before) in members.iter().zip(repairs_before) {
+            if world.repairs(*member) > before
+                && let Some(id) = world.id(*member)
+            {
+                repaired.push(id.0);
+            }
+        }
+        if let Some(id) = world.id(diverging) {
+            world.fail_if(check::state_hash::blame(id.0, &repaired));
+        }
+        return;
     }
-    let alarmed = alarmed(&client, &serve).await;
+
+    let alarmed = alarmed(&client, &members).await;
     Exemption::UnfinishedCheck.applies(alarmed.is_none());
-    world.fail_if(world.id(apart).zip(alarmed).and_then(|(id, all)| check::state_hash::blame(id.0, &all)));
+    if let Some(id) = world.id(diverging)
+        && let Some(alarmed) = alarmed
+    {
+        world.fail_if(check::state_hash::blame(id.0, &alarmed));
+    }
 }

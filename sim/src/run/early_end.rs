@@ -42,15 +42,17 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
         }
         world.host.sleep(POLL_INTERVAL).await;
     }
+
     let settled = world.host.now();
     let all = pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
     join_all(live_voters(world).into_iter().map(|member| client.call(member, all.clone()))).await;
     query_final_state(world).await;
     world.until(settled + CATCH_UP + 1).await;
+
     let strict = Settings {
         calm_op_max: Time(CATCH_UP),
         progress_max: None,
-        ..settings::of(world, plan, settled - plan.calm_from, world.host.now())
+        ..settings::for_run(world, plan, settled - plan.calm_from, world.host.now())
     };
     let ledger = world.ledger();
     let rests = world.record(|history| {
@@ -78,12 +80,18 @@ async fn is_idle<H: Host>(world: &World<H>, client: &Client<H>) -> bool {
         return false;
     }
     let leases = client.call(*first, pb::LeaseLeasesRequest {}).await;
-    if !matches!(leases.reply(), Some(Reply::LeaseLeases(left)) if left.leases.is_empty()) {
+    if !matches!(leases.reply(), Some(Reply::LeaseLeases(response)) if response.leases.is_empty()) {
         return false;
     }
-    let writes = async |member: &Address| {
-        let put = pb::PutRequest { key: format!("alive{member}").into(), ..Default::default() };
-        client.call(*member, put).await.reply().is_some()
-    };
-    convergence::are_done_now(world) && join_all(members.iter().map(writes)).await.into_iter().all(|ok| ok)
+    if !convergence::are_done_now(world) {
+        return false;
+    }
+    let accepted = join_all(members.iter().map(|member| accepts_write(client, *member))).await;
+    !accepted.contains(&false)
+}
+
+/// Sends a put to `member`, and returns whether it succeeded.
+async fn accepts_write<H: Host>(client: &Client<H>, member: Address) -> bool {
+    let put = pb::PutRequest { key: format!("alive{member}").into(), ..Default::default() };
+    client.call(member, put).await.reply().is_some()
 }

@@ -48,30 +48,35 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, cause: Cause
     }
     let Some((leader, _)) = leader_without_relays(world).await else { return };
     if world.net.missing_stream(&followers).is_some() {
-        return Exemption::StreamsDown.count();
+        Exemption::StreamsDown.count();
+        return;
     }
+
     followers.retain(|voter| *voter != leader);
     let client = Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root();
     let is_over = AtomicBool::new(false);
-    let moves = cause == Cause::Priority;
     let preferred = *rng.pick(&followers);
     join_all(followers.iter().map(|member| write_and_read(world, &client, *member))).await;
-    let work = async |member: &Address| {
+
+    let pause_max = match cause {
+        Cause::Priority => knobs.election(),
+        Cause::Kill => knobs.tick_ms * 2_000,
+    };
+    let load = followers.iter().map(|member| async {
         while !is_over.load(Relaxed) {
             write_and_read(world, &client, *member).await;
-            world.host.sleep(rng.below(if moves { knobs.election() } else { knobs.tick_ms * 2_000 })).await;
+            world.host.sleep(rng.below(pause_max)).await;
         }
-    };
+    });
     let change = async {
         world.host.sleep(rng.below(2 * round_trip(knobs))).await;
-        if moves {
-            prefer(world, preferred).await
-        } else {
-            kill(world, leader, followers.len()).await
+        match cause {
+            Cause::Priority => prefer(world, preferred).await,
+            Cause::Kill => kill(world, leader, followers.len()).await,
         }
         is_over.store(true, Relaxed);
     };
-    join(join_all(followers.iter().map(work)), change).await;
+    join(join_all(load), change).await;
 }
 
 /// Returns the longest time for a peer message, an fsync at its receiver, and the response, in a cluster without
@@ -107,7 +112,8 @@ async fn kill<H: Host>(world: &World<H>, leader: Address, followers: usize) {
     judge::judged!("liveness/failover");
     world.crash(leader, End::Kill);
     if !world.net.refuses(leader) {
-        return world.probe.count("failover: the leader's machine vanished");
+        world.probe.count("failover: the leader's machine vanished");
+        return;
     }
     world.probe.count("failover: the leader's port refused");
     // Two followers need one round of votes, and wait for no tick. More may split the vote.
@@ -123,14 +129,14 @@ async fn kill<H: Host>(world: &World<H>, leader: Address, followers: usize) {
 }
 
 async fn prefer<H: Host>(world: &World<H>, member: Address) {
-    let (Some(id), Some((_, term))) = (world.id(member), leads(world)) else { return };
+    let Some((_, term)) = leads(world) else { return };
+    let Some(id) = world.id(member) else { return };
     world.probe.count("failover: a follower got a higher priority");
     judge::judged!("liveness/priority");
     world.net.set_leader_priority(id, 1);
     world.host.sleep(MOVES_WITHIN * world.knobs.election()).await;
-    if let now = leads(world)
-        && now != Some((member, term + 1))
-    {
+    let now = leads(world);
+    if now != Some((member, term + 1)) {
         world.fail(format!(
             "liveness/priority: member {member} was preferred in term {term}, and now it is {now:?}"
         ));

@@ -67,9 +67,9 @@ const MOMENTS: [Moment; 8] = [
     Moment::Votes,
 ];
 
-/// In a run with `ScenarioOption::ForceNewCluster`, copies a member, starts the copy with `--force-new-cluster`, and checks the
-/// result. If the fault phase is not over yet, it first waits for a random point in it, so it can run during or after
-/// the main run.
+/// In a run with `ScenarioOption::ForceNewCluster`, copies a member, starts the copy with `--force-new-cluster`, and
+/// checks the result. If the fault phase is not over yet, it first waits for a random point in it, so it can run during
+/// or after the main run.
 pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "force-new-cluster");
     if !world.has(ScenarioOption::ForceNewCluster) {
@@ -90,6 +90,7 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
         may_inherit_alarms: world.has_had_flaw(),
         count: &|what| world.probe.count(what),
     };
+
     judge::judged!("force-new-cluster");
     let judged = tokio::select! {
         biased;
@@ -99,7 +100,12 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
             Err(Fault::Refused(format!("it does not serve; the last call was {last:?}")))
         }
     };
-    for wrong in new.failures().into_iter().chain(judged.err().map(|fault| fault.to_string())) {
+
+    let mut violations = new.failures();
+    if let Err(fault) = judged {
+        violations.push(fault.to_string());
+    }
+    for wrong in violations {
         world.fail(format!("force-new-cluster: a copy of member {member}: {wrong}"));
     }
     new.end();
@@ -118,10 +124,16 @@ async fn choose<H: Host>(world: &World<H>, plan: &Plan, rng: &Rng) -> Option<Add
         struck = world.moments.next(*rng.pick(moments), 0) => struck.ok(),
     };
     world.host.sleep(rng.log_between(1, 20_000)).await;
+
     let mut sound = world.addresses();
     sound.retain(|member| world.has_sound_data(*member));
-    let struck = struck.filter(|member| sound.contains(member) && rng.chance(700_000));
-    struck.or_else(|| (!sound.is_empty()).then(|| *rng.pick(&sound)))
+    if sound.is_empty() {
+        return None;
+    }
+    match struck {
+        Some(member) if sound.contains(&member) && rng.chance(700_000) => Some(member),
+        _ => Some(*rng.pick(&sound)),
+    }
 }
 
 /// The state of the `--force-new-cluster` check: the separate simulated cluster `new` that holds the copied member, and
@@ -139,17 +151,17 @@ struct Forced<'a, H: Host> {
 /// The log and membership that `--force-new-cluster` is expected to keep from a member's WAL.
 struct Expected {
     /// The log entries that the forced start must keep.
-    kept: Vec<Entry>,
-    /// The cluster's membership after the `kept` entries, before the forced start removes the other members.
+    entries: Vec<Entry>,
+    /// The cluster's membership after these `entries`, before the forced start removes the other members.
     roster: Roster,
 }
 
 impl Expected {
     /// Computes which entries of `log` a forced start must keep: all of them, or those before an uncommitted removal of
     /// the member itself. `roster` is the membership as of the entry `from`.
-    fn of(log: &Recovered, mut roster: Roster, from: Index) -> Self {
+    fn from_log(log: &Recovered, mut roster: Roster, from: Index) -> Self {
         let learners_max = MemberOptions::new("", DATA.into()).learners_max;
-        let mut kept = Vec::new();
+        let mut entries = Vec::new();
         for entry in &log.entries {
             if let Payload::Change(change) = &entry.payload
                 && entry.index > from
@@ -161,9 +173,9 @@ impl Expected {
                 }
                 roster = next;
             }
-            kept.push(entry.clone());
+            entries.push(entry.clone());
         }
-        Self { kept, roster }
+        Self { entries, roster }
     }
 }
 
@@ -177,6 +189,7 @@ impl<H: Host> Forced<'_, H> {
         if Exemption::NoForcedCopy.applies(new.is_unadmitted(COPY)) {
             return Ok(());
         }
+
         let log = self.log(None)?;
         let me = log.identity.node;
         let start = log.start.last;
@@ -198,7 +211,8 @@ impl<H: Host> Forced<'_, H> {
             // The copied disk may or may not record the removal.
             return Ok(());
         }
-        let expected = Expected::of(&log, roster, index.max(start.index));
+
+        let expected = Expected::from_log(&log, roster, index.max(start.index));
         // Keep the whole log, for the comparison.
         new.set_flags(COPY, Flags { snapshot_entries: 1 << 40, wals_max: 0, ..new.knobs.flags() });
         new.set_forced(COPY, true);
@@ -207,7 +221,8 @@ impl<H: Host> Forced<'_, H> {
         }
         self.start().await;
         self.is_alone(me, &expected.roster).await?;
-        self.has_the_state(start, &expected, (index >= start.index).then_some(applied))?;
+        let replay_base = if index >= start.index { Some(applied) } else { None };
+        self.has_the_state(start, &expected, replay_base)?;
         (self.count)("force-new-cluster: served alone");
         // An inherited alarm would reject the writes.
         if new.handle(COPY).is_some_and(|handle| handle.status().alarms.is_empty())
@@ -276,20 +291,23 @@ impl<H: Host> Forced<'_, H> {
     fn has_the_state(
         &self,
         start: LogId,
-        Expected { kept, .. }: &Expected,
+        expected: &Expected,
         applied: Option<MemBackend>,
     ) -> Result<(), Fault> {
         // The copy may have taken a checkpoint because of the size of its entries. So read the log from its original
         // start.
         let mut entries = self.log(Some(start))?.entries;
-        let lost = kept.iter().zip(0..).find(|(entry, at)| entries.get(*at) != Some(entry));
+        let lost = expected.entries.iter().zip(0..).find(|(entry, at)| entries.get(*at) != Some(entry));
         demand(lost.is_none(), || format!("its log has lost {lost:?}"))?;
-        let (Some(tables), Some(found)) = (applied, self.new.copy_of_tables(COPY)) else { return Ok(()) };
+
+        let Some(found) = self.new.copy_of_tables(COPY) else { return Ok(()) };
+        let Some(tables) = applied else { return Ok(()) };
         let had = state::position(&tables)?.last.index;
-        let has = state::position(&found)?.last.index;
-        let end = kept.last().map_or(had, |last| last.index);
+        let applied_now = state::position(&found)?.last.index;
+        let end = expected.entries.last().map_or(had, |last| last.index);
         demand(had <= end, || format!("it had applied entry {had}, and its log ended at {end}"))?;
-        entries.retain(|entry| entry.index <= has);
+
+        entries.retain(|entry| entry.index <= applied_now);
         let mut machine = Machine::open(tables.clone(), MachineOptions::default())?;
         tables.write(machine.apply(&entries, &command::decode)?.0)?;
         Contents::of(&tables)?.are_in(&found)

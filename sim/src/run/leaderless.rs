@@ -67,6 +67,7 @@ pub(super) async fn cut_off<H: Host>(
     if voters.len() <= 1 || !voters.contains(&member) || handle.leader().borrow().is_none() {
         return None;
     }
+
     world.probe.count("member cut off from its peers alone");
     let slack = SLACK + 2 * (world.knobs.stops.1 + world.knobs.lag.1);
     let leaderless_max = handle.limits().leaderless_max.as_micros() as Micros;
@@ -76,9 +77,11 @@ pub(super) async fn cut_off<H: Host>(
     let mut ends = Vec::new();
     for opening in [Opening::IdleWatch, Opening::IdleKeepAlive, observe] {
         for client in &clients {
-            ends.push((Incoming::open(client, member, opening.clone()).await?, client.wants_leader(), None));
+            let stream = Incoming::open(client, member, opening.clone()).await?;
+            ends.push((stream, client.wants_leader(), None));
         }
     }
+
     let reading = join_all(ends.iter_mut().map(|(stream, _, end)| async {
         *end = Some((stream.leaving().await, Time(cut.handle.micros())));
     }));
@@ -100,6 +103,7 @@ pub(super) async fn cut_off<H: Host>(
         _ = join(reading, pending::<()>()) => return None,
         done = script => done?,
     }
+
     let now = Time(cut.handle.micros());
     let outages: Vec<_> = lock(&cut.outages).iter().map(|(from, to)| (*from, to.unwrap_or(now))).collect();
     for (stream, _, end) in ends.iter().filter(|(_, wants_leader, _)| *wants_leader) {
@@ -115,8 +119,10 @@ pub(super) async fn cut_off<H: Host>(
         // early.
         let may_be_late =
             !streams::is_early(&outages, ended, max, slack) && world.net.has_relayed(member, began);
-        let wrong = streams::cut(&outages, ended, max, slack);
-        stream.fail_if("api/has-leader", wrong.filter(|_| !Exemption::RelayedCall.applies(may_be_late)));
+        let violation = streams::cut(&outages, ended, max, slack);
+        if violation.is_some() && !Exemption::RelayedCall.applies(may_be_late) {
+            stream.fail_if("api/has-leader", violation);
+        }
     }
     Some(())
 }
@@ -140,9 +146,11 @@ impl<H: Host> Cut<'_, H> {
             let now = Time(self.handle.micros());
             {
                 let mut outages = lock(&self.outages);
-                match outages.last_mut().filter(|(_, to)| to.is_none()) {
-                    Some((_, to)) => *to = (!lost).then_some(now),
-                    None => outages.extend(lost.then_some((now, None))),
+                let ongoing = outages.last_mut().filter(|(_, to)| to.is_none());
+                match ongoing {
+                    Some((_, to)) if !lost => *to = Some(now),
+                    None if lost => outages.push((now, None)),
+                    _ => {}
                 }
             }
             if leader.changed().await.is_err() {
@@ -184,50 +192,58 @@ impl<H: Host> Cut<'_, H> {
 
     async fn find_leader(&self) -> Option<()> {
         self.set_links(&self.world.living(), false);
-        self.await_leader_state(true, FINDS_WITHIN).await.then_some(())
+        if !self.await_leader_state(true, FINDS_WITHIN).await {
+            return None;
+        }
+        Some(())
     }
 
     /// Checks that a member without a leader serves local requests, such as serializable reads, and completes no
-    /// linearizable ones. Each request is also sent by `wanting`, a client with `hasleader`, whose responses the
-    /// general oracles check.
-    async fn call(&self, [wanting, plain]: &[Client<H>; 2], range: pb::RangeRequest) {
+    /// linearizable ones. Each request is also sent by the first of the `clients`, which has `hasleader`, and whose
+    /// responses the general oracles check.
+    async fn call(&self, clients: &[Client<H>; 2], range: pb::RangeRequest) {
         let serializable = pb::RangeRequest { serializable: true, ..range.clone() };
-        let within = |range| {
-            let success = vec![pb::RequestOp { request: Some(Request::RequestRange(range)) }];
-            pb::TxnRequest { success, ..Default::default() }
-        };
         let calls: [(Call, bool); 7] = [
-            (within(serializable.clone()).into(), true),
-            (within(range.clone()).into(), false),
+            (in_txn(serializable.clone()).into(), true),
+            (in_txn(range.clone()).into(), false),
             (pb::StatusRequest {}.into(), true),
             (serializable.into(), true),
             (pb::MemberListRequest { linearizable: false }.into(), true),
             (pb::MemberListRequest { linearizable: true }.into(), false),
             (range.into(), false),
         ];
-        let ask = async |(call, local): (Call, bool)| {
-            wanting.call_once(self.member, call.clone()).await;
-            let outcome = plain.patient(2_000_000).call_once(self.member, call.clone()).await;
-            let has_relayed =
-                self.world.net.has_relayed(self.member, self.began.saturating_sub(RELAY_LOOKBACK));
-            if !local || !has_relayed {
-                judge::judged!("api/leaderless");
-            }
-            let wrong = if local {
-                outcome.is_unknown()
-                    && !Exemption::BehindItsRelay.applies(has_relayed)
-                    && !Exemption::ScarceMemory.applies(matches!(call, Call::Txn(_)) && is_memory_scarce())
-            } else {
-                matches!(outcome, Outcome::Ok(_))
-            };
-            let text = || {
-                format!(
-                    "api/leaderless: member {} has no peers, and {call:?} ends with {outcome:?}",
-                    self.member
-                )
-            };
-            self.world.fail_if(wrong.then(text));
-        };
-        join_all(calls.map(ask)).await;
+        join_all(calls.map(|(call, is_local)| self.check_call(clients, call, is_local))).await;
     }
+
+    /// Sends `call` with both clients, and checks the outcome for the one without `hasleader`. A local request must get
+    /// a response, and any other must not succeed.
+    async fn check_call(&self, clients: &[Client<H>; 2], call: Call, is_local: bool) {
+        let [wants_leader, plain] = clients;
+        wants_leader.call_once(self.member, call.clone()).await;
+        let outcome = plain.patient(2_000_000).call_once(self.member, call.clone()).await;
+
+        let has_relayed = self.world.net.has_relayed(self.member, self.began.saturating_sub(RELAY_LOOKBACK));
+        if !is_local || !has_relayed {
+            judge::judged!("api/leaderless");
+        }
+        let is_violation = if is_local {
+            outcome.is_unknown()
+                && !Exemption::BehindItsRelay.applies(has_relayed)
+                && !Exemption::ScarceMemory.applies(matches!(call, Call::Txn(_)) && is_memory_scarce())
+        } else {
+            matches!(outcome, Outcome::Ok(_))
+        };
+        if is_violation {
+            self.world.fail(format!(
+                "api/leaderless: member {} has no peers, and {call:?} ends with {outcome:?}",
+                self.member
+            ));
+        }
+    }
+}
+
+/// Returns a transaction that only reads `range`.
+fn in_txn(range: pb::RangeRequest) -> pb::TxnRequest {
+    let success = vec![pb::RequestOp { request: Some(Request::RequestRange(range)) }];
+    pb::TxnRequest { success, ..Default::default() }
 }

@@ -34,7 +34,8 @@ pub(super) async fn lead_in_turn<H: Host>(world: &World<H>, plan: &Plan) {
     }
     let client = Client::new(world.clone(), 903, CHECK_TIMEOUT).as_root();
     for member in live_voters(world) {
-        let (Some(leader), Some(id)) = (world.leader(), world.id(member)) else { continue };
+        let Some(leader) = world.leader() else { continue };
+        let Some(id) = world.id(member) else { continue };
         if leader != member {
             client.call(leader, pb::MoveLeaderRequest { target_id: id.0 }).await;
         }
@@ -47,9 +48,9 @@ pub(super) async fn lead_in_turn<H: Host>(world: &World<H>, plan: &Plan) {
 pub(super) fn send_puts<H: Host>(world: &World<H>) {
     for member in live_voters(world) {
         let client = Client::new(world.clone(), 902, CHECK_TIMEOUT).as_root();
-        let get =
+        let put =
             pb::PutRequest { key: "stir".into(), value: vec![member as u8].into(), ..Default::default() };
-        world.host.spawn(Process::WORLD, Box::pin(async move { drop(client.call(member, get).await) }));
+        world.host.spawn(Process::WORLD, Box::pin(async move { drop(client.call(member, put).await) }));
     }
 }
 
@@ -57,11 +58,12 @@ pub(super) fn send_puts<H: Host>(world: &World<H>) {
 /// then checks their expiry.
 pub(super) fn grant_expiring_leases<H: Host>(world: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "calm leases");
-    let serve = live_voters(world);
-    if serve.is_empty() || !rng.chance(400_000) {
+    let voters = live_voters(world);
+    if voters.is_empty() || !rng.chance(400_000) {
         return;
     }
-    let member = *rng.pick(&serve);
+
+    let member = *rng.pick(&voters);
     let client = Client::new(world.clone(), 906, CHECK_TIMEOUT).as_root();
     let host = world.host.clone();
     let count = rng.between(2, 8);
@@ -83,16 +85,21 @@ pub(super) fn grant_expiring_leases<H: Host>(world: &World<H>, plan: &Plan) {
 pub(super) async fn transfer_to_lost_member<H: Host>(world: &World<H>, plan: &Plan) {
     let living = world.living();
     let lost = world.voters().into_iter().find(|member| !living.contains(member));
-    let (Some(leader), Some(id)) = (world.leader(), lost.and_then(|lost| world.id(lost))) else { return };
+    let Some(leader) = world.leader() else { return };
+    let Some(id) = lost.and_then(|lost| world.id(lost)) else { return };
     if !living.contains(&leader) {
         return;
     }
+
     world.probe.count("leadership handed to a lost member");
     let client = Client::new(world.clone(), 910, CHECK_TIMEOUT).as_root();
     // The client gives up before the member reports that the transfer failed.
-    let asking = client.patient(1_000_000);
-    let ask = async move { drop(asking.call(leader, pb::MoveLeaderRequest { target_id: id.0 }).await) };
-    world.host.spawn(Process::WORLD, Box::pin(ask));
+    let hasty_client = client.patient(1_000_000);
+    let transfer = async move {
+        hasty_client.call(leader, pb::MoveLeaderRequest { target_id: id.0 }).await;
+    };
+    world.host.spawn(Process::WORLD, Box::pin(transfer));
+
     let began = world.host.now();
     let election = plan.knobs.election();
     world.until(began + 2 * election).await;
@@ -101,11 +108,17 @@ pub(super) async fn transfer_to_lost_member<H: Host>(world: &World<H>, plan: &Pl
 
 /// Returns the ids of the members for which a `MemberRemove` request has succeeded, according to the recorded history.
 fn removed<H: Host>(world: &World<H>) -> Vec<NodeId> {
-    let removal = |op: &Op| match (&op.call, &op.outcome) {
-        (Call::MemberRemove(request), Outcome::Ok(_)) => Some(NodeId(request.id)),
-        _ => None,
-    };
-    world.record(|history| history.ops.iter().filter_map(removal).collect())
+    world.record(|history| {
+        let mut ids = Vec::new();
+        for op in &history.ops {
+            if let Call::MemberRemove(request) = &op.call
+                && matches!(op.outcome, Outcome::Ok(_))
+            {
+                ids.push(NodeId(request.id));
+            }
+        }
+        ids
+    })
 }
 
 /// Kills removed members that can't learn of their removal, as an operator would. Normally such a member exits when its
@@ -116,15 +129,15 @@ pub(super) fn stop_removed_members<H: Host>(world: &World<H>) {
         let Some(id) = world.id(member) else { continue };
         let mut others = living.iter().copied().filter(|other| *other != member);
         // The removal may have got no response.
-        let is_out = world
-            .record(|history| check::members::asked_to_leave(history).any(|asked| asked == id.0))
-            && others.clone().any(|other| world.net.turns_away(other, id));
+        let was_requested =
+            world.record(|history| check::members::asked_to_leave(history).any(|target| target == id.0));
+        let is_removed = was_requested && others.clone().any(|other| world.net.turns_away(other, id));
         let knows_nobody = world.handle(member).is_some_and(|handle| {
             let known = handle.members_known();
             !others.clone().any(|other| known.iter().any(|listed| Some(listed.id) == world.id(other)))
         });
         let have_moved = others.any(|other| world.port(other) != PEER_PORT);
-        if is_out && (knows_nobody || have_moved || world.has_lost_its_id(member)) {
+        if is_removed && (knows_nobody || have_moved || world.has_lost_its_id(member)) {
             Exemption::LeftBehind.count();
             world.give_up(member);
             world.crash(member, End::Kill);
@@ -144,13 +157,13 @@ pub(super) async fn disarm_orphaned_alarms<H: Host>(world: World<H>, until: Micr
     }
 }
 
-/// Sends requests to the member at `asked` that disarm the CORRUPT alarms of all members except those in `spared`.
-pub(super) async fn disarm_corrupt_except<H: Host>(world: &World<H>, asked: Address, spared: &[NodeId]) {
-    for Alarm { member, kind } in world.handle(asked).map(|handle| handle.status().alarms).unwrap_or_default()
-    {
+/// Sends requests to the member at `endpoint` that disarm the CORRUPT alarms of all members except those in `spared`.
+pub(super) async fn disarm_corrupt_except<H: Host>(world: &World<H>, endpoint: Address, spared: &[NodeId]) {
+    let alarms = world.handle(endpoint).map(|handle| handle.status().alarms).unwrap_or_default();
+    for Alarm { member, kind } in alarms {
         if Exemption::OrphanedAlarm.applies(kind == AlarmKind::Corrupt && !spared.contains(&member)) {
             let client = Client::new(world.clone(), Op::OPERATOR, ALARMS_EVERY).as_root();
-            client.call(asked, disarm_request(member.0, pb::AlarmType::Corrupt)).await;
+            client.call(endpoint, disarm_request(member.0, pb::AlarmType::Corrupt)).await;
         }
     }
 }
@@ -159,9 +172,11 @@ pub(super) async fn disarm_corrupt_except<H: Host>(world: &World<H>, asked: Addr
 /// record of its removal must survive restarts and snapshots.
 pub(super) fn check_removed_are_rejected<H: Host>(world: &World<H>) {
     let removed = removed(world);
-    // A removed member goes on running for a second.
-    let remains = |member: &Address| world.id(*member).is_none_or(|id| !removed.contains(&id));
-    for member in live_voters(world).into_iter().filter(remains) {
+    for member in live_voters(world) {
+        // A removed member goes on running for a second.
+        if world.id(member).is_some_and(|id| removed.contains(&id)) {
+            continue;
+        }
         if !removed.is_empty() {
             judge::judged!("members/removed");
         }
@@ -174,11 +189,20 @@ pub(super) fn check_removed_are_rejected<H: Host>(world: &World<H>) {
 /// Returns the live voters: the members that are expected to serve. That excludes learners, members that are lost or
 /// never joined, and damaged members that are not running.
 pub(super) fn live_voters<H: Host>(world: &World<H>) -> Vec<Address> {
-    // A member that never joined is the operator's fault: it was started with an outdated member list.
-    let gone = |member: &Address| {
-        world.excused().contains(member) && !world.runs(*member) || world.id(*member).is_none()
-    };
-    world.living().into_iter().filter(|member| !gone(member) && !world.learns(*member)).collect()
+    let mut voters = Vec::new();
+    for member in world.living() {
+        if world.excused().contains(&member) && !world.runs(member) {
+            continue;
+        }
+        // A member that never joined is the operator's fault: it was started with an outdated member list.
+        if world.id(member).is_none() {
+            continue;
+        }
+        if !world.learns(member) {
+            voters.push(member);
+        }
+    }
+    voters
 }
 
 /// Checks that each live voter serves a write and a linearizable read.
@@ -206,7 +230,9 @@ pub(super) async fn write_and_read<H: Host>(
     {
         written = client.call(member, put).await;
     }
-    for outcome in [written, client.call(member, get).await] {
+    let read = client.call(member, get).await;
+
+    for outcome in [written, read] {
         let since = Time(world.host.now() - plan.calm_from);
         world.fail_if(check::liveness::serves(member, &outcome, since));
     }
@@ -222,22 +248,22 @@ pub(super) fn has_lost_quorum<H: Host>(world: &World<H>, plan: &Plan) -> bool {
 /// joining member is rejected while its initial member list differs from the cluster's.
 fn has_quorum<H: Host>(world: &World<H>) -> bool {
     let voters = world.voters();
-    let run = voters.iter().filter(|member| world.handle(**member).is_some()).count();
-    voters.is_empty() || run > voters.len() / 2
+    let running = voters.iter().filter(|member| world.handle(**member).is_some()).count();
+    voters.is_empty() || running > voters.len() / 2
 }
 
 /// Requests the lease list and the `HashKV` from each undamaged voter at the end of a run, so that the oracles can
 /// compare the responses. Learners are skipped, because they serve neither request.
 pub(super) async fn query_final_state<H: Host>(world: &World<H>) {
     let client = Client::new(world.clone(), 901, CHECK_TIMEOUT).as_root();
-    let excused = world.excused();
+    let exempt = world.excused();
     let mut revision = 0;
-    let answers = |member: &Address| {
-        !Exemption::DamagedAtEnd.applies(excused.contains(member)) && !world.learns(*member)
-    };
-    for member in world.living().into_iter().filter(answers) {
-        let asked = client.call(member, pb::LeaseLeasesRequest {}).await;
-        let newest = asked.reply().and_then(Reply::header).map_or(0, |header| header.revision);
+    for member in world.living() {
+        if Exemption::DamagedAtEnd.applies(exempt.contains(&member)) || world.learns(member) {
+            continue;
+        }
+        let outcome = client.call(member, pb::LeaseLeasesRequest {}).await;
+        let newest = outcome.reply().and_then(Reply::header).map_or(0, |header| header.revision);
         revision = revision.max(newest);
         client.call(member, pb::HashKvRequest { revision }).await;
     }

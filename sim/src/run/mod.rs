@@ -105,9 +105,9 @@ pub struct Verdict {
     pub simulated: Duration,
     /// The CPU time spent on the simulation, and the CPU time spent on the oracles afterwards.
     pub took: (Duration, Duration),
-    /// How often each counted event happened, by name. The uses of each exemption ([`Exemption`]) are included under its
-    /// key. Keys that begin with `judged: ` count the judgements of a rule, and those that begin with `need: ` name the
-    /// properties of the scenario on which rules depend.
+    /// How often each counted event happened, by name. The uses of each exemption ([`Exemption`]) are included under
+    /// its key. Keys that begin with `judged: ` count the judgements of a rule, and those that begin with `need: ` name
+    /// the properties of the scenario on which rules depend.
     pub counts: BTreeMap<String, u64>,
     /// The number of client calls for each combination of method and outcome. The key is the two names, separated by a
     /// space.
@@ -132,8 +132,11 @@ impl Verdict {
     /// summary of `sim run`.
     #[doc(hidden)]
     pub fn reaches(&self, name: &str) -> bool {
-        let excuse = Exemption::ALL.iter().find(|excuse| format!("{excuse:?}") == name);
-        let count = self.counts.get(excuse.map_or(name, |excuse| excuse.key())).or(self.outcomes.get(name));
+        let key = match Exemption::ALL.iter().find(|exemption| format!("{exemption:?}") == name) {
+            Some(exemption) => exemption.key(),
+            None => name,
+        };
+        let count = self.counts.get(key).or(self.outcomes.get(name));
         count.is_some_and(|count| *count > 0) || judged::judgements(self, name) > 0
     }
 }
@@ -157,7 +160,7 @@ pub(crate) fn storm_with_history(scenario: &Scenario) -> Verdict {
 
 fn on_event_loop(scenario: &Scenario, keep_trace: bool, keep_history: bool) -> Verdict {
     if scenario.extras.contains(&ScenarioOption::Managed) {
-        of_managed(scenario.plan.seed)
+        run_managed(scenario.plan.seed)
     } else if scenario.extras.contains(&ScenarioOption::EveryPowerLoss) {
         power_losses::enumerate(scenario, |scenario, loss| {
             once_on_event_loop(scenario, loss, keep_trace, keep_history)
@@ -181,6 +184,7 @@ fn once_on_event_loop(
     let host = AnyHost::EventLoop(executor.clone());
     let mut world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
     world.planned_loss = loss;
+
     let order = if plan.knobs.drawn_order { Order::Drawn } else { Order::Turn };
     let rng = Rng::of(plan.seed, "order");
     let running = world.clone();
@@ -188,7 +192,8 @@ fn once_on_event_loop(
     let run = || {
         let main = async move {
             if running.has(ScenarioOption::ArchiveLife) {
-                return archive::life::run(&running, &scenario.plan).await;
+                archive::life::run(&running, &scenario.plan).await;
+                return;
             }
             tokio::select! {
                 biased;
@@ -196,9 +201,10 @@ fn once_on_event_loop(
                 () = limit_messages(&running) => {}
             }
         };
-        let done = match world.has(ScenarioOption::Priorities) {
-            true => executor.run_by_priority(&rng, main),
-            false => executor.run(&rng, order, main),
+        let done = if world.has(ScenarioOption::Priorities) {
+            executor.run_by_priority(&rng, main)
+        } else {
+            executor.run(&rng, order, main)
         };
         if done.is_none() {
             world.fail("nothing was left that could ever happen".into());
@@ -208,13 +214,14 @@ fn once_on_event_loop(
     if let Some(panic) = panicked {
         world.fail(panic);
     }
+
     let verdict = judge(&world, plan, began, keep_history);
     world.end();
     executor.clear();
     verdict
 }
 
-fn of_managed(seed: u64) -> Verdict {
+fn run_managed(seed: u64) -> Verdict {
     judged::begin();
     let began = cpu_time();
     let managed::Outcome { violations, counts, hash, .. } = managed::run(seed);
@@ -286,20 +293,24 @@ pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
     drive_scenario(world, &scenario.with_drawn_checks()).await;
 }
 
-/// Does the work of [`drive`] for a plan that may have a prologue, tasks and final checks. The scenario options are those of `world`.
+/// Does the work of [`drive`] for a plan that may have a prologue, tasks and final checks. The scenario options are
+/// those of `world`.
 async fn drive_scenario<H: Host>(world: &World<H>, scenario: &Scenario) {
     let plan = &scenario.plan;
     if let Err(fault) = world.set_age(scenario.prologue.age) {
-        return world.fail(format!("oracle/blind: the cluster's age can't be set: {fault}"));
+        world.fail(format!("oracle/blind: the cluster's age can't be set: {fault}"));
+        return;
     }
     if world.has(ScenarioOption::ArchiveLife) {
-        return world.fail("oracle/blind: an archive's clusters share addresses; use --driver storm".into());
+        world.fail("oracle/blind: an archive's clusters share addresses; use --driver storm".into());
+        return;
     }
     if world.has(ScenarioOption::Knobs) {
         knobs::begin(plan.seed, world.probe.clone());
     }
     if world.has(ScenarioOption::Disaster) {
-        return disaster::run(world, plan).await;
+        disaster::run(world, plan).await;
+        return;
     }
     if world.has(ScenarioOption::FillingDisks) {
         filling_disks::run(world, plan).await;
@@ -325,6 +336,7 @@ fn begin_faults<H: Host>(world: &World<H>, scenario: &Scenario, nemesis: &Nemesi
     }
     nemesis.unleash(plan);
     nemesis.schedule_tasks(plan, &scenario.tasks);
+
     let steps = &scenario.prologue.steps;
     let has_quotas = world.has(ScenarioOption::Quotas) || steps.contains(&PrologueStep::ChangeQuota);
     let setup = Setup {
@@ -340,10 +352,15 @@ fn begin_faults<H: Host>(world: &World<H>, scenario: &Scenario, nemesis: &Nemesi
     workloads::start(&setup)
 }
 
+/// Records in the trace that the phase `name` begins.
+fn trace_phase<H: Host>(world: &World<H>, name: &str) {
+    world.probe.event(|| Event::Phase { name: name.to_owned() });
+}
+
+/// Runs the fault phase, the grace period, and then the checks of the liveness phase.
 async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
     let plan = &scenario.plan;
-    let phase = |name: &str| world.probe.event(|| Event::Phase { name: name.to_owned() });
-    phase("storm");
+    trace_phase(world, "storm");
     let end = plan.calm_from + SETTLE + CALM;
     let nemesis = Nemesis::new(world.clone(), plan);
     let mut checks = begin_faults(world, scenario, &nemesis);
@@ -352,16 +369,20 @@ async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
     world.until(lost.from).await;
     let gone = if lost.from < plan.calm_from { lost.inject(world, &all) } else { Vec::new() };
     world.until(plan.calm_from).await;
-    phase("calm");
+
+    trace_phase(world, "calm");
     world.net.heal(Link { late: 0, twice: 0, echoes: 0, ..plan.knobs.link });
     // Let the faults that have just ended finish their cleanup first.
     world.until(plan.calm_from + 1_000).await;
-    gone.iter().for_each(|member| world.lose_by(*member, lost.how));
+    for member in &gone {
+        world.lose_by(*member, lost.how);
+    }
     // The voters are known for sure only if the membership never changes, or else after its last change.
     if !plan.changes_members() && gone.is_empty() {
         lost.inject(world, &all);
     }
     heal(world);
+
     if world.has(ScenarioOption::EarlyEnd) {
         for check in checks.drain(..) {
             check.await;
@@ -379,6 +400,7 @@ async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
         }
         return;
     }
+
     let disarming = disarm_orphaned_alarms(world.clone(), plan.calm_from + SETTLE - CHECK_TIMEOUT);
     world.host.spawn(Process::WORLD, Box::pin(disarming));
     if plan.changes_members() {
@@ -398,7 +420,8 @@ async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
         check.await;
     }
     world.until(plan.calm_from + SETTLE).await;
-    phase("judged");
+
+    trace_phase(world, "judged");
     examine(world, scenario, ending(false), end).await;
 }
 
@@ -423,11 +446,14 @@ async fn examine<H: Host>(world: &World<H>, scenario: &Scenario, ending: Ending,
             lead_in_turn(world, plan).await;
         }
     }
+
     let end = end.max(world.host.now() + CALM);
     query_final_state(world).await;
     world.until(end).await;
-    let mut settings = settings::of(world, plan, SETTLE, end);
-    settings.calm_from = settings.calm_from.filter(|_| !doomed);
+    let mut settings = settings::for_run(world, plan, SETTLE, end);
+    if doomed {
+        settings.calm_from = None;
+    }
     world.record(|history| history.settings = settings);
     if doomed {
         return;
@@ -463,8 +489,9 @@ async fn limit_messages<H: Host>(world: &World<H>) {
     loop {
         world.host.sleep(COUNT_MESSAGES_EVERY).await;
         let messages = world.record(|history| history.messages.len());
-        if let Some(wrong) = check::liveness::rest(messages) {
-            return world.fail(wrong);
+        if let Some(violation) = check::liveness::rest(messages) {
+            world.fail(violation);
+            return;
         }
     }
 }
@@ -485,15 +512,19 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
     let mut violations = world.failures();
     let mut undecided = Vec::new();
     let mut judged = (0, 0);
+
     // After an aborted run, the incomplete history would cause spurious violations.
-    let died = |violation: &String| ["panic", "liveness/rest"].iter().any(|rule| violation.starts_with(rule));
-    if !violations.iter().any(died) {
+    let was_aborted = violations
+        .iter()
+        .any(|violation| violation.starts_with("panic") || violation.starts_with("liveness/rest"));
+    if !was_aborted {
         let report = check::with_ledger(&history, &world.ledger());
         violations.extend(report.violations.iter().map(ToString::to_string));
         violations.extend(proxy::check(world, &history));
         undecided = report.undecided;
         judged = report.judged;
     }
+
     Verdict {
         violations,
         judged,

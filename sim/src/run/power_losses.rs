@@ -21,25 +21,32 @@ pub(super) fn enumerate(
 ) -> Verdict {
     let mut last = run(scenario, None);
     let mut loss = PlannedLoss::new(0, 0);
-    let kept = scenario
+    let options = scenario
         .extras
         .iter()
         .copied()
-        .filter(|extra| ![ScenarioOption::EveryPowerLoss, ScenarioOption::Takeovers].contains(extra));
-    let repeated = Scenario::new(scenario.plan.clone(), kept.chain([ScenarioOption::Aftershocks]));
+        .filter(|option| ![ScenarioOption::EveryPowerLoss, ScenarioOption::Takeovers].contains(option))
+        .chain([ScenarioOption::Aftershocks]);
+    let repeated = Scenario::new(scenario.plan.clone(), options);
+
     while last.is_clean() {
         let earlier = std::mem::replace(&mut last, run(&repeated, Some(loss.clone())));
         last.hash = last.hash.wrapping_add(earlier.hash.rotate_left(1));
         last.simulated += earlier.simulated;
         last.took = (last.took.0 + earlier.took.0, last.took.1 + earlier.took.1);
-        let counts = earlier
-            .counts
-            .into_iter()
-            .chain(loss.has_struck().then(|| ("power lost in a restart".into(), 1)));
-        counts.for_each(|(what, count)| *last.counts.entry(what).or_default() += count);
-        let place =
+        for (name, count) in earlier.counts {
+            *last.counts.entry(name).or_default() += count;
+        }
+        if loss.has_struck() {
+            *last.counts.entry("power lost in a restart".into()).or_default() += 1;
+        }
+
+        let suffix =
             format!(" (with a power loss in operation {} of restart {})", loss.operation, loss.restart);
-        last.violations.iter_mut().for_each(|violation| violation.push_str(&place));
+        for violation in &mut last.violations {
+            violation.push_str(&suffix);
+        }
+
         loss = match (loss.was_armed(), loss.has_struck()) {
             (true, true) => PlannedLoss::new(loss.restart, loss.operation + 1),
             (true, false) => PlannedLoss::new(loss.restart + 1, 0),

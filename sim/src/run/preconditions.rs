@@ -13,16 +13,20 @@ const POLL_INTERVAL: Micros = 250_000;
 /// Waits until no member relays its clients' requests. A member keeps relaying for a while after it has recovered, and
 /// the final checks need healthy members.
 pub(super) async fn relays_end<H: Host>(world: &World<H>) -> bool {
-    let relays = |member| world.net.has_relayed(member, world.host.now());
-    wait_while(world, "relay: outlasted the faults", || world.living().into_iter().any(relays)).await
+    wait_while(world, "relay: outlasted the faults", || {
+        world.living().into_iter().any(|member| world.net.has_relayed(member, world.host.now()))
+    })
+    .await
 }
 
 /// Waits until each running voter has applied what any of them has applied now. A check may leave a member behind, and
 /// the next one must not meet it while it installs a snapshot.
 pub(super) async fn voters_catch_up<H: Host>(world: &World<H>) -> bool {
     let Some(newest) = applied_indices(world).max() else { return true };
-    let lags = || applied_indices(world).any(|applied| applied < newest);
-    wait_while(world, "final check: waits for a member that is behind", lags).await
+    wait_while(world, "final check: waits for a member that is behind", || {
+        applied_indices(world).any(|applied| applied < newest)
+    })
+    .await
 }
 
 /// Polls until `condition` is false, and counts each wait under the name `counter`. Returns `false` if that takes
@@ -40,6 +44,8 @@ async fn wait_while<H: Host>(world: &World<H>, counter: &'static str, condition:
 }
 
 fn applied_indices<H: Host>(world: &World<H>) -> impl Iterator<Item = u64> {
-    let handles = liveness::live_voters(world).into_iter().filter_map(|member| world.handle(member));
-    handles.map(|handle| handle.status().applied.0)
+    liveness::live_voters(world)
+        .into_iter()
+        .filter_map(|member| world.handle(member))
+        .map(|handle| handle.status().applied.0)
 }

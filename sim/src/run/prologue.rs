@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use futures_util::future::{join, join_all};
-use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
+use kontiki::{server::api::MemberApi as _, types::Index, wire::etcdserverpb as pb};
 
 use crate::{
     base::units::{Address, Micros},
@@ -45,18 +45,11 @@ pub(super) fn start<H: Host>(setup: &Setup<'_, H>, nemesis: &Nemesis<H>, steps: 
         return;
     }
     let world = setup.world;
-    let client = |user: u8| {
-        let timeout = 2 * world.knobs.election();
-        let client = Client::new(world.clone(), PROLOGUE_CLIENTS + u32::from(user), timeout)
-            .knowing(setup.passwords.clone());
-        client.become_user(Some(user_name(user)));
-        client
-    };
     let mut workers = BTreeMap::new();
     for step in steps {
         if let PrologueStep::Request { user, .. } = *step {
             workers.entry(user).or_insert_with(|| {
-                Worker::new(world.clone(), client(user), setup.plan, setup.shared.clone())
+                Worker::new(world.clone(), client_of_user(setup, user), setup.plan, setup.shared.clone())
             });
         }
     }
@@ -70,6 +63,15 @@ pub(super) fn start<H: Host>(setup: &Setup<'_, H>, nemesis: &Nemesis<H>, steps: 
         writer,
     };
     nemesis.spawn(runner.run(steps.to_vec()));
+}
+
+/// Creates the client that sends the prologue's requests of the user with the number `user`.
+fn client_of_user<H: Host>(setup: &Setup<'_, H>, user: u8) -> Client<H> {
+    let timeout = 2 * setup.world.knobs.election();
+    let client = Client::new(setup.world.clone(), PROLOGUE_CLIENTS + u32::from(user), timeout)
+        .knowing(setup.passwords.clone());
+    client.become_user(Some(user_name(user)));
+    client
 }
 
 impl<H: Host> Runner<H> {
@@ -113,16 +115,20 @@ impl<H: Host> Runner<H> {
     async fn write(&self, count: u32) {
         let world = &self.world;
         for first in (0..count).step_by(BURST as usize) {
-            let Some(leader) = world.leader().filter(|_| world.fault_phase_left() > 0) else {
-                world.host.sleep(world.knobs.election()).await;
-                continue;
+            let leader = match world.leader() {
+                Some(leader) if world.fault_phase_left() > 0 => leader,
+                _ => {
+                    world.host.sleep(world.knobs.election()).await;
+                    continue;
+                }
             };
-            let put = |number: u32| {
+            let mut puts = Vec::new();
+            for number in first..count.min(first + BURST) {
                 let key = key(FIRST_MISSED_KEY + (number % MISSED_KEYS) as u8);
                 let value = format!("missed {}", world.probe.turn("write of the prologue")).into();
-                self.writer.call(leader, pb::PutRequest { key, value, ..Default::default() })
-            };
-            join_all((first..count.min(first + BURST)).map(put)).await;
+                puts.push(self.writer.call(leader, pb::PutRequest { key, value, ..Default::default() }));
+            }
+            join_all(puts).await;
         }
     }
 
@@ -130,17 +136,25 @@ impl<H: Host> Runner<H> {
     async fn wait_until_settled(&self, timeout: Micros) {
         let world = &self.world;
         let until = world.host.now() + timeout.min(world.fault_phase_left());
-        let applied = |member: Address| {
-            let handle = world.handle(member).filter(|handle| handle.leader().borrow().is_some())?;
-            Some(handle.status().applied)
-        };
         let mut target = None;
         while world.host.now() < until {
-            target = target.or_else(|| applied(world.leader()?));
-            if target.is_some() && world.living().into_iter().all(|member| applied(member) >= target) {
+            if target.is_none()
+                && let Some(leader) = world.leader()
+            {
+                target = self.applied_index(leader);
+            }
+            if target.is_some()
+                && world.living().into_iter().all(|member| self.applied_index(member) >= target)
+            {
                 return;
             }
             world.host.sleep(world.knobs.election() / 16).await;
         }
+    }
+
+    /// Returns the applied index of `member`, or `None` if it is down or knows no leader.
+    fn applied_index(&self, member: Address) -> Option<Index> {
+        let handle = self.world.handle(member).filter(|handle| handle.leader().borrow().is_some())?;
+        Some(handle.status().applied)
     }
 }

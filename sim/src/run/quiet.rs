@@ -59,9 +59,10 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let quiet = Quiet { world, client, rng: Rng::of(plan.seed, "quiet calls"), members };
     Exemption::UnfinishedCheck.applies(quiet.compare_members().await.is_none());
     Exemption::UnfinishedCheck.applies(quiet.observe().await.is_none());
-    let finished = match quiet.rng.chance(500_000) {
-        true => quiet.raise_alarms().await,
-        false => leaderless::cut_off(world, &quiet.client, &quiet.rng, quiet.member()).await,
+    let finished = if quiet.rng.chance(500_000) {
+        quiet.raise_alarms().await
+    } else {
+        leaderless::cut_off(world, &quiet.client, &quiet.rng, quiet.member()).await
     };
     Exemption::UnfinishedCheck.applies(finished.is_none());
 }
@@ -89,21 +90,30 @@ impl<H: Host> Quiet<'_, H> {
     /// Returns the applied index of `member` and its response to `Hash` at that index. Returns `None` if the call
     /// fails, or if the backend may have changed during it.
     async fn hash(&self, member: Address) -> Option<(u64, u32)> {
-        let at_rest = || {
-            let handle = self.world.handle(member)?;
-            handle.compaction_finished(Revision(self.world.compacted())).now_or_never()?.ok()?;
-            let applied = handle.status().applied.0;
-            let id = handle.header().member.0;
-            let stored = self
-                .world
-                .record(|history| history.applied.iter().rfind(|one| one.node == id).map(|one| one.index));
-            (stored == Some(applied)).then_some(applied)
-        };
-        let index = at_rest()?;
+        let index = self.index_at_rest(member)?;
         let Outcome::Ok(Reply::Hash(hash)) = self.client.call(member, pb::HashRequest {}).await else {
             return None;
         };
-        (at_rest()? == index).then_some((index, hash.hash))
+        if self.index_at_rest(member)? != index {
+            return None;
+        }
+        Some((index, hash.hash))
+    }
+
+    /// Returns the applied index of `member`, if it has finished compacting and that index is the last one that the
+    /// history records for it.
+    fn index_at_rest(&self, member: Address) -> Option<u64> {
+        let handle = self.world.handle(member)?;
+        handle.compaction_finished(Revision(self.world.compacted())).now_or_never()?.ok()?;
+        let applied = handle.status().applied.0;
+        let id = handle.header().member.0;
+        let recorded = self.world.record(|history| {
+            history.applied.iter().rfind(|entry| entry.node == id).map(|entry| entry.index)
+        });
+        if recorded != Some(applied) {
+            return None;
+        }
+        Some(applied)
     }
 
     async fn hash_kv(&self, member: Address) -> Option<pb::HashKvResponse> {
@@ -122,24 +132,32 @@ impl<H: Host> Quiet<'_, H> {
         let before = self.hash(one).await;
         let beside = self.hash(other).await;
         let keys_before = self.hash_kv(one).await?;
-        if let Some((before, beside)) = before.zip(beside).filter(|(before, beside)| before.0 == beside.0) {
+        if let Some(before @ (index, _)) = before
+            && let Some(beside @ (other_index, _)) = beside
+            && index == other_index
+        {
             judge::judged!("api/hash");
             self.world.probe.count("hashes of backends compared");
-            let wrong = format!(
-                "api/hash: members {one} and {other} have the indices and hashes {before:?} and {beside:?}"
-            );
-            self.world.fail_if((before != beside).then_some(wrong));
+            if before != beside {
+                self.world.fail(format!(
+"api/hash: members {one} and {other} have the indices and hashes {before:?} and {beside:?}"
+));
+            }
         }
+
         self.client.call(one, self.put("hashed")).await.reply()?;
         let after = self.hash(one).await;
         let keys_after = self.hash_kv(one).await?;
         judge::judged!("api/hash");
-        if keys_before.hash == keys_after.hash
-            || before.zip(after).is_some_and(|(before, after)| before.1 == after.1)
-        {
+        let is_hash_unchanged = match (before, after) {
+            (Some((_, hash_before)), Some((_, hash_after))) => hash_before == hash_after,
+            _ => false,
+        };
+        if keys_before.hash == keys_after.hash || is_hash_unchanged {
             self.world
                 .fail(format!("api/hash: a put has not changed the Hash or the HashKV of member {one}"));
         }
+
         // The first try may fail only because the client's token has expired.
         if self.rng.chance(200_000)
             && !back_up(&self.client, one, 0).await
@@ -202,7 +220,8 @@ impl<H: Host> Quiet<'_, H> {
         for step in 0..ALARM_STEPS {
             let member = self.member();
             if step == restart_at {
-                self.world.crash(member, if self.rng.chance(500_000) { End::Power } else { End::Kill });
+                let end = if self.rng.chance(500_000) { End::Power } else { End::Kill };
+                self.world.crash(member, end);
                 self.world.start(member);
                 self.world.host.sleep(RESTART_MAX).await;
             }
@@ -216,7 +235,11 @@ impl<H: Host> Quiet<'_, H> {
 
     async fn call_and_check(&self, alarms: &mut Alarms, member: Address, call: Call) -> Option<()> {
         let outcome = self.client.call(member, call.clone()).await;
-        (!outcome.is_unknown()).then(|| self.world.fail_if(alarms.step(&call, &outcome)))?;
+        if outcome.is_unknown() {
+            return None;
+        }
+        self.world.fail_if(alarms.step(&call, &outcome));
+
         if let Outcome::Ok(Reply::Alarm(_)) = outcome {
             let status = self.client.call(member, pb::StatusRequest {}).await;
             self.world.fail_if(alarms.step(&pb::StatusRequest {}.into(), &status));
@@ -224,27 +247,37 @@ impl<H: Host> Quiet<'_, H> {
         Some(())
     }
 
+    /// Returns a transaction without compares that has `request` in a random one of its branches.
+    fn in_txn(&self, request: Request) -> pb::TxnRequest {
+        let ops = vec![pb::RequestOp { request: Some(request) }];
+        if self.rng.chance(500_000) {
+            pb::TxnRequest { success: ops, ..Default::default() }
+        } else {
+            pb::TxnRequest { failure: ops, ..Default::default() }
+        }
+    }
+
+    /// Draws the next request of the alarm check.
     fn alarm_step(&self) -> Call {
         let rng = &self.rng;
         // Use ids of no real member, because a member would act on an alarm that names it.
         let member_id = *rng.pick(&[0, STRANGER, u64::MAX]);
         let alarm = *rng.pick(&[0, 1, 1, 1, 2, 2]);
-        let alarm = |action: AlarmAction| pb::AlarmRequest { action: action.into(), member_id, alarm }.into();
+        let alarm_request =
+            |action: AlarmAction| pb::AlarmRequest { action: action.into(), member_id, alarm }.into();
         let delete = pb::DeleteRangeRequest { key: "alarmed".into(), ..Default::default() };
-        let around = |request| {
-            let ops = vec![pb::RequestOp { request: Some(request) }];
-            let (success, failure) = if rng.chance(500_000) { (ops, Vec::new()) } else { (Vec::new(), ops) };
-            pb::TxnRequest { compare: Vec::new(), success, failure }
-        };
         match rng.below(16) {
-            0..4 => alarm(AlarmAction::Activate),
-            4..7 => alarm(AlarmAction::Deactivate),
-            7 => alarm(AlarmAction::Get),
+            0..4 => alarm_request(AlarmAction::Activate),
+            4..7 => alarm_request(AlarmAction::Deactivate),
+            7 => alarm_request(AlarmAction::Get),
             8 => self.put("alarmed").into(),
             9 => delete.into(),
-            10 => around(Request::RequestPut(self.put("alarmed"))).into(),
-            11 => around(Request::RequestTxn(around(Request::RequestPut(self.put("alarmed"))))).into(),
-            12 => around(Request::RequestDeleteRange(delete)).into(),
+            10 => self.in_txn(Request::RequestPut(self.put("alarmed"))).into(),
+            11 => {
+                let inner = self.in_txn(Request::RequestPut(self.put("alarmed")));
+                self.in_txn(Request::RequestTxn(inner)).into()
+            }
+            12 => self.in_txn(Request::RequestDeleteRange(delete)).into(),
             13 => pb::LeaseGrantRequest { ttl: 600, id: 0 }.into(),
             14 => {
                 pb::CompactionRequest { revision: self.world.compacted().max(0) + 1, physical: false }.into()

@@ -45,8 +45,8 @@ async fn never_released<H: Host>(world: &World<H>, member: Address) -> Option<Ve
     let until = world.host.now() + RELEASED_WITHIN;
     while !held.is_empty() && world.host.now() < until {
         world.host.sleep(POLL_INTERVAL).await;
-        let now = held_by(world, member).await?;
-        held.retain(|(name, _)| now.iter().any(|(still, _)| still == name));
+        let still_held = held_by(world, member).await?;
+        held.retain(|(name, _)| still_held.iter().any(|(other, _)| other == name));
     }
     Some(held)
 }
@@ -58,10 +58,10 @@ async fn held_by<H: Host>(world: &World<H>, member: Address) -> Option<Vec<(&'st
     let handle = world.handle(member).filter(|handle| handle.leader().borrow().is_some())?;
     // A learner goes on naming its old leader while the voters can elect none.
     world.leader()?;
-    let ask = run_in(&world.host, process, async move { Ok(internals::resources(&handle, &api).await) });
+    let query = run_in(&world.host, process, async move { Ok(internals::resources(&handle, &api).await) });
     let all = tokio::select! {
         biased;
-        all = ask => all.ok()??,
+        all = query => all.ok()??,
         () = world.host.sleep(RELEASED_WITHIN) => return None,
     };
     Some(all.into_iter().filter(|(_, amount)| *amount > 0).collect())

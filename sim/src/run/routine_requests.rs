@@ -4,6 +4,8 @@
 //! The operators of the fault phase retry their requests, so they would not notice a request that fails or stalls for
 //! no reason.
 
+use std::collections::BTreeMap;
+
 use futures_util::future::join_all;
 use kontiki::{error::Refusal, server::api::MemberApi as _, wire::etcdserverpb as pb};
 
@@ -40,14 +42,16 @@ const BURST: usize = 8;
 /// fails. This must be the run's last step.
 pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     if world.knobs.strict_reconfig_check {
-        // A peer stream that a fault has broken silently is reopened only after its read timeout. Its peer then counts as newly connected.
+        // A peer stream that a fault has broken silently is reopened only after its read timeout. Its peer then counts
+        // as newly connected.
         world.host.sleep(world.knobs.absence_noticed_within()).await;
     }
     let Some((leader, _)) = leader_without_relays(world).await else { return };
     let client = Client::new(world.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();
     let mut operator =
         Operator { world, client, rng: Rng::of(plan.seed, "routine requests"), voters: world.voters() };
-    Exemption::UnfinishedCheck.applies(operator.replace(leader).await.is_none());
+    let finished = operator.replace(leader).await;
+    Exemption::UnfinishedCheck.applies(finished.is_none());
 }
 
 /// The simulated operator who replaces the leader. Each of its steps returns `None` if a call failed, which ends the
@@ -73,7 +77,7 @@ impl<H: Host> Operator<'_, H> {
         self.voters.retain(|voter| *voter != leader);
         self.demand(self.voter(), pb::MemberRemoveRequest { id: self.world.id(leader)?.0 }).await?;
         // The leader transfers its leadership first, so that the cluster waits for no election timeout.
-        if leads(self.world).is_none_or(|(now, _)| now == leader) {
+        if leads(self.world).is_none_or(|(current, _)| current == leader) {
             self.world.fail(format!("liveness/routine: member {leader} was removed before another one led"));
         }
         self.world.probe.count("leader replaced by routine requests");
@@ -117,11 +121,24 @@ impl<H: Host> Operator<'_, H> {
         if self.world.knobs.strict_reconfig_check {
             self.world.host.sleep(HEALTHY_AFTER).await;
         }
-        let put = |n| pb::PutRequest { key: format!("routine{n}").into(), ..Default::default() };
-        let written = join_all((0..BURST).map(|n| self.demand(self.voter(), put(n)))).await;
-        let list = |voter: &Address| self.demand(*voter, pb::MemberListRequest { linearizable: true });
-        let listed = join_all(self.voters.iter().map(list)).await;
-        written.iter().chain(&listed).all(Option::is_some).then_some(())
+
+        let mut puts = Vec::with_capacity(BURST);
+        for number in 0..BURST {
+            let put = pb::PutRequest { key: format!("routine{number}").into(), ..Default::default() };
+            puts.push(self.demand(self.voter(), put));
+        }
+        let written = join_all(puts).await;
+
+        let mut lists = Vec::with_capacity(self.voters.len());
+        for voter in &self.voters {
+            lists.push(self.demand(*voter, pb::MemberListRequest { linearizable: true }));
+        }
+        let listed = join_all(lists).await;
+
+        if written.contains(&None) || listed.contains(&None) {
+            return None;
+        }
+        Some(())
     }
 
     /// Adds a learner at an unused address, starts it, and returns that address. Returns `None` if a request fails.
@@ -131,14 +148,17 @@ impl<H: Host> Operator<'_, H> {
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(address)], is_learner: true };
         self.demand(self.voter(), add).await?;
         self.settle().await?;
+
         // As `etcdctl member add` prints them. A member may be listed with more URLs than it listens on.
         let listed = world.handle(world.leader()?)?.members();
-        let urls_of = |voter: Address| {
-            let member = listed.iter().find(|member| Some(member.id) == world.id(voter));
-            member.map(|member| member.peer_urls.clone()).unwrap_or_default()
-        };
-        let peers = self.voters.iter().map(|voter| (name(*voter), urls_of(*voter)));
-        world.add_slot(address, peers.chain([(name(address), vec![peer_url(address)])]).collect(), true);
+        let mut initial_cluster = BTreeMap::new();
+        for voter in &self.voters {
+            let member = listed.iter().find(|member| Some(member.id) == world.id(*voter));
+            let urls = member.map(|member| member.peer_urls.clone()).unwrap_or_default();
+            initial_cluster.insert(name(*voter), urls);
+        }
+        initial_cluster.insert(name(address), vec![peer_url(address)]);
+        world.add_slot(address, initial_cluster, true);
         world.start(address);
         Some(address)
     }
@@ -156,7 +176,10 @@ impl<H: Host> Operator<'_, H> {
                 return None;
             }
             world.host.sleep(world.knobs.election() / 2).await;
-            let Some(id) = world.id(learner).filter(|_| !is_promoted) else { continue };
+            let Some(id) = world.id(learner) else { continue };
+            if is_promoted {
+                continue;
+            }
             let promote = pb::MemberPromoteRequest { id: id.0 }.into();
             is_promoted = self.attempt(self.voter(), promote, Some(Refusal::LearnerNotReady)).await?;
         }

@@ -57,10 +57,12 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
             let outcome = client.call(member, call.clone()).await;
             if !outcome.is_unknown() {
                 break;
-            } else if attempt == ATTEMPTS {
-                return world.fail(format!(
+            }
+            if attempt == ATTEMPTS {
+                world.fail(format!(
                     "liveness/served: member {member} keeps responding {outcome:?} to {call:?}"
                 ));
+                return;
             }
         }
     }

@@ -18,20 +18,20 @@ const REVOKED_EVERY: Micros = 500_000;
 
 /// Returns the oracles' settings for a run that ends at the time `end`, and whose cluster had the grace period `settle`
 /// to recover from the faults.
-pub(super) fn of<H: Host>(world: &World<H>, plan: &Plan, settle: Micros, end: Micros) -> Settings {
-    let excused = world.excused();
-    let sound = |member: &u32| world.id(*member).is_some() && !excused.contains(member);
-    let calm_members: Vec<u32> = world.living().into_iter().filter(sound).collect();
+pub(super) fn for_run<H: Host>(world: &World<H>, plan: &Plan, settle: Micros, end: Micros) -> Settings {
+    let exempt = world.excused();
+    let mut calm_members = world.living();
+    calm_members.retain(|member| world.id(*member).is_some() && !exempt.contains(member));
     let calm_nodes = calm_members.iter().filter_map(|member| world.id(*member)).map(|id| id.0).collect();
     let election = plan.knobs.election();
     // At worst, all leases that were ever granted expire at once, and are revoked batch by batch.
     let granted = world
         .record(|history| history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count());
-    let turns = granted / plan.knobs.tuning.revokes_max;
+    let revoke_batches = granted / plan.knobs.tuning.revokes_max;
     Settings {
         first_revision: world.first_revision(),
         clock_drift_ppm: 2 * plan.knobs.drift_ppm,
-        lease_late_max: Time(LEASE_LATE_MAX + 4 * election + turns as Micros * REVOKED_EVERY),
+        lease_late_max: Time(LEASE_LATE_MAX + 4 * election + revoke_batches as Micros * REVOKED_EVERY),
         lease_checkpoint: Some(Time(plan.knobs.lease_checkpoint_ms * 1_000)),
         token_life_min: Time(plan.knobs.token_life().as_secs() * (1_000_000 - plan.knobs.drift_ppm)),
         calm_from: Some(Time(plan.calm_from)),

@@ -51,21 +51,38 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let sync = rng.between(election / 4, slowest.min(SYNC_MAX));
     let range = (sync - sync * rng.pick(&[0, 10, 30]) / 100, sync);
     let share = *rng.pick(&[400_000, 700_000, 1_000_000, 1_000_000]);
-    let slow: Vec<Address> = world.living().into_iter().filter(|_| rng.chance(share)).collect();
+    let mut slow = Vec::new();
+    for member in world.living() {
+        if rng.chance(share) {
+            slow.push(member);
+        }
+    }
+
     world.probe.count("lasting slow disks");
-    slow.iter().filter_map(|member| world.pace(*member)).for_each(|pace| pace.set_sync(range));
+    for member in &slow {
+        if let Some(pace) = world.pace(*member) {
+            pace.set_sync(range);
+        }
+    }
+
     let client = Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root();
     let cluster = SlowCluster { world, client, rng, slow, sync, round: election + sync };
-    if let Err((rule, what)) = cluster.examine().await {
+    if let Err(Violation { rule, what }) = cluster.examine().await {
         let ms = sync / 1_000;
         let slow = &cluster.slow;
         world.fail(format!("{rule}: an fsync takes up to {ms} ms on the members {slow:?}, and {what}"));
     }
 }
 
-/// The result of a step of the slow-disk check. The error has the name of the violated rule, and a description of what
-/// happened.
-type Checked = Result<(), (&'static str, String)>;
+/// The result of a step of the slow-disk check.
+type Checked = Result<(), Violation>;
+
+struct Violation {
+    /// The name of the violated rule.
+    rule: &'static str,
+    /// A description of what happened.
+    what: String,
+}
 
 struct SlowCluster<'a, H: Host> {
     world: &'a World<H>,
@@ -93,18 +110,23 @@ impl<H: Host> SlowCluster<'_, H> {
         for _ in 0..2 {
             let before = leads(world);
             self.load().await;
-            let Some((leader, term)) = before.filter(|_| is_steady(&world.knobs)) else { break };
-            if all_slow || !self.slow.contains(&leader) {
+            let Some((leader, term)) = before else { break };
+            if !is_steady(&world.knobs) {
+                break;
+            }
+
+            let must_stay = all_slow || !self.slow.contains(&leader);
+            if must_stay {
                 judge::judged!("liveness/needless-election");
             }
             let now = leads(world);
             if now == before {
                 break;
             }
-            if all_slow || !self.slow.contains(&leader) {
+            if must_stay {
                 let what =
                     format!("member {leader} led in term {term}; none does better, yet now it is {now:?}");
-                return Err(("liveness/needless-election", what));
+                return Err(Violation { rule: "liveness/needless-election", what });
             }
             self.serves().await?;
         }
@@ -113,13 +135,15 @@ impl<H: Host> SlowCluster<'_, H> {
 
     async fn load(&self) {
         let until = self.world.host.now() + LOAD_ROUNDS * self.round;
-        let work = async |member| {
-            while self.world.host.now() < until {
-                self.write_and_read(member).await;
-            }
-        };
         let members = live_voters(self.world);
-        join_all((0..3).map(|_| work(*self.rng.pick(&members)))).await;
+        join_all((0..3).map(|_| self.load_member(*self.rng.pick(&members), until))).await;
+    }
+
+    /// Keeps writing and reading at `member` until the time `until`.
+    async fn load_member(&self, member: Address, until: Micros) {
+        while self.world.host.now() < until {
+            self.write_and_read(member).await;
+        }
     }
 
     /// Waits until some voter serves a write and a read. Returns a violation if that takes longer than
@@ -140,7 +164,8 @@ impl<H: Host> SlowCluster<'_, H> {
                 limit += pause;
             }
         }
-        Err(("liveness/slow-disks", format!("no member has served for {} ms", limit / 1_000)))
+        let what = format!("no member has served for {} ms", limit / 1_000);
+        Err(Violation { rule: "liveness/slow-disks", what })
     }
 
     async fn write_and_read(&self, member: Address) -> bool {
@@ -156,17 +181,17 @@ impl<H: Host> SlowCluster<'_, H> {
     /// it stays down.
     fn lose_the_leader(&self) {
         let world = self.world;
+        let Some(leader) = world.leader() else { return };
         // A damaged member may not start again.
-        let Some(leader) =
-            world.leader().filter(|_| !Exemption::KeepMajority.applies(!world.excused().is_empty()))
-        else {
+        if Exemption::KeepMajority.applies(!world.excused().is_empty()) {
             return;
-        };
-        let spare = live_voters(world).len() > world.voters().len() / 2 + 1;
-        let all = self.rng.chance(400_000);
-        for member in world.living().into_iter().filter(|member| all || *member == leader) {
+        }
+
+        let has_spare_voter = live_voters(world).len() > world.voters().len() / 2 + 1;
+        let kills_all = self.rng.chance(400_000);
+        for member in world.living().into_iter().filter(|member| kills_all || *member == leader) {
             world.crash(member, End::Kill);
-            if all || !spare {
+            if kills_all || !has_spare_voter {
                 world.start(member);
             }
         }

@@ -34,22 +34,25 @@ pub(super) fn with_watchdog<T>(seed: u64, now: impl Fn() -> Micros + Send, run: 
     })
 }
 
-/// Extracts the seed of a hung run from `said`, the stderr of a process that [`with_watchdog`] has terminated. Returns `None`
+/// Extracts the seed of a hung run from the `stderr` of a process that [`with_watchdog`] has terminated. Returns `None`
 /// if it has no such report.
-pub(crate) fn seed_in(said: &str) -> Option<u64> {
-    said.lines().find_map(|line| line.strip_prefix("seed ")?.split_once(" hangs: ")?.0.parse().ok())
+pub(crate) fn seed_in(stderr: &str) -> Option<u64> {
+    stderr.lines().find_map(|line| {
+        let (seed, _) = line.strip_prefix("seed ")?.split_once(" hangs: ")?;
+        seed.parse().ok()
+    })
 }
 
 /// Polls the virtual clock `now` until the channel `over` closes, and then returns `None`. If the clock stays the same
 /// for `POLLS_MAX` polls before that, returns the time at which it stopped.
 fn stands_still(over: &Receiver<()>, interval: Duration, now: impl Fn() -> Micros) -> Option<Micros> {
     let mut last = now();
-    let mut looks = 0;
+    let mut stalled_polls = 0;
     while over.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
         let at = now();
-        looks = if at == last { looks + 1 } else { 0 };
+        stalled_polls = if at == last { stalled_polls + 1 } else { 0 };
         last = at;
-        if looks == POLLS_MAX {
+        if stalled_polls == POLLS_MAX {
             return Some(at);
         }
     }

@@ -34,5 +34,6 @@ pub(super) fn start<H: Host>(setup: &Setup<'_, H>) -> Vec<Work> {
 }
 
 fn start_one<W: Workload<H>, H: Host>(setup: &Setup<'_, H>) -> Option<Work> {
-    W::start(setup).map(|workload| Box::pin(async move { workload.check().await }) as Work)
+    let workload = W::start(setup)?;
+    Some(Box::pin(async move { workload.check().await }))
 }

@@ -10,10 +10,7 @@ use super::times::note_clocks;
 use crate::{
     base::units::{Address, Micros},
     check::Exemption,
-    cluster::{
-        bucket::{Bucket, WrongClock},
-        world::World,
-    },
+    cluster::{bucket::Bucket, world::World},
     drivers::host::Host,
 };
 
@@ -43,8 +40,12 @@ fn list_intact<H: Host>(bucket: &Bucket<H>) -> Vec<Listed> {
 pub(super) fn intact<H: Host>(bucket: &Bucket<H>) -> Vec<Timeline> {
     let mut listing = list_intact(bucket);
     let notes = bucket.notes();
-    let own = notes.owners.iter().filter(|(_, owner)| **owner == bucket.cluster);
-    let own: Vec<String> = own.map(|(id, _)| id.to_string()).collect();
+    let own: Vec<String> = notes
+        .owners
+        .iter()
+        .filter(|(_, owner)| **owner == bucket.cluster)
+        .map(|(id, _)| id.to_string())
+        .collect();
     listing.retain(|listed| own.iter().any(|id| listed.name.starts_with(id)));
     Catalog::of(&listing).timelines
 }
@@ -62,23 +63,29 @@ pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) 
     let mut harms = 0;
     loop {
         world.host.sleep(REMOVALS_EVERY).await;
-        std::mem::take(&mut bucket.notes().violations).into_iter().for_each(|wrong| world.fail(wrong));
+        let violations = std::mem::take(&mut bucket.notes().violations);
+        for violation in violations {
+            world.fail(violation);
+        }
+
         let earlier = std::mem::replace(&mut listing, list_intact(&bucket));
-        let before = (removals, harms);
+        let removals_before = removals;
+        let harms_before = harms;
         removals = bucket.notes().removals;
         harms = bucket.notes().harmed.len();
-        if removals == before.0
-            || Exemption::ArchiveHarmed.applies(harms != before.1)
+        if removals == removals_before
+            || Exemption::ArchiveHarmed.applies(harms != harms_before)
             || bucket.notes().has_copies
         {
             continue;
         }
+
         note_clocks(&world);
         let timelines = Catalog::of(&listing).timelines;
         for earlier in Catalog::of(&earlier).timelines {
-            let now = timelines.iter().find(|timeline| timeline.id == earlier.id);
-            let needed_from = now.and_then(|now| last_expired(&bucket, now, world.host.now()));
-            world.fail_if(lost_by_removal(&earlier, now, needed_from));
+            let current = timelines.iter().find(|timeline| timeline.id == earlier.id);
+            let needed_from = current.and_then(|current| last_expired(&bucket, current, world.host.now()));
+            world.fail_if(lost_by_removal(&earlier, current, needed_from));
             // Retention may remove a gap before the run ends.
             judge_gaps(&world, &bucket, &earlier, false);
         }
@@ -91,35 +98,47 @@ fn last_expired<H: Host>(bucket: &Bucket<H>, timeline: &Timeline, now: Micros) -
     let notes = bucket.notes();
     let retention = bucket.options.retention.as_micros() as Micros;
     let record = notes.owner(timeline.id);
-    let has_lasted = |clock: &&WrongClock| clock.during.end - clock.during.start >= retention / 2;
-    let lasting = record.wrong_clocks.iter().filter(has_lasted);
-    let error_ms: u64 = lasting.map(|clock| clock.behind_ms + clock.ahead_ms).sum();
-    let is_old = |at| retention > 0 && at + retention <= now + error_ms * 1000;
-    timeline
-        .snapshots
-        .iter()
-        .copied()
-        .rfind(|name| record.truth.applied_at(name.at.index.0).is_some_and(is_old))
+    let mut error_ms = 0;
+    for clock in &record.wrong_clocks {
+        if clock.during.end - clock.during.start >= retention / 2 {
+            error_ms += clock.behind_ms + clock.ahead_ms;
+        }
+    }
+
+    for snapshot in timeline.snapshots.iter().rev() {
+        let Some(applied_at) = record.truth.applied_at(snapshot.at.index.0) else { continue };
+        if retention > 0 && applied_at + retention <= now + error_ms * 1000 {
+            return Some(*snapshot);
+        }
+    }
+    None
 }
 
+/// Returns a violation if entries that could be restored from `earlier` can't be restored from the `current` listing of
+/// that timeline. Entries before the `expired` snapshot may be gone.
 fn lost_by_removal(
     earlier: &Timeline,
-    now: Option<&Timeline>,
+    current: Option<&Timeline>,
     expired: Option<SnapshotName>,
 ) -> Option<String> {
     judge::judged!("archive/retention");
     let needed_from = expired.map(|name| name.at.index).unwrap_or_default();
-    let chains = now.map(Timeline::chains).unwrap_or_default();
-    let is_kept = |old: &Chain| {
-        let from = old.from.index.max(needed_from);
-        from > old.to.index
-            || chains.iter().any(|chain| chain.from.index <= from && chain.to.index >= old.to.index)
-    };
-    let Chain { from, to, .. } = earlier.chains().into_iter().find(|old| !is_kept(old))?;
-    Some(format!(
-        "archive/retention: the entries {} to {} could be restored, and are now {chains:?}",
-        from.index, to.index
-    ))
+    let chains = current.map(Timeline::chains).unwrap_or_default();
+    for Chain { from, to, .. } in earlier.chains() {
+        let first_needed = from.index.max(needed_from);
+        if first_needed > to.index {
+            continue;
+        }
+        let is_restorable =
+            chains.iter().any(|chain| chain.from.index <= first_needed && chain.to.index >= to.index);
+        if !is_restorable {
+            return Some(format!(
+                "archive/retention: the entries {} to {} could be restored, and are now {chains:?}",
+                from.index, to.index
+            ));
+        }
+    }
+    None
 }
 
 /// Fails the run if a timeline of `bucket`'s cluster has a gap without a legitimate cause, or if the cluster began a
@@ -132,8 +151,20 @@ pub(super) fn judge_continuity<H: Host>(world: &World<H>, bucket: &Bucket<H>) {
 
 fn judge_gaps<H: Host>(world: &World<H>, bucket: &Bucket<H>, timeline: &Timeline, follows_another: bool) {
     for finding in explain_gaps(bucket, timeline, follows_another) {
-        finding.map_or_else(|wrong| world.fail(wrong), Exemption::count);
+        match finding {
+            Ok(exemption) => exemption.count(),
+            Err(violation) => world.fail(violation),
+        }
     }
+}
+
+/// The member that uploaded a delta.
+struct Uploader {
+    member: Address,
+    /// Whether the member had listed or written a delta of the same timeline before.
+    is_informed: bool,
+    /// The index up to which the member's WAL may legitimately lack entries, or 0 if there is none.
+    lost_until: u64,
 }
 
 /// Returns an exemption or a violation for each gap in `timeline`, and for its start if it `follows_another` timeline
@@ -145,37 +176,44 @@ fn explain_gaps<H: Host>(
     follows_another: bool,
 ) -> Vec<Result<Exemption, String>> {
     let notes = bucket.notes();
-    let writer = |name: String| {
-        let (member, informed) = notes.writers[&name];
-        (member, informed, notes.owner(timeline.id).lost.get(&member).copied().unwrap_or(0))
+    let uploader_of = |name: &DeltaName| {
+        let (member, is_informed) = notes.writers[&name.to_string()];
+        let lost_until = notes.owner(timeline.id).lost.get(&member).copied().unwrap_or(0);
+        Uploader { member, is_informed, lost_until }
     };
+
     let mut findings = Vec::new();
     if let Some(first) = timeline.deltas.first()
         && follows_another
     {
-        let (member, _, lost) = writer(first.to_string());
+        let Uploader { member, lost_until, .. } = uploader_of(first);
         let text = format!("archive/timeline: member {member} has its whole log, and began {}", timeline.id);
-        findings.push(if lost > 0 { Ok(Exemption::ArchiveTimeline) } else { Err(text) });
+        findings.push(if lost_until > 0 { Ok(Exemption::ArchiveTimeline) } else { Err(text) });
     }
     if !timeline.deltas.is_empty() {
         judge::judged!("archive/gap");
     }
     // A member that takes over the uploads decides whether it can continue the timeline.
-    let uploaders: BTreeSet<Address> =
-        timeline.deltas.iter().map(|name| writer(name.to_string()).0).collect();
+    let uploaders: BTreeSet<Address> = timeline.deltas.iter().map(|name| uploader_of(name).member).collect();
     if follows_another || uploaders.len() > 1 {
         judge::judged!("archive/timeline");
     }
+
     for gap in timeline.chains().iter().filter_map(|chain| chain.gap) {
-        let begins = |name: &&DeltaName| name.entries() == 0 && name.end.index == gap.last;
-        let writers: Vec<_> =
-            timeline.deltas.iter().filter(begins).map(|name| writer(name.to_string())).collect();
+        let resumers: Vec<Uploader> = timeline
+            .deltas
+            .iter()
+            .filter(|name| name.entries() == 0 && name.end.index == gap.last)
+            .map(uploader_of)
+            .collect();
         // Two members that both lack entries each resume at their own index.
-        let rival =
+        let has_rival =
             timeline.deltas.iter().any(|name| name.entries() == 0 && name.end.index == gap.first.prev());
-        findings.push(if writers.iter().any(|(_, informed, lost)| !informed || rival && *lost > 0) {
+        let were_rivals =
+            resumers.iter().any(|resumer| !resumer.is_informed || (has_rival && resumer.lost_until > 0));
+        findings.push(if were_rivals {
             Ok(Exemption::ArchiveRivals)
-        } else if writers.iter().any(|(.., lost)| *lost >= gap.first.prev().0) {
+        } else if resumers.iter().any(|resumer| resumer.lost_until >= gap.first.prev().0) {
             Ok(Exemption::ArchiveLogGone)
         } else if notes.harmed.contains(&timeline.id) {
             Ok(Exemption::ArchiveDestroyed)
@@ -199,8 +237,12 @@ fn were_uploaded<'a>(
     mut entries: RangeInclusive<u64>,
 ) -> bool {
     let listing: Vec<_> = written.map(|name| Listed { name: name.clone(), bytes: 0 }).collect();
-    let ever = Catalog::of(&listing).timelines.into_iter().filter(|ever| ever.id == timeline.id);
-    let deltas: Vec<_> = ever.flat_map(|ever| ever.deltas).collect();
+    let deltas: Vec<_> = Catalog::of(&listing)
+        .timelines
+        .into_iter()
+        .filter(|listed| listed.id == timeline.id)
+        .flat_map(|listed| listed.deltas)
+        .collect();
     entries.all(|index| deltas.iter().any(|name| (index..index + name.entries()).contains(&name.end.index.0)))
 }
 

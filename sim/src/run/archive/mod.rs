@@ -72,6 +72,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     if !catches_up(world, &bucket, &client, member, RECOVERS_WITHIN).await {
         return;
     }
+
     // A follower uploads only after it has seen that the leader and the followers before it don't. Clocks may be slow.
     let lag = bucket.options.lag_max.as_micros() as Micros;
     let leader_uploads = world.leader().is_some_and(|leader| bucket.is_used_by(leader));
@@ -82,10 +83,11 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let stable_since = if is_calm { 0 } else { world.host.now() };
     world.host.sleep(2 * lag).await;
     // The uploading member may apply the write later than the one that has acknowledged it.
-    let slack =
-        10 * bucket::USUAL_LATENCY.1 + plan.knobs.lag.1 + if leader_uploads { 0 } else { CHECK_TIMEOUT };
+    let follower_slack = if leader_uploads { 0 } else { CHECK_TIMEOUT };
+    let slack = 10 * bucket::USUAL_LATENCY.1 + plan.knobs.lag.1 + follower_slack;
     catches_up(world, &bucket, &client, member, lags * lag + slack).await;
     world.probe.count("archive: caught up");
+
     judge_continuity(world, &bucket);
     times::note_clocks(world);
     for timeline in &catalog(&bucket).timelines {

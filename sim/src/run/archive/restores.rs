@@ -1,14 +1,15 @@
 //! Restores from a simulated archive with the production restore code, and compares the result with the state that the
 //! cluster really had at that point. Ordinary runs and backup scenarios use this for the rule `archive/restore`.
 
-use std::path::Path;
+use std::{fmt, path::Path};
 
 use futures_util::FutureExt as _;
 use kontiki::{
     archive::{Caveat, Chain, Restore, Restored, Target, Timeline, UnixMillis},
+    error::Fault,
     internals,
     storage::{MemBackend, MemDisk, Paths},
-    types::Revision,
+    types::{Index, Revision},
 };
 
 use super::{chains::intact_chains, times};
@@ -49,12 +50,14 @@ pub(super) fn restore_some<H: Host>(
             true_time(rng.below(plan.calm_from)),
             true_time(rng.between(stable_since, world.host.now())),
         ];
-        for target in
-            [revision, chain.to.revision].map(Target::Revision).into_iter().chain(times.map(Target::Time))
-        {
-            let wrong = match Restoration::of(bucket, timeline, target) {
+        let revisions = [revision, chain.to.revision].map(Target::Revision);
+        for target in revisions.into_iter().chain(times.map(Target::Time)) {
+            let wrong = match Restoration::new(bucket, timeline, target) {
                 Ok(restored) => restored.judge(world, bucket).err(),
-                Err(refusal) => must_succeed(bucket, timeline, target, dated_since).then_some(refusal),
+                Err(refusal) if must_succeed(bucket, timeline, target, dated_since) => {
+                    Some(refusal.to_string())
+                }
+                Err(_) => None,
             };
             world.fail_if(wrong.map(|wrong| format!("archive/restore: to {target}: {wrong}")));
         }
@@ -71,7 +74,7 @@ pub(super) fn restore_despite_damage<H: Host>(
     let snapshot = timeline.snapshots.last().map(ToString::to_string);
     let deltas = timeline.deltas.iter().rev().take(DAMAGED_DELTAS).map(ToString::to_string);
     for name in deltas.chain(snapshot) {
-        let restored = bucket.while_damaged(&name, || Restoration::of(bucket, timeline, Target::End));
+        let restored = bucket.while_damaged(&name, || Restoration::new(bucket, timeline, Target::End));
         if let Some(Ok(restored)) = restored {
             let judged = restored.judge(world, bucket);
             judged.map_err(|wrong| format!("archive/restore: to the end, with damage in {name}: {wrong}"))?;
@@ -91,8 +94,8 @@ fn uploaded_by_lost_until<H: Host>(world: &World<H>, bucket: &Bucket<H>, timelin
     last.map_or(0, |name| name.end.time.0.saturating_sub(true_time(0).0) * 1000)
 }
 
-/// Whether a restore of `timeline` to `target` has to succeed, so that a rejection is a violation. `stable_since` is the
-/// time from which the timeline's cluster had no faults; a restore to an earlier time may be rejected.
+/// Whether a restore of `timeline` to `target` has to succeed, so that a rejection is a violation. `stable_since` is
+/// the time from which the timeline's cluster had no faults; a restore to an earlier time may be rejected.
 pub(super) fn must_succeed<H: Host>(
     bucket: &Bucket<H>,
     timeline: &Timeline,
@@ -111,6 +114,22 @@ pub(super) fn must_succeed<H: Host>(
     !Exemption::RestoreRefused.applies(!must_succeed)
 }
 
+/// Why the restore command would reject a restore. It is displayed as that command's message.
+pub(super) enum RestoreError {
+    Failed(Fault),
+    /// Two clusters have written to the timeline, from the entry with this index on.
+    TwoHistories(Index),
+}
+
+impl fmt::Display for RestoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Failed(fault) => fault.fmt(f),
+            Self::TwoHistories(index) => Caveat::TwoHistories(*index).fmt(f),
+        }
+    }
+}
+
 /// The result of a successful restore from the archive: the restored backend, with the timeline and target that it came
 /// from.
 pub(super) struct Restoration {
@@ -121,9 +140,12 @@ pub(super) struct Restoration {
 }
 
 impl Restoration {
-    /// Restores `target` from `timeline` into an in-memory backend. The error is the message with which the restore
-    /// command would reject it.
-    pub fn of<H: Host>(bucket: &Bucket<H>, timeline: &Timeline, target: Target) -> Result<Self, String> {
+    /// Restores `target` from `timeline` into an in-memory backend, unless the restore command would reject it.
+    pub fn new<H: Host>(
+        bucket: &Bucket<H>,
+        timeline: &Timeline,
+        target: Target,
+    ) -> Result<Self, RestoreError> {
         let disk = MemDisk::new();
         let tables = MemBackend::new();
         let report = Restore::new(&bucket.objects, timeline, target, &|_| {}).and_then(|restore| {
@@ -133,11 +155,14 @@ impl Restoration {
                 .now_or_never();
             restored.expect("a store in memory answers at once")
         });
-        let report = report.map_err(|fault| fault.to_string())?;
-        match report.caveats.iter().find(|caveat| matches!(caveat, Caveat::TwoHistories(_))) {
-            Some(mixture) => Err(mixture.to_string()),
-            None => Ok(Self { timeline: timeline.clone(), report, target, tables }),
+        let report = report.map_err(RestoreError::Failed)?;
+
+        for caveat in &report.caveats {
+            if let Caveat::TwoHistories(index) = caveat {
+                return Err(RestoreError::TwoHistories(*index));
+            }
         }
+        Ok(Self { timeline: timeline.clone(), report, target, tables })
     }
 
     /// Checks the restored backend against the state that the timeline's cluster had at the target. Returns the
@@ -161,6 +186,7 @@ impl Restoration {
                 self.timeline.end()
             ));
         }
+
         let rest = MetaState::of(&self.tables).map_err(|fault| fault.to_string())?;
         Exemption::RestoreInsideBatch.applies(record.truth.rest(at.index.0).is_none());
         if let Some(had) = record.truth.rest(at.index.0).filter(|had| **had != rest) {
@@ -168,14 +194,16 @@ impl Restoration {
         }
         if let Target::Time(time) = self.target {
             match times::judge(record, time, &self.report, &rest, world.knobs.drift_ppm)? {
-                Some(excuse) => excuse.count(),
+                Some(exemption) => exemption.count(),
                 None => world.probe.count("archive: time judged"),
             }
         }
-        match record.truth.hash_kv(revision, &rest)? {
-            had if had == hash => Ok(hash),
-            had => Err(format!("its HashKV at revision {revision} is {hash}, and the cluster's was {had}")),
+
+        let had = record.truth.hash_kv(revision, &rest)?;
+        if had != hash {
+            return Err(format!("its HashKV at revision {revision} is {hash}, and the cluster's was {had}"));
         }
+        Ok(hash)
     }
 
     /// Creates `members` members in the simulated cluster `new`, with the data directories that `archive restore` would

@@ -46,14 +46,25 @@ pub(super) fn note_clocks<H: Host>(world: &World<H>) {
     }
 }
 
-/// Returns by how many milliseconds the timestamp of an entry may be too early and too late, because of clock errors
-/// that the archive does not record. `applied` is the true time at which the entry was first applied.
-fn errors(record: &Record, applied: Micros) -> (u64, u64) {
-    let is_near = |clock: &&WrongClock| {
-        clock.during.start <= applied + APPLY_LAG_MS * 1000 && applied <= clock.during.end
-    };
-    let near = record.wrong_clocks.iter().filter(is_near).filter(|clock| !is_recorded(clock));
-    near.fold((0, 0), |most, clock| (most.0.max(clock.behind_ms), most.1.max(clock.ahead_ms)))
+/// By how many milliseconds the timestamp of an entry may be too early, and too late.
+#[derive(Default)]
+struct TimestampError {
+    behind_ms: u64,
+    ahead_ms: u64,
+}
+
+/// Returns how wrong the timestamp of an entry may be, because of clock errors that the archive does not record.
+/// `applied` is the true time at which the entry was first applied.
+fn timestamp_error(record: &Record, applied: Micros) -> TimestampError {
+    let mut error = TimestampError::default();
+    for clock in &record.wrong_clocks {
+        let is_near = clock.during.start <= applied + APPLY_LAG_MS * 1000 && applied <= clock.during.end;
+        if is_near && !is_recorded(clock) {
+            error.behind_ms = error.behind_ms.max(clock.behind_ms);
+            error.ahead_ms = error.ahead_ms.max(clock.ahead_ms);
+        }
+    }
+    error
 }
 
 /// Checks that a restore to `time` has no later entry and lacks no earlier change. `rest` is the restored state other
@@ -71,23 +82,31 @@ pub(super) fn judge(
     if let Some(caveat) = caveats.iter().find(|caveat| matches!(caveat, Caveat::SetBack(..))) {
         if record.wrong_clocks.is_empty() {
             return Err(format!("all clocks were right, and it says: {caveat}"));
-        } else if record.wrong_clocks.iter().any(|clock| !clock.end_is_seen) {
+        }
+        if record.wrong_clocks.iter().any(|clock| !clock.end_is_seen) {
             return Ok(Some(Exemption::RestoreWarnsOfClock));
         }
     }
+
     let applied =
         truth.applied_at(at.index.0).ok_or_else(|| format!("nobody has applied entry {}", at.index))?;
-    if true_time(applied).0 > time.0 + errors(record, applied).0 {
+    if true_time(applied).0 > time.0 + timestamp_error(record, applied).behind_ms {
         return Err(format!("it has entry {}, which was applied at {}", at.index, true_time(applied)));
     }
+
     let lag_ms = APPLY_LAG_MS * TRUE_RATE / (TRUE_RATE - drift_ppm);
-    let next =
+    let next_change =
         truth.written_after(at.revision).into_iter().chain(truth.changed_after(at.index.0, rest)).min();
-    let next = next.filter(|next| true_time(*next).0 + lag_ms < time.0);
-    let Some(missing) = next.filter(|next| true_time(*next).0 + lag_ms + errors(record, *next).1 < time.0)
-    else {
-        return Ok((next.is_some() || true_time(applied) > time).then_some(Exemption::UnrecordedClock));
+    let Some(missing) = next_change.filter(|changed_at| true_time(*changed_at).0 + lag_ms < time.0) else {
+        // Nothing is missing. The last entry may be too late, but only within the clock error that was allowed above.
+        if true_time(applied) > time {
+            return Ok(Some(Exemption::UnrecordedClock));
+        }
+        return Ok(None);
     };
+    if true_time(missing).0 + lag_ms + timestamp_error(record, missing).ahead_ms >= time.0 {
+        return Ok(Some(Exemption::UnrecordedClock));
+    }
     if caveats.iter().any(|caveat| matches!(caveat, Caveat::AfterEnd(..) | Caveat::Between(..))) {
         return Ok(Some(Exemption::RestoreWarnsOfGap));
     }

@@ -36,21 +36,28 @@ pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Pla
         world.give_up(member);
         world.crash(member, End::Power);
     }
+
     let rng = Rng::of(plan.seed, "disaster");
     let revision = Revision(rng.between(chain.from.revision.0 as u64, chain.to.revision.0 as u64) as i64);
     if rng.chance(200_000) {
         // As in a copy that was made by a tool that skips empty objects.
         bucket.objects.objects().retain(|_, bytes| !bytes.is_empty());
     }
+
     let new = world.beside();
     let target = Target::Revision(revision);
-    let restored = Restoration::of(&bucket, &timeline, target).and_then(|restored| {
-        Ok((restored.judge(world, &bucket)?, restored.install(&new, &bucket, plan.knobs.members, 0)?))
+    let restoration = Restoration::new(&bucket, &timeline, target).map_err(|error| error.to_string());
+    let installed = restoration.and_then(|restored| {
+        let hash = restored.judge(world, &bucket)?;
+        let new_bucket = restored.install(&new, &bucket, plan.knobs.members, 0)?;
+        Ok((hash, new_bucket))
     });
-    match restored {
-        Ok((hash, bucket)) => {
-            new.addresses().into_iter().for_each(|member| new.start(member));
-            let serving = serve_and_back_up(&new, &bucket, (revision, hash), timeline.id.number);
+    match installed {
+        Ok((hash, new_bucket)) => {
+            for member in new.addresses() {
+                new.start(member);
+            }
+            let serving = serve_and_back_up(&new, &new_bucket, revision, hash, timeline.id.number);
             tokio::select! {
                 biased;
                 wrong = serving => world.fail_if(wrong),
@@ -61,9 +68,12 @@ pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Pla
         }
         Err(failure) => world.fail(format!("archive/restore: to {target}: {failure}")),
     }
+
     world.probe.count("archive: all disks lost");
     let violations = std::mem::take(&mut bucket.notes().violations);
-    new.failures().into_iter().chain(violations).for_each(|failure| world.fail(failure));
+    for failure in new.failures().into_iter().chain(violations) {
+        world.fail(failure);
+    }
     new.end();
 }
 
@@ -73,7 +83,8 @@ pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Pla
 async fn serve_and_back_up<H: Host>(
     new: &World<H>,
     bucket: &Bucket<H>,
-    (revision, expected): (Revision, u32),
+    revision: Revision,
+    expected: u32,
     old: u32,
 ) -> Option<String> {
     let client = Client::new(new.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();
@@ -90,6 +101,7 @@ async fn serve_and_back_up<H: Host>(
             "archive/restore: a cluster has the HashKV {hash} at {revision}, and it was {expected}"
         ));
     }
+
     // A deletion is accepted even if the old cluster's backend was full.
     let delete =
         pb::DeleteRangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
@@ -97,11 +109,13 @@ async fn serve_and_back_up<H: Host>(
         new.host.sleep(POLL_INTERVAL).await;
     }
     let written = new.handle(1)?.header().revision;
-    let has_it = |timeline: &Timeline| {
-        timeline.id.number > old && timeline.chains().last().is_some_and(|chain| chain.to.revision >= written)
-    };
-    while !intact(bucket).iter().any(has_it) {
+    while !intact(bucket).iter().any(|timeline| timeline.id.number > old && reaches(timeline, written)) {
         new.host.sleep(POLL_INTERVAL).await;
     }
     None
+}
+
+/// Whether the last chain of `timeline` ends at `revision` or later.
+fn reaches(timeline: &Timeline, revision: Revision) -> bool {
+    timeline.chains().last().is_some_and(|chain| chain.to.revision >= revision)
 }

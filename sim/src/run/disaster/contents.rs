@@ -37,17 +37,28 @@ pub(super) fn write(n: u64) -> pb::TxnRequest {
     pb::TxnRequest { success, ..Default::default() }
 }
 
+/// Returns the number of the write that created `key`, or `None` if [`key`] makes no such key.
+fn write_number(key: &[u8]) -> Option<u64> {
+    let digits = key.strip_prefix(b"k")?;
+    str::from_utf8(digits).ok()?.parse().ok()
+}
+
 /// Describes how `found`, all key-values of a member at `revision`, differs from the result of the writes that it
 /// claims to contain. `writes` is the number of writes sent so far. Returns `None` if the data are consistent.
 pub(super) fn find_mismatch(found: &[KeyValue], revision: i64, writes: u64) -> Option<String> {
-    let number = |kv: &KeyValue| {
-        str::from_utf8(kv.key.strip_prefix(b"k")?).ok()?.parse().ok().filter(|n| *n <= writes)
-    };
-    let applied: BTreeMap<i64, u64> =
-        found.iter().filter_map(|kv| Some((kv.modified.0, number(kv)?))).collect();
+    // The number of the write at each revision.
+    let mut applied: BTreeMap<i64, u64> = BTreeMap::new();
+    for kv in found {
+        if let Some(number) = write_number(&kv.key)
+            && number <= writes
+        {
+            applied.insert(kv.modified.0, number);
+        }
+    }
     if !applied.keys().copied().eq(2..=revision) {
         return Some(format!("{} writes at revision {revision}", applied.len()));
     }
+
     let mut model: BTreeMap<Bytes, KeyValue> = BTreeMap::new();
     for (at, n) in applied {
         let keys = keys_of(n);
@@ -63,8 +74,16 @@ pub(super) fn find_mismatch(found: &[KeyValue], revision: i64, writes: u64) -> O
             kv.value = value_of(n);
         }
     }
-    let mut pairs = found.iter().map(Some).chain([None]).zip(model.values().map(Some).chain([None]));
-    pairs.find(|(found, due)| found != due).map(|(found, due)| format!("{found:?} in place of {due:?}"))
+
+    let mut expected_kvs = model.values();
+    for position in 0..found.len().max(model.len()) {
+        let actual = found.get(position);
+        let expected = expected_kvs.next();
+        if actual != expected {
+            return Some(format!("{actual:?} in place of {expected:?}"));
+        }
+    }
+    None
 }
 
 #[cfg(test)]

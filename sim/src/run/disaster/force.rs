@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// How long a member that is being forced tries to reach its peers, with a second to read its log first.
-const ASKS_FOR: Micros = FORCE_REACH_TIMEOUT.as_secs() * SECOND + SECOND;
+const REACHES_OUT_FOR: Micros = FORCE_REACH_TIMEOUT.as_secs() * SECOND + SECOND;
 
 impl<H: Host> Disaster<'_, H> {
     pub(super) async fn force(&mut self, survivor: Address) -> Result<(), String> {
@@ -25,6 +25,7 @@ impl<H: Host> Disaster<'_, H> {
         {
             return Ok(());
         }
+
         self.note(survivor, "Forced".into());
         let missed = self.leave_behind(survivor).await?;
         self.held.retain(|member, _| *member == survivor);
@@ -32,7 +33,9 @@ impl<H: Host> Disaster<'_, H> {
         self.damaged = BTreeSet::new();
         self.forced = Some(survivor);
         self.is_split = false;
-        world.disk(survivor).inspect(allow_second_force);
+        if let Some(disk) = world.disk(survivor) {
+            allow_second_force(&disk);
+        }
         world.set_forced(survivor, true);
         let others: Vec<_> = world.addresses().into_iter().filter(|member| *member != survivor).collect();
         if others.iter().any(|member| world.runs(*member)) {
@@ -42,6 +45,7 @@ impl<H: Host> Disaster<'_, H> {
         world.start(survivor);
         self.removed =
             world.addresses().into_iter().filter(|member| !world.living().contains(member)).collect();
+
         let mut cluster = BTreeMap::from([(name(survivor), vec![peer_url(survivor)])]);
         for member in others {
             let until = world.host.now() + SERVES_WITHIN;
@@ -59,6 +63,7 @@ impl<H: Host> Disaster<'_, H> {
                 world.host.sleep(SECOND).await;
             }
         }
+
         if !missed.is_empty() {
             judge::judged!("disaster/splice");
         }
@@ -70,7 +75,7 @@ impl<H: Host> Disaster<'_, H> {
     }
 
     /// Starts `survivor` while the `others` run, and kills those a little later. A force is refused while they have a
-    /// leader, so the links to them are cut for as long as the survivor asks.
+    /// leader, so the links to them are cut for as long as the survivor tries to reach them.
     async fn force_beside(&mut self, survivor: Address, others: &[Address]) {
         let world = self.world.clone();
         let set_cut = |cut: bool| {
@@ -79,26 +84,31 @@ impl<H: Host> Disaster<'_, H> {
                 world.net.set_link(*other, survivor, |link| link.cut = cut);
             }
         };
-        let was_excused = world.excused().contains(&survivor);
+        let was_exempt = world.excused().contains(&survivor);
         world.allow_exits(survivor);
         set_cut(true);
         world.start(survivor);
         // A slow replay keeps the old members in the survivor's member list for a while.
         let replay = self.force_rng.log_between(1_000, 2 * SECOND);
-        world.pace(survivor).inspect(|pace| pace.stall_apply_worker(world.host.now() + ASKS_FOR + replay));
-        world.host.sleep(ASKS_FOR).await;
+        if let Some(pace) = world.pace(survivor) {
+            pace.stall_apply_worker(world.host.now() + REACHES_OUT_FOR + replay);
+        }
+        world.host.sleep(REACHES_OUT_FOR).await;
         set_cut(false);
         world.host.sleep(replay + SECOND).await;
         if world.runs(survivor) {
             self.outer.probe.count("disaster: forced member runs beside the others");
         }
-        others.iter().for_each(|member| world.crash(*member, End::Kill));
+
+        for member in others {
+            world.crash(*member, End::Kill);
+        }
         // A response that is still on its way may make the force fail.
         let until = world.host.now() + 10 * SECOND;
         while world.runs(survivor) && world.handle(survivor).is_none() && world.host.now() < until {
             world.host.sleep(SECOND / 10).await;
         }
-        if !was_excused {
+        if !was_exempt {
             world.forgive(survivor);
         }
     }
@@ -110,7 +120,9 @@ impl<H: Host> Disaster<'_, H> {
         let others_go_on = self.force_rng.chance(500_000)
             && !Exemption::OthersStopped.applies(self.world.may_fork() || self.read().await? != all);
         if !others_go_on {
-            all.into_iter().for_each(|member| self.world.crash(member, End::Kill));
+            for member in all {
+                self.world.crash(member, End::Kill);
+            }
             return Ok(Keys::new());
         }
         self.outer.probe.count("disaster: forced beside the others");

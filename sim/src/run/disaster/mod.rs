@@ -53,8 +53,8 @@ const SECOND: Micros = 1_000_000;
 /// The number of faults in a disaster, each with its recovery.
 const ROUNDS: u64 = 5;
 
-/// The maximum number of faults in a short disaster. After more, most clusters have stopped or have a damaged member, so
-/// that the removal of members at the end is left out.
+/// The maximum number of faults in a short disaster. After more, most clusters have stopped or have a damaged member,
+/// so that the removal of members at the end is left out.
 const SHORT_ROUNDS_MAX: u64 = 2;
 
 /// How long a cluster that is able to recover may take to serve again. It allows for a damaged member that waits half a
@@ -137,8 +137,8 @@ struct Disaster<'w, H: Host> {
 pub(super) async fn run<H: Host>(outer: &World<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "disaster");
     let is_any = outer.has(ScenarioOption::VariedFaults) && rng.chance(300_000);
-    let world =
-        outer.unobserved(if is_any { rng.between(2, 7) as u32 } else { *rng.pick(&[1, 3, 3, 3, 3, 5]) });
+    let size = if is_any { rng.between(2, 7) as u32 } else { *rng.pick(&[1, 3, 3, 3, 3, 5]) };
+    let world = outer.unobserved(size);
     let faults: Vec<Fault> = (0..rng.between(1, 3)).map(|_| *rng.pick(&FAULTS)).collect();
     let mut disaster = Disaster {
         outer,
@@ -161,9 +161,12 @@ pub(super) async fn run<H: Host>(outer: &World<H>, plan: &Plan) {
     if let Err(violation) = disaster.rounds(&faults).await {
         outer.fail(violation);
     }
-    // A forced member removes the others without any request, so `disaster/removed` replaces this rule.
-    let applies = |failure: &String| !failure.ends_with("stopped as removed, and nobody had removed it");
-    world.take_failures().into_iter().filter(applies).for_each(|failure| outer.fail(failure));
+    for failure in world.take_failures() {
+        // A forced member removes the others without any request, so `disaster/removed` replaces this rule.
+        if !failure.ends_with("stopped as removed, and nobody had removed it") {
+            outer.fail(failure);
+        }
+    }
     world.end();
 }
 
@@ -172,13 +175,22 @@ pub(super) async fn run<H: Host>(outer: &World<H>, plan: &Plan) {
 fn durable_offset(disk: &MemDisk, segment: &Path) -> Option<u64> {
     let mark = disk.contents(&Path::new(DATA).join("member/kontiki-wal-end")).ok()?;
     let name = segment.file_name()?.to_str()?;
-    let durable = |extent: &[u8]| {
-        let number = |at: usize| Some(u64::from_be_bytes(extent.get(at..at + 8)?.try_into().ok()?));
-        let is_intact = extent.get(16..)? == crc32c::crc32c(&extent[..16]).to_be_bytes();
-        number(8)
-            .filter(|_| is_intact && number(0).is_some_and(|seq| name.starts_with(&format!("{seq:016x}"))))
-    };
-    durable(mark.get(20..40)?).and(durable(mark.get(..20)?))
+    // The offset is in the first extent, but both must be valid.
+    offset_in_extent(mark.get(20..40)?, name)?;
+    offset_in_extent(mark.get(..20)?, name)
+}
+
+/// Decodes one `extent` of a `kontiki-wal-end` file: a segment's sequence number, an offset, and a checksum. Returns
+/// the offset, unless the checksum is wrong or the segment is not the one called `segment_name`.
+fn offset_in_extent(extent: &[u8], segment_name: &str) -> Option<u64> {
+    if extent.get(16..)? != crc32c::crc32c(&extent[..16]).to_be_bytes() {
+        return None;
+    }
+    let sequence = u64::from_be_bytes(extent[..8].try_into().ok()?);
+    if !segment_name.starts_with(&format!("{sequence:016x}")) {
+        return None;
+    }
+    Some(u64::from_be_bytes(extent[8..16].try_into().ok()?))
 }
 
 impl<H: Host> Disaster<'_, H> {
@@ -204,7 +216,9 @@ impl<H: Host> Disaster<'_, H> {
             self.may_lose_writes |= !self.unaware.is_empty();
             self.world.allow_fork(self.may_lose_writes || self.may_have_forked);
             self.stop_some().await;
-            self.some().into_iter().for_each(|member| self.start(member));
+            for member in self.draw_members() {
+                self.start(member);
+            }
             self.work(self.rng.log_between(SECOND, OUTAGE_MAX)).await?;
             if !self.recover().await? {
                 return Ok(());
@@ -220,7 +234,7 @@ impl<H: Host> Disaster<'_, H> {
     }
 
     /// Returns a random, non-empty subset of the members, which may be all of them.
-    fn some(&self) -> Vec<Address> {
+    fn draw_members(&self) -> Vec<Address> {
         let mut members = self.world.addresses();
         let all = members.len() as u64;
         members.rotate_left(self.rng.below(all) as usize);
@@ -245,12 +259,12 @@ impl<H: Host> Disaster<'_, H> {
         if self.forced == Some(member) && self.varies() {
             self.note(member, "it restarts with --force-new-cluster".into());
             self.outer.probe.count("disaster: restart with the flag");
-            let is_hurt = self.damaged.contains(&member);
-            if Exemption::ForcedAgain.applies(is_hurt || self.world.addresses().len() > 1) {
+            let is_damaged = self.damaged.contains(&member);
+            if Exemption::ForcedAgain.applies(is_damaged || self.world.addresses().len() > 1) {
                 self.is_split = true;
                 self.forget_acknowledged();
             }
-            if is_hurt {
+            if is_damaged {
                 self.held.remove(&member);
             }
         } else {
@@ -266,7 +280,9 @@ impl<H: Host> Disaster<'_, H> {
         self.acknowledged = None;
         self.may_have_forked = true;
         self.world.allow_fork(true);
-        self.world.addresses().into_iter().for_each(|member| self.world.allow_exits(member));
+        for member in self.world.addresses() {
+            self.world.allow_exits(member);
+        }
     }
 
     async fn stop(&self, member: Address) {
@@ -279,7 +295,7 @@ impl<H: Host> Disaster<'_, H> {
 
     async fn stop_some(&self) {
         if self.rng.chance(600_000) {
-            for member in self.some() {
+            for member in self.draw_members() {
                 self.stop(member).await;
             }
         }
@@ -288,7 +304,7 @@ impl<H: Host> Disaster<'_, H> {
     async fn inject(&mut self, fault: Fault) -> Result<(), String> {
         let world = self.world.clone();
         let options = self.world.integrity();
-        let mut members = self.some();
+        let mut members = self.draw_members();
         let mut is_cold = false;
         match fault {
             Fault::Forced => return self.force(members[0]).await,
@@ -303,11 +319,14 @@ impl<H: Host> Disaster<'_, H> {
                 }
             }
         }
+
         let is_checked = options.repair && !options.check_interval.is_zero();
         for member in members {
             self.note(member, format!("{fault:?}"));
             self.outer.probe.count("disaster: fault");
-            self.damaged.extend((fault != Fault::AppliedLogRots || !is_checked).then_some(member));
+            if fault != Fault::AppliedLogRots || !is_checked {
+                self.damaged.insert(member);
+            }
             match fault {
                 Fault::AppliedLogRots | Fault::LogRots | Fault::LogLosesItsEnd => {
                     self.damage_log(member, fault)
@@ -342,15 +361,18 @@ impl<H: Host> Disaster<'_, H> {
     /// minority. Returns whether that condition held.
     async fn freeze_minority(&mut self) -> Result<bool, String> {
         let all = self.world.addresses().len();
-        let is_whole = all > 2 && !self.is_split && self.read().await?.len() == all;
-        for member in
-            self.some().into_iter().take((all - 1) / 2).filter(|_| is_whole && self.rng.chance(700_000))
-        {
+        let all_serve = all > 2 && !self.is_split && self.read().await?.len() == all;
+        for member in self.draw_members().into_iter().take((all - 1) / 2) {
+            if !all_serve || !self.rng.chance(700_000) {
+                continue;
+            }
             self.note(member, "its disk freezes".into());
             self.outer.probe.count("disaster: disk frozen");
-            self.world.pace(member).inspect(|pace| pace.stall(self.world.host.now() + 2 * PAUSE_MAX));
+            if let Some(pace) = self.world.pace(member) {
+                pace.stall(self.world.host.now() + 2 * PAUSE_MAX);
+            }
         }
-        Ok(is_whole)
+        Ok(all_serve)
     }
 
     /// Keeps writing for as long as `freeze_minority` stalls disks. Returns a violation if no write succeeds for
@@ -379,6 +401,7 @@ impl<H: Host> Disaster<'_, H> {
         let bytes = disk.contents(&tail).unwrap_or_default();
         let Some(last) = bytes.iter().rposition(|byte| *byte != 0) else { return };
         let vouched = disk.vouched(&tail).unwrap_or(0);
+
         let from = match fault {
             Fault::AppliedLogRots => self.rng.below(vouched) as usize,
             _ => last + 1 - self.rng.log_between(1, last as u64) as usize,
@@ -394,6 +417,7 @@ impl<H: Host> Disaster<'_, H> {
         for (at, mask) in (from as u64..).zip(masks) {
             disk.rot(&tail, at, mask).expect("the segment has that byte");
         }
+
         let changed = from + bytes[from..].iter().take_while(|byte| **byte == 0).count();
         let is_marked = durable_offset(&disk, &tail).is_some_and(|durable| (changed as u64) < durable);
         if !is_marked && (fault == Fault::LogLosesItsEnd || from as u64 >= vouched) {
@@ -415,29 +439,33 @@ impl<H: Host> Disaster<'_, H> {
     /// Whether a majority of the members has undamaged data. After a split either side may have become the whole
     /// cluster, so then no member may be damaged.
     fn has_majority(&self) -> bool {
-        self.damaged.is_empty() || !self.is_split && 2 * self.damaged.len() < self.world.addresses().len()
+        self.damaged.is_empty() || (!self.is_split && 2 * self.damaged.len() < self.world.addresses().len())
     }
 
     /// Starts all members, and returns whether the cluster accepts a write. It is a violation if it does not although a
     /// majority has undamaged data.
     async fn recover(&mut self) -> Result<bool, String> {
         let members = self.world.addresses();
-        let must = self.has_majority();
-        if must && !self.may_lose_writes {
+        let must_serve = self.has_majority();
+        if must_serve && !self.may_lose_writes {
             judge::judged!("disaster/available");
         }
-        let until = self.world.host.now() + if must { SERVES_WITHIN } else { 10 * SECOND };
+        let timeout = if must_serve { SERVES_WITHIN } else { 10 * SECOND };
+        let until = self.world.host.now() + timeout;
         while self.world.host.now() < until {
-            if must {
+            if must_serve {
                 self.end_network_faults_before(until);
             }
-            members.iter().for_each(|member| self.start(*member));
+            for member in &members {
+                self.start(*member);
+            }
             self.world.host.sleep(SECOND).await;
             if self.write().await {
                 self.work(5 * SECOND).await?;
                 return Ok(true);
             }
         }
+
         self.outer.probe.count("disaster: cluster stopped");
         if self.has_majority() && !self.may_lose_writes {
             return Err(format!(
@@ -446,7 +474,8 @@ impl<H: Host> Disaster<'_, H> {
             ));
         }
         Exemption::NoQuorum.count();
-        self.read().await.map(|_| false)
+        self.read().await?;
+        Ok(false)
     }
 
     /// Writes to the cluster and checks what all members serve, repeatedly for `span` and at least once. Returns the
@@ -500,52 +529,68 @@ impl<H: Host> Disaster<'_, H> {
         let all = pb::RangeRequest { key: "k".into(), range_end: "z".into(), ..Default::default() };
         let outcomes = join_all(members.iter().map(|member| self.client.call(*member, all.clone()))).await;
         for (member, outcome) in members.into_iter().zip(outcomes) {
-            if self.acknowledged.is_some() && !self.removed.contains(&member) {
-                judge::judged!("disaster/removed");
+            self.check_membership(member)?;
+            if let Outcome::Ok(Reply::Range(found)) = outcome {
+                self.check_served(member, found)?;
+                serving.push(member);
             }
-            if !self.world.living().contains(&member)
-                && !self.removed.contains(&member)
-                && !Exemption::LostDisk.applies(self.acknowledged.is_none())
-            {
-                return Err(format!("disaster/removed: member {member} has exited as removed"));
-            }
-            if self.world.owes_repair(member) {
-                judge::judged!("disaster/amnesia");
-            }
-            if self.world.owes_repair(member) && self.world.handle(member).is_some() {
-                return Err(format!("disaster/amnesia: member {member} takes part without a repair"));
-            }
-            let Outcome::Ok(Reply::Range(found)) = outcome else { continue };
-            let kvs: Vec<_> = found.kvs.iter().filter_map(|kv| kv.decode_kv().ok()).collect();
-            if self.outer.has(ScenarioOption::Overwrites) {
-                judge::judged!("disaster/contents");
-            }
-            if self.outer.has(ScenarioOption::Overwrites)
-                && let Some(wrong) =
-                    contents::find_mismatch(&kvs, found.header.unwrap_or_default().revision, self.writes)
-            {
-                return Err(format!("disaster/contents: member {member} serves {wrong}"));
-            }
-            let keys: Keys = kvs.into_iter().map(|kv| kv.key).filter(|key| key.starts_with(b"k")).collect();
-            let is_judged = !self.may_lose_writes && self.unaware.is_empty();
-            if is_judged && self.held.get(&member).is_some_and(|held| !held.is_empty()) {
-                judge::judged!("disaster/copy");
-            }
-            if is_judged && self.acknowledged.as_ref().is_some_and(|written| !written.is_empty()) {
-                judge::judged!("disaster/durable");
-            }
-            for (rule, due) in [("copy", self.held.get(&member)), ("durable", self.acknowledged.as_ref())] {
-                if let Some(key) = due.filter(|_| is_judged).and_then(|due| due.difference(&keys).next()) {
-                    return Err(format!("disaster/{rule}: member {member} serves without {key:?}"));
-                }
-            }
-            if !Exemption::UnnoticedLoss.applies(!is_judged) {
-                self.outer.probe.count("disaster: read judged");
-                Exemption::LostDisk.applies(self.acknowledged.is_none());
-            }
-            self.held.insert(member, keys);
-            serving.push(member);
         }
         Ok(serving)
+    }
+
+    /// Checks that `member` has not exited as removed without a cause, and that it does not run while it owes a repair.
+    fn check_membership(&self, member: Address) -> Result<(), String> {
+        if self.acknowledged.is_some() && !self.removed.contains(&member) {
+            judge::judged!("disaster/removed");
+        }
+        if !self.world.living().contains(&member)
+            && !self.removed.contains(&member)
+            && !Exemption::LostDisk.applies(self.acknowledged.is_none())
+        {
+            return Err(format!("disaster/removed: member {member} has exited as removed"));
+        }
+
+        if self.world.owes_repair(member) {
+            judge::judged!("disaster/amnesia");
+        }
+        if self.world.owes_repair(member) && self.world.handle(member).is_some() {
+            return Err(format!("disaster/amnesia: member {member} takes part without a repair"));
+        }
+        Ok(())
+    }
+
+    /// Checks the response `found` of `member` to a read of all keys, and records the keys that it must keep serving.
+    fn check_served(&mut self, member: Address, found: pb::RangeResponse) -> Result<(), String> {
+        let kvs: Vec<_> = found.kvs.iter().filter_map(|kv| kv.decode_kv().ok()).collect();
+        if self.outer.has(ScenarioOption::Overwrites) {
+            judge::judged!("disaster/contents");
+            let revision = found.header.unwrap_or_default().revision;
+            if let Some(wrong) = contents::find_mismatch(&kvs, revision, self.writes) {
+                return Err(format!("disaster/contents: member {member} serves {wrong}"));
+            }
+        }
+
+        let keys: Keys = kvs.into_iter().map(|kv| kv.key).filter(|key| key.starts_with(b"k")).collect();
+        let is_judged = !self.may_lose_writes && self.unaware.is_empty();
+        if is_judged && self.held.get(&member).is_some_and(|held| !held.is_empty()) {
+            judge::judged!("disaster/copy");
+        }
+        if is_judged && self.acknowledged.as_ref().is_some_and(|written| !written.is_empty()) {
+            judge::judged!("disaster/durable");
+        }
+        for (rule, required) in [("copy", self.held.get(&member)), ("durable", self.acknowledged.as_ref())] {
+            if is_judged
+                && let Some(required) = required
+                && let Some(key) = required.difference(&keys).next()
+            {
+                return Err(format!("disaster/{rule}: member {member} serves without {key:?}"));
+            }
+        }
+        if !Exemption::UnnoticedLoss.applies(!is_judged) {
+            self.outer.probe.count("disaster: read judged");
+            Exemption::LostDisk.applies(self.acknowledged.is_none());
+        }
+        self.held.insert(member, keys);
+        Ok(())
     }
 }

@@ -20,17 +20,21 @@ impl<H: Host> Disaster<'_, H> {
     pub(super) async fn revive_removed(&mut self) -> Result<(), String> {
         let world = self.world.clone();
         let all = self.world.addresses();
-        let mut kept = self.some();
+        let mut remaining = self.draw_members();
         self.damaged.retain(|member| world.is_damaged(*member));
-        kept.retain(|member| !Exemption::AlreadyDamaged.applies(self.damaged.contains(member)));
+        remaining.retain(|member| !Exemption::AlreadyDamaged.applies(self.damaged.contains(member)));
         // Only a majority of the initial members can bootstrap.
-        kept.truncate(if self.rng.chance(800_000) { (all.len() - 1) / 2 } else { all.len() - 1 });
-        if kept.is_empty() || self.is_split || self.may_lose_writes || self.read().await? != all {
+        let remaining_max = if self.rng.chance(800_000) { (all.len() - 1) / 2 } else { all.len() - 1 };
+        remaining.truncate(remaining_max);
+        if remaining.is_empty() || self.is_split || self.may_lose_writes || self.read().await? != all {
             Exemption::NoRevival.count();
             return Ok(());
         }
-        let gone: Vec<Address> = all.iter().copied().filter(|member| !kept.contains(member)).collect();
-        all.iter().for_each(|member| world.set_forced(*member, false));
+
+        let gone: Vec<Address> = all.iter().copied().filter(|member| !remaining.contains(member)).collect();
+        for member in &all {
+            world.set_forced(*member, false);
+        }
         self.forced = None;
         self.removed.extend(&gone);
         // Sometimes one member is down during its removal, and is started with `--force-new-cluster` afterwards.
@@ -40,29 +44,42 @@ impl<H: Host> Disaster<'_, H> {
             world.crash(gone[0], End::Kill);
         }
         for member in &gone {
-            if !self.remove(*member, kept[0]).await? {
+            if !self.remove(*member, remaining[0]).await? {
                 return Ok(());
             }
         }
-        gone.iter().for_each(|member| world.crash(*member, End::Kill));
-        self.serve_without(&kept, &gone).await?;
+        for member in &gone {
+            world.crash(*member, End::Kill);
+        }
+        self.serve_without(&remaining, &gone).await?;
         if forces {
             self.force_removed(gone[0]);
-            self.serve_without(&kept, &gone).await?;
+            self.serve_without(&remaining, &gone).await?;
             world.set_forced(gone[0], false);
         }
 
         if self.rng.chance(800_000) {
-            for member in &kept {
+            for member in &remaining {
                 self.stop(*member).await;
             }
         }
-        let first: BTreeMap<_, _> =
+        self.bootstrap_again(&gone, &all).await?;
+        self.serve_without(&remaining, &gone).await
+    }
+
+    /// Starts the removed members in `gone` with `all` as their initial cluster, on empty disks or from the backup, and
+    /// lets them run for a while.
+    async fn bootstrap_again(&self, gone: &[Address], all: &[Address]) -> Result<(), String> {
+        let world = &self.world;
+        let initial_cluster: BTreeMap<_, _> =
             all.iter().map(|member| (name(*member), vec![peer_url(*member)])).collect();
-        let backup = self.backup.clone().filter(|_| self.rng.chance(300_000));
+        let backup = match self.backup.clone() {
+            Some(backup) if self.rng.chance(300_000) => Some(backup),
+            _ => None,
+        };
         for member in gone.iter().copied() {
             self.note(member, "it was removed, and starts with its first flags".into());
-            world.add_slot(member, first.clone(), false);
+            world.add_slot(member, initial_cluster.clone(), false);
             if let Some(backup) = &backup {
                 judge::judged!("disaster/restore");
                 let restored = world.restore_member(member, 1..=world.knobs.members, backup, 0);
@@ -71,11 +88,16 @@ impl<H: Host> Disaster<'_, H> {
             world.allow_exits(member);
             world.start(member);
         }
+
         world.host.sleep(self.rng.between(0, 10 * SECOND)).await;
-        if gone.iter().any(|member| world.handle(*member).is_some_and(|it| it.leader().borrow().is_some())) {
+        let have_leader = gone
+            .iter()
+            .filter_map(|member| world.handle(*member))
+            .any(|handle| handle.leader().borrow().is_some());
+        if have_leader {
             self.outer.probe.count("disaster: removed members form a cluster");
         }
-        self.serve_without(&kept, &gone).await
+        Ok(())
     }
 
     fn force_removed(&self, member: Address) {
@@ -96,12 +118,13 @@ impl<H: Host> Disaster<'_, H> {
         let until = self.world.host.now() + SERVES_WITHIN;
         let id = world.id(member).expect("it has served");
         self.note(member, "it is removed".into());
-        while world.handle(through).is_none_or(|handle| handle.members().iter().any(|it| it.id == id)) {
+        while world.handle(through).is_none_or(|handle| handle.members().iter().any(|listed| listed.id == id))
+        {
             if world.host.now() > until {
-                return match Exemption::NoQuorum.applies(!self.damaged.is_empty()) {
-                    true => Ok(false),
-                    false => Err(format!("disaster/available: member {member} can't be removed")),
-                };
+                if Exemption::NoQuorum.applies(!self.damaged.is_empty()) {
+                    return Ok(false);
+                }
+                return Err(format!("disaster/available: member {member} can't be removed"));
             }
             self.end_network_faults_before(until);
             self.client.call(through, pb::MemberRemoveRequest { id: id.0 }).await;
@@ -110,26 +133,34 @@ impl<H: Host> Disaster<'_, H> {
         Ok(true)
     }
 
-    /// Starts the `kept` members, and waits until all of them serve and none of the removed members in `gone` is
+    /// Starts the `remaining` members, and waits until all of them serve and none of the removed members in `gone` is
     /// running. Returns a violation after `SERVES_WITHIN`.
-    async fn serve_without(&mut self, kept: &[Address], gone: &[Address]) -> Result<(), String> {
+    async fn serve_without(&mut self, remaining: &[Address], gone: &[Address]) -> Result<(), String> {
         let world = self.world.clone();
         let until = self.world.host.now() + SERVES_WITHIN;
-        let sound = kept.iter().chain(gone).filter(|member| !self.damaged.contains(member));
-        let sound: Vec<_> = sound.filter_map(|member| world.id(*member)).collect();
+        let sound: Vec<_> = remaining
+            .iter()
+            .chain(gone)
+            .filter(|member| !self.damaged.contains(member))
+            .filter_map(|member| world.id(*member))
+            .collect();
         judge::judged!("disaster/split");
         loop {
-            kept.iter().for_each(|member| world.start(*member));
+            for member in remaining {
+                world.start(*member);
+            }
             world.host.sleep(SECOND).await;
-            disarm_corrupt_except(&world, kept[0], &sound).await;
+            disarm_corrupt_except(&world, remaining[0], &sound).await;
             let running = gone.iter().find(|member| world.runs(**member));
-            if running.is_none() && self.write().await && self.read().await?.len() == kept.len() {
+            if running.is_none() && self.write().await && self.read().await?.len() == remaining.len() {
                 return Ok(());
             }
             if world.host.now() > until {
                 return Err(match running {
                     Some(member) => format!("disaster/split: member {member} was removed, and keeps running"),
-                    None => format!("disaster/available: {kept:?} don't serve after the removal of {gone:?}"),
+                    None => {
+                        format!("disaster/available: {remaining:?} don't serve after the removal of {gone:?}")
+                    }
                 });
             }
             self.end_network_faults_before(until);

@@ -6,10 +6,7 @@ use futures_util::future::{join, join_all};
 use kontiki::{server::api::MemberApi as _, wire::etcdserverpb as pb};
 
 use super::Check;
-use crate::{
-    base::units::Address, check::kv::types::Span, drivers::host::Host, history::WatchLog,
-    plan::ScenarioOption,
-};
+use crate::{base::units::Address, check::kv::types::Span, drivers::host::Host, plan::ScenarioOption};
 
 const VALUE_BYTES: usize = 2_000;
 
@@ -32,13 +29,32 @@ const CATCH_UP_MAX: u64 = 30;
 
 impl<H: Host> Check<'_, H> {
     fn watches_of_written_key(&self, member: Address) -> u64 {
-        let is_open = |log: &&WatchLog| {
-            log.member == member
-                && log.ended.is_none()
-                && log.cancel.is_none()
-                && Span::of_watch(&log.create.key, &log.create.range_end).contains(WRITTEN_KEY.as_bytes())
-        };
-        self.world.record(|history| history.watches.iter().filter(is_open).count() as u64)
+        self.world.record(|history| {
+            let mut count = 0;
+            for watch in &history.watches {
+                let is_open = watch.member == member && watch.ended.is_none() && watch.cancel.is_none();
+                if is_open
+                    && Span::of_watch(&watch.create.key, &watch.create.range_end)
+                        .contains(WRITTEN_KEY.as_bytes())
+                {
+                    count += 1;
+                }
+            }
+            count
+        })
+    }
+
+    /// Returns the current revision of `member`, or `None` if it is down.
+    fn revision_at(&self, member: Address) -> Option<i64> {
+        self.world.handle(member).map(|handle| handle.header().revision.0)
+    }
+
+    /// Reads the large value at `member` for ever, at most once per election timeout.
+    async fn keep_reading(&self, member: Address) {
+        let get = pb::RangeRequest { key: "endpoint/read".into(), ..Default::default() };
+        loop {
+            join(self.client.call(member, get.clone()), self.wait(1)).await;
+        }
     }
 
     pub(super) async fn member_catches_up(&self) -> Option<()> {
@@ -51,35 +67,39 @@ impl<H: Host> Check<'_, H> {
         self.put(member, "endpoint/read", &value).await?;
         let link_values = LINK_VALUES + VALUES_PER_WATCH * self.watches_of_written_key(member);
         self.world.net.limit_bandwidth(member, link_values * VALUE_BYTES as u64 * 1_000_000 / self.election);
+
         let write = async {
             loop {
                 join(self.put(self.leader, WRITTEN_KEY, &value), self.world.host.sleep(self.election / 2))
                     .await;
             }
         };
-        let read = async |_| {
-            let get = pb::RangeRequest { key: "endpoint/read".into(), ..Default::default() };
-            loop {
-                join(self.client.call(member, get.clone()), self.wait(1)).await;
-            }
-        };
-        let applied = |member| self.world.handle(member).map(|handle| handle.header().revision.0);
         let outage = async {
             self.set_links(member, &[self.leader], |link| link.cut = true);
             self.wait(OUTAGE).await;
             self.heal(member);
             for _ in 0..CATCH_UP_MAX {
                 self.wait(1).await;
-                if applied(self.leader)? - applied(member)? <= 2 {
+                let lag = self.revision_at(self.leader)? - self.revision_at(member)?;
+                if lag <= 2 {
                     return Some(true);
                 }
             }
             Some(false)
         };
-        let load = join(write, join_all((0..READERS).map(read)));
-        let has_caught_up = tokio::select! { biased; done = outage => done, _ = load => None }?;
+        let load = join(write, join_all((0..READERS).map(|_| self.keep_reading(member))));
+        let has_caught_up = tokio::select! {
+            biased;
+            has_caught_up = outage => has_caught_up?,
+            _ = load => return None,
+        };
+
         self.require("endpoint/catch-up", has_caught_up, || {
-            format!("member {member} is at revision {:?} of {:?}", applied(member), applied(self.leader))
+            format!(
+                "member {member} is at revision {:?} of {:?}",
+                self.revision_at(member),
+                self.revision_at(self.leader)
+            )
         });
         Some(())
     }

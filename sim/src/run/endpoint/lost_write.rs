@@ -12,16 +12,23 @@ impl<H: Host> Check<'_, H> {
     /// succeeds before the lost write times out.
     pub(super) async fn lost_write_holds_no_other(&self) -> Option<()> {
         let member = self.follower_that_can_relay()?;
-        self.put(member, KEY, "first").await.filter(|_| self.election <= REQUEST_TIMEOUT / 5)?;
+        self.put(member, KEY, "first").await?;
+        if self.election > REQUEST_TIMEOUT / 5 {
+            return None;
+        }
+
         self.set_links(member, &[self.leader], |link| link.cut = true);
         let timeout = self.world.host.now() + REQUEST_TIMEOUT + 2 * self.election;
         let later = async {
             self.wait(3).await;
-            self.put(member, "endpoint/other", "later").await.map(|_| self.world.host.now())
+            self.put(member, "endpoint/other", "later").await?;
+            Some(self.world.host.now())
         };
         let (_, written_at) = join(self.put(member, KEY, "lost"), later).await;
         self.heal(member);
-        self.require("endpoint/lost-write", written_at? < timeout, || {
+
+        let written_at = written_at?;
+        self.require("endpoint/lost-write", written_at < timeout, || {
             format!("a write at member {member} has waited for the timeout of another")
         });
         Some(())

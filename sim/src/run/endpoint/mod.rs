@@ -98,7 +98,10 @@ impl<H: Host> Check<'_, H> {
     }
 
     fn heal(&self, member: Address) {
-        self.set_links(member, &self.voters(), |link| (link.cut, link.held) = (false, false));
+        self.set_links(member, &self.voters(), |link| {
+            link.cut = false;
+            link.held = false;
+        });
     }
 
     async fn wait(&self, election_timeouts: Micros) {
@@ -108,7 +111,9 @@ impl<H: Host> Check<'_, H> {
     /// Counts that `rule` was checked. Unless `holds` is true, fails the run with the message from `wrong`.
     fn require(&self, rule: &'static str, holds: bool, wrong: impl FnOnce() -> String) {
         crate::check::judged::count_by_name(rule);
-        self.world.fail_if((!holds).then(|| format!("{rule} at {}: {}", self.world.time(), wrong())));
+        if !holds {
+            self.world.fail(format!("{rule} at {}: {}", self.world.time(), wrong()));
+        }
     }
 }
 

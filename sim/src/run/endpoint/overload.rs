@@ -61,10 +61,10 @@ const BUFFER_WAIT: Micros = 150_000;
 const FROZEN_MAX: Micros = 35_000_000;
 
 impl<H: Host> Check<'_, H> {
-    /// Returns `Some` if the server runs with its production limits, and `None` under `ScenarioOption::Knobs`. In that case the
-    /// overload checks assert nothing, and only the general oracles check their load.
-    fn has_shipped_limits(&self) -> Option<()> {
-        (!self.world.has(ScenarioOption::Knobs)).then_some(())
+    /// Whether the server runs with its production limits. Under `ScenarioOption::Knobs` it does not, so the overload
+    /// checks assert nothing, and only the general oracles check their load.
+    fn has_shipped_limits(&self) -> bool {
+        !self.world.has(ScenarioOption::Knobs)
     }
 
     /// Creates the `COMPARED_KEYS` keys that expensive writes compare. Returns the latency of the slowest put, or
@@ -99,20 +99,26 @@ impl<H: Host> Check<'_, H> {
     pub(super) async fn small_write_passes_a_flood(&self, member: Address) -> Option<()> {
         let usual = self.put_compared_keys(member).await?;
         let ended = AtomicUsize::new(0);
-        let heavy = async |number| {
-            let outcome = self.expensive_write(member, number).await;
-            ended.fetch_add(1, Relaxed);
-            super::revision(&outcome)
-        };
+        let heavy = (0..FLOOD_WRITES).map(|number| {
+            let ended = &ended;
+            async move {
+                let outcome = self.expensive_write(member, number).await;
+                ended.fetch_add(1, Relaxed);
+                super::revision(&outcome)
+            }
+        });
         let light = async {
             while ended.load(Relaxed) == 0 {
                 self.world.host.sleep(1 + usual / 8).await;
             }
             self.put(member, "overload/light", "light").await
         };
-        let (flood, light) = join(join_all((0..FLOOD_WRITES).map(heavy)), light).await;
-        self.has_shipped_limits()
-            .filter(|()| usual < QUICK_WRITE && light.is_some() && !flood.contains(&None))?;
+        let (flood, light) = join(join_all(heavy), light).await;
+
+        let all_succeeded = light.is_some() && !flood.contains(&None);
+        if !self.has_shipped_limits() || usual >= QUICK_WRITE || !all_succeeded {
+            return None;
+        }
         self.require("overload/flood", flood.iter().any(|heavy| *heavy > light), || {
             format!("a small put at member {member} has waited for all {FLOOD_WRITES} writes of a flood")
         });
@@ -121,19 +127,31 @@ impl<H: Host> Check<'_, H> {
 
     pub(super) async fn slow_disks_refuse_no_flood(&self, member: Address) -> Option<()> {
         self.put_compared_keys(member).await?;
-        self.voters()
-            .into_iter()
-            .filter_map(|voter| self.world.pace(voter))
-            .for_each(|pace| pace.set_sync((SLOW_SYNC, SLOW_SYNC)));
+        for voter in self.voters() {
+            if let Some(pace) = self.world.pace(voter) {
+                pace.set_sync((SLOW_SYNC, SLOW_SYNC));
+            }
+        }
         let began = self.world.host.now();
         let outcomes =
             join_all((0..LONG_FLOOD_WRITES).map(|number| self.expensive_write(member, number))).await;
+
         // Small limits on proposals and uncommitted bytes reject such a flood by design.
         let backlog_fits = !self.world.has(ScenarioOption::SmallLimits)
             && self.world.knobs.tuning.apply_lag_max as usize > LONG_FLOOD_WRITES;
-        self.has_shipped_limits().filter(|()| backlog_fits)?;
+        if !self.has_shipped_limits() || !backlog_fits {
+            return None;
+        }
+
         let too_many = Refusal::TooManyRequests.to_string();
-        let refused = outcomes.iter().filter(|outcome| matches!(outcome, Outcome::Refused { message, .. } | Outcome::Unknown(message) if *message == too_many)).count();
+        let mut refused = 0;
+        for outcome in &outcomes {
+            if let Outcome::Refused { message, .. } | Outcome::Unknown(message) = outcome
+                && *message == too_many
+            {
+                refused += 1;
+            }
+        }
         if Exemption::FormerRelayTarget.applies(refused > 0 && self.world.net.has_left_target(member, began))
         {
             return Some(());
@@ -151,7 +169,10 @@ impl<H: Host> Check<'_, H> {
     pub(super) async fn frozen_readers_delay_no_other(&self, member: Address) -> Option<()> {
         let knobs = &self.world.knobs;
         let takes_value = knobs.request_bytes_max > VALUE_BYTES && knobs.quota_bytes == 0;
-        self.has_shipped_limits().filter(|()| takes_value && !knobs.auth)?;
+        if !self.has_shipped_limits() || !takes_value || knobs.auth {
+            return None;
+        }
+
         self.put(member, "overload/large", &"v".repeat(VALUE_BYTES)).await?;
         let host = self.world.host.clone();
         let process = self.world.process(member)?;
@@ -168,7 +189,9 @@ impl<H: Host> Check<'_, H> {
             Ok((alone, beside, [was_evicted, frozen.iter().any(internals::is_evicted)]))
         };
         let (alone, beside, evicted) = run_in(&self.world.host, process, reading).await.ok()?;
-        self.require("overload/frozen-reader", beside < alone + BUFFER_WAIT && evicted == [false, true], || {
+
+        let holds = beside < alone + BUFFER_WAIT && evicted == [false, true];
+        self.require("overload/frozen-reader", holds, || {
             format!("a get takes {alone} µs alone and {beside} beside a frozen reader; evictions of one and of several: {evicted:?}")
         });
         Some(())
@@ -203,14 +226,14 @@ impl<H: Host> Readers<H> {
     /// Sends `gets` requests on each connection, reads the first two frames of each response, and then reads nothing
     /// for [`FROZEN_MAX`]. Returns the unread bodies, which keep their buffers until they are dropped.
     async fn freeze(&self, connections: &[Connection], gets: usize) -> Vec<Body> {
-        let begin = |number: usize| async move {
+        let unread = join_all((0..gets * connections.len()).map(|number| async move {
             let mut body = self.get(&connections[number / gets]).await;
             for _ in 0..2 {
                 body.frame().await;
             }
             body
-        };
-        let unread = join_all((0..gets * connections.len()).map(begin)).await;
+        }))
+        .await;
         self.host.sleep(FROZEN_MAX).await;
         unread
     }

@@ -72,6 +72,7 @@ pub(super) async fn run<H: Host>(world: &World<H>, plan: &Plan) {
     if let Err(violation) = &ended {
         world.fail(violation.clone());
     }
+
     let plan = Plan { calm_from: world.host.now(), ..plan.clone() };
     if ended.is_ok() {
         prove_alive(world, &plan).await;
@@ -79,7 +80,7 @@ pub(super) async fn run<H: Host>(world: &World<H>, plan: &Plan) {
         query_final_state(world).await;
         world.host.sleep(2 * SECOND).await;
     }
-    let mut settings = settings::of(world, &plan, 0, world.host.now());
+    let mut settings = settings::for_run(world, &plan, 0, world.host.now());
     if ended.is_err() {
         settings.calm_from = None;
     }

@@ -44,16 +44,18 @@ impl<H: Host> Filling<'_, H> {
         try_join(load, faults).await?;
 
         let mut not_full = self.members.clone();
-        for (victim, room) in &fill.victims {
+        for (victim, free_bytes) in &fill.victims {
             // The victim may have given up its reserve, or freed WAL segments.
-            self.volume(*victim).fill_to(*room);
-            if *room < FULL_BYTES {
+            self.volume(*victim).fill_to(*free_bytes);
+            if *free_bytes < FULL_BYTES {
                 not_full.retain(|member| member != victim);
             }
         }
         if fill.quorum.is_empty() {
             let mut storing = self.members.clone();
-            storing.retain(|member| fill.victims.get(member).is_none_or(|room| *room >= ONLY_LOW_BYTES));
+            storing.retain(|member| {
+                fill.victims.get(member).is_none_or(|free_bytes| *free_bytes >= ONLY_LOW_BYTES)
+            });
             if storing.len() >= self.majority() && self.keeps_long_log() {
                 self.delete_and_compact(&storing).await?;
             }
@@ -71,29 +73,32 @@ impl<H: Host> Filling<'_, H> {
 
     fn draw_fill(&self) -> Fill {
         let mut members = self.members.clone();
-        let leader = self.world.leader().and_then(|leader| members.iter().position(|it| *it == leader));
-        let first = match leader {
-            Some(leader) if self.rng.chance(400_000) => leader,
+        let leader_position =
+            self.world.leader().and_then(|leader| members.iter().position(|member| *member == leader));
+        let first = match leader_position {
+            Some(position) if self.rng.chance(400_000) => position,
             _ => self.rng.below(members.len() as u64) as usize,
         };
         members.rotate_left(first);
         let minority = (members.len() - self.majority()).max(1);
-        let mut quorum = members.split_off(*self.rng.pick(&[1, minority, self.majority(), members.len()]));
+        let victim_count = *self.rng.pick(&[1, minority, self.majority(), members.len()]);
+        let mut quorum = members.split_off(victim_count);
         if quorum.len() < self.majority() {
             quorum.clear();
         }
+
         let mut victims = BTreeMap::new();
-        let mut room = self.draw_room();
+        let mut free_bytes = self.draw_free_bytes();
         for member in members {
-            victims.insert(member, room);
+            victims.insert(member, free_bytes);
             if self.rng.chance(400_000) {
-                room = self.draw_room();
+                free_bytes = self.draw_free_bytes();
             }
         }
         Fill { victims, quorum, until: self.world.host.now() + self.rng.between(6 * SECOND, 10 * SECOND) }
     }
 
-    fn draw_room(&self) -> u64 {
+    fn draw_free_bytes(&self) -> u64 {
         match self.rng.below(6) {
             0 | 1 => self.rng.between(ONLY_LOW_BYTES, 17 * MIB),
             2 => self.rng.below(FULL_BYTES),
@@ -124,21 +129,21 @@ impl<H: Host> Filling<'_, H> {
 
     async fn fill_disk(&self, fill: &Fill, victim: Address) -> Checked {
         let world = self.world;
-        let room = fill.victims[&victim];
+        let free_bytes = fill.victims[&victim];
         world.host.sleep(self.rng.below(2 * SECOND)).await;
         match self.rng.below(4) {
             0 => {
-                self.fill_slowly(victim, room).await;
-                self.leave_room(fill, victim);
+                self.fill_slowly(victim, free_bytes).await;
+                self.leave_free_bytes(fill, victim);
             }
             1 => {
                 self.take_down(victim).await;
-                self.leave_room(fill, victim);
-                self.start_on_filled_disk(victim, room).await?;
+                self.leave_free_bytes(fill, victim);
+                self.start_on_filled_disk(victim, free_bytes).await?;
             }
             _ => {
                 world.probe.count("space: disk filled at once");
-                self.leave_room(fill, victim);
+                self.leave_free_bytes(fill, victim);
                 // These writes may need a new WAL segment before the member has measured its space again.
                 let writer = Client::new(world.clone(), 100 + victim, SECOND);
                 for _ in 0..self.rng.below(4) {
@@ -149,33 +154,33 @@ impl<H: Host> Filling<'_, H> {
         if self.rng.chance(300_000) {
             world.host.sleep(self.rng.below(2 * SECOND)).await;
             self.take_down(victim).await;
-            self.start_on_filled_disk(victim, room).await?;
+            self.start_on_filled_disk(victim, free_bytes).await?;
         }
         // A program that keeps writing also takes the space that the member frees.
         let keeps_writing = self.rng.chance(500_000);
         while world.host.now() < fill.until {
             if keeps_writing {
-                self.volume(victim).fill_to(room);
+                self.volume(victim).fill_to(free_bytes);
             }
             world.host.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    async fn fill_slowly(&self, victim: Address, room: u64) {
+    async fn fill_slowly(&self, victim: Address, free_bytes: u64) {
         self.world.probe.count("space: disk filled slowly");
         let steps = self.rng.between(10, 40);
-        for left in (1..=steps).rev() {
-            self.volume(victim).fill_to(room + (SLOW_FILL_FROM - room) * left / steps);
+        for steps_left in (1..=steps).rev() {
+            self.volume(victim).fill_to(free_bytes + (SLOW_FILL_FROM - free_bytes) * steps_left / steps);
             self.world.host.sleep(POLL_INTERVAL).await;
         }
     }
 
-    fn leave_room(&self, fill: &Fill, victim: Address) {
-        let room = fill.victims[&victim];
-        self.volume(victim).fill_to(room);
-        self.note(victim, format!("another program leaves {room} bytes free"));
-        if room < FULL_BYTES {
+    fn leave_free_bytes(&self, fill: &Fill, victim: Address) {
+        let free_bytes = fill.victims[&victim];
+        self.volume(victim).fill_to(free_bytes);
+        self.note(victim, format!("another program leaves {free_bytes} bytes free"));
+        if free_bytes < FULL_BYTES {
             self.world.probe.count("space: disk full");
             if self.world.leader() == Some(victim) && !fill.quorum.is_empty() {
                 self.world.probe.count("space: leader full beside a quorum with room");
@@ -183,15 +188,16 @@ impl<H: Host> Filling<'_, H> {
         }
     }
 
-    async fn start_on_filled_disk(&self, member: Address, room: u64) -> Checked {
-        let must_start = room >= ONLY_LOW_BYTES || self.reserved_bytes(member) >= SUFFICIENT_RESERVE_BYTES;
+    async fn start_on_filled_disk(&self, member: Address, free_bytes: u64) -> Checked {
+        let must_start =
+            free_bytes >= ONLY_LOW_BYTES || self.reserved_bytes(member) >= SUFFICIENT_RESERVE_BYTES;
         self.world.start(member);
         if !must_start {
             self.world.probe.count("space: start on a full disk without a reserve");
             return Ok(());
         }
         self.soon(|| space::has_started(member, self.world.handle(member).is_some())).await?;
-        if room < FULL_BYTES {
+        if free_bytes < FULL_BYTES {
             self.world.probe.count("space: start on a full disk");
         }
         Ok(())

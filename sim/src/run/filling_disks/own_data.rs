@@ -15,9 +15,9 @@ impl<H: Host> Filling<'_, H> {
     pub(super) async fn clients_fill_the_disks(&self) -> Checked {
         // The members create their reserve files in their first second.
         self.world.host.sleep(2 * SECOND).await;
-        let room = self.rng.between(26 * MIB, 28 * MIB);
+        let free_bytes = self.rng.between(26 * MIB, 28 * MIB);
         for member in &self.members {
-            self.volume(*member).fill_to(room);
+            self.volume(*member).fill_to(free_bytes);
         }
         self.world.host.sleep(MEASURED_WITHIN).await;
         self.note(0, "clients fill the disks".into());

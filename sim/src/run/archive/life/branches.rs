@@ -32,14 +32,12 @@ impl BackupScenario {
     /// Runs a restore drill: a second cluster is restored from the archive while the production cluster is busy, idle
     /// or stopped.
     pub(super) async fn drill(&mut self) -> Checked {
-        let kind = self.rng.below(3) as usize;
-        self.note(
-            [
-                "life: drill beside a busy cluster",
-                "life: drill beside an idle cluster",
-                "life: drill beside a stopped cluster",
-            ][kind],
-        );
+        let kind = self.rng.below(3);
+        self.note(match kind {
+            0 => "life: drill beside a busy cluster",
+            1 => "life: drill beside an idle cluster",
+            _ => "life: drill beside a stopped cluster",
+        });
         self.production.set_busy(kind == 0);
         if kind == 2 {
             self.stop_without_loss().await?;
@@ -102,9 +100,14 @@ impl BackupScenario {
     pub(super) fn copy(&self, members: &[Address]) -> Checked<Site> {
         let old = &self.production;
         let new = self.empty_world();
-        members.iter().for_each(|member| old.world.copy_member(*member, End::Kill, &new, *member));
-        let tables = members.iter().filter_map(|member| new.copy_of_tables(*member));
-        let tables = tables.max_by_key(applied_index).unwrap_or_default();
+        for member in members {
+            old.world.copy_member(*member, End::Kill, &new, *member);
+        }
+        let tables = members
+            .iter()
+            .filter_map(|member| new.copy_of_tables(*member))
+            .max_by_key(applied_index)
+            .unwrap_or_default();
         let (shared, _) = truth::hash_kv(&tables)?;
         let truth = old.bucket.record(|record| record.truth.branch(shared, &tables, self.now()));
         Ok(Site::new(new, self.bucket.for_cluster(truth)))
@@ -115,9 +118,9 @@ impl BackupScenario {
     fn restore_production(&mut self) -> Checked<Site> {
         const TRIES: usize = 100;
         let catalog = catalog(&self.bucket);
-        let own = intact(&self.production.bucket);
+        let own_ids: Vec<_> = intact(&self.production.bucket).iter().map(|timeline| timeline.id).collect();
         let own: Vec<_> =
-            catalog.timelines.iter().filter(|one| own.iter().any(|own| own.id == one.id)).collect();
+            catalog.timelines.iter().filter(|timeline| own_ids.contains(&timeline.id)).collect();
         for timeline in own.into_iter().rev().cycle().take(TRIES) {
             let goal = self.draw_goal(&catalog, timeline);
             let Some(restored) = self.restore(&catalog, &goal)? else { continue };

@@ -74,16 +74,23 @@ impl BackupScenario {
         notes.owner(one.id).truth.shares(&notes.owner(other.id).truth, until)
     }
 
+    /// Whether the cluster of `timeline` has had a wrong clock that the archive need not record.
+    fn has_unrecorded_clock_error(&self, timeline: &Timeline) -> bool {
+        !self.bucket.notes().owner(timeline.id).wrong_clocks.iter().all(is_recorded)
+    }
+
     fn judge_parent(&self, catalog: &Catalog, timeline: &Timeline) -> Checked {
         let site = self.owner(timeline);
         let id = timeline.id;
         let recorded = timeline.parent().map(|parent| (parent.timeline, parent.at, parent.bump));
         let first =
             catalog.timelines.iter().find(|one| self.owner(one).bucket.cluster == site.bucket.cluster);
-        let source = site.state().source.filter(|_| first.is_some_and(|first| first.id == id));
-        if source.is_some() && source != recorded {
+        let is_first = first.is_some_and(|first| first.id == id);
+        let source = site.state().source;
+        if is_first && source.is_some() && source != recorded {
             return Err(format!("archive/parent: {id} is restored from {source:?}, and names {recorded:?}"));
         }
+
         let Some((parent, at, _)) = recorded else { return Ok(()) };
         judge::judged!("archive/parent");
         let mut parents = catalog.timelines.iter().filter(|one| one.id == parent);
@@ -98,7 +105,8 @@ impl BackupScenario {
         let mut home = named;
         let mut last_revision = named.end().revision;
         let mut last_time = self.now() + SECOND;
-        while let Some(parent) = home.parent().filter(|_| rng.chance(400_000))
+        while let Some(parent) = home.parent()
+            && rng.chance(400_000)
             && let Some(ancestor) = catalog.timelines.iter().find(|one| one.id == parent.timeline)
             && intact_chains(&self.bucket, ancestor)
                 .iter()
@@ -110,6 +118,7 @@ impl BackupScenario {
             last_revision = parent.at.revision.min(last_revision);
             last_time = branched.unwrap_or_default().saturating_sub(1_000).min(last_time);
         }
+
         let first_revision =
             home.snapshots.first().map_or(last_revision, |first| first.at.revision).min(last_revision);
         let started = self.owner(home).state().started;
@@ -117,6 +126,7 @@ impl BackupScenario {
         let mut restarts: Vec<Micros> =
             self.owner(home).world.record(|history| history.ups.iter().map(|up| up.at.0).collect());
         restarts.retain(|at| (started + SECOND..last_time).contains(at));
+
         let target = match rng.below(6) {
             1 if self.world.has(ScenarioOption::VariedFaults) && !restarts.is_empty() => {
                 Target::Time(true_time(rng.pick(&restarts) - rng.below(SECOND)))
@@ -124,7 +134,8 @@ impl BackupScenario {
             0 => return Goal { named, home: named, target: Target::End },
             1..=3 if started < last_time => {
                 let recent: Micros = last_time.saturating_sub(20 * SECOND).max(started);
-                Target::Time(true_time(rng.between(*rng.pick(&[started, recent]), last_time)))
+                let earliest = *rng.pick(&[started, recent]);
+                Target::Time(true_time(rng.between(earliest, last_time)))
             }
             4 => Target::Revision(*rng.pick(&[first_revision, last_revision])),
             _ => Target::Revision(Revision(
@@ -142,7 +153,7 @@ impl BackupScenario {
             [only] => {
                 self.world.probe.count("life: timeline chosen by the command");
                 if (only.id, goal.target) != (traced.id, target)
-                    && let Ok(restored) = Restoration::of(&self.bucket, only, goal.target)
+                    && let Ok(restored) = Restoration::new(&self.bucket, only, goal.target)
                 {
                     self.judge(goal, &restored).map_err(|wrong| format!("{wrong}, without --timeline"))?;
                 }
@@ -150,13 +161,19 @@ impl BackupScenario {
             [] => return Err(format!("archive/choice: no timeline is offered for {}", goal.target)),
             _ => self.world.probe.count("life: choice left to the operator"),
         }
+
         let stable_since = self.owner(goal.home).state().stable_since.unwrap_or(Micros::MAX);
-        let restored = Restoration::of(&self.bucket, traced, target).or_else(|refusal| {
-            let (parent, target) = catalog.fallback(traced, target).ok_or(refusal)?;
-            Restoration::of(&self.bucket, parent, target)
-        });
+        let mut restored = Restoration::new(&self.bucket, traced, target);
+        if restored.is_err()
+            && let Some((parent, target)) = catalog.fallback(traced, target)
+        {
+            restored = Restoration::new(&self.bucket, parent, target);
+        }
         match restored {
-            Ok(restored) => self.judge(goal, &restored).map(|()| Some(restored)),
+            Ok(restored) => {
+                self.judge(goal, &restored)?;
+                Ok(Some(restored))
+            }
             Err(refusal) if must_succeed(&self.bucket, goal.home, goal.target, stable_since) => Err(format!(
                 "archive/restore: {} has {} in {}: {refusal}",
                 goal.named.id, goal.target, goal.home.id
@@ -173,13 +190,13 @@ impl BackupScenario {
         let at = restored.report.at;
         let judged = restored.judge(&self.world, &self.bucket);
         judged.map_err(|wrong| format!("archive/restore: {} to {target}: {wrong}", chosen.id))?;
-        let has_wrong_clocks = |timeline: &Timeline| {
-            !self.bucket.notes().owner(timeline.id).wrong_clocks.iter().all(is_recorded)
-        };
+
         let is_home = self.owner(chosen).bucket.cluster == self.owner(home).bucket.cluster;
         let is_the_point = match target {
             Target::Revision(revision) => at.revision == revision,
-            Target::Time(_) => is_home || Exemption::UnrecordedClock.applies(has_wrong_clocks(chosen)),
+            Target::Time(_) => {
+                is_home || Exemption::UnrecordedClock.applies(self.has_unrecorded_clock_error(chosen))
+            }
             _ => is_home,
         };
         judge::judged!("archive/choice");

@@ -22,7 +22,8 @@ impl BackupScenario {
     pub(super) async fn clock_step(&self) -> Checked {
         let site = &self.production;
         let members = self.some_members();
-        let error_ms = self.rng.log_between(1_000, *self.rng.pick(&[60_000, 4 * WEEK_MS]));
+        let error_max_ms = *self.rng.pick(&[60_000, 4 * WEEK_MS]);
+        let error_ms = self.rng.log_between(1_000, error_max_ms);
         let (behind_ms, ahead_ms) = *self.rng.pick(&[(error_ms, 0), (0, error_ms)]);
         let by_ms = ahead_ms as i64 - behind_ms as i64;
         self.note(if by_ms > 0 { "life: clock set forward" } else { "life: clock set back" });
@@ -31,8 +32,11 @@ impl BackupScenario {
             self.rng.chance(600_000) || site.bucket.record(|record| !record.wrong_clocks.is_empty());
         if !start_is_seen {
             self.note("life: clock wrong since a start");
-            members.iter().for_each(|member| site.world.crash(*member, End::Power));
+            for member in &members {
+                site.world.crash(*member, End::Power);
+            }
         }
+
         let during = self.now()..self.now() + self.rng.log_between(2 * SECOND, 16 * SECOND);
         let until = during.end;
         let clock = WrongClock { behind_ms, ahead_ms, during, start_is_seen, end_is_seen: true };
@@ -46,6 +50,7 @@ impl BackupScenario {
             self.pause(2, 4).await;
             self.extend_wrong_clock(self.now());
         }
+
         if !Exemption::UnrecordedClock.applies(!start_is_seen) {
             self.audit()?;
         }
@@ -73,15 +78,18 @@ impl BackupScenario {
 
     fn step_clocks(&self, members: &[Address], by_ms: i64) {
         self.trace(format!("life: the clocks of {members:?} step by {by_ms} ms"));
-        members
-            .iter()
-            .filter_map(|member| self.production.world.clock(*member))
-            .for_each(|clock| clock.jump_wall(by_ms));
+        for member in members {
+            if let Some(clock) = self.production.world.clock(*member) {
+                clock.jump_wall(by_ms);
+            }
+        }
     }
 
     fn extend_wrong_clock(&self, until: Micros) {
-        self.production
-            .bucket
-            .record(|record| record.wrong_clocks.last_mut().map(|clock| clock.during.end = until));
+        self.production.bucket.record(|record| {
+            if let Some(clock) = record.wrong_clocks.last_mut() {
+                clock.during.end = until;
+            }
+        });
     }
 }

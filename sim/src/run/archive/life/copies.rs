@@ -13,15 +13,21 @@ use super::{BackupScenario, Checked, SECOND, health, site::Site};
 use crate::{
     check::Exemption,
     cluster::bucket::OutageKind,
-    run::archive::{chains::catalog, restores::Restoration},
+    run::archive::{
+        chains::catalog,
+        restores::{Restoration, RestoreError},
+    },
 };
 
 impl BackupScenario {
     pub(super) async fn run_a_copy(&mut self) -> Checked {
         self.note("life: copy runs beside the original");
-        self.others().for_each(|other| other.world.end());
+        for other in self.others() {
+            other.world.end();
+        }
         self.bucket.notes().has_copies = true;
         Exemption::ArchiveCopies.count();
+
         let shared = self.production.revision();
         let copy = self.copy(&self.production.world.addresses())?;
         let slow_until = self.now() + self.rng.pick(&[0, 10, 30]) * SECOND;
@@ -32,6 +38,7 @@ impl BackupScenario {
         for site in &both {
             site.write().await?;
         }
+
         let ending = self.rng.pick(&both);
         match self.rng.below(3) {
             0 => ending.world.end(),
@@ -57,11 +64,13 @@ impl BackupScenario {
         }
         judge::judged!("archive/copies");
         if let [only] = catalog(&self.bucket).candidates(Target::End)[..]
-            && Restoration::of(&self.bucket, only, Target::End).is_ok()
+            && Restoration::new(&self.bucket, only, Target::End).is_ok()
         {
             return Err(format!("archive/copies: {} passes for the only history", only.id));
         }
-        both.iter().for_each(Site::start_members);
+        for site in both {
+            site.start_members();
+        }
         Ok(())
     }
 
@@ -70,37 +79,45 @@ impl BackupScenario {
     async fn judge_copy(&self, site: &Site, shared: Revision) -> Checked {
         site.write().await?;
         let last = site.revision();
-        let restore = |catalog: &Catalog, revision| {
-            let newest = health::undo_timelines(site).into_iter().max()?;
-            let own: &Timeline = catalog.timelines.iter().find(|timeline| timeline.id == newest)?;
-            let (timeline, target) = catalog.trace(own, revision);
-            Restoration::of(&self.bucket, timeline, target).ok()
-        };
-        let judge =
-            |restored: &Restoration| site.bucket.record(|record| restored.judge_by(&self.world, record));
-        let has_caught_up = || {
-            let end = restore(&catalog(&self.bucket), Target::End);
-            end.is_some_and(|end| end.report.at.revision >= last && judge(&end).is_ok())
-        };
         judge::judged!("archive/copies");
-        site.wait_for("archive/copies: a cluster has no timeline of its own", has_caught_up).await?;
+        site.wait_for("archive/copies: a cluster has no timeline of its own", || {
+            let end = self.restore_own(site, &catalog(&self.bucket), Target::End);
+            end.is_some_and(|end| end.report.at.revision >= last && self.judge_own(site, &end).is_ok())
+        })
+        .await?;
+
         let catalog = catalog(&self.bucket);
         for target in (shared.0..=last.0).map(Revision).map(Target::Revision) {
-            if let Some(restored) = restore(&catalog, target) {
-                judge(&restored).map_err(|wrong| {
+            if let Some(restored) = self.restore_own(site, &catalog, target) {
+                self.judge_own(site, &restored).map_err(|wrong| {
                     format!("archive/copies: {target} of {}: {wrong}", restored.timeline.id)
                 })?;
             } else {
                 Exemption::RestoreRefused.count();
             }
         }
-        let is_mixed = |timeline| {
-            Restoration::of(&self.bucket, timeline, Target::End)
-                .is_err_and(|why| why.starts_with("two clusters"))
-        };
-        if catalog.timelines.iter().any(is_mixed) {
+
+        let has_mixed_timeline = catalog.timelines.iter().any(|timeline| {
+            let restored = Restoration::new(&self.bucket, timeline, Target::End);
+            matches!(restored, Err(RestoreError::TwoHistories(_)))
+        });
+        if has_mixed_timeline {
             self.note("life: copies have written to one timeline");
         }
         Ok(())
+    }
+
+    /// Restores `target` from the history of the newest timeline that a member of `site` takes for its own. Returns
+    /// `None` if there is no such timeline, or if the restore is rejected.
+    fn restore_own(&self, site: &Site, catalog: &Catalog, target: Target) -> Option<Restoration> {
+        let newest = health::undo_timelines(site).into_iter().max()?;
+        let own: &Timeline = catalog.timelines.iter().find(|timeline| timeline.id == newest)?;
+        let (timeline, target) = catalog.trace(own, target);
+        Restoration::new(&self.bucket, timeline, target).ok()
+    }
+
+    /// Checks `restored` against the states that `site` has had, whichever cluster owns its timeline.
+    fn judge_own(&self, site: &Site, restored: &Restoration) -> Checked<u32> {
+        site.bucket.record(|record| restored.judge_by(&self.world, record))
     }
 }

@@ -36,10 +36,9 @@ impl BackupScenario {
                 1 => {
                     self.note("life: member cut off");
                     let member = *self.rng.pick(&world.addresses());
-                    for (from, to) in
-                        world.addresses().into_iter().flat_map(|other| [(member, other), (other, member)])
-                    {
-                        world.net.set_link(from, to, |link| link.cut = true);
+                    for other in world.addresses() {
+                        world.net.set_link(member, other, |link| link.cut = true);
+                        world.net.set_link(other, member, |link| link.cut = true);
                     }
                 }
                 _ => self.restart().await,
@@ -61,10 +60,15 @@ impl BackupScenario {
         self.note(if end == Some(End::Power) { "life: power loss" } else { "life: restart" });
         site.state().stable_since = None;
         match end {
-            Some(end) => self.some_members().into_iter().for_each(|member| site.world.crash(member, end)),
+            Some(end) => {
+                for member in self.some_members() {
+                    site.world.crash(member, end);
+                }
+            }
             None => site.stop_members().await,
         }
-        self.pause(0, if self.world.has(ScenarioOption::VariedFaults) { 8 } else { 4 }).await;
+        let down_seconds_max = if self.world.has(ScenarioOption::VariedFaults) { 8 } else { 4 };
+        self.pause(0, down_seconds_max).await;
         site.start_members();
     }
 
@@ -95,7 +99,10 @@ impl BackupScenario {
         if !(1..60).contains(&self.bucket.options.retention.as_secs()) {
             return self.outage().await;
         }
-        self.others().for_each(|other| other.world.end());
+
+        for other in self.others() {
+            other.world.end();
+        }
         site.set_busy(false);
         for _ in 0..5 {
             self.overflow_backlog().await;
@@ -120,7 +127,9 @@ impl BackupScenario {
     /// Runs the episode in which all objects of the archive disappear, as when a mount is lost.
     pub(super) async fn vanish(&self) -> Checked {
         self.note("life: archive vanished");
-        self.sites.iter().for_each(|site| site.state().source = None);
+        for site in &self.sites {
+            site.state().source = None;
+        }
         self.harm(self.running().collect(), || self.bucket.vanish()).await
     }
 
@@ -128,9 +137,10 @@ impl BackupScenario {
     /// one.
     pub(super) async fn harm_an_object(&self) -> Checked {
         let Some(timeline) = intact(&self.production.bucket).pop() else { return Ok(()) };
-        let names: Vec<String> = match self.rng.chance(400_000) {
-            true => timeline.snapshots.iter().map(ToString::to_string).collect(),
-            false => timeline.deltas.iter().map(ToString::to_string).collect(),
+        let names: Vec<String> = if self.rng.chance(400_000) {
+            timeline.snapshots.iter().map(ToString::to_string).collect()
+        } else {
+            timeline.deltas.iter().map(ToString::to_string).collect()
         };
         let back = self.rng.log_between(1, names.len() as u64) as usize;
         let Some(name) = names.iter().nth_back(back - 1) else { return Ok(()) };
@@ -149,7 +159,8 @@ impl BackupScenario {
         }
         destroy();
         self.audit()?;
-        futures_util::future::try_join_all(noticed).await.map(drop)
+        futures_util::future::try_join_all(noticed).await?;
+        Ok(())
     }
 }
 
@@ -157,7 +168,8 @@ impl BackupScenario {
 /// snapshot, so that expiring them makes room for two more.
 fn has_enough_to_expire(timeline: &Timeline) -> bool {
     let [older @ .., newest] = &timeline.snapshots[..] else { return false };
-    let deltas =
-        timeline.deltas.iter().filter(|name| name.end.index < newest.at.index).map(|name| name.bytes);
-    older.iter().map(|name| name.bytes).chain(deltas).sum::<u64>() > 2 * newest.bytes
+    let snapshot_bytes: u64 = older.iter().map(|name| name.bytes).sum();
+    let delta_bytes: u64 =
+        timeline.deltas.iter().filter(|name| name.end.index < newest.at.index).map(|name| name.bytes).sum();
+    snapshot_bytes + delta_bytes > 2 * newest.bytes
 }

@@ -47,8 +47,9 @@ pub(super) fn undo_timelines(site: &Site) -> Vec<TimelineId> {
 /// violation, or when the cluster is destroyed or a copy of it starts.
 pub(super) async fn monitor(site: Site) {
     while site.exists() && !site.bucket.notes().has_copies {
-        if let Err(wrong) = judge_ages(&site).and_then(|()| judge_undo(&site)) {
-            return site.world.fail(wrong);
+        if let Err(violation) = judge_ages(&site).and_then(|()| judge_undo(&site)) {
+            site.world.fail(violation);
+            return;
         }
         site.world.host.sleep(SECOND).await;
     }
@@ -60,10 +61,11 @@ fn judge_ages(site: &Site) -> Checked {
     let archived = site.archived();
     let now = site.world.host.now();
     let missing = site.bucket.record(|record| record.truth.written_after(archived));
-    let is_excused = || Exemption::ArchiveHarmed.applies(site.state().is_harmed);
-    let Some(since) = missing.filter(|since| since + AGE_SLACK < now && !is_excused()) else {
+    let Some(since) = missing else { return Ok(()) };
+    if since + AGE_SLACK >= now || Exemption::ArchiveHarmed.applies(site.state().is_harmed) {
         return Ok(());
-    };
+    }
+
     judge::judged!("archive/health");
     match reports(site).find(|report| since.max(report.started) + report.age + AGE_SLACK < now) {
         Some(Report { member, age, .. }) => Err(format!(
@@ -87,9 +89,11 @@ fn judge_undo(site: &Site) -> Checked {
 /// Waits until all members of `site` report a healthy backup, and the `undo` command would find the cluster's timeline.
 /// Returns a violation if that takes too long.
 pub(super) async fn is_reported(site: &Site) -> Checked {
-    let looks_healthy = || reports(site).all(|report| report.age <= AGE_SLACK);
     judge::judged!("archive/health");
-    site.wait_for("archive/health: a sound backup looks broken", looks_healthy).await?;
+    site.wait_for("archive/health: a sound backup looks broken", || {
+        reports(site).all(|report| report.age <= AGE_SLACK)
+    })
+    .await?;
     judge::judged!("archive/undo");
     site.wait_for("archive/undo: no member finds its timeline", || !undo_timelines(site).is_empty()).await
 }
@@ -98,16 +102,14 @@ pub(super) async fn is_reported(site: &Site) -> Checked {
 /// that it recovers even without new writes. `revision` and `gaps_before` are the archive's last revision and the
 /// members' gap count before the destruction.
 pub(super) async fn notices_harm(site: &Site, revision: Revision, gaps_before: u64) -> Checked {
-    let shows = || gaps(site) > gaps_before || reports(site).all(|report| report.age > AGE_SLACK);
-    let is_whole = || site.archived() >= revision;
-    if !is_whole() {
-        site.wait_for("archive/health: a broken backup looks healthy", || shows() || is_whole()).await?;
-        site.world.probe.count(if shows() {
-            "life: harm reported"
-        } else {
-            "life: harm repaired unreported"
-        });
-        site.wait_for("archive/lag: a broken backup stays so", is_whole).await?;
+    let looks_broken = || gaps(site) > gaps_before || reports(site).all(|report| report.age > AGE_SLACK);
+    let has_recovered = || site.archived() >= revision;
+    if !has_recovered() {
+        site.wait_for("archive/health: a broken backup looks healthy", || looks_broken() || has_recovered())
+            .await?;
+        let event = if looks_broken() { "life: harm reported" } else { "life: harm repaired unreported" };
+        site.world.probe.count(event);
+        site.wait_for("archive/lag: a broken backup stays so", has_recovered).await?;
     }
     // An upload that builds on the destroyed objects may have been in flight.
     site.catch_up().await?;

@@ -65,14 +65,20 @@ pub(in crate::run) async fn run(world: &World<AnyHost>, plan: &Plan) {
         Bucket::new(world.host.clone(), world.probe.clone(), Rng::of(plan.seed, "store"), options(&rng));
     world.host.spawn(Process::WORLD, Box::pin(watch_removals(world.clone(), bucket.clone())));
     let production = Site::new(world.sibling(plan.knobs.clone(), rng.bits()), bucket.clone());
-    let mut life = BackupScenario { world: world.clone(), bucket, rng, sites: Vec::new(), production };
-    let judged = life.run_episodes().await;
-    for site in &life.sites {
-        site.world.take_failures().into_iter().for_each(|failure| world.fail(failure));
+    let mut scenario = BackupScenario { world: world.clone(), bucket, rng, sites: Vec::new(), production };
+    let judged = scenario.run_episodes().await;
+
+    for site in &scenario.sites {
+        for failure in site.world.take_failures() {
+            world.fail(failure);
+        }
         site.world.end();
     }
-    let violations = std::mem::take(&mut life.bucket.notes().violations);
-    violations.into_iter().chain(judged.err()).for_each(|wrong| world.fail(wrong));
+    let violations = std::mem::take(&mut scenario.bucket.notes().violations);
+    for violation in violations {
+        world.fail(violation);
+    }
+    world.fail_if(judged.err());
 }
 
 fn options(rng: &Rng) -> ArchiveOptions {
@@ -96,11 +102,15 @@ impl BackupScenario {
             self.start(&Site::new(twin, self.bucket.for_cluster(Truth::default())));
         }
         self.settle().await?;
+
         // With few episodes, the copy finds an archive with one timeline, where a restore has no other reason to be
         // rejected.
         let has_copy = self.world.rng.chance(300_000);
-        let episodes = self.rng.between(3, 7);
-        for _ in 0..episodes - if has_copy { 3 } else { 0 } {
+        let mut episodes = self.rng.between(3, 7);
+        if has_copy {
+            episodes -= 3;
+        }
+        for _ in 0..episodes {
             match self.rng.below(14) {
                 0 | 1 => self.disaster().await?,
                 2 | 3 => self.drill().await?,
@@ -131,9 +141,17 @@ impl BackupScenario {
             site.state().stable_since.get_or_insert(self.now());
         }
         self.pause(1, 6).await;
-        self.running().for_each(|site| judge_continuity(&self.world, &site.bucket));
+
+        for site in self.running() {
+            judge_continuity(&self.world, &site.bucket);
+        }
         self.audit()?;
-        self.others().filter(|_| self.rng.chance(700_000)).for_each(|site| site.world.end());
+
+        for site in self.others() {
+            if self.rng.chance(700_000) {
+                site.world.end();
+            }
+        }
         Ok(())
     }
 

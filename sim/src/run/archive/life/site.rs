@@ -4,7 +4,7 @@
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use kontiki::{
-    archive::{Point, TimelineId},
+    archive::{Chain, Point, TimelineId},
     types::Revision,
     wire::etcdserverpb as pb,
 };
@@ -64,7 +64,9 @@ impl Site {
     }
 
     pub fn start_members(&self) {
-        self.world.addresses().into_iter().for_each(|member| self.world.start(member));
+        for member in self.world.addresses() {
+            self.world.start(member);
+        }
     }
 
     pub async fn stop_members(&self) {
@@ -89,19 +91,25 @@ impl Site {
 
     /// Returns the cluster's newest revision that can be restored from undamaged objects, or 0 if there is none.
     pub fn archived(&self) -> Revision {
-        let chains = intact(&self.bucket).into_iter().flat_map(|timeline| timeline.chains());
-        chains.map(|chain| chain.to.revision).max().unwrap_or(Revision(0))
+        self.intact_chains().map(|chain| chain.to.revision).max().unwrap_or(Revision(0))
+    }
+
+    /// Returns the chains of all of the cluster's timelines, without damaged objects.
+    fn intact_chains(&self) -> impl Iterator<Item = Chain> {
+        intact(&self.bucket).into_iter().flat_map(|timeline| timeline.chains())
     }
 
     async fn work(self) {
         while self.exists() {
             let is_busy = self.state().is_busy;
-            match self.world.rng.below(20) {
-                _ if !is_busy => false,
-                0 => self.compact().await,
-                1 => self.call(pb::LeaseGrantRequest { ttl: 3, id: 0 }).await,
-                _ => self.put(16).await,
-            };
+            let kind = self.world.rng.below(20);
+            if is_busy {
+                match kind {
+                    0 => self.compact().await,
+                    1 => self.call(pb::LeaseGrantRequest { ttl: 3, id: 0 }).await,
+                    _ => self.put(16).await,
+                };
+            }
             self.world.host.sleep(self.world.rng.log_between(SECOND / 10, 2 * SECOND)).await;
         }
     }
@@ -157,12 +165,12 @@ impl Site {
         if !self.call(call).await {
             return Ok(());
         }
-        let has_moved_on = || {
-            let mut chains = intact(&self.bucket).into_iter().flat_map(|timeline| timeline.chains());
-            chains.any(|chain| chain.to.index.0 > applied_before)
-        };
+
         judge::judged!("archive/lag");
-        self.wait_for("archive/lag: the backup lacks a change that wrote no revision", has_moved_on).await
+        self.wait_for("archive/lag: the backup lacks a change that wrote no revision", || {
+            self.intact_chains().any(|chain| chain.to.index.0 > applied_before)
+        })
+        .await
     }
 
     /// Waits until `is_met` returns true. Returns an error with the text `violation` if that takes longer than
