@@ -61,9 +61,9 @@ impl Plan {
     /// Whether the plan has a fault that may add or remove a member.
     pub fn changes_members(&self) -> bool {
         // A member whose disk is damaged may be replaced.
-        let changes = |fault: &Fault| {
+        self.faults.iter().any(|fault| {
             matches!(
-                fault,
+                fault.what.inner_fault(),
                 Fault::Replace { .. }
                     | Fault::Join { .. }
                     | Fault::Leave { .. }
@@ -71,8 +71,7 @@ impl Plan {
                     | Fault::Misdirect { .. }
                     | Fault::LoseTables { .. }
             )
-        };
-        self.faults.iter().any(|fault| changes(fault.what.inner_fault()))
+        })
     }
 }
 

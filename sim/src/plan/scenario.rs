@@ -69,8 +69,8 @@ pub enum ScenarioOption {
     TableFiles,
     /// The plan is ignored, and its seed is run as a simulation of managed membership instead.
     Managed,
-    /// In a run with [`ScenarioOption::Disaster`], the client also overwrites and deletes keys, and all served values and
-    /// revisions are checked.
+    /// In a run with [`ScenarioOption::Disaster`], the client also overwrites and deletes keys, and all served values
+    /// and revisions are checked.
     Overwrites,
     /// A degraded member relays its clients' requests to a peer, as it does by default in production.
     Relay,
@@ -166,8 +166,13 @@ impl ScenarioOption {
     /// Draws the scenario options for `seed`. Each option has its own random generator, so adding one does not affect
     /// the others.
     pub(crate) fn drawn(seed: u64) -> BTreeSet<Self> {
-        let drawn = |(extra, share): &(Self, u32)| Rng::of(seed, &format!("extra {extra:?}")).chance(*share);
-        Self::chances().into_iter().filter(drawn).map(|(extra, _)| extra).collect()
+        let mut options = BTreeSet::new();
+        for (option, chance) in Self::chances() {
+            if Rng::of(seed, &format!("extra {option:?}")).chance(chance) {
+                options.insert(option);
+            }
+        }
+        options
     }
 }
 
@@ -215,8 +220,12 @@ impl Scenario {
 
     /// Creates the scenario of [`Self::drawn`], but without final checks.
     pub(crate) fn with_drawn_options(plan: Plan) -> Self {
-        let mut extras = ScenarioOption::drawn(plan.seed);
-        extras.retain(|extra| !plan.faults.is_empty() || FAULTS.iter().all(|(fault, _)| fault != extra));
-        Self::new(plan, extras)
+        let mut options = ScenarioOption::drawn(plan.seed);
+        if plan.faults.is_empty() {
+            for (option, _) in FAULTS {
+                options.remove(option);
+            }
+        }
+        Self::new(plan, options)
     }
 }

@@ -109,7 +109,42 @@ pub(crate) fn contending_clients(
     feature: Feature,
     steps_max: u64,
 ) -> Vec<Vec<Step>> {
-    let weighted = |kind: &u8| std::iter::repeat_n(*kind, rng.log_between(1, 6) as usize);
+    let profile = contending_profile(rng, knobs, feature);
+    let client_count = rng.between(2, 6);
+    let steps_per_client = rng.log_between(steps_max / 6, steps_max) / client_count;
+    // Clients begin when a leader is likely to exist, and work in bursts: a pause, then several steps in quick
+    // succession.
+    let begin = knobs.first_leader_by();
+    let burst = rng.between(1, 8);
+    let pause = calm_from.saturating_sub(begin) / steps_per_client.max(1);
+
+    let mut clients = Vec::new();
+    for _ in 0..client_count {
+        // The user is drawn even without authentication. Skipping that draw would change the plan of each such seed.
+        let drawn_user = draw_user(rng, profile.scale);
+        let user = if knobs.auth { drawn_user } else { None };
+        let has_fixed_permissions = profile.own > 0 && user.is_some_and(|user| user > 0);
+
+        let mut steps = vec![Step { wait: rng.below(begin), action: Action::Become { user } }];
+        for _ in 0..steps_per_client {
+            let wait = if rng.below(burst) == 0 { rng.below(2 * burst * pause) } else { rng.below(MS) };
+            let action = if has_fixed_permissions && rng.chance(600_000) {
+                permitted(rng, knobs, &profile, 400_000)
+            } else {
+                action(rng, knobs, &profile)
+            };
+            steps.push(Step { wait, action });
+        }
+        clients.push(steps);
+    }
+    if knobs.auth {
+        clients.push(admin(rng, &profile, calm_from));
+    }
+    clients
+}
+
+/// Draws the profile for [`contending_clients`].
+fn contending_profile(rng: &Rng, knobs: &ClusterSettings, feature: Feature) -> Profile {
     let leased = if feature == Feature::Leases { 700_000 } else { *rng.pick(&[0, 0, 250_000]) };
     let scale = Scale {
         ttl: rng.between(1, 2),
@@ -121,88 +156,71 @@ pub(crate) fn contending_clients(
         speedup: *rng.pick(&[8, 24]),
     };
     let keys = rng.between(2, CROWDED_KEYS_MAX.into()) as u8;
-    let modest = knobs.auth && rng.chance(600_000);
+    let fixes_permissions = knobs.auth && rng.chance(600_000);
     // Users with fixed permissions need three roles: read, write, and both.
-    let scale = Scale { users: if modest { 3 } else { scale.users }, ..scale };
-    let profile = Profile {
+    let scale = Scale { users: if fixes_permissions { 3 } else { scale.users }, ..scale };
+    Profile {
         keys,
-        own: if modest { keys - 1 } else { 0 },
+        own: if fixes_permissions { keys - 1 } else { 0 },
         single: false,
         leases: rng.between(1, 2) as u8,
-        kinds: feature.kinds().iter().flat_map(weighted).collect(),
+        kinds: feature
+            .kinds()
+            .iter()
+            .flat_map(|kind| std::iter::repeat_n(*kind, rng.log_between(1, 6) as usize))
+            .collect(),
         values: *rng.pick(&[16, 16, 2_000]),
         serializable: rng.below(500_000) as u32,
         nested: rng.chance(300_000),
         scale,
-    };
-    let count = rng.between(2, 6);
-    let each = rng.log_between(steps_max / 6, steps_max) / count;
-    // Clients begin when a leader is likely to exist, and work in bursts: a pause, then several steps in quick
-    // succession.
-    let begin = knobs.first_leader_by();
-    let burst = rng.between(1, 8);
-    let pause = calm_from.saturating_sub(begin) / each.max(1);
-    let client = |_| {
-        let user = draw_user(rng, scale).filter(|_| knobs.auth);
-        let step = |_| Step {
-            wait: if rng.below(burst) == 0 { rng.below(2 * burst * pause) } else { rng.below(MS) },
-            action: match modest && user > Some(0) && rng.chance(600_000) {
-                true => permitted(rng, knobs, &profile, 400_000),
-                false => action(rng, knobs, &profile),
-            },
-        };
-        [Step { wait: rng.below(begin), action: Action::Become { user } }]
-            .into_iter()
-            .chain((0..each).map(step))
-            .collect()
-    };
-    let mut all: Vec<Vec<Step>> = (0..count).map(client).collect();
-    all.extend(knobs.auth.then(|| admin(rng, &profile, calm_from)));
-    all
+    }
 }
 
 /// Returns the steps of a client that stays at `member` and has a separate watch on each key. It watches from `begin`
 /// on, through a fault phase of length `busy` and one more second. It requests progress notifications, so the oracle
 /// knows how far even an idle watch has come.
 pub(crate) fn observer(member: Address, begin: Micros, busy: Micros) -> Vec<Step> {
-    let watch = |key| WatchStep {
-        wait: 0,
-        span: Span::Key(key),
-        rev: Rev::Now,
-        prev_kv: false,
-        progress: false,
-        fragment: false,
-        filters: Vec::new(),
-        id: 0,
-        cancel: None,
-        again: true,
-    };
-    let watches = (0..=CROWDED_KEYS_MAX).map(watch).collect();
+    let watches = (0..=CROWDED_KEYS_MAX)
+        .map(|key| WatchStep {
+            wait: 0,
+            span: Span::Key(key),
+            rev: Rev::Now,
+            prev_kv: false,
+            progress: false,
+            fragment: false,
+            filters: Vec::new(),
+            id: 0,
+            cancel: None,
+            again: true,
+        })
+        .collect();
     let stream = StreamStep { watches, span_micros: Some(busy + SECOND), slow: 0, ask_progress: busy / 8 };
-    [(0, Action::Move { to: member }), (begin, Action::Watch(stream))]
-        .map(|(wait, action)| Step { wait, action })
-        .into()
+    vec![
+        Step { wait: 0, action: Action::Move { to: member } },
+        Step { wait: begin, action: Action::Watch(stream) },
+    ]
 }
 
 /// Draws the steps of each client of a full-size plan: up to about `steps_max` in total, spread over the time until
 /// `calm_from`. With authentication, an administrator is added as the last client.
 pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max: u64) -> Vec<Vec<Step>> {
-    let count = rng.log_between(1, 12);
-    let mut kinds: Vec<u8> = (0..STEP_KINDS)
-        .flat_map(|kind| {
-            let weight = if rng.chance(700_000) { rng.log_between(1, 16) } else { 0 };
-            std::iter::repeat_n(kind, weight as usize)
-        })
-        .collect();
+    let client_count = rng.log_between(1, 12);
+    let mut kinds = Vec::new();
+    for kind in 0..STEP_KINDS {
+        let weight = if rng.chance(700_000) { rng.log_between(1, 16) } else { 0 };
+        kinds.extend(std::iter::repeat_n(kind, weight as usize));
+    }
     if rng.chance(350_000) {
         let theme = rng.pick(&THEMES);
-        (0..rng.log_between(1, 24)).for_each(|_| kinds.extend_from_slice(theme));
+        for _ in 0..rng.log_between(1, 24) {
+            kinds.extend_from_slice(theme);
+        }
     }
     let keys = rng.log_between(1, 24) as u8;
-    let modest = knobs.auth && keys > 1 && rng.chance(500_000);
+    let fixes_permissions = knobs.auth && keys > 1 && rng.chance(500_000);
     let profile = Profile {
         keys,
-        own: if modest { (keys / 2).min(OWN_KEYS_MAX) } else { 0 },
+        own: if fixes_permissions { (keys / 2).min(OWN_KEYS_MAX) } else { 0 },
         single: false,
         leases: rng.log_between(1, 4) as u8,
         kinds: if kinds.is_empty() { vec![0, 1] } else { kinds },
@@ -211,34 +229,34 @@ pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max:
         nested: rng.chance(500_000),
         scale: Scale::LARGE,
     };
+
     let total = rng.log_between(steps_max / 8, steps_max);
-    let each = (total / count).max(1);
+    let steps_per_client = (total / client_count).max(1);
     // The steps are spread over the fault phase, whatever their number.
-    let pause = (calm_from / each).max(MS);
-    let mut all: Vec<Vec<Step>> = (0..count)
-        .map(|_| {
-            let mut steps = vec![];
-            let user = if knobs.auth { draw_user(rng, profile.scale) } else { None };
-            if knobs.auth {
-                steps.push(Step { wait: 0, action: Action::Become { user } });
-            }
-            let modest = profile.own > 0 && user.is_some_and(|user| user > 0);
-            for _ in 0..each {
-                let wait = rng.below(pause * 2);
-                let action = if modest {
-                    permitted(rng, knobs, &profile, 100_000)
-                } else {
-                    action(rng, knobs, &profile)
-                };
-                steps.push(Step { wait, action });
-            }
-            steps
-        })
-        .collect();
-    if knobs.auth {
-        all.push(admin(rng, &profile, calm_from));
+    let pause = (calm_from / steps_per_client).max(MS);
+    let mut clients = Vec::new();
+    for _ in 0..client_count {
+        let mut steps = vec![];
+        let user = if knobs.auth { draw_user(rng, profile.scale) } else { None };
+        if knobs.auth {
+            steps.push(Step { wait: 0, action: Action::Become { user } });
+        }
+        let has_fixed_permissions = profile.own > 0 && user.is_some_and(|user| user > 0);
+        for _ in 0..steps_per_client {
+            let wait = rng.below(pause * 2);
+            let action = if has_fixed_permissions {
+                permitted(rng, knobs, &profile, 100_000)
+            } else {
+                action(rng, knobs, &profile)
+            };
+            steps.push(Step { wait, action });
+        }
+        clients.push(steps);
     }
-    all
+    if knobs.auth {
+        clients.push(admin(rng, &profile, calm_from));
+    }
+    clients
 }
 
 /// Draws the steps of the administrator: a client that acts as root, creates the users and roles, enables
@@ -246,8 +264,10 @@ pub fn clients(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, steps_max:
 fn admin(rng: &Rng, profile: &Profile, calm_from: Micros) -> Vec<Step> {
     let begin = Step { wait: rng.below(calm_from / 2), action: Action::Become { user: Some(0) } };
     let mut steps = vec![begin];
-    let at_once = |step| Step { wait: rng.below(20 * MS), action: Action::Auth(step) };
-    steps.extend(users(rng, profile).into_iter().map(at_once));
+    for request in users(rng, profile) {
+        steps.push(Step { wait: rng.below(20 * MS), action: Action::Auth(request) });
+    }
+
     // Users with fixed permissions mostly stay within them, so those permissions should seldom change.
     let changes = if profile.own > 0 { rng.log_between(1, 8) } else { rng.log_between(4, 120) };
     let pause = (calm_from / changes).max(MS);
@@ -268,11 +288,12 @@ const THEMES: [&[u8]; 4] = [&[8, 10, 11, 18, 18], &[0, 0, 4, 7, 16], &[0, 7, 13,
 
 fn action(rng: &Rng, knobs: &ClusterSettings, profile: &Profile) -> Action {
     if knobs.auth && rng.chance(30_000) {
-        return match rng.chance(500_000) {
-            true => Action::Become { user: draw_user(rng, profile.scale) },
-            false => Action::Auth(auth(rng, profile)),
-        };
+        if rng.chance(500_000) {
+            return Action::Become { user: draw_user(rng, profile.scale) };
+        }
+        return Action::Auth(auth(rng, profile));
     }
+
     let lease = rng.below(profile.leases.into()) as u8;
     match *rng.pick(&profile.kinds) {
         0 | 1 => Action::Put(put(rng, profile)),
@@ -323,11 +344,11 @@ fn action(rng: &Rng, knobs: &ClusterSettings, profile: &Profile) -> Action {
 /// The maximum number of keys on which non-root users get fixed permissions (`Profile::own`).
 const OWN_KEYS_MAX: u8 = 6;
 
-/// Draws an action that uses only the keys on which non-root users have permissions. With a chance of `bold` in a
+/// Draws an action that uses only the keys on which non-root users have permissions. With `forbidden_chance` in a
 /// million, it draws a transaction that contains one forbidden operation instead.
-fn permitted(rng: &Rng, knobs: &ClusterSettings, profile: &Profile, bold: u32) -> Action {
+fn permitted(rng: &Rng, knobs: &ClusterSettings, profile: &Profile, forbidden_chance: u32) -> Action {
     let own = Profile { keys: profile.own, single: true, ..profile.clone() };
-    if !rng.chance(bold) {
+    if !rng.chance(forbidden_chance) {
         return action(rng, knobs, &own);
     }
     let key = rng.between(profile.own.into(), u64::from(profile.keys) - 1) as u8;
@@ -344,26 +365,27 @@ fn permitted(rng: &Rng, knobs: &ClusterSettings, profile: &Profile, bold: u32) -
     // empty.
     let mut around = if rng.chance(500_000) { txn(rng, &own, 2) } else { TxnStep::default() };
     let branch = if rng.chance(500_000) { &mut around.success } else { &mut around.failure };
-    branch.push(match rng.chance(500_000) {
-        true => OpStep::Txn(TxnStep { success: vec![forbidden], ..TxnStep::default() }),
-        false => forbidden,
-    });
+    if rng.chance(500_000) {
+        branch.push(OpStep::Txn(TxnStep { success: vec![forbidden], ..TxnStep::default() }));
+    } else {
+        branch.push(forbidden);
+    }
     Action::Txn(around)
 }
 
 fn span(rng: &Rng, profile: &Profile) -> Span {
-    let any = || rng.below(profile.keys.into()) as u8;
+    let draw_key = || rng.below(profile.keys.into()) as u8;
     if profile.single {
-        return Span::Key(any());
+        return Span::Key(draw_key());
     }
     match rng.below(10) {
-        0..6 => Span::Key(any()),
+        0..6 => Span::Key(draw_key()),
         6 | 7 => {
-            let a = any();
-            let b = any();
-            Span::Between(a.min(b), a.max(b).saturating_add(1))
+            let one = draw_key();
+            let other = draw_key();
+            Span::Between(one.min(other), one.max(other).saturating_add(1))
         }
-        8 => Span::From(any()),
+        8 => Span::From(draw_key()),
         _ => Span::All,
     }
 }
@@ -381,7 +403,8 @@ fn revision(rng: &Rng, profile: &Profile, ahead: u32) -> Rev {
 }
 
 fn put(rng: &Rng, profile: &Profile) -> PutStep {
-    let lease = rng.chance(profile.scale.leased).then(|| rng.below(profile.leases.into()) as u8);
+    let lease =
+        if rng.chance(profile.scale.leased) { Some(rng.below(profile.leases.into()) as u8) } else { None };
     PutStep {
         key: rng.below(profile.keys.into()) as u8,
         size: rng.log_between(1, profile.values) as u32,
@@ -393,7 +416,7 @@ fn put(rng: &Rng, profile: &Profile) -> PutStep {
 }
 
 fn range(rng: &Rng, profile: &Profile, alone: bool) -> RangeStep {
-    let bound = || rng.chance(60_000).then(|| revision(rng, profile, 50_000));
+    let draw_bound = || if rng.chance(60_000) { Some(revision(rng, profile, 50_000)) } else { None };
     RangeStep {
         span: span(rng, profile),
         rev: if rng.chance(700_000) { Rev::Now } else { revision(rng, profile, 50_000) },
@@ -402,25 +425,30 @@ fn range(rng: &Rng, profile: &Profile, alone: bool) -> RangeStep {
         serializable: alone && rng.chance(profile.serializable),
         keys_only: rng.chance(80_000),
         count_only: rng.chance(80_000),
-        bounds: [bound(), bound(), bound(), bound()],
+        bounds: [draw_bound(), draw_bound(), draw_bound(), draw_bound()],
     }
 }
 
 fn txn(rng: &Rng, profile: &Profile, depth: u32) -> TxnStep {
     let compares = (0..rng.below(3)).map(|_| compare(rng, profile)).collect();
+    let success = txn_branch(rng, profile, depth);
+    let failure = txn_branch(rng, profile, depth);
+    TxnStep { compares, success, failure }
+}
+
+/// Draws the operations of one branch of a transaction that is nested in `depth` others.
+fn txn_branch(rng: &Rng, profile: &Profile, depth: u32) -> Vec<OpStep> {
     // etcd rejects a transaction that puts a key twice on one path. That is worth testing, so it is not avoided here.
-    let ops = || {
-        let count = rng.log_between(1, 5) - u64::from(rng.chance(200_000));
-        (0..count)
-            .map(|_| match rng.below(if depth < 2 && profile.nested { 8 } else { 7 }) {
-                0..3 => OpStep::Put(put(rng, profile)),
-                3..5 => OpStep::Range(range(rng, profile, false)),
-                5 | 6 => OpStep::Delete { span: span(rng, profile), prev_kv: rng.chance(400_000) },
-                _ => OpStep::Txn(txn(rng, profile, depth + 1)),
-            })
-            .collect()
-    };
-    TxnStep { compares, success: ops(), failure: ops() }
+    let kinds = if depth < 2 && profile.nested { 8 } else { 7 };
+    let count = rng.log_between(1, 5) - u64::from(rng.chance(200_000));
+    (0..count)
+        .map(|_| match rng.below(kinds) {
+            0..3 => OpStep::Put(put(rng, profile)),
+            3..5 => OpStep::Range(range(rng, profile, false)),
+            5 | 6 => OpStep::Delete { span: span(rng, profile), prev_kv: rng.chance(400_000) },
+            _ => OpStep::Txn(txn(rng, profile, depth + 1)),
+        })
+        .collect()
 }
 
 fn compare(rng: &Rng, profile: &Profile) -> CompareStep {
@@ -443,7 +471,11 @@ fn stream(rng: &Rng, profile: &Profile) -> StreamStep {
     let count = if rng.chance(500_000) { 1 } else { rng.between(2, 5) };
     StreamStep {
         watches: (0..count).map(|_| watch(rng, profile)).collect(),
-        span_micros: (!rng.chance(300_000)).then(|| profile.scale.span(rng, SECOND, 40 * SECOND)),
+        span_micros: if rng.chance(300_000) {
+            None
+        } else {
+            Some(profile.scale.span(rng, SECOND, 40 * SECOND))
+        },
         slow: if rng.chance(250_000) { profile.scale.span(rng, MS, SECOND) } else { 0 },
         ask_progress: if rng.chance(250_000) { profile.scale.span(rng, 20 * MS, 5 * SECOND) } else { 0 },
     }

@@ -55,7 +55,7 @@ pub(crate) fn draw(scenario: &Scenario) -> Vec<FinalCheck> {
             continue;
         }
         let chance = if ends_early || check.disturbs_calls() { chance } else { IN_FULL_PHASE };
-        if rng.chance(chance) || check == FinalCheck::ReadLoad && has_slow_reads {
+        if rng.chance(chance) || (check == FinalCheck::ReadLoad && has_slow_reads) {
             checks.push(check);
         }
     }

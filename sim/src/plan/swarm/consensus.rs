@@ -5,7 +5,7 @@
 //! into a few kinds of faults that repeat every one or two election timeouts. The log is so short that checkpoints and
 //! snapshots are about as frequent.
 
-use super::{MS, SECOND, dense, faults, threads, tuning, upkeep};
+use super::{MS, SECOND, dense, faults, subset, threads, tuning, upkeep};
 use crate::{
     base::{rng::Rng, units::Address},
     plan::{
@@ -38,7 +38,7 @@ const OPTIONS: [(ScenarioOption, u32); 14] = [
 
 /// Draws a consensus scenario. `usual` supplies the cluster settings that this kind of scenario does not override. If
 /// `has_faults` is false, only the client load runs.
-pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bool) -> Scenario {
+pub(super) fn scenario(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bool) -> Scenario {
     let knobs = settings(rng, usual);
     let begin = knobs.first_leader_by();
     let calm_from = rng.between(3 * SECOND, 8 * SECOND);
@@ -48,11 +48,13 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
     let mut faults = vec![Timed { at: begin, what: load }];
     if has_faults {
         faults.extend(faults::concentrated(rng, &knobs, calm_from));
-        faults.extend(upkeep::work(rng, &knobs, calm_from).into_iter().filter(|_| rng.chance(300_000)));
+        let maintenance = upkeep::work(rng, &knobs, calm_from);
+        faults.extend(subset(rng, maintenance, 300_000));
         faults.sort_by_key(|fault| fault.at);
     }
     let clients = contending_clients(rng, &knobs, calm_from, Feature::Keys, STEPS_MAX);
     let plan = Plan { seed, knobs, faults, clients, calm_from };
+
     let mut options = dense::draw(rng, if has_faults { &OPTIONS } else { &[] });
     if !has_faults || rng.chance(700_000) {
         options.push(ScenarioOption::Dense);

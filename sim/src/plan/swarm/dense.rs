@@ -58,11 +58,12 @@ const FEATURES: [Feature; 10] = [
 
 /// Draws a dense scenario. `usual` supplies the cluster settings that this kind of scenario does not override. If
 /// `has_faults` is false, it has no faults and no final checks.
-pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bool) -> Scenario {
+pub(super) fn scenario(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bool) -> Scenario {
     let feature = *rng.pick(&FEATURES);
-    let auth = feature == Feature::Auth || feature == Feature::Shared && rng.chance(700_000);
-    let knobs =
-        ClusterSettings { auth, certified: u32::from(auth && rng.chance(300_000)), ..settings(rng, usual) };
+    let auth = feature == Feature::Auth || (feature == Feature::Shared && rng.chance(700_000));
+    let certified = u32::from(auth && rng.chance(300_000));
+    let knobs = ClusterSettings { auth, certified, ..settings(rng, usual) };
+
     // Leases last at least a second, and have to expire while clients still use them.
     let busy = match feature {
         Feature::Leases | Feature::Turns | Feature::Shared => rng.between(SECOND, 3 * SECOND),
@@ -77,12 +78,14 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
         // Every fault then hits a replica that has open watches, both busy and idle.
         clients.extend((1..=knobs.members).map(|member| observer(member, begin, busy)));
     }
+
     let events = if has_faults { rng.below(2 + u64::from(knobs.members)) } else { 0 };
     let mut faults: Vec<_> =
         (0..events).map(|_| Timed { at: begin + rng.below(busy), what: event(rng, &knobs, busy) }).collect();
     faults.sort_by_key(|fault| fault.at);
     let mut plan = Plan { seed, knobs, faults, clients, calm_from: begin + busy };
     tiny::set_up_users_first(&mut plan, Micros::MAX);
+
     let mut options = draw(rng, &OPTIONS);
     if !has_faults || rng.chance(850_000) {
         options.push(ScenarioOption::Dense);
@@ -93,9 +96,10 @@ pub(super) fn world(rng: &Rng, seed: u64, usual: ClusterSettings, has_faults: bo
         // Backups overlap with each other, and with the clients' writes.
         let start = plan.calm_from - busy;
         let pause = rng.between(busy / 16, busy / 2);
-        let backup =
-            |pause| Timed { at: start + rng.below(busy), what: Fault::Backup { who: Who::Leader, pause } };
-        plan.faults.extend([pause, pause, 1].map(backup));
+        for pause in [pause, pause, 1] {
+            let at = start + rng.below(busy);
+            plan.faults.push(Timed { at, what: Fault::Backup { who: Who::Leader, pause } });
+        }
         plan.faults.sort_by_key(|fault| fault.at);
         plan.knobs.tuning.backup_piece_bytes_max = 4_096;
     }
@@ -111,22 +115,22 @@ pub(super) fn draw(rng: &Rng, options: &[(ScenarioOption, u32)]) -> Vec<Scenario
 /// Returns `usual` adapted to a dense scenario: fast links and disks, rare Raft ticks, a short log, and small queue and
 /// cache limits.
 pub(super) fn settings(rng: &Rng, usual: ClusterSettings) -> ClusterSettings {
-    let small =
+    let maybe_shrink =
         |limit: usize, most: u64| if rng.chance(500_000) { rng.log_between(1, most) as usize } else { limit };
     let production = Tuning::default();
     let tuning = Tuning {
-        values_bytes_max: small(production.values_bytes_max, 512),
-        unread_bytes_max: small(production.unread_bytes_max, 512),
-        chunk_keys_max: small(production.chunk_keys_max, 3),
-        chunk_bytes_max: small(production.chunk_bytes_max, 256),
-        committed_bytes_max: small(production.committed_bytes_max, 1_024),
-        run_entries_max: small(production.run_entries_max, 8),
-        history_revisions_max: small(production.history_revisions_max, 8),
-        history_bytes_max: small(production.history_bytes_max, 1_024),
-        stream_bytes_max: small(production.stream_bytes_max, 4_096),
-        frames_max: small(production.frames_max, 8),
-        fragment_bytes_max: small(production.fragment_bytes_max, 512),
-        snapshot_frame_bytes_max: small(production.snapshot_frame_bytes_max, 4_096),
+        values_bytes_max: maybe_shrink(production.values_bytes_max, 512),
+        unread_bytes_max: maybe_shrink(production.unread_bytes_max, 512),
+        chunk_keys_max: maybe_shrink(production.chunk_keys_max, 3),
+        chunk_bytes_max: maybe_shrink(production.chunk_bytes_max, 256),
+        committed_bytes_max: maybe_shrink(production.committed_bytes_max, 1_024),
+        run_entries_max: maybe_shrink(production.run_entries_max, 8),
+        history_revisions_max: maybe_shrink(production.history_revisions_max, 8),
+        history_bytes_max: maybe_shrink(production.history_bytes_max, 1_024),
+        stream_bytes_max: maybe_shrink(production.stream_bytes_max, 4_096),
+        frames_max: maybe_shrink(production.frames_max, 8),
+        fragment_bytes_max: maybe_shrink(production.fragment_bytes_max, 512),
+        snapshot_frame_bytes_max: maybe_shrink(production.snapshot_frame_bytes_max, 4_096),
         ..production
     };
     let sync = (10, 200);
@@ -144,7 +148,7 @@ pub(super) fn settings(rng: &Rng, usual: ClusterSettings) -> ClusterSettings {
         compaction_batch: rng.log_between(1, 8) as usize,
         compaction_pause_ms: *rng.pick(&[0, 1, 10]),
         watch_progress_ms: rng.log_between(250, 5_000),
-        watch_queue_max: small(256, 8),
+        watch_queue_max: maybe_shrink(256, 8),
         segment_bytes: rng.log_between(4 << 10, 32 << 10),
         lease_checkpoint_ms: rng.log_between(300, 3_000),
         token_ttl: usual.token_ttl.min(2),

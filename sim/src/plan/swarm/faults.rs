@@ -7,7 +7,7 @@
 //! may also *spread* to any number of the other members, at once or in turn. In a short fault phase, faults and the
 //! gaps between them are shortened, so that some members recover while others still fail.
 
-use super::{MS, SECOND, echo_after};
+use super::{MS, SECOND, echo_after, link_rate, subset};
 use crate::{
     base::{
         rng::Rng,
@@ -57,26 +57,28 @@ struct FaultMix {
 }
 
 impl FaultMix {
-    fn of(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Self {
+    fn draw(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Self {
         let election = knobs.election();
         let narrow = rng.chance(400_000);
-        let kinds: Vec<u64> = if narrow {
+        let mut kinds: Vec<u64> = if narrow {
             (0..rng.between(1, 3)).map(|_| rng.below(KINDS)).collect()
         } else {
-            (0..KINDS).filter(|_| rng.chance(550_000)).collect()
+            subset(rng, 0..KINDS, 550_000)
         };
         // Small clusters often grow.
-        let grows = knobs.members < 3 && rng.chance(600_000);
-        let kinds = kinds.into_iter().chain(GROWTH.into_iter().filter(|_| grows)).collect();
-        let short = (calm_from <= SHORT).then_some(calm_from);
-        let pause = match short {
+        if knobs.members < 3 && rng.chance(600_000) {
+            kinds.extend(GROWTH);
+        }
+
+        let short = if calm_from <= SHORT { Some(calm_from) } else { None };
+        let (pause_min, pause_max) = match short {
             Some(phase) => (phase / 16, phase / 4),
             None if narrow => (election, 4 * SECOND.max(election)),
             None => (200 * MS, 8 * SECOND),
         };
         Self {
             kinds,
-            pause: rng.log_between(pause.0, pause.1),
+            pause: rng.log_between(pause_min, pause_max),
             together: *rng.pick(&[0, 0, 200_000, 500_000]),
             burst: *rng.pick(&[0, 150_000, 500_000, 900_000]),
             follow_ups: *rng.pick(&[0, 0, 150_000, 400_000]),
@@ -111,16 +113,20 @@ impl FaultMix {
 
 /// Draws the faults for a run whose fault phase ends at `calm_from`, each with its start time.
 pub fn faults(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
-    draw(rng, knobs, calm_from, FaultMix::of(rng, knobs, calm_from), BURSTS_MAX)
+    let mix = FaultMix::draw(rng, knobs, calm_from);
+    draw(rng, knobs, calm_from, mix, BURSTS_MAX)
 }
 
 /// Draws faults of one to four kinds that repeat every one or two election timeouts until `calm_from`, with at most two
 /// request bursts.
 pub(super) fn concentrated(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<Fault>> {
-    let growth = GROWTH.into_iter().filter(|_| knobs.members < 3);
-    let kinds = (0..rng.between(1, 4)).map(|_| rng.below(KINDS)).chain(growth).collect();
+    let mut kinds: Vec<u64> = (0..rng.between(1, 4)).map(|_| rng.below(KINDS)).collect();
+    if knobs.members < 3 {
+        kinds.extend(GROWTH);
+    }
     let pause = rng.log_between(knobs.election() / 2, 2 * knobs.election());
-    draw(rng, knobs, calm_from, FaultMix { kinds, pause, burst: 0, ..FaultMix::of(rng, knobs, calm_from) }, 2)
+    let mix = FaultMix { kinds, pause, burst: 0, ..FaultMix::draw(rng, knobs, calm_from) };
+    draw(rng, knobs, calm_from, mix, 2)
 }
 
 fn draw(
@@ -146,6 +152,7 @@ fn draw(
         if at >= calm_from {
             break;
         }
+
         let mut drawn = fault(rng, knobs, &mix, *rng.pick(&mix.kinds));
         if let Some(first) = drawn.last()
             && rng.chance(mix.follow_ups)
@@ -154,16 +161,18 @@ fn draw(
         }
         for Timed { at: after, what } in drawn.into_iter().filter(|fault| at + fault.at < calm_from) {
             // A request burst needs no second burst to accompany it.
-            let presses = matches!(what, Fault::Rush { .. });
-            let pressed = !presses && rng.chance(mix.burst);
-            if bursts == bursts_max && presses {
+            let is_burst = matches!(what, Fault::Rush { .. });
+            let wants_burst = !is_burst && rng.chance(mix.burst);
+            if bursts == bursts_max && is_burst {
                 continue;
             }
-            if bursts < bursts_max && pressed {
+            if bursts < bursts_max && wants_burst {
                 // The burst starts just before the fault, so that both resolve their target to the same member.
                 faults.push(Timed { at: at + after, what: burst(rng, &mix, target(&what)) });
             }
-            bursts = bursts_max.min(bursts + usize::from(presses || pressed));
+            if is_burst || wants_burst {
+                bursts = bursts_max.min(bursts + 1);
+            }
             faults.push(Timed { at: at + after + 1, what });
         }
     }
@@ -175,15 +184,20 @@ fn draw(
 pub(super) fn spread(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, faults: &mut Vec<Timed<Fault>>) {
     let rate = *rng.pick(&[0, 50_000, 200_000, 500_000]);
     let mut more = Vec::new();
-    for Timed { at, what } in
-        faults.iter().filter(|fault| !matches!(fault.what, Fault::Rush { .. }) && rng.chance(rate))
-    {
+    for Timed { at, what } in faults.iter() {
+        if matches!(what, Fault::Rush { .. }) || !rng.chance(rate) {
+            continue;
+        }
+
         let mut members: Vec<Address> =
-            (1..=knobs.members).filter(|at| what.who() != Some(Who::At(*at))).collect();
+            (1..=knobs.members).filter(|member| what.who() != Some(Who::At(*member))).collect();
         let gap = *rng.pick(&[0, rng.log_between(1, what.span()), what.span()]);
-        for turn in 1..=rng.between(1, members.len() as u64).min(members.len() as u64) {
+        let copies = rng.between(1, members.len() as u64).min(members.len() as u64);
+        for turn in 1..=copies {
             let member = members.swap_remove(rng.below(members.len() as u64) as usize);
-            more.extend(what.aimed_at(Who::At(member)).map(|what| Timed { at: at + turn * gap, what }));
+            if let Some(copy) = what.aimed_at(Who::At(member)) {
+                more.push(Timed { at: at + turn * gap, what: copy });
+            }
         }
     }
     faults.extend(more.into_iter().filter(|fault| fault.at < calm_from).take(FAULTS_MAX / 2));
@@ -192,11 +206,13 @@ pub(super) fn spread(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros, faul
 /// Draws a fault for `who` that follows another fault or a trigger. It is mostly of one of the numbered kinds in
 /// `usual`, and occasionally of any kind.
 fn following(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, usual: &[u64]) -> Fault {
-    let any = rng.chance(250_000).then(|| simultaneous(rng, knobs, mix, rng.below(KINDS)).pop()).flatten();
-    match any.filter(|fault| !matches!(fault, Fault::Trap { .. } | Fault::Rush { .. })) {
-        Some(fault) => fault.aimed_at(who).unwrap_or(fault),
-        None => simple(rng, knobs, mix, who, *rng.pick(usual)),
+    if rng.chance(250_000)
+        && let Some(fault) = simultaneous(rng, knobs, mix, rng.below(KINDS)).pop()
+        && !matches!(fault, Fault::Trap { .. } | Fault::Rush { .. })
+    {
+        return fault.aimed_at(who).unwrap_or(fault);
     }
+    simple(rng, knobs, mix, who, *rng.pick(usual))
 }
 
 /// Draws one to three faults that follow `first` on the same member. Each begins during the previous fault or shortly
@@ -204,13 +220,15 @@ fn following(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, usual
 fn follow_ups(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, first: &Timed<Fault>) -> Vec<Timed<Fault>> {
     let mut at = first.at;
     let mut span = first.what.span();
-    let next = |_| {
-        at += if rng.chance(300_000) { rng.below(span) } else { span } + rng.log_between(2, mix.election);
+    let mut faults = Vec::new();
+    for _ in 0..rng.between(1, 3) {
+        let into_previous = if rng.chance(300_000) { rng.below(span) } else { span };
+        at += into_previous + rng.log_between(2, mix.election);
         let what = following(rng, knobs, mix, Who::Struck, &FOLLOWING);
         span = what.span();
-        Timed { at, what }
-    };
-    (0..rng.between(1, 3)).map(next).collect()
+        faults.push(Timed { at, what });
+    }
+    faults
 }
 
 /// Returns the member at which to aim a request burst that accompanies `fault`: the fault's target, or the leader if it
@@ -265,8 +283,10 @@ fn simultaneous(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -
             let low = rng.log_between(MS, SECOND);
             let high = rng.log_between(10 * MS, 12 * SECOND);
             let span = mix.span(rng).max(2 * high);
-            let slow = |n| Fault::SlowDisk { who: Who::At(n), sync: (low.min(high), high), span };
-            (1..=knobs.members).filter(|_| rng.chance(750_000)).map(slow).collect()
+            subset(rng, 1..=knobs.members, 750_000)
+                .into_iter()
+                .map(|member| Fault::SlowDisk { who: Who::At(member), sync: (low.min(high), high), span })
+                .collect()
         }
         22 => vec![damage(rng, knobs, mix)],
         23 => vec![Fault::Update { who: who(rng, knobs) }; rng.between(1, 3) as usize],
@@ -329,13 +349,11 @@ fn simple(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, kind: u6
     let down = mix.down(rng, 6 * SECOND);
     // Members that join get the next addresses.
     let last = knobs.members + if rng.chance(150_000) { 2 } else { 0 };
-    let any = || rng.between(1, u64::from(last)) as Address;
-    let operation = || rng.log_between(1, *rng.pick(&[60, 60, 1_000]));
-    let ways = || *rng.pick(&DIRECTIONS);
+    let draw_address = || rng.between(1, u64::from(last)) as Address;
     match kind {
         0 => Fault::Crash { who, power: false, down },
         1 | 2 => Fault::Crash { who, power: true, down },
-        3 | 4 => Fault::CrashInDisk { who, operation: operation(), down: down.max(300 * MS) },
+        3 | 4 => Fault::CrashInDisk { who, operation: disk_operation(rng), down: down.max(300 * MS) },
         5 => Fault::CrashAll { power: rng.chance(700_000), down },
         // Some pauses outlast a lease.
         6 => Fault::Pause {
@@ -343,16 +361,16 @@ fn simple(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, kind: u6
             span: if rng.chance(400_000) { mix.fit(rng, rng.log_between(SECOND, 15 * SECOND)) } else { span },
         },
         7 => {
-            let (inbound, outbound) = ways();
+            let (inbound, outbound) = *rng.pick(&DIRECTIONS);
             Fault::Isolate { who, inbound, outbound, span }
         }
-        8 => Fault::Split { side: (1..=last).filter(|_| rng.chance(500_000)).collect(), span },
-        9 => Fault::CutLink { from: any(), to: any(), span },
+        8 => Fault::Split { side: subset(rng, 1..=last, 500_000), span },
+        9 => Fault::CutLink { from: draw_address(), to: draw_address(), span },
         10 => Fault::Weather { link: bad_link(rng, knobs), span: span * 2 },
         11 => Fault::Stall { who, span },
         12 => Fault::DiskError {
             who,
-            operation: operation(),
+            operation: disk_operation(rng),
             errno: *rng.pick(&ERRNOS),
             down: down.max(300 * MS),
         },
@@ -360,7 +378,7 @@ fn simple(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, kind: u6
             let slowest = rng.log_between(10 * MS, 2 * SECOND);
             Fault::SlowDisk { who, sync: (rng.log_between(MS, slowest), slowest), span }
         }
-        14 => Fault::MoveLeader { to: any() },
+        14 => Fault::MoveLeader { to: draw_address() },
         15 => Fault::ClockRate {
             who,
             rate: rng.between(1_000_000 - knobs.drift_ppm / 2, 1_000_000 + knobs.drift_ppm / 2),
@@ -368,10 +386,16 @@ fn simple(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, who: Who, kind: u6
         },
         16 => hold(rng, who, span),
         _ => {
-            let (inbound, outbound) = ways();
+            let (inbound, outbound) = *rng.pick(&DIRECTIONS);
             Fault::Lag { who, inbound, outbound, link: slow(rng, knobs, mix), span }
         }
     }
+}
+
+/// Draws after how many operations a disk fails.
+fn disk_operation(rng: &Rng) -> u64 {
+    let latest = *rng.pick(&[60, 60, 1_000]);
+    rng.log_between(1, latest)
 }
 
 /// Draws a fault that holds back the inbound or outbound messages of `who` for `span`.
@@ -396,10 +420,7 @@ fn seesaw(rng: &Rng, mix: &FaultMix) -> Vec<Fault> {
         span: rng.log_between(mix.election, mix.election * 4),
         back: rng.chance(500_000),
     };
-    match rng.chance(600_000) {
-        true => vec![burst_during(rng, mix, &fault), fault],
-        false => vec![fault],
-    }
+    if rng.chance(600_000) { vec![burst_during(rng, mix, &fault), fault] } else { vec![fault] }
 }
 
 /// Draws faults that make a member, usually a follower, fall behind during a request burst. It then gets the missed
@@ -438,9 +459,9 @@ fn leader_outage(rng: &Rng, mix: &FaultMix) -> Vec<Timed<Fault>> {
         3 => Fault::Isolate { who, inbound: true, outbound: true, span },
         _ => Fault::Stall { who, span },
     };
-    let whole = after + span + SECOND;
-    let pause = rng.log_between(whole / 60, whole / 20);
-    let burst = Fault::Rush { who, pause, span: whole, looks: rng.chance(500_000), leases: true };
+    let burst_span = after + span + SECOND;
+    let pause = rng.log_between(burst_span / 60, burst_span / 20);
+    let burst = Fault::Rush { who, pause, span: burst_span, looks: rng.chance(500_000), leases: true };
     vec![Timed { at: 0, what: burst }, Timed { at: after, what }]
 }
 
@@ -473,7 +494,7 @@ fn leader_transfer(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix) -> Vec<Fa
 /// that is triggered while they are in progress.
 fn change(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<Fault> {
     let down = mix.down(rng, 6 * SECOND);
-    let one = || match kind {
+    let draw_change = || match kind {
         25 | 26 => Fault::Replace { who: who(rng, knobs), learner: rng.chance(500_000), down },
         27 => Fault::Leave { who: who(rng, knobs), linger: rng.log_between(1, 10 * SECOND) },
         _ => match rng.below(3) {
@@ -481,15 +502,16 @@ fn change(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, kind: u64) -> Vec<
             _ => Fault::Join { learner: false, promote: false },
         },
     };
-    let mut faults = vec![one()];
+    let mut faults = vec![draw_change()];
     if rng.chance(300_000) {
-        faults.push(one());
+        faults.push(draw_change());
     }
     if rng.chance(700_000) {
         // A joining member causes one membership change when it is added, and another when it is promoted.
-        let (on, skip) = match rng.chance(600_000) {
-            true => (Moment::Asked, 0),
-            false => (Moment::Changes, rng.below(2 * u64::from(knobs.members) + 2)),
+        let (on, skip) = if rng.chance(600_000) {
+            (Moment::Asked, 0)
+        } else {
+            (Moment::Changes, rng.below(2 * u64::from(knobs.members) + 2))
         };
         faults.push(trap_on(rng, knobs, mix, on, skip));
     }
@@ -517,13 +539,12 @@ fn trap_on(rng: &Rng, knobs: &ClusterSettings, mix: &FaultMix, on: Moment, skip:
 }
 
 fn bad_link(rng: &Rng, knobs: &ClusterSettings) -> Link {
-    let rate = |odds: u32, max: u64| if rng.chance(odds) { rng.log_between(1_000, max) as u32 } else { 0 };
     Link {
-        loss: rate(500_000, 900_000),
-        twice: rate(500_000, 500_000),
+        loss: link_rate(rng, 500_000, 900_000),
+        twice: link_rate(rng, 500_000, 500_000),
         delay: (50, rng.log_between(1_000, knobs.tick_ms * MS * 3)),
-        late: rate(500_000, 200_000),
-        echoes: rate(300_000, 500_000),
+        late: link_rate(rng, 500_000, 200_000),
+        echoes: link_rate(rng, 300_000, 500_000),
         echo_after: echo_after(rng, knobs.election()),
         ..Link::default()
     }

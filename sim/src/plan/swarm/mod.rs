@@ -52,8 +52,9 @@ impl Swarm {
         if !self.fair_weather {
             knobs.tuning = tuning::tuning(&Rng::of(seed, "tuning"));
             threads(&Rng::of(seed, "threads"), &mut knobs);
-            often(&Rng::of(seed, "progress"), &mut knobs);
+            frequent_progress(&Rng::of(seed, "progress"), &mut knobs);
         }
+
         let operators = Rng::of(seed, "operators");
         let calm_from = rng.between(self.stormy / 4, self.stormy);
         let mut faults = Vec::new();
@@ -65,6 +66,7 @@ impl Swarm {
             faults::spread(&Rng::of(seed, "spread"), &knobs, calm_from, &mut faults);
             faults.sort_by_key(|fault| fault.at);
         }
+
         let clients = clients(&rng, &knobs, calm_from, self.steps_max);
         let certificates = Rng::of(seed, "certificates");
         if knobs.auth && certificates.chance(400_000) {
@@ -148,7 +150,8 @@ impl Swarm {
         if rng.chance(300_000) {
             knobs.stops = (200_000, 20 * MS);
         }
-        let kept = [
+
+        let allowed = [
             ScenarioOption::Priorities,
             ScenarioOption::Transport,
             ScenarioOption::TableFiles,
@@ -157,10 +160,10 @@ impl Swarm {
             ScenarioOption::Relay,
             ScenarioOption::VariedFaults,
         ];
-        let mut extras = ScenarioOption::drawn(seed);
-        extras.retain(|extra| kept.contains(extra));
-        extras.insert(ScenarioOption::FillingDisks);
-        Scenario::new(Plan { seed, knobs, faults: Vec::new(), clients: Vec::new(), calm_from: 0 }, extras)
+        let mut options = ScenarioOption::drawn(seed);
+        options.retain(|option| allowed.contains(option));
+        options.insert(ScenarioOption::FillingDisks);
+        Scenario::new(Plan { seed, knobs, faults: Vec::new(), clients: Vec::new(), calm_from: 0 }, options)
     }
 
     /// Returns the dense scenario for `seed`: a very short run that stresses the state machine and the API, and spends
@@ -168,7 +171,7 @@ impl Swarm {
     pub fn dense(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "dense");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 1, 1, 3, 3]) };
-        dense::world(&rng, seed, knobs(&rng, members), !self.fair_weather)
+        dense::scenario(&rng, seed, knobs(&rng, members), !self.fair_weather)
     }
 
     /// Returns the consensus scenario for `seed`: a short run that stresses Raft, membership and storage, with a light
@@ -176,14 +179,14 @@ impl Swarm {
     pub(crate) fn consensus(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "consensus");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 2, 3, 3, 3, 3, 3, 5]) };
-        consensus::world(&rng, seed, knobs(&rng, members), !self.fair_weather)
+        consensus::scenario(&rng, seed, knobs(&rng, members), !self.fair_weather)
     }
 
     /// Returns a scenario that is rerun with a power loss at each disk operation of one procedure. `turn % 4` selects
     /// the procedure: a snapshot install, a repair, a forced start, or a takeover and a restore.
     pub fn power_losses(&self, seed: u64, turn: u64) -> Scenario {
         let rng = Rng::of(seed, "power losses");
-        recoveries::world(&rng, seed, turn, knobs(&rng, 3))
+        recoveries::scenario(&rng, seed, turn, knobs(&rng, 3))
     }
 
     /// Returns the tiny scenario for `seed`: a short run in which all clients use one feature and contend for the same
@@ -194,7 +197,7 @@ impl Swarm {
             if self.members > 0 { self.members } else { *rng.pick(&[1, 1, 1, 2, 3, 3, 3, 3, 3, 5]) };
         let mut knobs = knobs(&rng, members);
         knobs.tuning = tuning::tuning(&rng);
-        let mut scenario = tiny::world(&rng, seed, knobs, self.stormy);
+        let mut scenario = tiny::scenario(&rng, seed, knobs, self.stormy);
         let plan = &mut scenario.plan;
         if !self.fair_weather && rng.chance(700_000) {
             plan.faults = faults::faults(&rng, &plan.knobs, plan.calm_from);
@@ -205,8 +208,11 @@ impl Swarm {
             scenario.extras.extend(ScenarioOption::drawn(seed));
         }
         tiny::set_up_users_first(plan, self.stormy);
-        let each = (self.steps_max as usize / plan.clients.len()).max(1);
-        plan.clients.iter_mut().for_each(|steps| steps.truncate(each));
+
+        let steps_per_client = (self.steps_max as usize / plan.clients.len()).max(1);
+        for steps in &mut plan.clients {
+            steps.truncate(steps_per_client);
+        }
         scenario
     }
 }
@@ -249,9 +255,9 @@ fn knobs(rng: &Rng, members: u32) -> ClusterSettings {
         link: Link {
             delay: (rng.log_between(50, 1_000), rng.log_between(1_000, delay_max)),
             // Some networks delay and duplicate messages throughout the fault phase.
-            late: if rng.chance(200_000) { rng.log_between(1_000, 100_000) as u32 } else { 0 },
-            twice: if rng.chance(200_000) { rng.log_between(1_000, 100_000) as u32 } else { 0 },
-            echoes: if rng.chance(200_000) { rng.log_between(1_000, 300_000) as u32 } else { 0 },
+            late: link_rate(rng, 200_000, 100_000),
+            twice: link_rate(rng, 200_000, 100_000),
+            echoes: link_rate(rng, 200_000, 300_000),
             echo_after: echo_after(rng, tick_ms * election_ticks * MS),
             ..Link::default()
         },
@@ -272,9 +278,9 @@ fn knobs(rng: &Rng, members: u32) -> ClusterSettings {
 
 /// Draws how often members' threads are preempted, and whether backend reads are slow, and stores both in `knobs`.
 fn threads(rng: &Rng, knobs: &mut ClusterSettings) {
-    let often = *rng.pick(&[(20_000, 400 * MS), (200_000, 50 * MS), (1_000_000, 5 * MS)]);
+    let (chance, span_max) = *rng.pick(&[(20_000, 400 * MS), (200_000, 50 * MS), (1_000_000, 5 * MS)]);
     if rng.chance(600_000) {
-        knobs.stops = (often.0, rng.log_between(MS, often.1));
+        knobs.stops = (chance, rng.log_between(MS, span_max));
     }
     if rng.chance(150_000) {
         slow_rows(rng, knobs);
@@ -292,11 +298,28 @@ fn slow_rows(rng: &Rng, knobs: &mut ClusterSettings) {
 }
 
 /// In some runs, shortens the interval of watch progress notifications to about one Raft tick or less.
-fn often(rng: &Rng, knobs: &mut ClusterSettings) {
+fn frequent_progress(rng: &Rng, knobs: &mut ClusterSettings) {
     if rng.chance(150_000) {
         // A lagging watch task must keep up with the notifications, or events wait behind a full queue of them.
         knobs.watch_progress_ms = rng.log_between(1, 2 * knobs.tick_ms).max(4 * knobs.lag.1 / MS);
     }
+}
+
+/// Returns a random subset of `items` in their order. Each is included with `chance` in a million.
+fn subset<T>(rng: &Rng, items: impl IntoIterator<Item = T>, chance: u32) -> Vec<T> {
+    let mut chosen = Vec::new();
+    for item in items {
+        if rng.chance(chance) {
+            chosen.push(item);
+        }
+    }
+    chosen
+}
+
+/// Draws how many of a million messages a link mistreats in one way. With `chance` in a million that is between 1,000
+/// and `max`, and otherwise none.
+fn link_rate(rng: &Rng, chance: u32, max: u64) -> u32 {
+    if rng.chance(chance) { rng.log_between(1_000, max) as u32 } else { 0 }
 }
 
 /// Draws the minimum and maximum delay of a message's late duplicate (`Link::echo_after`). The minimum is at most the

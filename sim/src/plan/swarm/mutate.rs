@@ -25,9 +25,9 @@ pub(crate) fn mutate(rng: &Rng, mut scenario: Scenario) -> Scenario {
             // The same plan with other delays, task orders and injected pauses.
             0 => scenario.plan.seed = rng.bits() >> 16,
             1 => {
-                let (extra, _) = *rng.pick(&ScenarioOption::chances());
-                if !scenario.extras.remove(&extra) {
-                    scenario.extras.insert(extra);
+                let (option, _) = *rng.pick(&ScenarioOption::chances());
+                if !scenario.extras.remove(&option) {
+                    scenario.extras.insert(option);
                 }
             }
             2..6 => change_faults(rng, &mut scenario.plan),
@@ -38,25 +38,32 @@ pub(crate) fn mutate(rng: &Rng, mut scenario: Scenario) -> Scenario {
 }
 
 fn change_faults(rng: &Rng, plan: &mut Plan) {
-    let at = rng.below(plan.faults.len() as u64) as usize;
+    let position = rng.below(plan.faults.len() as u64) as usize;
     let shift = rng.log_between(1, SHIFT_MAX);
-    let behind = plan.faults.get(at).map_or_else(
-        || rng.below(plan.calm_from),
-        |fault| fault.at + shift + if rng.chance(500_000) { fault.what.span() } else { 0 },
-    );
+    let added_at = match plan.faults.get(position) {
+        Some(fault) if rng.chance(500_000) => fault.at + shift + fault.what.span(),
+        Some(fault) => fault.at + shift,
+        None => rng.below(plan.calm_from),
+    };
+
     match rng.below(5) {
-        0 if at < plan.faults.len() => drop(plan.faults.remove(at)),
-        1 if at < plan.faults.len() => {
-            let when = &mut plan.faults[at].at;
+        0 if position < plan.faults.len() => {
+            plan.faults.remove(position);
+        }
+        1 if position < plan.faults.len() => {
+            let when = &mut plan.faults[position].at;
             *when = if rng.chance(500_000) { *when + shift } else { when.saturating_sub(shift) };
         }
         // Add a copy of one of the plan's faults, or a new fault, right after the start or end of another.
-        own @ 0..5 if plan.faults.len() < FAULTS_MAX => {
-            let from =
-                if own == 2 { plan.faults.clone() } else { faults::faults(rng, &plan.knobs, plan.calm_from) };
-            if !from.is_empty() && behind < plan.calm_from {
-                let mut fault = rng.pick(&from).clone();
-                fault.at = behind;
+        choice @ 0..5 if plan.faults.len() < FAULTS_MAX => {
+            let candidates = if choice == 2 {
+                plan.faults.clone()
+            } else {
+                faults::faults(rng, &plan.knobs, plan.calm_from)
+            };
+            if !candidates.is_empty() && added_at < plan.calm_from {
+                let mut fault = rng.pick(&candidates).clone();
+                fault.at = added_at;
                 plan.faults.push(fault);
             }
         }
@@ -74,8 +81,11 @@ fn change_steps(rng: &Rng, plan: &mut Plan) {
     };
     let Some(steps) = plan.clients.get_mut(client) else { return };
     if rng.chance(500_000) {
-        added.iter_mut().for_each(|step| step.wait = 0);
+        for step in &mut added {
+            step.wait = 0;
+        }
     }
+
     let from = rng.below(steps.len() as u64 + 1) as usize;
     let removed =
         if added.is_empty() || rng.chance(500_000) { rng.log_between(1, CHUNK_MAX) as usize } else { 0 };
@@ -85,9 +95,11 @@ fn change_steps(rng: &Rng, plan: &mut Plan) {
 
 /// Returns a random sequence of at most `CHUNK_MAX` consecutive steps from one of the `clients`.
 fn chunk(rng: &Rng, clients: &[Vec<Step>]) -> Vec<Step> {
-    let steps = clients.get(rng.below(clients.len() as u64) as usize).map_or(&[][..], Vec::as_slice);
+    let client = rng.below(clients.len() as u64) as usize;
+    let steps = clients.get(client).map(Vec::as_slice).unwrap_or_default();
     let from = rng.below(steps.len() as u64) as usize;
-    steps.iter().skip(from).take(rng.log_between(1, CHUNK_MAX) as usize).cloned().collect()
+    let count = rng.log_between(1, CHUNK_MAX) as usize;
+    steps.iter().skip(from).take(count).cloned().collect()
 }
 
 #[cfg(test)]

@@ -70,12 +70,14 @@ pub(super) fn add(scenario: &mut Scenario, has_faults: bool) {
 
 /// Estimates the time that `steps` take.
 fn duration(steps: &[PrologueStep], knobs: &ClusterSettings) -> Micros {
-    let of_step = |step: &PrologueStep| match step {
-        PrologueStep::Request { .. } | PrologueStep::ChangeQuota => knobs.write_time(),
-        PrologueStep::Fault { fault, .. } => fault.span() + knobs.election(),
-        PrologueStep::RollBack { .. } => 3 * knobs.election(),
-    };
-    steps.iter().map(of_step).sum()
+    steps
+        .iter()
+        .map(|step| match step {
+            PrologueStep::Request { .. } | PrologueStep::ChangeQuota => knobs.write_time(),
+            PrologueStep::Fault { fault, .. } => fault.span() + knobs.election(),
+            PrologueStep::RollBack { .. } => 3 * knobs.election(),
+        })
+        .sum()
 }
 
 fn by_root(action: Action) -> PrologueStep {
@@ -125,8 +127,10 @@ fn users(plan: &mut Plan) -> Vec<PrologueStep> {
 /// Draws writes of the keys that the plan's clients use and of further keys, with a compaction among them.
 fn history(rng: &Rng) -> Vec<PrologueStep> {
     let size = *rng.pick(&[0, 0, 100, 1_000]);
-    let own_keys = (0..rng.log_between(1, 12) as u8).map(|number| put(FIRST_OWN_KEY + number, size, None));
-    let mut actions: Vec<Action> = own_keys.collect();
+    let own_keys = rng.log_between(1, 12) as u8;
+    let mut actions: Vec<Action> =
+        (0..own_keys).map(|number| put(FIRST_OWN_KEY + number, size, None)).collect();
+
     let writes = rng.between(4, 12);
     let compacted_after = rng.below(writes);
     for number in 0..writes {
@@ -150,11 +154,12 @@ fn history(rng: &Rng) -> Vec<PrologueStep> {
 /// Draws the leases of the plan's first two slots. The first gets the keys of both [`OWNERS`], which only root can
 /// attach to one lease. They last for most of the time `remaining`.
 fn leases(rng: &Rng, remaining: Micros) -> Vec<PrologueStep> {
-    let ttl = || 1 + (rng.between(remaining / 2, remaining) / SECOND) as i64;
-    let mut actions = vec![Action::Grant { lease: 0, ttl: ttl() }, put(0, 0, Some(0)), put(1, 0, Some(0))];
+    let draw_ttl = || 1 + (rng.between(remaining / 2, remaining) / SECOND) as i64;
+    let mut actions =
+        vec![Action::Grant { lease: 0, ttl: draw_ttl() }, put(0, 0, Some(0)), put(1, 0, Some(0))];
     if rng.chance(500_000) {
         let key = *rng.pick(&[0, 1, 2, FIRST_OWN_KEY]);
-        actions.extend([Action::Grant { lease: 1, ttl: ttl() }, put(key, 0, Some(1))]);
+        actions.extend([Action::Grant { lease: 1, ttl: draw_ttl() }, put(key, 0, Some(1))]);
     }
     actions.into_iter().map(by_root).collect()
 }
@@ -168,7 +173,7 @@ fn past(rng: &Rng, knobs: &ClusterSettings) -> PrologueStep {
     if knobs.members < 3 {
         return PrologueStep::Fault { fault: Fault::Crash { who: Who::Leader, power, down: MS }, writes: 2 };
     }
-    let isolate = |who, span| Fault::Isolate { who, inbound: true, outbound: true, span };
+
     let fault = match rng.below(10) {
         0 => return PrologueStep::RollBack { writes },
         // The old leader keeps uncommitted entries of its term.
@@ -186,9 +191,18 @@ fn past(rng: &Rng, knobs: &ClusterSettings) -> PrologueStep {
     PrologueStep::Fault { fault, writes }
 }
 
+/// Returns the fault that cuts all links of `who` for `span`.
+fn isolate(who: Who, span: Micros) -> Fault {
+    Fault::Isolate { who, inbound: true, outbound: true, span }
+}
+
+/// Draws a number that is less than `distance` below one of the [`BOUNDARIES`].
+fn near_boundary(rng: &Rng, distance: u64) -> u64 {
+    rng.pick(&BOUNDARIES) - rng.below(distance)
+}
+
 /// Draws counters and clocks that are about to cross a boundary, or are merely large.
 fn age(rng: &Rng, plan: &Plan) -> Age {
-    let near_boundary = |distance| rng.pick(&BOUNDARIES) - rng.below(distance);
     let mut age = Age::default();
     if rng.chance(300_000) {
         let ten_years_ms = 10 * 365 * 24 * 3_600_000;
@@ -200,7 +214,8 @@ fn age(rng: &Rng, plan: &Plan) -> Age {
     if rng.chance(250_000) && !plan.changes_members() {
         // Members ignore a term that is 2^32 ahead of their own, which 136 years of elections would not reach.
         let term = rng.pick(&[1 << 16, 1 << 31]) - rng.below(4);
-        age.counters = Some(Counters { term, index: near_boundary(100), revision: near_boundary(60) });
+        age.counters =
+            Some(Counters { term, index: near_boundary(rng, 100), revision: near_boundary(rng, 60) });
     }
     age
 }

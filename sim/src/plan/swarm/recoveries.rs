@@ -16,7 +16,7 @@ const STEPS_MAX: u64 = 24;
 
 /// Draws a scenario for power-loss testing. `turn % 4` selects its procedure: a snapshot install, a repair, a forced
 /// start, or a takeover and a restore. `usual` supplies the cluster settings that are not overridden.
-pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: ClusterSettings) -> Scenario {
+pub(super) fn scenario(rng: &Rng, seed: u64, turn: u64, usual: ClusterSettings) -> Scenario {
     let knobs = ClusterSettings {
         auth: false,
         quota_bytes: 0,
@@ -34,7 +34,7 @@ pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: ClusterSettings) -> 
     let written = begin + 300 * MS;
     // With these writes, the log outgrows what the leader keeps for a follower, and what the WAL keeps.
     let burst = Fault::Rush { who: Who::Leader, pause: 8 * MS, span: 250 * MS, looks: false, leases: false };
-    let at = |at, what| vec![Timed { at: begin, what: burst.clone() }, Timed { at, what }];
+    let with_burst = |at, what| vec![Timed { at: begin, what: burst.clone() }, Timed { at, what }];
     let (faults, options): (_, &[ScenarioOption]) = match turn % 4 {
         0 => {
             let forms: [&[ScenarioOption]; 4] = [
@@ -43,14 +43,17 @@ pub(super) fn world(rng: &Rng, seed: u64, turn: u64, usual: ClusterSettings) -> 
                 &[ScenarioOption::Transport],
                 &[ScenarioOption::Transport, ScenarioOption::TableFiles],
             ];
-            (at(begin, Fault::Crash { who, power: true, down: written - begin }), *rng.pick(&forms))
+            (with_burst(begin, Fault::Crash { who, power: true, down: written - begin }), *rng.pick(&forms))
         }
-        1 if rng.chance(750_000) => (at(written, Fault::LoseTables { who, down: MS }), &[]),
+        1 if rng.chance(750_000) => (with_burst(written, Fault::LoseTables { who, down: MS }), &[]),
         // An even `file` selects the WAL's last segment.
-        1 => (at(written, Fault::Rot { who, file: 0, offset: rng.below(512), mask: 1, down: MS }), &[]),
+        1 => {
+            (with_burst(written, Fault::Rot { who, file: 0, offset: rng.below(512), mask: 1, down: MS }), &[])
+        }
         2 => (Vec::new(), &[ScenarioOption::ForceNewCluster]),
-        _ => (at(written, Fault::Backup { who, pause: 0 }), &[ScenarioOption::Takeovers]),
+        _ => (with_burst(written, Fault::Backup { who, pause: 0 }), &[ScenarioOption::Takeovers]),
     };
+
     let clients = contending_clients(rng, &knobs, written, Feature::Keys, STEPS_MAX);
     let plan = Plan { seed, knobs, faults, clients, calm_from: written + 3 * SECOND };
     let always = [

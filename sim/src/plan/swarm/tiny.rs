@@ -16,7 +16,7 @@ use crate::{
 const STEPS_MAX: u64 = 240;
 
 /// Draws a tiny scenario with clients but no faults; the caller adds those. Its fault phase lasts at most `stormy`.
-pub(super) fn world(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Micros) -> Scenario {
+pub(super) fn scenario(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Micros) -> Scenario {
     let feature = *rng.pick(&Feature::ALL);
     knobs.auth = feature == Feature::Auth;
     shrink_limits(rng, &mut knobs);
@@ -31,8 +31,10 @@ pub(super) fn world(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Mi
     let clients = contending_clients(rng, &knobs, calm_from, feature, STEPS_MAX);
     let mut scenario =
         Scenario::with_drawn_options(Plan { seed, knobs, faults: Vec::new(), clients, calm_from });
-    for (extra, share) in [(ScenarioOption::Holds, 700_000), (ScenarioOption::EarlyEnd, 950_000)] {
-        scenario.extras.extend(rng.chance(share).then_some(extra));
+    for (option, chance) in [(ScenarioOption::Holds, 700_000), (ScenarioOption::EarlyEnd, 950_000)] {
+        if rng.chance(chance) {
+            scenario.extras.insert(option);
+        }
     }
     scenario.with_drawn_checks()
 }
@@ -42,16 +44,29 @@ pub(super) fn world(rng: &Rng, seed: u64, mut knobs: ClusterSettings, stormy: Mi
 /// `stormy`.
 pub(super) fn set_up_users_first(plan: &mut Plan, stormy: Micros) {
     let knobs = &plan.knobs;
-    let Some((admin, others)) = plan.clients.split_last_mut().filter(|_| knobs.auth) else { return };
-    let setup = admin.iter().take_while(|step| !matches!(step.action, Action::Auth(AuthStep::Enable)));
-    let commit = knobs.write_time();
+    if !knobs.auth {
+        return;
+    }
+    let Some((admin, others)) = plan.clients.split_last_mut() else { return };
+
+    // The administrator's first step makes it root, and its wait is replaced below.
+    let setup_time: Micros = admin
+        .iter()
+        .take_while(|step| !matches!(step.action, Action::Auth(AuthStep::Enable)))
+        .skip(1)
+        .map(|step| step.wait + knobs.write_time())
+        .sum();
     let elected = knobs.first_leader_by();
-    let done = elected + setup.skip(1).map(|step| step.wait + commit).sum::<Micros>();
-    let done = done.min(stormy - plan.calm_from);
+    let delay = (elected + setup_time).min(stormy - plan.calm_from);
+
     admin[0].wait = elected;
-    others.iter_mut().for_each(|steps| steps[0].wait += done);
-    plan.faults.iter_mut().for_each(|fault| fault.at += done);
-    plan.calm_from += done;
+    for steps in others {
+        steps[0].wait += delay;
+    }
+    for fault in &mut plan.faults {
+        fault.at += delay;
+    }
+    plan.calm_from += delay;
 }
 
 /// Lowers the limits in `knobs` so that three keys and a hundred entries reach them, and shortens the timeouts to fit a
@@ -66,22 +81,22 @@ fn shrink_limits(rng: &Rng, knobs: &mut ClusterSettings) {
     knobs.token_ttl = knobs.token_ttl.min(2);
     knobs.lease_checkpoint_ms = rng.log_between(300, 3_000);
     knobs.compaction_pause_ms = *rng.pick(&[0, 1, 10, 100]);
-    let often = || rng.chance(600_000);
-    if often() {
+
+    if rng.chance(600_000) {
         knobs.snapshot_entries = rng.log_between(5, 30);
         knobs.catchup_entries = rng.log_between(1, 8);
         knobs.segment_bytes = rng.log_between(2_048, 8_192);
     }
-    if often() {
+    if rng.chance(600_000) {
         knobs.compaction_batch = rng.between(1, 3) as usize;
     }
-    if often() {
+    if rng.chance(600_000) {
         knobs.watch_progress_ms = rng.log_between(50, 800);
     }
-    if often() {
+    if rng.chance(600_000) {
         knobs.tuning.chunk_keys_max = rng.between(1, 2) as usize;
     }
-    if often() {
+    if rng.chance(600_000) {
         knobs.tuning.values_bytes_max = 1;
         knobs.tuning.unread_bytes_max = 1;
     }

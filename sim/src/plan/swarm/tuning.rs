@@ -19,28 +19,28 @@ pub fn tuning(rng: &Rng) -> Tuning {
     if rng.chance(400_000) {
         return tuning;
     }
-    let small = |limit: &mut usize, low: u64, high: u64| {
+    let maybe_shrink = |limit: &mut usize, low: u64, high: u64| {
         if rng.chance(500_000) {
             *limit = rng.log_between(low, high) as usize;
         }
     };
-    small(&mut tuning.values_bytes_max, 1, 16 << 10);
-    small(&mut tuning.unread_bytes_max, 1, 4 << 10);
-    small(&mut tuning.chunk_keys_max, 1, 32);
-    small(&mut tuning.chunk_bytes_max, 1, 8 << 10);
-    small(&mut tuning.append_bytes_max, 1, 16 << 10);
-    small(&mut tuning.inflight_max, 1, 16);
-    small(&mut tuning.inflight_bytes_max, 1, 64 << 10);
-    small(&mut tuning.committed_bytes_max, 1, 16 << 10);
-    small(&mut tuning.run_entries_max, 1, 64);
-    small(&mut tuning.history_revisions_max, 16, 64);
-    small(&mut tuning.history_bytes_max, 4 << 10, 16 << 10);
-    small(&mut tuning.stream_bytes_max, 1_024, 256 << 10);
-    small(&mut tuning.frames_max, 8, 64);
-    small(&mut tuning.snapshot_frame_bytes_max, 1, 64 << 10);
-    small(&mut tuning.revokes_max, 8, 64);
-    small(&mut tuning.fragment_bytes_max, 64, 4 << 10);
-    small(&mut tuning.backup_piece_bytes_max, 1, 64 << 10);
+    maybe_shrink(&mut tuning.values_bytes_max, 1, 16 << 10);
+    maybe_shrink(&mut tuning.unread_bytes_max, 1, 4 << 10);
+    maybe_shrink(&mut tuning.chunk_keys_max, 1, 32);
+    maybe_shrink(&mut tuning.chunk_bytes_max, 1, 8 << 10);
+    maybe_shrink(&mut tuning.append_bytes_max, 1, 16 << 10);
+    maybe_shrink(&mut tuning.inflight_max, 1, 16);
+    maybe_shrink(&mut tuning.inflight_bytes_max, 1, 64 << 10);
+    maybe_shrink(&mut tuning.committed_bytes_max, 1, 16 << 10);
+    maybe_shrink(&mut tuning.run_entries_max, 1, 64);
+    maybe_shrink(&mut tuning.history_revisions_max, 16, 64);
+    maybe_shrink(&mut tuning.history_bytes_max, 4 << 10, 16 << 10);
+    maybe_shrink(&mut tuning.stream_bytes_max, 1_024, 256 << 10);
+    maybe_shrink(&mut tuning.frames_max, 8, 64);
+    maybe_shrink(&mut tuning.snapshot_frame_bytes_max, 1, 64 << 10);
+    maybe_shrink(&mut tuning.revokes_max, 8, 64);
+    maybe_shrink(&mut tuning.fragment_bytes_max, 64, 4 << 10);
+    maybe_shrink(&mut tuning.backup_piece_bytes_max, 1, 64 << 10);
     // With one entry per append and one append in flight, slow links would carry about three entries a second: too few
     // to finish.
     if tuning.append_bytes_max < SMALL_APPEND_BYTES {

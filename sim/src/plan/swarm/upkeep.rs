@@ -44,10 +44,13 @@ pub fn work(rng: &Rng, knobs: &ClusterSettings, calm_from: Micros) -> Vec<Timed<
             0 => {
                 // Some backups take long, and others begin meanwhile.
                 let pause = rng.log_between(1, 200 * MS);
-                let more = (0..rng.below(3))
-                    .map(|n| Timed { at: at + (n + 1) * pause, what: Fault::Backup { who, pause: 1 } });
                 work.push(Timed { at, what: Fault::Backup { who, pause } });
-                work.extend(more.filter(|more| more.at < calm_from));
+                for number in 1..=rng.below(3) {
+                    let later = at + number * pause;
+                    if later < calm_from {
+                        work.push(Timed { at: later, what: Fault::Backup { who, pause: 1 } });
+                    }
+                }
             }
             1 => work.push(Timed { at, what: Fault::Move { who, down } }),
             _ => work.push(Timed { at, what: Fault::Flags { who, down, flags: flags(rng) } }),
