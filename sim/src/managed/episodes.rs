@@ -8,7 +8,7 @@ use kontiki::server::api::MemberApi as _;
 
 use super::{
     oracles::{Client, PODS_MAX},
-    plan::{Action, Plan},
+    plan::{Action, Plan, draw_pod},
     pods::{FORCE, FORCING, Pods, SECOND},
 };
 use crate::{
@@ -55,24 +55,28 @@ pub(super) async fn run(pods: Pods, plan: Plan) {
             Operator { pods: pods.clone(), client: client.clone(), rng, faulty: episode.faults };
         client.take_longest_gap();
         let replaced = operator.perform(&episode.action, replicas).await;
-        let available =
+        let must_be_available =
             !episode.faults && !matches!(episode.action, Action::Install { .. } | Action::LoseAllBut(_));
         replicas = episode.action.replicas_after(replicas);
-        let before = std::mem::replace(&mut ids, client.converge(replicas).await);
-        for (pod, (old, new)) in (1..).zip(before.iter().zip(&ids)) {
-            if !replaced.contains(&pod) {
-                judge::judged!("identity");
+
+        let old_ids = ids;
+        ids = client.converge(replicas).await;
+        for (pod, (old, new)) in (1..).zip(old_ids.iter().zip(&ids)) {
+            if replaced.contains(&pod) {
+                continue;
             }
-            if old != new && !replaced.contains(&pod) {
+            judge::judged!("identity");
+            if old != new {
                 pods.fail(format!("identity: m{pod} was member {old} and is {new} now"));
             }
         }
+
         let gap = client.take_longest_gap();
-        if available {
+        if must_be_available {
             judge::judged!("available");
-        }
-        if available && gap > GAP_MAX {
-            pods.fail(format!("available: no write for {} s, without a fault", gap / SECOND));
+            if gap > GAP_MAX {
+                pods.fail(format!("available: no write for {} s, without a fault", gap / SECOND));
+            }
         }
     }
 }
@@ -104,10 +108,6 @@ impl Operator {
         if self.rng.chance(400_000) { 0 } else { self.rng.below(max) }
     }
 
-    fn any(&self, replicas: u32) -> Address {
-        self.rng.between(1, replicas.into()) as Address
-    }
-
     /// If the episode has faults, kills pods and cuts links for `FAULTS_FOR`. Then heals the network and all disks.
     async fn faults(&self, replicas: u32) {
         let pods = &self.pods;
@@ -115,13 +115,13 @@ impl Operator {
         let until = pods.host.now() + if self.faulty { FAULTS_FOR } else { 0 };
         let pause_max = rng.between(SECOND / 2, 4 * SECOND);
         while pods.host.now() < until {
-            let pod = self.any(replicas);
-            let left = until - pods.host.now();
+            let pod = draw_pod(rng, replicas);
+            let time_left = until - pods.host.now();
             match rng.below(7) {
                 0..=2 => {
                     let end = *rng.pick(&[End::Kill, End::Power]);
                     pods.log(format!("m{pod} is killed: {end:?}"));
-                    pods.kill(pod, end, self.delay(left));
+                    pods.kill(pod, end, self.delay(time_left));
                 }
                 3 => pods.disk(pod).crash_at(pods.disk(pod).operations() + rng.below(40)),
                 4 | 5 => {
@@ -129,8 +129,8 @@ impl Operator {
                         (1..=replicas).filter(|other| *other == pod || rng.chance(250_000)).collect();
                     let one_way = rng.chance(250_000);
                     pods.log(format!("{side:?} are cut off, one way: {one_way}"));
-                    for (inside, outside) in side.iter().flat_map(|a| (1..=PODS_MAX).map(move |b| (*a, b))) {
-                        if !side.contains(&outside) {
+                    for &inside in &side {
+                        for outside in (1..=PODS_MAX).filter(|other| !side.contains(other)) {
                             pods.net.set_link(inside, outside, |link| link.cut = true);
                             pods.net.set_link(outside, inside, |link| link.cut |= !one_way);
                         }
@@ -141,8 +141,9 @@ impl Operator {
                     pods.net.heal(pods.net.usual());
                 }
             }
-            pods.host.sleep(rng.below(pause_max).min(left) + 1).await;
+            pods.host.sleep(rng.below(pause_max).min(time_left) + 1).await;
         }
+
         pods.net.heal(pods.net.usual());
         for pod in 1..=PODS_MAX {
             if pods.disk(pod).is_off() {
@@ -174,7 +175,8 @@ impl Operator {
     async fn install(&self, replicas: u32, early: u32) {
         self.begin("install", replicas.to_string());
         for pod in 1..=replicas {
-            self.pods.create(pod, if pod <= early { early } else { replicas }, self.delay(6 * SECOND));
+            let listed = if pod <= early { early } else { replicas };
+            self.pods.create(pod, listed, self.delay(6 * SECOND));
         }
         self.faults(replicas).await;
     }
@@ -192,7 +194,8 @@ impl Operator {
         if self.faulty && self.rng.chance(300_000) {
             self.isolate_a_learner(from).await;
         }
-        let victim = self.any(to);
+
+        let victim = draw_pod(&self.rng, to);
         let loses =
             self.faulty && from >= 3 && self.pods.listed(victim) > Some(1) && self.rng.chance(400_000);
         let update = async {
@@ -205,7 +208,7 @@ impl Operator {
             }
         };
         join(update, self.faults(to)).await;
-        loses.then_some(victim).into_iter().collect()
+        if loses { BTreeSet::from([victim]) } else { BTreeSet::new() }
     }
 
     /// Mistakenly requests a forced new cluster on each of `pods` that has data, and waits until these requests are
@@ -228,7 +231,8 @@ impl Operator {
                 self.pods.run_force_command(*pod, true).await;
             }
             if self.pods.host.now() >= until {
-                return self.pods.fail(format!("converges: m{pod} keeps the request to force"));
+                self.pods.fail(format!("converges: m{pod} keeps the request to force"));
+                return;
             }
             self.pods.host.sleep(SECOND / 10).await;
         }
@@ -249,18 +253,19 @@ impl Operator {
                     pods.net.set_link(other, learner, |link| link.cut = true);
                 }
                 pods.host.sleep(35 * SECOND).await;
-                return pods.net.heal(pods.net.usual());
+                pods.net.heal(pods.net.usual());
+                return;
             }
             pods.host.sleep(SECOND / 50).await;
         }
     }
 
     async fn shrink(&self, from: u32, to: u32) {
-        let delete = || join_all((to + 1..=from).map(|pod| self.pods.delete(pod)));
+        let delete_surplus_pods = || join_all((to + 1..=from).map(|pod| self.pods.delete(pod)));
         if to > from / 2 {
             self.begin("shrink", format!("{from} to {to}"));
             let update = async {
-                delete().await;
+                delete_surplus_pods().await;
                 self.roll(to, to).await;
             };
             join(update, self.faults(from)).await;
@@ -269,21 +274,24 @@ impl Operator {
             join(self.roll(from, to), self.faults(from)).await;
             // The second step needs a healthy cluster.
             self.pods.host.sleep(10 * SECOND).await;
-            delete().await;
+            delete_surplus_pods().await;
         }
-        for pod in (to + 1..=from).filter(|_| self.rng.chance(300_000)) {
-            self.pods.lose_volume(pod, 0);
+
+        for pod in to + 1..=from {
+            if self.rng.chance(300_000) {
+                self.pods.lose_volume(pod, 0);
+            }
         }
     }
 
     async fn restart_all(&self, replicas: u32) {
         self.begin("restart all", replicas.to_string());
-        let restart = |pod| async move {
+        let restarts = (1..=replicas).map(|pod| async move {
             let listed = self.pods.listed(pod).unwrap_or(replicas);
             self.pods.delete(pod).await;
             self.pods.create(pod, listed, self.delay(4 * SECOND));
-        };
-        join(join_all((1..=replicas).map(restart)), self.faults(replicas)).await;
+        });
+        join(join_all(restarts), self.faults(replicas)).await;
     }
 
     async fn restart_forced(&self, replicas: u32, pod: Address) {
@@ -297,15 +305,19 @@ impl Operator {
     async fn lose_minority(&mut self, replicas: u32, lost: BTreeSet<Address>) -> BTreeSet<Address> {
         // If all pods on an outdated member list lose their volumes, only a request from another member stops them from
         // bootstrapping.
-        let all_lost =
-            |pod: &Address| (1..=self.pods.listed(*pod).unwrap_or(0)).all(|other| lost.contains(&other));
-        if lost.iter().any(all_lost) {
+        let loses_whole_list = lost.iter().any(|pod| {
+            let listed = self.pods.listed(*pod).unwrap_or(0);
+            (1..=listed).all(|other| lost.contains(&other))
+        });
+        if loses_whole_list {
             self.pods.probe.count("all on a list lose their volumes");
             Exemption::NoFaultsForPods.applies(self.faulty);
             self.faulty = false;
         }
         self.begin("lose a minority of the volumes", format!("{lost:?}"));
-        lost.iter().for_each(|pod| self.pods.lose_volume(*pod, self.delay(3 * SECOND)));
+        for pod in &lost {
+            self.pods.lose_volume(*pod, self.delay(3 * SECOND));
+        }
         self.faults(replicas).await;
         lost
     }
@@ -319,9 +331,12 @@ impl Operator {
         self.client.pause(true);
         self.pods.host.sleep(2 * SECOND).await;
         self.client.converge(replicas).await;
+
         let lost: BTreeSet<Address> = (1..=replicas).filter(|pod| *pod != survivor).collect();
         self.pods.kill(survivor, End::Kill, self.delay(12 * SECOND));
-        lost.iter().for_each(|pod| self.pods.lose_volume(*pod, self.delay(2 * SECOND)));
+        for pod in &lost {
+            self.pods.lose_volume(*pod, self.delay(2 * SECOND));
+        }
         self.client.pause(false);
         self.faults(replicas).await;
         self.pods.host.sleep(20 * SECOND).await;
@@ -331,6 +346,7 @@ impl Operator {
                 self.pods.fail(format!("converges: m{pod} reports no remedy to the operator: {why:?}"));
             }
         }
+
         self.pods.force_new_cluster(survivor).expect("the disk works between episodes");
         self.faults(replicas).await;
         // After a kill at the wrong moment, the pod waits for a new request.

@@ -64,7 +64,10 @@ pub fn run_plan(plan: &Plan) -> Outcome {
             pods.fail("the run is stuck".into());
         }
     });
-    panicked.into_iter().for_each(|panic| pods.fail(panic));
+    if let Some(panic) = panicked {
+        pods.fail(panic);
+    }
+
     let outcome = pods.end();
     executor.clear();
     knobs::end();

@@ -46,6 +46,15 @@ struct Seen {
     paused: bool,
 }
 
+/// The parts of an entry of a member list on which the pods must agree.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ListedMember {
+    id: NodeId,
+    /// The pod that the member's first peer URL names.
+    pod: Option<Address>,
+    is_learner: bool,
+}
+
 impl Client {
     pub fn new(pods: Pods) -> Self {
         Self { pods, seen: Arc::default() }
@@ -75,6 +84,7 @@ impl Client {
             let key = format!("k{number}");
             let put = pb::PutRequest { key: key.clone().into(), ..Default::default() };
             let Some(Reply::Put(reply)) = self.call(address, put.into()).await else { continue };
+
             let revision = reply.header.map_or(0, |header| header.revision);
             let now = self.pods.host.now();
             let mut seen = lock(&self.seen);
@@ -102,22 +112,37 @@ impl Client {
     pub fn take_longest_gap(&self) -> Micros {
         let mut seen = lock(&self.seen);
         let now = self.pods.host.now();
-        let open = now - std::mem::replace(&mut seen.last_write, now);
-        std::mem::take(&mut seen.longest_gap).max(open)
+        let current_gap = now - seen.last_write;
+        seen.last_write = now;
+        std::mem::take(&mut seen.longest_gap).max(current_gap)
     }
 
     /// Whether pods 1 to `replicas` all serve clients, and each lists exactly these pods as the members, all of them
     /// voters.
     fn has_converged(&self, replicas: u32) -> bool {
-        let id = |pod| self.pods.serving(pod).map(|handle| (handle.header().member, Some(pod), false));
-        let Some(wanted) = (1..=replicas).map(id).collect::<Option<BTreeSet<_>>>() else { return false };
-        (1..=replicas).filter_map(|pod| self.pods.serving(pod)).all(|handle| {
-            let members = handle.members().into_iter();
-            members
-                .map(|m| (m.id, m.peer_urls.first().and_then(|url| address_of(url)), m.learner))
-                .collect::<BTreeSet<_>>()
-                == wanted
-        })
+        let mut expected = BTreeSet::new();
+        for pod in 1..=replicas {
+            let Some(handle) = self.pods.serving(pod) else { return false };
+            expected.insert(ListedMember { id: handle.header().member, pod: Some(pod), is_learner: false });
+        }
+
+        for handle in (1..=replicas).filter_map(|pod| self.pods.serving(pod)) {
+            let mut listed = BTreeSet::new();
+            for member in handle.members() {
+                let pod = member.peer_urls.first().and_then(|url| address_of(url));
+                listed.insert(ListedMember { id: member.id, pod, is_learner: member.learner });
+            }
+            if listed != expected {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Describes the state of `pod`, for the report of a cluster that does not converge.
+    fn describe(&self, pod: Address) -> String {
+        let members = self.pods.serving(pod).map(|handle| handle.members().len());
+        format!("m{pod} serves with {members:?} members, and waits for {:?}", self.pods.waiting_for(pod))
     }
 
     /// Returns whether each of the pods 1 to `replicas` responds to a linearizable read. Reports a violation if a
@@ -156,17 +181,8 @@ impl Client {
         while !(self.has_converged(replicas) && self.all_read(replicas).await && self.has_converged(replicas))
         {
             if self.pods.host.now() > until {
-                let describe = |pod| {
-                    let members = self.pods.serving(pod).map(|handle| handle.members().len());
-                    format!(
-                        "m{pod} serves with {members:?} members, and waits for {:?}",
-                        self.pods.waiting_for(pod)
-                    )
-                };
-                self.pods.fail(format!(
-                    "converges: {}",
-                    (1..=replicas).map(describe).collect::<Vec<_>>().join("; ")
-                ));
+                let states: Vec<String> = (1..=replicas).map(|pod| self.describe(pod)).collect();
+                self.pods.fail(format!("converges: {}", states.join("; ")));
                 return Vec::new();
             }
             self.pods.host.sleep(SECOND / 2).await;

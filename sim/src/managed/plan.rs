@@ -67,24 +67,21 @@ impl Plan {
     pub fn drawn(seed: u64) -> Self {
         let rng = Rng::of(seed, "managed plan");
         let force_rng = Rng::of(seed, "managed plan: force");
-        let any = |replicas: u32| rng.between(1, replicas.into()) as Address;
         let mut replicas = *rng.pick(&[1, 1, 2, 3, 3, 3, 5]);
-        let early = if rng.chance(250_000) { any(replicas) } else { replicas };
+        let early = if rng.chance(250_000) { draw_pod(&rng, replicas) } else { replicas };
         let mut actions = vec![Action::Install { replicas, early }];
         for _ in 0..EPISODES {
             let to = *rng.pick(&[1, 1, 2, 3, 3, 3, 4, 5, 5, PODS_MAX]);
             let action = match rng.below(6) {
                 0 if replicas >= 3 => {
-                    Action::LoseVolumes((0..(replicas - 1) / 2).map(|_| any(replicas)).collect())
+                    Action::LoseVolumes((0..(replicas - 1) / 2).map(|_| draw_pod(&rng, replicas)).collect())
                 }
-                1 if replicas >= 2 => Action::LoseAllBut(any(replicas)),
+                1 if replicas >= 2 => Action::LoseAllBut(draw_pod(&rng, replicas)),
                 _ if to > replicas => {
                     Action::Grow { to, rolls: rng.chance(600_000), forces: force_rng.chance(500_000) }
                 }
                 _ if to < replicas => Action::Shrink { to },
-                _ if force_rng.chance(300_000) => {
-                    Action::ForceInError(force_rng.between(1, replicas.into()) as Address)
-                }
+                _ if force_rng.chance(300_000) => Action::ForceInError(draw_pod(&force_rng, replicas)),
                 _ => Action::RestartAll,
             };
             replicas = action.replicas_after(replicas);
@@ -97,6 +94,11 @@ impl Plan {
     pub(super) fn episodes(&self) -> &[Episode] {
         &self.episodes
     }
+}
+
+/// Draws one of the pods 1 to `replicas`.
+pub(super) fn draw_pod(rng: &Rng, replicas: u32) -> Address {
+    rng.between(1, replicas.into()) as Address
 }
 
 impl Action {

@@ -193,7 +193,10 @@ impl Pods {
     pub fn create(&self, address: Address, listed: u32, delay: Micros) {
         self.log(format!("m{address} is created with a list of {listed}"));
         let starts_at = self.host.now() + delay;
-        self.with(address, |pod| (pod.listed, pod.starts_at) = (Some(listed), starts_at));
+        self.with(address, |pod| {
+            pod.listed = Some(listed);
+            pod.starts_at = starts_at;
+        });
     }
 
     /// Deletes a pod: signals it to shut down, waits for at most `TERMINATION_GRACE`, and then kills it. The pod's
@@ -216,6 +219,7 @@ impl Pods {
     /// it after `delay`.
     pub fn kill(&self, address: Address, end: End, delay: Micros) {
         let starts_at = self.host.now() + delay;
+        // `_held` keeps the manager, the handle and the signal alive until the process has been killed.
         let (process, _held) = self.with(address, |pod| {
             pod.starts_at = starts_at;
             (pod.process.take(), (pod.manager.take(), pod.serving.take(), pod.signal.take()))
@@ -224,11 +228,13 @@ impl Pods {
         self.net.close(address);
         self.host.kill(process);
         self.with(address, |pod| {
-            match end == End::Power || pod.disk.is_off() {
-                true => pod.disk.crash(|choices| self.rng.below(choices)),
-                false => pod.disk.disown(),
+            if end == End::Power || pod.disk.is_off() {
+                pod.disk.crash(|choices| self.rng.below(choices));
+            } else {
+                pod.disk.disown();
             }
-            pod.tables = pod.tables.crash(self.rng.below(pod.tables.unflushed() as u64 + 1) as usize);
+            let surviving = self.rng.below(pod.tables.unflushed() as u64 + 1) as usize;
+            pod.tables = pod.tables.crash(surviving);
         });
     }
 
@@ -236,7 +242,10 @@ impl Pods {
     pub fn lose_volume(&self, address: Address, delay: Micros) {
         self.log(format!("m{address} loses its volume"));
         self.kill(address, End::Kill, delay);
-        self.with(address, |pod| (pod.disk, pod.tables) = (MemDisk::new(), MemBackend::new()));
+        self.with(address, |pod| {
+            pod.disk = MemDisk::new();
+            pod.tables = MemBackend::new();
+        });
     }
 
     /// Runs `utl force-new-cluster` in a pod, with `--cancel` if `cancels` is true. Returns the member's response, or
@@ -307,7 +316,7 @@ impl Pods {
                 self.dial_from_members(address);
                 let now = self.host.now();
                 let due = self.with(address, |pod| {
-                    pod.listed.filter(|_| pod.process.is_none() && pod.starts_at <= now)
+                    if pod.process.is_none() && pod.starts_at <= now { pod.listed } else { None }
                 });
                 if let Some(listed) = due {
                     let process = self.host.start(address);
@@ -323,15 +332,17 @@ impl Pods {
     /// In production the peer transport dials a missing member ten times a second, and the waiting process learns the
     /// members' URLs from those requests.
     fn dial_from_members(&self, address: Address) {
-        let Some(manager) = self.with(address, |pod| pod.manager.clone().filter(|_| pod.awaits_cluster))
-        else {
-            return;
-        };
-        let is_this_pod =
-            |member: &Member| member.peer_urls.iter().any(|url| address_of(url) == Some(address));
+        let waiting = self.with(address, |pod| if pod.awaits_cluster { pod.manager.clone() } else { None });
+        let Some(manager) = waiting else { return };
+
         let callers: Vec<Address> = self.state().pods.keys().copied().collect();
         for caller in callers {
-            let dials = self.serving(caller).is_some_and(|handle| handle.members().iter().any(is_this_pod));
+            let Some(handle) = self.serving(caller) else { continue };
+            let dials = handle
+                .members()
+                .iter()
+                .flat_map(|member| &member.peer_urls)
+                .any(|url| address_of(url) == Some(address));
             if dials && self.net.passage(caller, address).is_some() {
                 self.probe.count("waiting pod dialed by a member");
                 manager.note_caller(vec![peer_url(caller)]);
@@ -382,19 +393,28 @@ impl Pods {
             Probes { pods: self.clone(), from: address, connect_max },
             &options,
         );
-        let reason = self.serve(address, process, options, &manager).await.unwrap_or_else(Some);
-        let again = reason.as_ref().map_or(Ok(false), |reason| internals::starts_over(&manager, reason));
+        let reason = match self.serve(address, process, options, &manager).await {
+            Ok(reason) => reason,
+            Err(failed_start) => Some(failed_start),
+        };
+        let starts_over = match &reason {
+            Some(reason) => internals::starts_over(&manager, reason),
+            None => Ok(false),
+        };
+
         let exit = reason.map(Exit::from);
-        self.log(format!("m{address} exits: {exit:?}, starts over: {again:?}"));
+        self.log(format!("m{address} exits: {exit:?}, starts over: {starts_over:?}"));
         judge::judged!("exits");
-        match (&exit, &again) {
+        match (&exit, &starts_over) {
             (Some(Exit::Fault(fault)), Ok(false)) | (_, Err(fault)) if !self.disk(address).is_off() => {
                 self.fail(format!("exits: m{address} stopped: {fault}"));
             }
             (Some(Exit::Removed), Ok(_)) => self.probe.count("data of a removed member moved aside"),
             _ => {}
         }
-        self.kill(address, End::Kill, if matches!(again, Ok(true)) { 0 } else { SECOND });
+
+        let restart_delay = if matches!(starts_over, Ok(true)) { 0 } else { SECOND };
+        self.kill(address, End::Kill, restart_delay);
     }
 
     /// Restarts, bootstraps or joins as the manager decides, and serves until the server stops. Returns the reason for
@@ -407,7 +427,10 @@ impl Pods {
         manager: &PodManager,
     ) -> Result<Option<StopReason>, StopReason> {
         let start = manager.prepare()?;
-        self.with(address, |pod| (pod.manager, pod.awaits_cluster) = (Some(manager.clone()), false));
+        self.with(address, |pod| {
+            pod.manager = Some(manager.clone());
+            pod.awaits_cluster = false;
+        });
         let start = match start {
             Some(start) => start,
             None => {
@@ -434,6 +457,7 @@ impl Pods {
             }
         };
         self.probe.count(what);
+
         // A real start takes a while, during which the pod responds to no probe.
         self.host.sleep(self.rng.log_between(1_000, SECOND)).await;
         let runtime = self.runtime(address, process);
@@ -450,6 +474,7 @@ impl Pods {
             Box::pin(self.clone().open_client_port(address, handle.clone(), manager.clone())),
         );
         self.host.spawn(process, Box::pin(self.clone().keep_auditing(address, handle.clone())));
+
         tokio::select! {
             biased;
             exit = internals::stopped(&mut running) => return Ok(Some(exit)),
@@ -470,8 +495,11 @@ impl Pods {
             let _ = internals::audit(&handle, move |audit| {
                 judge::judged!("derived");
                 pods.probe.count("memory audited");
-                let copy = || pods.with(address, |pod| pod.tables.crash(usize::MAX));
-                if let Err(fault) = atomically(|| audit(copy())) {
+                let audited = atomically(|| {
+                    let copy = pods.with(address, |pod| pod.tables.crash(usize::MAX));
+                    audit(copy)
+                });
+                if let Err(fault) = audited {
                     pods.fail(format!("derived: the backend of m{address} can't be loaded: {fault}"));
                 }
             })
@@ -497,7 +525,9 @@ impl Pods {
     /// Kills all pods, and returns the run's violations, log and counts.
     pub fn end(&self) -> Outcome {
         let addresses: Vec<Address> = self.state().pods.keys().copied().collect();
-        addresses.into_iter().for_each(|address| self.kill(address, End::Kill, 0));
+        for address in addresses {
+            self.kill(address, End::Kill, 0);
+        }
         let State { violations, log, .. } = std::mem::take(&mut *self.state());
         Outcome { violations, log, counts: self.probe.counts_with_excuses(), hash: self.probe.hash() }
     }
