@@ -78,6 +78,9 @@ async fn transfer<H: Host>(client: &Client<H>, member: u32, rng: &Rng) -> Option
         txn.success.push(pb::RequestOp { request: Some(Request::RequestPut(put)) });
     }
     let written = client.call(member, txn).await;
-    matches!(written.reply()?, Reply::Txn(txn) if txn.succeeded)
-        .then(|| client.world.probe.count("bank transfer"))
+    if !matches!(written.reply()?, Reply::Txn(txn) if txn.succeeded) {
+        return None;
+    }
+    client.world.probe.count("bank transfer");
+    Some(())
 }

@@ -6,7 +6,6 @@
 //! its timeout.
 
 use std::{
-    collections::BTreeMap,
     future::Future,
     sync::{Arc, Mutex, MutexGuard},
 };
@@ -19,6 +18,7 @@ use kontiki::{
 use tokio::sync::mpsc;
 use tonic::{Status, metadata::AsciiMetadataValue};
 
+pub use super::passwords::{Passwords, ROOT};
 use super::{redirects, slow_readers, visit::Visit};
 use crate::{
     base::{
@@ -41,9 +41,6 @@ use crate::{
     history::{Call, Op, Outcome, Reply},
 };
 
-/// The name of etcd's root user, who has all permissions.
-pub const ROOT: &str = "root";
-
 /// The request timeout of the clients that check the cluster's liveness.
 pub(crate) const CHECK_TIMEOUT: Micros = 7_000_000;
 
@@ -57,54 +54,6 @@ pub(crate) const WANTS_LEADER: Metadata = &[("hasleader", "true")];
 pub(crate) const GO_CLIENT: Metadata =
     &[("client-api-version", "3.5"), ("user-agent", "grpc-go/1.71.1"), ("grpc-timeout", "60S")];
 
-/// How many of a user's most recent passwords a login tries. A password change without a response may not have taken
-/// effect.
-const PASSWORDS_TRIED_MAX: u32 = 3;
-
-/// Generates the users' passwords, and counts how many have been issued for each user. Clones share the counts, so that
-/// any client can log in after another has changed a password.
-#[derive(Clone, Debug, Default)]
-pub struct Passwords(Arc<Mutex<BTreeMap<String, u32>>>);
-
-impl Passwords {
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, u32>> {
-        lock(&self.0)
-    }
-
-    /// Returns the password of `user` with the sequence number `number`.
-    fn word(user: &str, number: u32) -> String {
-        format!("{user}'s {number}")
-    }
-
-    /// Returns the initial password of `user`.
-    pub fn first(user: &str) -> String {
-        Self::word(user, 0)
-    }
-
-    /// Issues a new password for `user`. Root always keeps its initial password, so that the operator can still log in.
-    pub fn next(&self, user: &str) -> String {
-        if user == ROOT {
-            return Self::first(user);
-        }
-        let mut counts = self.lock();
-        let count = counts.entry(user.to_owned()).or_insert(0);
-        *count += 1;
-        Self::word(user, *count)
-    }
-
-    /// Returns the passwords that `user` may currently have: the most recent ones, newest first, and then the initial
-    /// one.
-    fn likely(&self, user: &str) -> Vec<String> {
-        let newest = self.lock().get(user).copied().unwrap_or(0);
-        let oldest = (newest + 1).saturating_sub(PASSWORDS_TRIED_MAX);
-        let mut numbers: Vec<u32> = (oldest..=newest).rev().collect();
-        if oldest > 0 {
-            numbers.push(0);
-        }
-        numbers.into_iter().map(|number| Self::word(user, number)).collect()
-    }
-}
-
 /// A client's authentication state.
 #[derive(Clone, Debug, Default)]
 struct Session {
@@ -112,7 +61,15 @@ struct Session {
     user: Option<String>,
     token: Option<String>,
     /// The earliest time of the next login attempt. It is set when all passwords have been rejected.
-    again: Micros,
+    next_login: Micros,
+}
+
+/// A call whose start is in the history, but whose outcome is not yet.
+pub(super) struct PendingCall {
+    /// The call's index in the history.
+    index: u64,
+    /// The name of the call's method.
+    name: &'static str,
 }
 
 /// How long a client waits before it tries to log in again, after all its passwords have been rejected.
@@ -202,8 +159,11 @@ impl<H: Host> Client<H> {
     /// Builds an empty gRPC request with additional metadata, or with `proof` in an alternative form. Returns `None` if
     /// the request needs only the credentials `proof`, in their usual form.
     fn special_envelope(&self, proof: Option<&Proof>) -> Option<tonic::Request<()>> {
-        let usual = || (!self.metadata.is_empty()).then(|| with_proof((), proof));
-        let mut envelope = self.unusual_envelope(proof).or_else(usual)?;
+        let mut envelope = match self.unusual_envelope(proof) {
+            Some(envelope) => envelope,
+            None if self.metadata.is_empty() => return None,
+            None => with_proof((), proof),
+        };
         for (key, value) in self.metadata {
             envelope.metadata_mut().insert(*key, AsciiMetadataValue::from_static(value));
         }
@@ -218,13 +178,13 @@ impl<H: Host> Client<H> {
     /// Switches the client to `user`, or to anonymous for `None`, and discards its token. The client logs in when a
     /// member next requires credentials.
     pub fn become_user(&self, user: Option<String>) {
-        *self.session() = Session { user, token: None, again: 0 };
+        *self.session() = Session { user, token: None, next_login: 0 };
     }
 
     /// Makes the client authenticate as `user` with the given token, or with a certificate if `token` is `None`.
     pub(super) fn showing(self, user: Option<String>, token: Option<String>) -> Self {
         let certified = token.is_none();
-        *self.session() = Session { user, token, again: 0 };
+        *self.session() = Session { user, token, next_login: 0 };
         self.certified(certified)
     }
 
@@ -244,6 +204,12 @@ impl<H: Host> Client<H> {
         self.passwords.next(user)
     }
 
+    /// Returns the client's current credentials, without the name of their user.
+    pub(super) fn proof(&self) -> Option<Proof> {
+        let (proof, _) = self.shown();
+        proof
+    }
+
     /// Returns whether the client has a user to authenticate as, even if it has not logged in yet.
     pub fn is_somebody(&self) -> bool {
         self.session().user.is_some()
@@ -253,11 +219,12 @@ impl<H: Host> Client<H> {
     /// it has no credentials.
     pub fn shown(&self) -> (Option<Proof>, Option<String>) {
         let session = self.session();
-        let proof = match self.certified {
-            true => session.user.clone().map(Proof::Certificate),
-            false => session.token.clone().map(Proof::Token),
+        let proof = if self.certified {
+            session.user.clone().map(Proof::Certificate)
+        } else {
+            session.token.clone().map(Proof::Token)
         };
-        let user = session.user.clone().filter(|_| proof.is_some());
+        let user = if proof.is_some() { session.user.clone() } else { None };
         (proof, user)
     }
 
@@ -279,8 +246,8 @@ impl<H: Host> Client<H> {
     /// Logs in at `member` as the client's user, trying that user's recent passwords, and stores the token. Returns
     /// whether it succeeded. An anonymous client, or one with a certificate, sends nothing and returns `false`.
     pub async fn log_in(&self, member: Address) -> bool {
-        let Some(user) = self.session().user.clone().filter(|_| !self.certified) else { return false };
-        if self.world.host.now() < self.session().again {
+        let Some(user) = self.session().user.clone() else { return false };
+        if self.certified || self.world.host.now() < self.session().next_login {
             return false;
         }
         for password in self.passwords.likely(&user) {
@@ -298,7 +265,7 @@ impl<H: Host> Client<H> {
                 Outcome::Refused { .. } | Outcome::Unknown(_) | Outcome::Ok(_) => return false,
             }
         }
-        self.session().again = self.world.host.now() + LOG_IN_PAUSE;
+        self.session().next_login = self.world.host.now() + LOG_IN_PAUSE;
         false
     }
 
@@ -306,7 +273,7 @@ impl<H: Host> Client<H> {
     /// behind a `Lock` call. Returns the id of the operation in the history, whose outcome stays unknown.
     pub fn note_done_for(&self, member: Address, call: Call) -> u64 {
         let start = self.world.time();
-        let user = self.shown().1;
+        let (_, user) = self.shown();
         self.world.record(|history| {
             let id = history.ops.len() as u64;
             let outcome = Outcome::Unknown(Outcome::NOTE.into());
@@ -319,7 +286,11 @@ impl<H: Host> Client<H> {
     /// Replaces the request of the operation `note`, recorded by [`Self::note_done_for`], once its exact contents are
     /// known.
     pub(super) fn note_was(&self, note: u64, call: Call) {
-        self.world.record(|history| history.ops.get_mut(note as usize).map(|op| op.call = call));
+        self.world.record(|history| {
+            if let Some(op) = history.ops.get_mut(note as usize) {
+                op.call = call;
+            }
+        });
     }
 
     /// Marks the operation `note`, recorded by [`Self::note_done_for`], as one that the member never executed.
@@ -336,9 +307,9 @@ impl<H: Host> Client<H> {
     /// Sends a call to `member` with the client's current credentials, and records it in the history. It neither logs
     /// in nor retries.
     pub async fn call_once(&self, member: Address, call: Call) -> Outcome {
-        let noted = self.record_call(member, &call);
-        let answer = self.within(self.exchange(member, call, self.shown().0)).await;
-        self.record_response(noted, answer)
+        let pending = self.record_call(member, &call);
+        let response = self.within(self.exchange(member, call, self.proof())).await;
+        self.record_response(pending, response)
     }
 
     /// Sends a request that must be rejected, without recording it in the history. Most oracles would treat it as a
@@ -347,9 +318,11 @@ impl<H: Host> Client<H> {
         let probe = &self.world.probe;
         let client = self.number;
         let name = call.name();
-        let answer = self.within(self.exchange(member, call, self.shown().0)).await;
-        let error =
-            answer.and_then(Result::err).map(|status| status.message().to_owned()).unwrap_or_default();
+        let response = self.within(self.exchange(member, call, self.proof())).await;
+        let error = match response {
+            Some(Err(status)) => status.message().to_owned(),
+            Some(Ok(_)) | None => String::new(),
+        };
         probe.fold(error.as_bytes());
         probe.event(|| Event::Watch { client, text: format!("unrecorded {name} at {member}: {error}") });
         if asks_who(&error) {
@@ -359,36 +332,49 @@ impl<H: Host> Client<H> {
 
     /// Pipelines keep-alive requests for `leases` on one stream. The history records each renewal as a separate call.
     pub async fn renew_together(&self, member: Address, leases: &[i64]) {
-        let note = |&id| self.record_call(member, &pb::LeaseKeepAliveRequest { id }.into());
-        let noted: Vec<_> = leases.iter().map(note).collect();
-        let proof = self.shown().0;
+        let mut calls = Vec::with_capacity(leases.len());
+        for &id in leases {
+            calls.push(self.record_call(member, &pb::LeaseKeepAliveRequest { id }.into()));
+        }
+
+        let proof = self.proof();
         let exchange = async {
             let (process, api) = self.reach(member).await?;
-            let note = |&id| self.world.note_request(member, &pb::LeaseKeepAliveRequest { id }.into());
-            let requests: Vec<_> = leases.iter().map(note).collect();
+            let mut requests = Vec::with_capacity(leases.len());
+            for &id in leases {
+                requests.push(self.world.note_request(member, &pb::LeaseKeepAliveRequest { id }.into()));
+            }
             let arrived = self.world.host.now();
             let renewed = self.world.host.renew(process, member, api, leases.to_vec(), proof).await;
             for (request, renewed) in requests.into_iter().zip(renewed.iter().flatten()) {
-                let own = renewed.iter().filter(|_| !self.world.net.has_relayed(member, arrived));
-                own.for_each(|renewed| self.world.observer.response(request, &(*renewed).into()));
+                if let Ok(renewed) = renewed
+                    && !self.world.net.has_relayed(member, arrived)
+                {
+                    self.world.observer.response(request, &(*renewed).into());
+                }
             }
             self.travel(member, CLIENTS).await;
             renewed
         };
-        let answers = self.within(exchange).await.map(|all| all.unwrap_or_else(|status| vec![Err(status)]));
-        let mut answers = answers.into_iter().flatten();
-        for noted in noted {
-            self.record_response(noted, answers.next().map(|answer| answer.map(Reply::from)));
+        let results = match self.within(exchange).await {
+            Some(Ok(results)) => results,
+            Some(Err(status)) => vec![Err(status)],
+            None => Vec::new(),
+        };
+
+        // The renewals beyond the last result are recorded as timeouts.
+        let mut responses = results.into_iter().map(|result| result.map(Reply::from));
+        for pending in calls {
+            self.record_response(pending, responses.next());
         }
     }
 
-    /// Records the start of a call in the history and the trace. Returns the call's index in the history and its method
-    /// name.
-    pub(super) fn record_call(&self, member: Address, call: &Call) -> (u64, &'static str) {
+    /// Records the start of a call in the history and the trace.
+    pub(super) fn record_call(&self, member: Address, call: &Call) -> PendingCall {
         let world = &self.world;
         let start = world.time();
-        let user = self.shown().1;
-        let place = world.record(|history| {
+        let (_, user) = self.shown();
+        let index = world.record(|history| {
             let id = history.ops.len() as u64;
             history.ops.push(Op {
                 id,
@@ -403,23 +389,23 @@ impl<H: Host> Client<H> {
             id
         });
         world.probe.event(|| Event::Call {
-            op: place,
+            op: index,
             client: self.number,
             member,
             text: format!("{call:?}"),
         });
-        (place, call.name())
+        PendingCall { index, name: call.name() }
     }
 
-    /// Records the result of a call that [`Self::record_call`] began, and returns its outcome. `answer` is `None` after a
-    /// timeout.
+    /// Records the result of a call that [`Self::record_call`] began, and returns its outcome. `response` is `None`
+    /// after a timeout.
     pub(super) fn record_response(
         &self,
-        (place, name): (u64, &'static str),
-        answer: Option<Result<Reply, Status>>,
+        PendingCall { index, name }: PendingCall,
+        response: Option<Result<Reply, Status>>,
     ) -> Outcome {
         let world = &self.world;
-        let outcome = match answer {
+        let outcome = match response {
             Some(Ok(reply)) => Outcome::Ok(reply),
             // The call may already have written its key to the queue, which it then deletes.
             Some(Err(status))
@@ -439,10 +425,10 @@ impl<H: Host> Client<H> {
             }
         }
         world.probe.outcome(name, &outcome);
-        world.probe.event(|| Event::Return { op: place, text: format!("{outcome:?}") });
+        world.probe.event(|| Event::Return { op: index, text: format!("{outcome:?}") });
         world.record(|history| {
             // The operation is missing if the history has been closed meanwhile.
-            if let Some(op) = history.ops.get_mut(place as usize) {
+            if let Some(op) = history.ops.get_mut(index as usize) {
                 op.end = Some(end);
                 op.outcome = outcome.clone();
             }
@@ -476,10 +462,11 @@ impl<H: Host> Client<H> {
             Some(envelope) => Options::of_envelope(envelope),
             None => Options::of_envelope(&with_proof((), proof.as_ref())),
         });
-        let answer = if let Some(envelope) = special {
-            let (parts, mut coming) = mpsc::channel(1);
-            self.world.host.open(process, member, api, Opening::Call(call.clone()), envelope, parts);
-            match coming.recv().await {
+
+        let result = if let Some(envelope) = special {
+            let (sender, mut parts) = mpsc::channel(1);
+            self.world.host.open(process, member, api, Opening::Call(call.clone()), envelope, sender);
+            match parts.recv().await {
                 Some(Ok(Part::Reply(reply))) => Ok(reply),
                 Some(Err(status)) => Err(status),
                 Some(Ok(_)) | None => Err(connection_reset()),
@@ -487,29 +474,43 @@ impl<H: Host> Client<H> {
         } else {
             self.world.host.call(process, member, api, call.clone(), proof).await
         };
-        rpc.answered(&answer);
-        self.judge(member, visit, &call, answer.as_ref());
-        let own = answer.iter().filter(|_| !self.world.net.has_relayed(member, arrived));
-        own.for_each(|reply| self.world.observer.response(request, reply));
+
+        rpc.answered(&result);
+        self.judge(member, visit, &call, result.as_ref());
+        if let Ok(reply) = &result
+            && !self.world.net.has_relayed(member, arrived)
+        {
+            self.world.observer.response(request, reply);
+        }
         self.world.moments.output(member, Output::Answer);
         self.travel(member, CLIENTS).await;
-        answer
+        result
     }
 
     /// Runs the API oracle on a response at the moment it leaves `member`, and fails the run on a violation.
-    fn judge(&self, member: Address, visit: Option<Visit<H>>, call: &Call, answer: Result<&Reply, &Status>) {
+    fn judge(&self, member: Address, visit: Option<Visit<H>>, call: &Call, result: Result<&Reply, &Status>) {
         let world = &self.world;
-        let Some(visit) = visit else { return Exemption::EndedProcess.count() };
-        let Some(served) = visit.so_far(world, Some(call)) else { return Exemption::EndedProcess.count() };
+        let Some(visit) = visit else {
+            Exemption::EndedProcess.count();
+            return;
+        };
+        let Some(served) = visit.so_far(world, Some(call)) else {
+            Exemption::EndedProcess.count();
+            return;
+        };
+
         let is_go_client = self.metadata == GO_CLIENT;
-        let redirect = redirects::wrong(call, is_go_client, &served, visit.time_at_member(), answer.err());
-        world.fail_if(
-            redirect.map(|wrong| format!("endpoint/redirect at {}: member {member} {wrong}", world.time())),
-        );
-        let refusal = refusals::wrong(call, served.request_bytes_max, answer.err());
-        if let Some((rule, wrong)) =
-            refusal.map(|wrong| ("api/refusal", wrong)).or_else(|| served.call(call, answer))
+        if let Some(wrong) =
+            redirects::wrong(call, is_go_client, &served, visit.time_at_member(), result.err())
         {
+            world.fail(format!("endpoint/redirect at {}: member {member} {wrong}", world.time()));
+        }
+
+        let violation = match refusals::wrong(call, served.request_bytes_max, result.err()) {
+            Some(wrong) => Some(("api/refusal", wrong)),
+            None => served.call(call, result),
+        };
+        if let Some((rule, wrong)) = violation {
             let at = world.time();
             let number = self.number;
             let name = call.name();
@@ -554,7 +555,10 @@ impl<H: Host> Client<H> {
     pub(crate) async fn travel(&self, from: Address, to: Address) {
         loop {
             match self.world.net.passage(from, to) {
-                Some(delay) => return self.world.net.travel(delay).await,
+                Some(delay) => {
+                    self.world.net.travel(delay).await;
+                    return;
+                }
                 None if self.retransmits => self.world.host.sleep(RETRANSMIT_EVERY).await,
                 None => std::future::pending().await,
             }
@@ -564,8 +568,10 @@ impl<H: Host> Client<H> {
 
 /// Returns whether an error message says that the request's auth token is missing, invalid or outdated.
 pub fn asks_who(message: &str) -> bool {
+    const TOKEN_ERRORS: [Refusal; 3] =
+        [Refusal::UserEmpty, Refusal::InvalidAuthToken, Refusal::AuthOldRevision];
     // Some methods use a prefix other than `etcdserver: `.
-    const ASKED: [Refusal; 3] = [Refusal::UserEmpty, Refusal::InvalidAuthToken, Refusal::AuthOldRevision];
-    let core = |text: String| text.trim_start_matches("etcdserver: ").to_owned();
-    ASKED.iter().any(|refusal| message.contains(&core(refusal.to_string())))
+    TOKEN_ERRORS
+        .iter()
+        .any(|refusal| message.contains(refusal.to_string().trim_start_matches("etcdserver: ")))
 }

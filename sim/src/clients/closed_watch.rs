@@ -15,11 +15,14 @@ pub(crate) async fn close_watch<H: Host>(world: &World<H>, member: Address) -> O
     let (process, api) = world.api(member)?;
     let (requests, requests_at_member) = mpsc::unbounded_channel();
     let (responses_at_member, mut responses) = mpsc::channel(1);
-    world.host.watch(process, member, api, client.shown().0, requests_at_member, responses_at_member);
-    let send = |request| requests.send(pb::WatchRequest { request_union: Some(request) }).ok();
-    send(RequestUnion::CreateRequest(pb::WatchCreateRequest { key: "closed".into(), ..Default::default() }))?;
-    let created = client.within(responses.recv()).await??.ok()?;
-    send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: created.watch_id }))?;
+    world.host.watch(process, member, api, client.proof(), requests_at_member, responses_at_member);
+
+    let create =
+        RequestUnion::CreateRequest(pb::WatchCreateRequest { key: "closed".into(), ..Default::default() });
+    requests.send(pb::WatchRequest { request_union: Some(create) }).ok()?;
+    let Some(Ok(created)) = client.within(responses.recv()).await? else { return None };
+    let cancel = RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: created.watch_id });
+    requests.send(pb::WatchRequest { request_union: Some(cancel) }).ok()?;
     drop(requests);
 
     judged!("endpoint/closed-watch");

@@ -49,14 +49,19 @@ pub(crate) async fn stay_at<H: Host>(
     is_go_client: bool,
 ) {
     let number = FIRST_CLIENT + world.probe.turn("client that stays at one endpoint");
+    let metadata = if is_go_client { GO_CLIENT } else { &[] };
     // With a certificate, no login has to get through the degraded member.
-    let client = Client::new(world.clone(), number, TIMEOUT).certified(true).as_root().on_one_connection();
-    let client = client.sending(if is_go_client { GO_CLIENT } else { &[] });
+    let client = Client::new(world.clone(), number, TIMEOUT)
+        .certified(true)
+        .as_root()
+        .on_one_connection()
+        .sending(metadata);
     let key = format!("endpoint/{number}").into();
     let mut this = EndpointClient { world, client, rng, member, key, has_deleted: false, acknowledged: None };
     if this.rng.chance(500_000) {
         this.watch_until(until);
     }
+
     let pause_max = 3 * until.saturating_sub(this.world.host.now()) / WRITES_MAX;
     for number in 0..WRITES_MAX {
         if this.world.host.now() >= until {
@@ -91,8 +96,10 @@ impl<H: Host> EndpointClient<H> {
             pb::PutRequest { key, value: label.into(), ..Default::default() }.into()
         };
         // A write at another member makes this member's watch mirror an event, or overwrites an abandoned write.
-        let elsewhere = self.world.anywhere(&self.rng).filter(|_| self.rng.chance(200_000));
-        let member = elsewhere.unwrap_or(self.member);
+        let member = match self.world.anywhere(&self.rng) {
+            Some(other) if self.rng.chance(200_000) => other,
+            _ => self.member,
+        };
         let process = self.world.process(member);
         let outcome = self.impatient_or_not().call(member, call).await;
         if member == self.member
@@ -105,11 +112,10 @@ impl<H: Host> EndpointClient<H> {
 
     async fn read(&self) {
         let client = self.impatient_or_not();
-        let get =
-            |serializable| pb::RangeRequest { key: self.key.clone(), serializable, ..Default::default() };
+        let get = pb::RangeRequest { key: self.key.clone(), ..Default::default() };
         match self.rng.below(10) {
-            0..=4 => drop(client.call(self.member, get(true)).await),
-            5 => drop(client.call(self.member, get(false)).await),
+            0..=4 => drop(client.call(self.member, pb::RangeRequest { serializable: true, ..get }).await),
+            5 => drop(client.call(self.member, get).await),
             6 => drop(client.call(self.member, pb::HashKvRequest::default()).await),
             7 | 8 => self.watch_until(self.world.host.now() + self.world.knobs.election()),
             _ => self.take_snapshot(&client).await,
@@ -137,10 +143,11 @@ impl<H: Host> EndpointClient<H> {
         let world = &self.world;
         let is_saved = back_up(client, self.member, 0).await;
         let Some((process, acknowledged)) = self.acknowledged else { return };
-        let Some(handle) = world.handle(self.member).filter(|_| world.process(self.member) == Some(process))
-        else {
+        let Some(handle) = world.handle(self.member) else { return };
+        if world.process(self.member) != Some(process) {
             return;
-        };
+        }
+
         let applied = handle.header().revision.0;
         if applied >= acknowledged {
             return;

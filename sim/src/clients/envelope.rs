@@ -22,20 +22,25 @@ impl<H: Host> Client<H> {
             return None;
         }
         let root = Proof::Certificate(ROOT.to_owned());
-        let with = |proof, (key, value): (&'static str, &str)| {
-            let mut envelope = with_proof((), proof);
-            envelope.metadata_mut().insert(key, value.parse().ok()?);
-            Some(envelope)
-        };
-        match (proof, mix(self.world.host.now() ^ u64::from(self.number)) % 12) {
-            (Some(Proof::Token(token)), 0) => with(None, ("authorization", token)),
-            (Some(Proof::Token(token)), 1) => with(None, ("authorization", &format!("Bearer {token}"))),
-            (Some(Proof::Token(token)), 2) => with(Some(&root), ("token", token)),
-            (Some(Proof::Token(_)), 3) => with(proof, ("authorization", "ignored")),
-            (Some(Proof::Token(_)), 4) => with(proof, GATEWAY),
+        let form = mix(self.world.host.now() ^ u64::from(self.number)) % 12;
+        match (proof, form) {
+            (Some(Proof::Token(token)), 0) => with_metadata(None, ("authorization", token)),
+            (Some(Proof::Token(token)), 1) => {
+                with_metadata(None, ("authorization", &format!("Bearer {token}")))
+            }
+            (Some(Proof::Token(token)), 2) => with_metadata(Some(&root), ("token", token)),
+            (Some(Proof::Token(_)), 3) => with_metadata(proof, ("authorization", "ignored")),
+            (Some(Proof::Token(_)), 4) => with_metadata(proof, GATEWAY),
             // The certificate of the gRPC gateway must not authenticate the gateway's client.
-            (None, 0..5) => with(Some(&root), GATEWAY),
+            (None, 0..5) => with_metadata(Some(&root), GATEWAY),
             _ => None,
         }
     }
+}
+
+/// Builds an empty gRPC request with the credentials `proof` and one more metadata entry.
+fn with_metadata(proof: Option<&Proof>, (key, value): (&'static str, &str)) -> Option<Request<()>> {
+    let mut envelope = with_proof((), proof);
+    envelope.metadata_mut().insert(key, value.parse().ok()?);
+    Some(envelope)
 }

@@ -105,12 +105,12 @@ impl<'a, H: Host> Waiter<'a, H> {
     async fn give_up_after(&self, process: Process, timeout: Micros) {
         let world = self.world;
         let impatient = self.client.patient(timeout);
-        let look = async {
+        let read_halfway = async {
             world.host.sleep(timeout / 2).await;
             self.read_key().await
         };
-        let (outcome, key) =
-            join(queue_for(&impatient, self.member, self.name.clone(), self.lease, false), look).await;
+        let call = queue_for(&impatient, self.member, self.name.clone(), self.lease, false);
+        let (outcome, key) = join(call, read_halfway).await;
         let QueueKey::Queued(key) = key else { return };
         if outcome != Outcome::Unknown(Outcome::NO_ANSWER.into()) || !H::CANCELS_CALLS {
             return;
@@ -119,7 +119,8 @@ impl<'a, H: Host> Waiter<'a, H> {
         let deletion = async {
             while self.is_responsible(process, &key) {
                 if self.read_key().await == QueueKey::Absent {
-                    return judged!("endpoint/failed-lock");
+                    judged!("endpoint/failed-lock");
+                    return;
                 }
                 world.host.sleep(POLL_INTERVAL).await;
             }

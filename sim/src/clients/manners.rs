@@ -33,16 +33,16 @@ pub(crate) struct Manners {
 impl Manners {
     pub fn of(seed: u64) -> Self {
         let rng = Rng::of(seed, "manners");
-        let rate = |low, high| if rng.chance(650_000) { rng.log_between(low, high) as u32 } else { 0 };
+        let rate_or_off = |low, high| if rng.chance(650_000) { rng.log_between(low, high) as u32 } else { 0 };
         Self {
             leases: &FEW_LEASES[..*rng.pick(&[0, 1, 1, 2, 2, 3])],
-            auto_ids: rate(30_000, 200_000),
-            repeats: rate(20_000, 200_000),
-            gives_up: rate(20_000, 300_000),
-            same_value: rate(100_000, 900_000),
-            meddles: rate(50_000, 400_000),
-            races: rate(500_000, 1_000_000),
-            watch_ids: rate(400_000, 1_000_000),
+            auto_ids: rate_or_off(30_000, 200_000),
+            repeats: rate_or_off(20_000, 200_000),
+            gives_up: rate_or_off(20_000, 300_000),
+            same_value: rate_or_off(100_000, 900_000),
+            meddles: rate_or_off(50_000, 400_000),
+            races: rate_or_off(500_000, 1_000_000),
+            watch_ids: rate_or_off(400_000, 1_000_000),
         }
     }
 }

@@ -57,7 +57,10 @@ pub(super) async fn read_queue_key<H: Host>(
 ) -> QueueKey {
     let get = pb::RangeRequest { key: key_of(name, lease), ..Default::default() };
     let Outcome::Ok(Reply::Range(found)) = client.call(member, get).await else { return QueueKey::Unknown };
-    found.kvs.first().and_then(Kv::from_raw).map_or(QueueKey::Absent, QueueKey::Queued)
+    match found.kvs.first().and_then(Kv::from_raw) {
+        Some(key) => QueueKey::Queued(key),
+        None => QueueKey::Absent,
+    }
 }
 
 /// Runs the check with a lock or an election. `serve` lists the members that can be called.
@@ -77,9 +80,11 @@ pub(crate) async fn examine<H: Host>(world: &World<H>, seed: u64, serve: &[Addre
             leases.push(granted.id);
         }
     }
-    let second = world.has(ScenarioOption::Retries).then(|| *rng.pick(serve));
+
+    let second = if world.has(ScenarioOption::Retries) { Some(*rng.pick(serve)) } else { None };
     // A name that no step of a plan has.
-    let queue = Queue { world, name: turn_name(rng.chance(500_000), u8::MAX), client, rng, member, second };
+    let name = turn_name(rng.chance(500_000), u8::MAX);
+    let queue = Queue { world, name, client, rng, member, second };
     if let [holder, waiter] = leases[..] {
         world.fail_if(queue.cancel_waiter(holder, waiter).await);
     }
@@ -100,21 +105,22 @@ struct Queue<'a, H: Host> {
 }
 
 impl<H: Host> Queue<'_, H> {
-    async fn wait(&self, lease: i64, patience: Micros) -> Outcome {
-        queue_for(&self.client.patient(patience), self.member, self.name.clone(), lease, false).await
+    async fn wait(&self, lease: i64, timeout: Micros) -> Outcome {
+        queue_for(&self.client.patient(timeout), self.member, self.name.clone(), lease, false).await
     }
 
     /// Checks that a `Lock` or `Campaign` call without a lease is granted a session lease, with the default TTL and the
     /// call's key attached. Returns the violation, if any.
     async fn take_without_lease(&self) -> Option<String> {
         let id = queue_without_lease(&self.client, self.member, self.name.clone()).await?;
-        let told = self.client.call(self.member, pb::LeaseTimeToLiveRequest { id, keys: true }).await;
+        let outcome = self.client.call(self.member, pb::LeaseTimeToLiveRequest { id, keys: true }).await;
         self.client.call(self.member, pb::LeaseRevokeRequest { id }).await;
-        let Outcome::Ok(Reply::LeaseTimeToLive(told)) = told else { return None };
+        let Outcome::Ok(Reply::LeaseTimeToLive(reported)) = outcome else { return None };
         judged!("locks/session");
-        (told.granted_ttl != SESSION_TTL || told.keys != [key_of(&self.name, id)]).then(|| {
-            format!("locks/session: a call without a lease got its turn, and then there is {told:?}")
-        })
+        if reported.granted_ttl == SESSION_TTL && reported.keys == [key_of(&self.name, id)] {
+            return None;
+        }
+        Some(format!("locks/session: a call without a lease got its turn, and then there is {reported:?}"))
     }
 
     /// Returns whether `member` got the write at `revision` in a snapshot, so that its call never learned of it.
@@ -140,12 +146,14 @@ impl<H: Host> Queue<'_, H> {
             Some(queue_for(&client, member, self.name.clone(), waiter, true).await)
         };
         let (first, second) = join(self.wait(waiter, self.rng.below(3 * commit)), repeat).await;
-        let gave_up = |outcome: &Outcome| *outcome == Outcome::Unknown(Outcome::NO_ANSWER.into());
-        if !gave_up(&first) || !second.iter().all(gave_up) {
+        let timed_out = Outcome::Unknown(Outcome::NO_ANSWER.into());
+        if first != timed_out || second.as_ref().is_some_and(|second| *second != timed_out) {
             return None;
         }
+
         judged!("locks/abandoned");
-        let due = host.now() + MOVES_WITHIN + second.map_or(0, |_| SHARED_STAYS);
+        let extension = if second.is_some() { SHARED_STAYS } else { 0 };
+        let due = host.now() + MOVES_WITHIN + extension;
         loop {
             host.sleep(2 * commit + POLL_INTERVAL).await;
             let is_late = host.now() > due;
@@ -153,14 +161,16 @@ impl<H: Host> Queue<'_, H> {
             else {
                 return None;
             };
-            if is_late {
-                // A second call rewrites the key.
-                let is_missed = |member| {
-                    self.has_missed(member, key.create_revision) || self.has_missed(member, key.mod_revision)
-                };
-                return (!self.second.into_iter().chain([self.member]).any(is_missed))
-                    .then(|| format!("locks/abandoned: lease {waiter:x} gave up, and keeps its place"));
+            if !is_late {
+                continue;
             }
+            for member in self.second.into_iter().chain([self.member]) {
+                // A second call rewrites the key.
+                if self.has_missed(member, key.create_revision) || self.has_missed(member, key.mod_revision) {
+                    return None;
+                }
+            }
+            return Some(format!("locks/abandoned: lease {waiter:x} gave up, and keeps its place"));
         }
     }
 }

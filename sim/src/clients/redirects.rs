@@ -36,7 +36,7 @@ pub(super) fn wrong(
 ) -> Option<String> {
     let message = error?.message();
     let name = call.name();
-    let is_cut_off = served.before.leader.is_none() && !served.leader_changed;
+
     if message == Outcome::REDIRECTED {
         judged!("endpoint/redirect");
         if !is_go_client {
@@ -45,13 +45,20 @@ pub(super) fn wrong(
         if needs_no_leader(call) && !Exemption::BehindItsRelay.applies(served.may_be_relayed) {
             return Some(format!("has redirected a {name} that needs no leader"));
         }
-        return (held < HOLD_MIN).then(|| format!("has held a {name} for only {held:?}"));
+        if held < HOLD_MIN {
+            return Some(format!("has held a {name} for only {held:?}"));
+        }
+        return None;
     }
+
+    let is_cut_off = served.before.leader.is_none() && !served.leader_changed;
     let is_redirectable =
         is_go_client && matches!(call, Call::Put(_) | Call::Range(_)) && !needs_no_leader(call);
     let has_timed_out =
         [Refusal::Timeout, Refusal::DeadlineExceeded].iter().any(|late| message == late.to_string());
     let is_due = is_redirectable && is_cut_off && has_timed_out;
-    (is_due && !Exemption::RelayedCall.applies(served.may_be_relayed))
-        .then(|| format!("had no leader, and has let a {name} of the Go client time out"))
+    if is_due && !Exemption::RelayedCall.applies(served.may_be_relayed) {
+        return Some(format!("had no leader, and has let a {name} of the Go client time out"));
+    }
+    None
 }

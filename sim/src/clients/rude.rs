@@ -14,7 +14,10 @@ use super::{
     worker::Worker,
 };
 use crate::{
-    base::{lock::lock, units::Micros},
+    base::{
+        lock::lock,
+        units::{Address, Micros},
+    },
     check::locks::key_of,
     drivers::host::{Host, Process},
     history::Call,
@@ -37,14 +40,13 @@ impl<H: Host> Worker<H> {
         self.rng.log_between(100, knobs.election())
     }
 
-    /// Returns a client for one call, with the timeout `patience`. At the rate `gives_up` it gets a random timeout
+    /// Returns a client for one call, with the given `timeout`. At the rate `gives_up` it gets a random timeout
     /// instead, which may expire before a response can arrive.
-    pub(super) fn maybe_impatient(&self, patience: Micros) -> Client<H> {
-        self.client.patient(if self.rng.chance(self.manners.gives_up) {
-            self.random_delay()
-        } else {
-            patience
-        })
+    pub(super) fn maybe_impatient(&self, timeout: Micros) -> Client<H> {
+        if self.rng.chance(self.manners.gives_up) {
+            return self.client.patient(self.random_delay());
+        }
+        self.client.patient(timeout)
     }
 
     /// Spawns `work` to run after the delay `wait`, concurrently with the worker's steps. It is skipped if the fault
@@ -65,13 +67,19 @@ impl<H: Host> Worker<H> {
     pub(super) fn send(&self, wait: Micros, call: impl Into<Call>) {
         let client = self.maybe_impatient(self.client.patience);
         let call = call.into();
-        let member = self.world.anywhere(&self.rng).unwrap_or(self.member);
+        let member = self.random_member();
         self.spawn_after(wait, async move { client.call(member, call).await });
     }
 
+    fn random_member(&self) -> Address {
+        self.world.anywhere(&self.rng).unwrap_or(self.member)
+    }
+
+    /// Picks a random item of `all`, and favours the most recent ones. Returns `None` if there are none.
     fn one_of<T: Clone>(&self, all: &[T]) -> Option<T> {
         let reach = if self.rng.chance(500_000) { RECENT } else { u64::MAX };
-        all.iter().rev().nth(self.rng.below(reach.min(all.len() as u64)) as usize).cloned()
+        let age = self.rng.below(reach.min(all.len() as u64));
+        all.iter().rev().nth(age as usize).cloned()
     }
 
     /// Saves a request that is about to be sent, so that a misbehaving client can replay it later. Sometimes also sends
@@ -89,11 +97,15 @@ impl<H: Host> Worker<H> {
     pub(super) fn misbehave(&self) {
         if self.rng.chance(self.manners.repeats) {
             let old = self.one_of(&lock(&self.shared.requests));
-            old.into_iter().for_each(|call| self.send(0, call));
+            if let Some(call) = old {
+                self.send(0, call);
+            }
         }
         if self.rng.chance(self.manners.meddles) {
-            let place = self.one_of(&lock(&self.shared.places));
-            place.into_iter().for_each(|place| self.meddle(0, place));
+            let old = self.one_of(&lock(&self.shared.queue_keys));
+            if let Some(queue_key) = old {
+                self.meddle(0, queue_key);
+            }
         }
     }
 
@@ -102,33 +114,36 @@ impl<H: Host> Worker<H> {
     pub(super) fn contest(&self, name: &Bytes, lease: i64) {
         if self.rng.chance(self.manners.meddles.saturating_mul(3)) {
             let key = key_of(name, lease);
-            let rev = lock(&self.shared.places).iter().rfind(|old| old.key == key).map_or(0, |old| old.rev);
+            let rev =
+                lock(&self.shared.queue_keys).iter().rfind(|old| old.key == key).map_or(0, |old| old.rev);
             self.meddle(self.random_delay() / 4, LeaderKey { name: name.clone(), key, rev, lease });
         }
     }
 
-    /// After the delay `wait`, sends a random request on the lock or election key `place`, regardless of who holds it
-    /// by then: proclaim, resign, delete, put, or join the queue again.
-    fn meddle(&self, wait: Micros, place: LeaderKey) {
+    /// After the delay `wait`, sends a random request on the lock or election key `queue_key`, regardless of who holds
+    /// it by then: proclaim, resign, delete, put, or join the queue again.
+    fn meddle(&self, wait: Micros, queue_key: LeaderKey) {
         self.world.probe.count("use of an old place in a queue");
         let client = self.maybe_impatient(self.client.patience);
         let member = self.member;
-        let key = place.key.clone();
+        let key = queue_key.key.clone();
         let value = Bytes::from(format!("{} meddles", client.number));
         match self.rng.below(10) {
-            0 | 1 => self.spawn_after(wait, async move { proclaim(&client, member, place, value).await }),
-            2 | 3 => self.spawn_after(wait, async move { resign(&client, member, place).await }),
+            0 | 1 => self.spawn_after(wait, async move { proclaim(&client, member, queue_key, value).await }),
+            2 | 3 => self.spawn_after(wait, async move { resign(&client, member, queue_key).await }),
             4 => self.send(wait, pb::DeleteRangeRequest { key, ..Default::default() }),
-            5 => self
-                .send(wait, pb::PutRequest { key, value, lease: self.shared.lease(0), ..Default::default() }),
+            5 => {
+                let lease = self.shared.lease(0);
+                self.send(wait, pb::PutRequest { key, value, lease, ..Default::default() });
+            }
             // Queue again with the same lease, either while its key still exists or after unlocking it.
             kind => {
-                let patience = self.random_delay() * 2;
+                let timeout = self.random_delay() * 2;
                 self.spawn_after(wait, async move {
                     if kind < 8 {
                         unlock(&client, member, key).await;
                     }
-                    queue_for(&client.patient(patience), member, place.name, place.lease, true).await
+                    queue_for(&client.patient(timeout), member, queue_key.name, queue_key.lease, true).await
                 });
             }
         }
@@ -143,12 +158,17 @@ impl<H: Host> Worker<H> {
         }
         self.world.probe.count("lease id granted again");
         let tick = self.world.knobs.tick_ms * 1_000;
-        let wait = ttl.map_or(0, |ttl| ttl as u64 * 1_000_000 + self.rng.below(2 * tick));
+        let wait = match ttl {
+            Some(ttl) => ttl as u64 * 1_000_000 + self.rng.below(2 * tick),
+            None => 0,
+        };
         if ttl.is_some() && self.rng.chance(700_000) {
             self.send(wait, pb::LeaseRevokeRequest { id });
         }
-        for within in [self.world.knobs.link.delay.1, self.random_delay()] {
-            let ttl = self.rng.log_between(1, (self.until / 2_000_000).clamp(2, 12)) as i64;
+        let (_, link_delay_max) = self.world.knobs.link.delay;
+        let ttl_max = (self.until / 2_000_000).clamp(2, 12);
+        for within in [link_delay_max, self.random_delay()] {
+            let ttl = self.rng.log_between(1, ttl_max) as i64;
             self.send(wait + self.rng.below(within), pb::LeaseGrantRequest { id, ttl });
         }
     }
@@ -160,9 +180,7 @@ impl<H: Host> Worker<H> {
             return Vec::new();
         }
         let other = self.rng.log_between(1, 3) as u8;
-        let grant =
-            |user, role| pb::AuthUserGrantRoleRequest { user: user_name(user), role: role_name(role) };
-        let (user, again) = match step {
+        let (user, restoring_calls) = match step {
             AuthStep::Password { user } | AuthStep::RevokeRole { user, .. } => (user, Vec::new()),
             AuthStep::Forbid { .. } => (other, Vec::new()),
             AuthStep::Disable => (other, vec![pb::AuthEnableRequest {}.into()]),
@@ -171,25 +189,28 @@ impl<H: Host> Worker<H> {
                 let same = self.rng.chance(500_000);
                 let password = if same { Passwords::first(&name) } else { self.client.new_password(&name) };
                 let add = pb::AuthUserAddRequest { name, password, ..Default::default() };
-                (user, vec![add.into(), grant(user, self.rng.below(4) as u8).into()])
+                let role = self.rng.below(4) as u8;
+                (user, vec![add.into(), grant_role(user, role)])
             }
-            AuthStep::RoleDelete { role } => (
-                other,
-                vec![pb::AuthRoleAddRequest { name: role_name(role) }.into(), grant(other, role).into()],
-            ),
+            AuthStep::RoleDelete { role } => {
+                let add = pb::AuthRoleAddRequest { name: role_name(role) };
+                (other, vec![add.into(), grant_role(other, role)])
+            }
             _ => return Vec::new(),
         };
         self.keep_a_token(user_name(user));
         self.world.host.sleep(self.random_delay() / 8).await;
-        again
+        restoring_calls
     }
 
+    /// Starts a client that logs in as `user` once, and sends [`TOKEN_USES`] requests with that token.
     fn keep_a_token(&self, user: String) {
-        let client =
-            self.client.other(STALE_TOKEN_CLIENTS + self.world.probe.turn("token kept through a change"));
+        let number = STALE_TOKEN_CLIENTS + self.world.probe.turn("token kept through a change");
+        let client = self.client.other(number);
         client.become_user(Some(user));
-        let anywhere = || self.world.anywhere(&self.rng).unwrap_or(self.member);
-        let draw = |_| {
+
+        let mut uses = Vec::with_capacity(TOKEN_USES);
+        for _ in 0..TOKEN_USES {
             let key = key(self.rng.below(2) as u8);
             let call: Call = match self.rng.below(6) {
                 0 | 1 => {
@@ -200,10 +221,11 @@ impl<H: Host> Worker<H> {
                 3 => pb::AuthUserListRequest {}.into(),
                 kind => pb::RangeRequest { key, serializable: kind == 4, ..Default::default() }.into(),
             };
-            (self.rng.log_between(1_000, self.until / 8), anywhere(), call)
-        };
-        let uses: Vec<_> = (0..TOKEN_USES).map(draw).collect();
-        let member = anywhere();
+            let wait = self.rng.log_between(1_000, self.until / 8);
+            uses.push((wait, self.random_member(), call));
+        }
+
+        let member = self.random_member();
         let host = self.world.host.clone();
         let until = self.until;
         self.spawn_after(0, async move {
@@ -218,4 +240,8 @@ impl<H: Host> Worker<H> {
             }
         });
     }
+}
+
+fn grant_role(user: u8, role: u8) -> Call {
+    pb::AuthUserGrantRoleRequest { user: user_name(user), role: role_name(role) }.into()
 }

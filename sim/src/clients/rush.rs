@@ -47,12 +47,15 @@ pub struct Rush {
 /// Sends a burst of up to `CALLS_MAX` requests to the member `hit` and its peers, without waiting for the responses.
 pub async fn rush<H: Host>(world: World<H>, rng: Rng, Rush { hit, looks, leases, pause, until }: Rush) {
     let first = rng.below(4) as u8;
-    let keys = [names::key(first), names::key(if rng.chance(500_000) { first } else { first + 1 })];
+    let second = if rng.chance(500_000) { first } else { first + 1 };
+    let keys = [names::key(first), names::key(second)];
     // The first of the two clients calls only the target member.
     let number = NUMBERS + world.probe.turn("rush") * 2;
-    let patience = world.knobs.patience;
-    let lease = (LEASES + i64::from(number), rng.between(1, 6) as i64);
-    let clients = [number, number + 1].map(|number| Client::new(world.clone(), number, patience).as_root());
+    let timeout = world.knobs.patience;
+    let lease = LEASES + i64::from(number);
+    let ttl = rng.between(1, 6) as i64;
+    let clients = [number, number + 1].map(|number| Client::new(world.clone(), number, timeout).as_root());
+
     for call in 0..CALLS_MAX {
         world.host.sleep(rng.below(pause * 2 + 1)).await;
         if world.host.now() >= until {
@@ -63,18 +66,18 @@ pub async fn rush<H: Host>(world: World<H>, rng: Rng, Rush { hit, looks, leases,
         let member = if elsewhere { *rng.pick(&others) } else { hit };
         let client = clients[usize::from(elsewhere)].clone();
         let value = format!("{}.{call}", client.number);
-        let what = match call {
-            0 => pb::LeaseGrantRequest { id: lease.0, ttl: lease.1 }.into(),
-            _ if looks && elsewhere && rng.chance(400_000) => {
-                let write =
-                    pb::PutRequest { key: keys[0].clone(), value: value.into(), ..Default::default() };
-                write_then_read(&world, (client, member, write), (clients[0].clone(), hit));
-                continue;
-            }
-            _ if leases && rng.chance(600_000) => pb::LeaseKeepAliveRequest { id: lease.0 }.into(),
-            _ => draw(&rng, rng.pick(&keys).clone(), value, lease.0),
+        let request = if call == 0 {
+            pb::LeaseGrantRequest { id: lease, ttl }.into()
+        } else if looks && elsewhere && rng.chance(400_000) {
+            let write = pb::PutRequest { key: keys[0].clone(), value: value.into(), ..Default::default() };
+            write_then_read(&world, (client, member, write), (clients[0].clone(), hit));
+            continue;
+        } else if leases && rng.chance(600_000) {
+            pb::LeaseKeepAliveRequest { id: lease }.into()
+        } else {
+            draw(&rng, rng.pick(&keys).clone(), value, lease)
         };
-        world.host.spawn(Process::WORLD, Box::pin(async move { drop(client.call(member, what).await) }));
+        world.host.spawn(Process::WORLD, Box::pin(async move { drop(client.call(member, request).await) }));
     }
 }
 
@@ -82,13 +85,13 @@ pub async fn rush<H: Host>(world: World<H>, rng: Rng, Rush { hit, looks, leases,
 /// with a second client.
 fn write_then_read<H: Host>(
     world: &World<H>,
-    (writer, at, write): (Client<H>, Address, pb::PutRequest),
-    (reader, there): (Client<H>, Address),
+    (writer, write_at, write): (Client<H>, Address, pb::PutRequest),
+    (reader, read_at): (Client<H>, Address),
 ) {
     let read = pb::RangeRequest { key: write.key.clone(), ..Default::default() };
     let both = async move {
-        if let Outcome::Ok(_) = writer.call(at, write).await {
-            reader.call(there, read).await;
+        if let Outcome::Ok(_) = writer.call(write_at, write).await {
+            reader.call(read_at, read).await;
         }
     };
     world.host.spawn(Process::WORLD, Box::pin(both));
@@ -106,8 +109,10 @@ fn draw(rng: &Rng, key: Bytes, value: String, id: i64) -> Call {
         35 => pb::LeaseRevokeRequest { id }.into(),
         36 => pb::LeaseTimeToLiveRequest { id, keys: false }.into(),
         _ => {
-            let op = |request| pb::RequestOp { request: Some(request) };
-            let success = vec![op(Request::RequestRange(get)), op(Request::RequestPut(put))];
+            let success = vec![
+                pb::RequestOp { request: Some(Request::RequestRange(get)) },
+                pb::RequestOp { request: Some(Request::RequestPut(put)) },
+            ];
             pb::TxnRequest { success, ..Default::default() }.into()
         }
     }

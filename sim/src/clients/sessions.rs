@@ -22,7 +22,11 @@ use kontiki::wire::{
     v3lockpb as lockpb,
 };
 
-use super::{client::Client, names::key, worker::Worker};
+use super::{
+    client::Client,
+    names::key,
+    worker::{Worker, txn_of},
+};
 use crate::{
     base::{
         lock::lock,
@@ -87,8 +91,12 @@ fn guarded(key: &Bytes, created: i64, op: OpRequest) -> Call {
 fn rewrite(key: &Bytes) -> Call {
     let put =
         pb::PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..Default::default() };
-    let success = vec![pb::RequestOp { request: Some(OpRequest::RequestPut(put)) }];
-    pb::TxnRequest { success, ..Default::default() }.into()
+    txn_of(OpRequest::RequestPut(put)).into()
+}
+
+/// Returns whether the history already has an operation with the request `call`.
+fn is_recorded<H: Host>(world: &World<H>, call: &Call) -> bool {
+    world.record(|history| history.ops.iter().any(|op| op.call == *call))
 }
 
 fn deleted(key: &Bytes) -> pb::DeleteRangeRequest {
@@ -119,28 +127,29 @@ pub(crate) async fn queue_for<H: Host>(
     let key = key_of(&name, lease);
     let election = is_election(&name);
     let value: Bytes = if election { format!("{lease}").into() } else { Bytes::new() };
-    let is_noted = |call: &Call| client.world.record(|history| history.ops.iter().any(|op| op.call == *call));
+
     let create = put_once(&key, value.clone(), lease);
     // A stalled member repeats the call at its relay target.
-    let again = again || is_noted(&create) || client.world.has(ScenarioOption::Relay);
+    let again = again || is_recorded(&client.world, &create) || client.world.has(ScenarioOption::Relay);
     client.note_done_for(member, create);
-    if again && !is_noted(&rewrite(&key)) {
+    if again && !is_recorded(&client.world, &rewrite(&key)) {
         client.note_done_for(member, rewrite(&key));
     }
     if election && again {
         let put = pb::PutRequest { key: key.clone(), value: value.clone(), lease, ..Default::default() };
-        let success = vec![pb::RequestOp { request: Some(OpRequest::RequestPut(put)) }];
-        client.note_done_for(member, pb::TxnRequest { success, ..Default::default() }.into());
+        client.note_done_for(member, txn_of(OpRequest::RequestPut(put)).into());
     }
     // If the call fails, the member deletes its key, possibly long before the client learns of the failure.
-    let given_up = client.note_done_for(member, deleted(&key).into());
-    let call = match election {
-        true => electionpb::CampaignRequest { name, lease, value }.into(),
-        false => lockpb::LockRequest { name, lease }.into(),
+    let cleanup = client.note_done_for(member, deleted(&key).into());
+
+    let call = if election {
+        electionpb::CampaignRequest { name, lease, value }.into()
+    } else {
+        lockpb::LockRequest { name, lease }.into()
     };
     let outcome = client.call_once(member, call).await;
     if outcome.reply().is_some() {
-        client.note_undone(given_up);
+        client.note_undone(cleanup);
     }
     outcome
 }
@@ -152,46 +161,60 @@ pub(super) async fn queue_without_lease<H: Host>(
     member: Address,
     name: Bytes,
 ) -> Option<i64> {
-    let done_for = |lease| {
-        let grant = pb::LeaseGrantRequest { id: lease, ttl: SESSION_TTL };
-        [grant.into(), put_once(&key_of(&name, lease), Bytes::new(), lease)]
-    };
-    let notes = done_for(0).map(|call| client.note_done_for(member, call));
-    let call = match is_election(&name) {
-        true => electionpb::CampaignRequest { name: name.clone(), ..Default::default() }.into(),
-        false => lockpb::LockRequest { name: name.clone(), lease: 0 }.into(),
+    // The lease's id is known only from the response, so record the writes with the id 0, and correct them below.
+    let notes = writes_for_session(&name, 0).map(|call| client.note_done_for(member, call));
+    let call = if is_election(&name) {
+        electionpb::CampaignRequest { name: name.clone(), ..Default::default() }.into()
+    } else {
+        lockpb::LockRequest { name: name.clone(), lease: 0 }.into()
     };
     let key = match client.call_once(member, call).await {
         Outcome::Ok(Reply::Lock(locked)) => locked.key,
         Outcome::Ok(Reply::Campaign(elected)) => elected.leader?.key,
         Outcome::Ok(_) | Outcome::Refused { .. } | Outcome::Unknown(_) => return None,
     };
-    let lease = i64::from_str_radix(std::str::from_utf8(key.get(name.len() + 1..)?).ok()?, 16).ok()?;
-    notes.into_iter().zip(done_for(lease)).for_each(|(note, call)| client.note_was(note, call));
+
+    // The key is the name, a slash, and the lease's id in hexadecimal.
+    let suffix = key.get(name.len() + 1..)?;
+    let digits = std::str::from_utf8(suffix).ok()?;
+    let lease = i64::from_str_radix(digits, 16).ok()?;
+    for (note, call) in notes.into_iter().zip(writes_for_session(&name, lease)) {
+        client.note_was(note, call);
+    }
     Some(lease)
 }
 
-pub(super) async fn proclaim<H: Host>(client: &Client<H>, member: Address, place: LeaderKey, value: Bytes) {
+/// Returns the writes with which a member grants `lease` to a call that has none, and adds its key to the queue `name`.
+fn writes_for_session(name: &[u8], lease: i64) -> [Call; 2] {
+    let grant = pb::LeaseGrantRequest { id: lease, ttl: SESSION_TTL };
+    [grant.into(), put_once(&key_of(name, lease), Bytes::new(), lease)]
+}
+
+pub(super) async fn proclaim<H: Host>(
+    client: &Client<H>,
+    member: Address,
+    queue_key: LeaderKey,
+    value: Bytes,
+) {
     let put = pb::PutRequest {
-        key: place.key.clone(),
+        key: queue_key.key.clone(),
         value: value.clone(),
-        lease: place.lease,
+        lease: queue_key.lease,
         ..Default::default()
     };
-    let note = client.note_done_for(member, guarded(&place.key, place.rev, OpRequest::RequestPut(put)));
-    let outcome =
-        client.call_once(member, electionpb::ProclaimRequest { leader: Some(place), value }.into()).await;
+    let write = guarded(&queue_key.key, queue_key.rev, OpRequest::RequestPut(put));
+    let note = client.note_done_for(member, write);
+    let request = electionpb::ProclaimRequest { leader: Some(queue_key), value };
+    let outcome = client.call_once(member, request.into()).await;
     if outcome == Outcome::Unknown(Refusal::NotElected.to_string()) {
         client.note_undone(note);
     }
 }
 
-pub(super) async fn resign<H: Host>(client: &Client<H>, member: Address, place: LeaderKey) {
-    client.note_done_for(
-        member,
-        guarded(&place.key, place.rev, OpRequest::RequestDeleteRange(deleted(&place.key))),
-    );
-    client.call_once(member, electionpb::ResignRequest { leader: Some(place) }.into()).await;
+pub(super) async fn resign<H: Host>(client: &Client<H>, member: Address, queue_key: LeaderKey) {
+    let delete = OpRequest::RequestDeleteRange(deleted(&queue_key.key));
+    client.note_done_for(member, guarded(&queue_key.key, queue_key.rev, delete));
+    client.call_once(member, electionpb::ResignRequest { leader: Some(queue_key) }.into()).await;
 }
 
 pub(super) async fn unlock<H: Host>(client: &Client<H>, member: Address, key: Bytes) -> Outcome {
@@ -203,8 +226,9 @@ impl<H: Host> Worker<H> {
     /// Grants a lease for a lock or election. A misbehaving client may reuse a lease id instead of letting the member
     /// choose one.
     async fn open_session(&mut self, ttl: i64) -> Option<pb::LeaseGrantResponse> {
-        let few = self.manners.leases;
-        let id = if !few.is_empty() && self.rng.chance(750_000) { *self.rng.pick(few) } else { 0 };
+        let reused_ids = self.manners.leases;
+        let id =
+            if !reused_ids.is_empty() && self.rng.chance(750_000) { *self.rng.pick(reused_ids) } else { 0 };
         let outcome = self.call(pb::LeaseGrantRequest { ttl, id }).await;
         session(id, ttl, outcome)
     }
@@ -212,21 +236,24 @@ impl<H: Host> Worker<H> {
     /// Acquires a lock or wins an election through the member's service, and holds it for a while. Then it releases the
     /// key or abandons it, as `step` says.
     pub(crate) async fn take_turn(&mut self, step: &TurnStep) {
-        let asked = self.world.time();
+        let requested_at = self.world.time();
         let Some(granted) = self.open_session(step.ttl).await else { return };
         let lease = granted.id;
         let ttl = granted.ttl as u64 * SECOND;
-        let renewing = step.renew.then(|| self.renew(vec![lease], ttl / 3, usize::MAX));
-        let place = self.wait_for_turn(step, lease).await;
+        let stop_renewing =
+            if step.renew { Some(self.renew(vec![lease], ttl / 3, usize::MAX)) } else { None };
+
+        let queue_key = self.wait_for_turn(step, lease).await;
         // Without renewals, the client treats its session as over from the earliest time at which the lease may expire.
-        let expires = if step.renew { Micros::MAX } else { asked.0 + ttl };
-        if let Some(place) = place {
-            self.contest(&place.name, lease);
-            lock(&self.shared.places).push(place.clone());
-            self.hold(step, place, expires).await;
+        let expires = if step.renew { Micros::MAX } else { requested_at.0 + ttl };
+        if let Some(queue_key) = queue_key {
+            self.contest(&queue_key.name, lease);
+            lock(&self.shared.queue_keys).push(queue_key.clone());
+            self.hold(step, queue_key, expires).await;
         }
-        if let Some(renewing) = renewing {
-            renewing.store(true, Relaxed);
+
+        if let Some(stop) = stop_renewing {
+            stop.store(true, Relaxed);
         }
         if step.revoke {
             self.call(pb::LeaseRevokeRequest { id: lease }).await;
@@ -245,8 +272,8 @@ impl<H: Host> Worker<H> {
         })
         .await;
         for _ in 0..2 {
-            let outcome =
-                queue_for(&self.maybe_impatient(LOCK_TIMEOUT), self.member, name.clone(), lease, again).await;
+            let client = self.maybe_impatient(LOCK_TIMEOUT);
+            let outcome = queue_for(&client, self.member, name.clone(), lease, again).await;
             match outcome {
                 Outcome::Ok(Reply::Lock(reply)) => {
                     return Some(LeaderKey { name, key: reply.key, rev: 0, lease });
@@ -261,22 +288,27 @@ impl<H: Host> Worker<H> {
         None
     }
 
-    async fn hold(&mut self, step: &TurnStep, place: LeaderKey, expires: Micros) {
+    async fn hold(&mut self, step: &TurnStep, queue_key: LeaderKey, expires: Micros) {
         let from = self.world.time();
         let end = (from.0 + step.hold).min(expires).max(from.0);
         if step.election && step.proclaim {
             self.world.host.sleep_until(from.0 + (end - from.0) / 2).await;
-            proclaim(&self.client, self.member, place.clone(), format!("{} again", place.lease).into()).await;
+            let value = format!("{} again", queue_key.lease).into();
+            proclaim(&self.client, self.member, queue_key.clone(), value).await;
         }
         self.world.host.sleep_until(end).await;
         let until = self.world.time();
-        if from.0 < expires && place.rev > 0 {
-            self.note_held(step.election, step.name, &place, (from, until));
+        if from.0 < expires && queue_key.rev > 0 {
+            self.note_held(step.election, step.name, &queue_key, from, until);
         }
-        match (step.leave, step.election) {
-            (true, true) => resign(&self.client, self.member, place).await,
-            (true, false) => drop(unlock(&self.client, self.member, place.key).await),
-            (false, _) => {}
+
+        if !step.leave {
+            return;
+        }
+        if step.election {
+            resign(&self.client, self.member, queue_key).await;
+        } else {
+            unlock(&self.client, self.member, queue_key.key).await;
         }
     }
 
@@ -284,16 +316,17 @@ impl<H: Host> Worker<H> {
         &self,
         election: bool,
         number: u8,
-        place: &LeaderKey,
-        (from, until): (history::Micros, history::Micros),
+        queue_key: &LeaderKey,
+        from: history::Micros,
+        until: history::Micros,
     ) {
         let name = format!("{}/", String::from_utf8_lossy(&turn_name(election, number)));
         let held = Held {
             kind: if election { HeldKind::Election } else { HeldKind::Lock },
             name,
-            key: String::from_utf8_lossy(&place.key).into_owned(),
-            created: place.rev,
-            lease: place.lease,
+            key: String::from_utf8_lossy(&queue_key.key).into_owned(),
+            created: queue_key.rev,
+            lease: queue_key.lease,
             client: self.client.number,
             from,
             until: Some(until),
@@ -310,10 +343,9 @@ impl<H: Host> Worker<H> {
         let rng = self.rng.clone();
         let stopped = stop.clone();
         let until = self.until;
-        let member = self.member;
+        let mut member = self.member;
         let work = async move {
             let client = client.patient(pause.max(SECOND));
-            let mut member = member;
             for _ in 0..times {
                 world.host.sleep(pause).await;
                 for id in &leases {
@@ -351,40 +383,42 @@ impl<H: Host> Worker<H> {
     /// and the oldest key holds the lock. Holds it for `hold`, and then revokes the lease.
     pub(crate) async fn lock(&mut self, name: u8, ttl: i64, hold: Micros) {
         let prefix = format!("lock{name}/");
-        let asked = self.world.time();
+        let requested_at = self.world.time();
         let Some(granted) = self.open_session(ttl).await else { return };
         let lease = granted.id;
         let own = String::from_utf8_lossy(&key_of(&turn_name(false, name), lease)).into_owned();
         let Some(created) = self.queue_up(&own, lease).await else { return };
         // The client treats its session as over from the earliest time at which the lease may expire.
-        let expires = asked.0 + granted.ttl as u64 * 1_000_000;
+        let expires = requested_at.0 + granted.ttl as u64 * 1_000_000;
         for _ in 0..LOCK_TRIES_MAX {
             if self.world.host.now() >= expires.min(self.until) {
                 break;
             }
-            let Some(first) = self.is_first(&prefix, created).await else { continue };
-            if first {
-                let from = self.world.time();
-                let end = (from.0 + hold).min(expires);
-                self.world.host.sleep_until(end.max(from.0)).await;
-                let until = self.world.time();
-                if from.0 < expires {
-                    self.world.record(|history| {
-                        history.held.push(Held {
-                            kind: HeldKind::Lock,
-                            name: prefix.clone(),
-                            key: own.clone(),
-                            created,
-                            lease,
-                            client: self.client.number,
-                            from,
-                            until: Some(until),
-                        });
-                    });
-                }
-                break;
+            let Some(is_first) = self.is_first(&prefix, created).await else { continue };
+            if !is_first {
+                self.world.host.sleep(LOCK_PAUSE).await;
+                continue;
             }
-            self.world.host.sleep(LOCK_PAUSE).await;
+
+            let from = self.world.time();
+            let end = (from.0 + hold).min(expires);
+            self.world.host.sleep_until(end.max(from.0)).await;
+            let until = self.world.time();
+            if from.0 < expires {
+                self.world.record(|history| {
+                    history.held.push(Held {
+                        kind: HeldKind::Lock,
+                        name: prefix.clone(),
+                        key: own.clone(),
+                        created,
+                        lease,
+                        client: self.client.number,
+                        from,
+                        until: Some(until),
+                    });
+                });
+            }
+            break;
         }
         self.call(pb::LeaseRevokeRequest { id: lease }).await;
     }
@@ -413,17 +447,20 @@ impl<H: Host> Worker<H> {
             if done.succeeded {
                 return done.header.map(|header| header.revision);
             }
-            let found = done.responses.into_iter().find_map(|op| match op.response {
-                Some(OpResponse::ResponseRange(range)) => {
-                    range.kvs.first().map(|kv| decoded(kv).create_revision)
+            for op in done.responses {
+                if let Some(OpResponse::ResponseRange(range)) = op.response
+                    && let Some(kv) = range.kvs.first()
+                {
+                    return Some(decoded(kv).create_revision);
                 }
-                _ => None,
-            });
-            return found;
+            }
+            return None;
         }
         None
     }
 
+    /// Returns whether the oldest key under `prefix` has the create revision `created`. Returns `None` if the read
+    /// fails or finds no key.
     async fn is_first(&mut self, prefix: &str, created: i64) -> Option<bool> {
         let mut end = prefix.as_bytes().to_vec();
         if let Some(last) = end.last_mut() {
@@ -437,10 +474,9 @@ impl<H: Host> Worker<H> {
             limit: 1,
             ..Default::default()
         };
-        match self.call(request).await {
-            Outcome::Ok(Reply::Range(found)) => Some(decoded(found.kvs.first()?).create_revision == created),
-            _ => None,
-        }
+        let Outcome::Ok(Reply::Range(found)) = self.call(request).await else { return None };
+        let oldest = decoded(found.kvs.first()?);
+        Some(oldest.create_revision == created)
     }
 }
 
@@ -475,7 +511,8 @@ impl<H: Host> LeaseHolder<H> {
         for number in 0..self.step.count {
             let id = self.ids.get(usize::from(number)).copied().unwrap_or(0);
             let grant = pb::LeaseGrantRequest { ttl: self.step.ttl, id };
-            let Some(granted) = session(id, self.step.ttl, self.call(grant).await) else { continue };
+            let outcome = self.call(grant).await;
+            let Some(granted) = session(id, self.step.ttl, outcome) else { continue };
             let key = key(self.step.key.wrapping_add(number));
             let value = format!("{:x}", granted.id).into_bytes().into();
             let put = pb::PutRequest { key, value, lease: granted.id, ..Default::default() };
@@ -485,6 +522,7 @@ impl<H: Host> LeaseHolder<H> {
             self.call(put).await;
             leases.push(granted.id);
         }
+
         // Depending on the step, renew shortly before the leases expire, or long before.
         let pause = (self.step.ttl as u64 * SECOND / 100 * u64::from(self.step.renew_percent)).max(1_000);
         for _ in 0..self.step.renewals {
@@ -504,6 +542,7 @@ impl<H: Host> LeaseHolder<H> {
             self.world.host.sleep(self.step.ttl as u64 * SECOND).await;
             self.renew_late(&leases).await;
         }
+
         for id in leases {
             if self.is_over() {
                 return;
@@ -511,38 +550,34 @@ impl<H: Host> LeaseHolder<H> {
             if self.step.revoke {
                 // Race the revocation with a keep-alive on a random member.
                 let member = self.world.anywhere(&self.rng).unwrap_or(self.member);
-                let client = self.client.clone();
-                let renew = async move {
-                    client.call(member, pb::LeaseKeepAliveRequest { id }).await;
-                };
-                self.world.host.spawn(Process::WORLD, Box::pin(renew));
+                self.spawn_keep_alive(member, id);
                 self.call(pb::LeaseRevokeRequest { id }).await;
+
                 // After the revocation, every member must report that the lease is gone.
-                let client = self.client.clone();
                 let member = *self.rng.pick(&self.world.addresses());
-                let elsewhere = async move {
-                    client.call(member, pb::LeaseKeepAliveRequest { id }).await;
-                };
-                self.world.host.spawn(Process::WORLD, Box::pin(elsewhere));
+                self.spawn_keep_alive(member, id);
                 self.call(pb::LeaseKeepAliveRequest { id }).await;
             }
             self.call(pb::LeaseTimeToLiveRequest { id, keys: true }).await;
         }
     }
-}
 
-impl<H: Host> LeaseHolder<H> {
+    /// Sends a keep-alive for the lease `id` to `member`, without waiting for the response.
+    fn spawn_keep_alive(&self, member: Address, id: i64) {
+        let client = self.client.clone();
+        let renew = async move {
+            client.call(member, pb::LeaseKeepAliveRequest { id }).await;
+        };
+        self.world.host.spawn(Process::WORLD, Box::pin(renew));
+    }
+
     /// Sends many keep-alives to random members for leases that may have expired, without waiting for responses. This
     /// aims at the short window between a lease's expiry and its revocation.
     async fn renew_late(&self, leases: &[i64]) {
         for _ in 0..LATE_RENEWALS {
             for &id in leases {
                 let Some(member) = self.world.anywhere(&self.rng) else { return };
-                let client = self.client.clone();
-                let renew = async move {
-                    client.call(member, pb::LeaseKeepAliveRequest { id }).await;
-                };
-                self.world.host.spawn(Process::WORLD, Box::pin(renew));
+                self.spawn_keep_alive(member, id);
             }
             self.world.host.sleep(self.rng.log_between(500, LATE_PAUSE_MAX)).await;
             if self.is_over() {

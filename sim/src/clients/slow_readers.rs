@@ -35,7 +35,7 @@ use crate::{
 const CLIENT: u32 = 860;
 const TIMEOUT: Micros = 3_000_000;
 
-/// The longest pause before one piece of a response.
+/// The longest pause before one chunk of a response.
 const PAUSE_MAX: Micros = 400_000;
 
 /// The maximum number of pauses in one response, so that most responses arrive before their clients give up.
@@ -142,7 +142,9 @@ impl<H: Host> SlowReaders<H> {
     }
 
     async fn evict(&self) {
-        if let Some(handle) = self.some_time_and_member().await.and_then(|member| self.world.handle(member)) {
+        if let Some(member) = self.some_time_and_member().await
+            && let Some(handle) = self.world.handle(member)
+        {
             self.world.probe.count("cached values evicted");
             internals::evict_values(&handle, self.rng.log_between(1, 2_000) as usize);
         }
@@ -157,9 +159,8 @@ impl<H: Host> SlowReaders<H> {
             if occasion == Occasion::Unpublished {
                 batches += 1;
                 let this = self.clone();
-                self.world
-                    .host
-                    .spawn(Process::WORLD, Box::pin(async move { this.read_unpublished(member).await }));
+                let read = async move { this.read_unpublished(member).await };
+                self.world.host.spawn(Process::WORLD, Box::pin(read));
             }
         }
     }

@@ -10,7 +10,11 @@ use std::collections::{BTreeMap, VecDeque};
 use kontiki::wire::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tokio::sync::mpsc;
 
-use super::client::{Client, asks_who};
+pub use super::wanted::Wanted;
+use super::{
+    client::{Client, asks_who},
+    wanted::Phase,
+};
 use crate::{
     base::{
         rng::Rng,
@@ -49,76 +53,6 @@ pub struct Reading {
     pub ask_progress: Micros,
 }
 
-/// A watch that a client keeps open, and resumes on a new stream whenever the current one breaks.
-#[derive(Clone, Debug)]
-pub struct Wanted {
-    /// The request that creates the watch. Its `start_revision` advances with each response, so that the watch can be
-    /// resumed.
-    create: pb::WatchCreateRequest,
-    /// The delay between the preceding watch's scheduled creation and the first create request of this watch.
-    wait: Micros,
-    cancel: Option<Micros>,
-    again: bool,
-    phase: Phase,
-    /// The watch's index in `History::watches` on the previous stream, if it is being resumed.
-    before: Option<u64>,
-    /// The watches that reuse this watch's id, one after another. Each is created once the cancel request of its
-    /// predecessor has been sent.
-    successors: Vec<Wanted>,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Phase {
-    /// The watch's create request is to be sent at this time.
-    Due(Micros),
-    /// The create request has been sent, but not answered. Holds the watch's index in the history.
-    Requested(u64),
-    /// The watch is active. Holds its index in the history, its watch id, and the time at which the client will cancel
-    /// it, if any.
-    Live(u64, i64, Option<Micros>),
-    /// The client has sent a cancel request, and awaits the confirmation. Holds the watch's index in the history and
-    /// its watch id.
-    Canceling(u64, i64),
-    /// The watch was canceled or rejected, and will not be resumed.
-    Done,
-}
-
-impl Wanted {
-    /// Creates a watch that starts at once and is never canceled by the client.
-    pub fn new(create: pb::WatchCreateRequest) -> Self {
-        Self {
-            create,
-            wait: 0,
-            cancel: None,
-            again: false,
-            phase: Phase::Due(0),
-            before: None,
-            successors: Vec::new(),
-        }
-    }
-
-    /// Creates a watch that starts `wait` after the preceding one in the list, and is canceled `cancel` after its
-    /// creation. If `again` is set and a compaction cancels the watch, it restarts at the compacted revision.
-    pub fn later(create: pb::WatchCreateRequest, wait: Micros, cancel: Option<Micros>, again: bool) -> Self {
-        Self { wait, cancel, again, ..Self::new(create) }
-    }
-
-    /// Makes the watch request the watch id `id`. If there are `successors` that reuse this id, the watch is canceled
-    /// once the duration `after` has passed since its creation.
-    pub(super) fn sharing(mut self, id: i64, after: Micros, successors: Vec<Self>) -> Self {
-        self.create.watch_id = id;
-        Self { cancel: if successors.is_empty() { self.cancel } else { Some(after) }, successors, ..self }
-    }
-
-    /// Returns the watch's index in `History::watches`, or `None` if it is not on the current stream.
-    const fn log(&self) -> Option<u64> {
-        match self.phase {
-            Phase::Requested(log) | Phase::Live(log, ..) | Phase::Canceling(log, _) => Some(log),
-            Phase::Due(_) | Phase::Done => None,
-        }
-    }
-}
-
 /// Runs the `wanted` watches on one stream, starting at `member`, until `reading.until` or until all are finished.
 /// Whenever the stream breaks, it resumes them on a random member.
 pub async fn keep_watching<H: Host>(
@@ -130,9 +64,9 @@ pub async fn keep_watching<H: Host>(
     reading: Reading,
 ) {
     let mut at = world.host.now();
-    for one in &mut wanted {
-        at += one.wait;
-        one.phase = Phase::Due(at);
+    for watch in &mut wanted {
+        at += watch.wait;
+        watch.phase = Phase::Due(at);
     }
     // Stop when the clients are told to leave: a client whose logins keep timing out would keep the members busy
     // forever.
@@ -140,18 +74,26 @@ pub async fn keep_watching<H: Host>(
         let mut stream = Stream::new(&world, &client, member, &mut wanted);
         let work = stream.run(reading);
         tokio::select! { biased; () = work => {}, () = world.host.sleep_until(reading.until) => {} }
-        let asks = stream.asks_who;
+        let needs_login = stream.needs_login;
         stream.end();
-        if asks {
+
+        if needs_login {
             client.log_in(member).await;
         }
-        if wanted.iter().all(|one| one.phase == Phase::Done) {
+        if wanted.iter().all(|watch| watch.phase == Phase::Done) {
             return;
         }
         let Some(other) = world.anywhere(&rng) else { return };
         member = other;
         world.host.sleep(rng.between(10_000, 500_000)).await;
     }
+}
+
+/// A watch response on its way from the member to the client.
+struct InFlight {
+    sent_at: Micros,
+    arrives_at: Micros,
+    response: pb::WatchResponse,
 }
 
 /// The client's state of one watch stream to one member, from its opening until it breaks or is closed.
@@ -172,12 +114,12 @@ struct Stream<'a, H: Host> {
     ids: BTreeMap<i64, u64>,
     /// Whether a watch was rejected because its auth token was missing or outdated, so that the client must log in and
     /// reconnect.
-    asks_who: bool,
+    needs_login: bool,
     /// A watch id for which a second, redundant cancel request is to be sent, although no watch has that id any more.
     stray: Option<i64>,
     /// The number of unanswered progress requests on this stream. This is an upper bound, since a member may answer
     /// several with one response.
-    progress_asked: u64,
+    progress_requests: u64,
     /// The number of unanswered progress requests, capped at [`UNANSWERED_MAX`] so that any progress response ends the
     /// backoff.
     backlog: u64,
@@ -186,25 +128,21 @@ struct Stream<'a, H: Host> {
 impl<'a, H: Host> Stream<'a, H> {
     fn new(world: &'a World<H>, client: &'a Client<H>, member: Address, wanted: &'a mut Vec<Wanted>) -> Self {
         let (proof, user) = client.shown();
-        let opened = world.time();
-        let number = None;
-        let logs = Vec::new();
-        let ids = BTreeMap::new();
-        let asks_who = false;
+
         Self {
             world,
             client,
             member,
             wanted,
-            number,
-            opened,
+            number: None,
+            opened: world.time(),
             proof,
             user,
-            logs,
-            ids,
-            asks_who,
+            logs: Vec::new(),
+            ids: BTreeMap::new(),
+            needs_login: false,
             stray: None,
-            progress_asked: 0,
+            progress_requests: 0,
             backlog: 0,
         }
     }
@@ -213,39 +151,38 @@ impl<'a, H: Host> Stream<'a, H> {
     /// has to log in.
     async fn run(&mut self, reading: Reading) {
         let world = self.world;
-        match world.net.passage(CLIENTS, self.member) {
-            Some(delay) => world.net.travel(delay).await,
-            None => return world.host.sleep(BREAK_TIMEOUT).await,
-        }
+        let Some(delay) = world.net.passage(CLIENTS, self.member) else {
+            world.host.sleep(BREAK_TIMEOUT).await;
+            return;
+        };
+        world.net.travel(delay).await;
         let Some((process, api)) = world.api(self.member) else { return };
-        let (requests, asked) = mpsc::unbounded_channel();
-        let (responses, mut answered) = mpsc::channel(RESPONSES_MAX);
-        world.host.watch(process, self.member, api, self.proof.clone(), asked, responses);
-        // The responses in flight, each with its times of sending and of arrival.
-        let mut coming: VecDeque<(Micros, Micros, pb::WatchResponse)> = VecDeque::new();
+        let (requests, requests_at_member) = mpsc::unbounded_channel();
+        let (responses_at_member, mut responses) = mpsc::channel(RESPONSES_MAX);
+        world.host.watch(
+            process,
+            self.member,
+            api,
+            self.proof.clone(),
+            requests_at_member,
+            responses_at_member,
+        );
+
+        let mut in_flight: VecDeque<InFlight> = VecDeque::new();
         let mut ended = false;
-        let mut ask_next = world.host.now() + reading.ask_progress;
+        let mut progress_at = world.host.now() + reading.ask_progress;
         let mut ping_next = world.host.now() + BREAK_TIMEOUT;
-        while !(ended && coming.is_empty()) {
+        while !(ended && in_flight.is_empty()) {
             let now = world.host.now();
-            while let Some(request) = self.due(now) {
-                let _ = requests.send(pb::WatchRequest { request_union: Some(request) });
-            }
-            if reading.ask_progress > 0 && ask_next <= now {
-                let pause = if self.backlog < UNANSWERED_MAX { 0 } else { BACKOFF };
-                ask_next = now + reading.ask_progress.max(pause);
-                self.ask_progress();
-                let ask = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
-                let _ = requests.send(pb::WatchRequest { request_union: Some(ask) });
-            }
-            let next_ask = (reading.ask_progress > 0).then_some(ask_next);
-            let wake = self.next_due().into_iter().chain(next_ask).min();
+            let wake = self.send_due_requests(&requests, now, reading.ask_progress, &mut progress_at);
             let waiting = world.host.sleep_until(wake.unwrap_or(now));
-            let first = coming.front().map_or(now, |(sent, at, _)| world.net.due(*sent, *at));
+            let next_arrival =
+                in_flight.front().map_or(now, |first| world.net.due(first.sent_at, first.arrives_at));
+            // `Some` if the member has sent something or ended the stream, and `None` if a response has arrived.
             let sent = tokio::select! {
                 biased;
-                () = world.host.sleep_until(first), if !coming.is_empty() => None,
-                sent = answered.recv(), if !ended && coming.len() < IN_FLIGHT_MAX => Some(sent),
+                () = world.host.sleep_until(next_arrival), if !in_flight.is_empty() => None,
+                sent = responses.recv(), if !ended && in_flight.len() < IN_FLIGHT_MAX => Some(sent),
                 () = waiting, if wake.is_some() => continue,
                 // Like gRPC's keepalive pings, give up a connection whose link is cut.
                 () = world.host.sleep_until(ping_next) => {
@@ -256,25 +193,25 @@ impl<'a, H: Host> Stream<'a, H> {
                     continue;
                 }
             };
+
             if let Some(sent) = sent {
                 let Some(Ok(response)) = sent else {
                     ended = true;
                     continue;
                 };
                 // A stream never skips a response, so a lost message breaks the connection.
-                let Some(delay) = world.net.passage(self.member, CLIENTS) else {
-                    return world.host.sleep(BREAK_TIMEOUT).await;
+                let Some(next) = self.transmit(response, in_flight.back()) else {
+                    world.host.sleep(BREAK_TIMEOUT).await;
+                    return;
                 };
-                // A response never arrives before an earlier one.
-                let behind = coming.back().map_or(0, |(sent, at, _)| world.net.due(*sent, *at));
-                let sent = world.host.now();
-                coming.push_back((sent, behind.max(sent + delay), response));
+                in_flight.push_back(next);
                 continue;
             }
-            let Some((.., response)) = coming.pop_front() else { continue };
+
+            let Some(InFlight { response, .. }) = in_flight.pop_front() else { continue };
             self.receive(response);
-            let over = self.wanted.iter().all(|one| one.phase == Phase::Done);
-            if over || self.asks_who {
+            let are_all_done = self.wanted.iter().all(|watch| watch.phase == Phase::Done);
+            if are_all_done || self.needs_login {
                 return;
             }
             if reading.slow > 0 && world.host.now() < reading.slow_until {
@@ -283,20 +220,70 @@ impl<'a, H: Host> Stream<'a, H> {
         }
     }
 
+    /// Puts `response` on the network, behind the `last` one in flight. Returns `None` if the network loses it.
+    fn transmit(&self, response: pb::WatchResponse, last: Option<&InFlight>) -> Option<InFlight> {
+        let world = self.world;
+        let delay = world.net.passage(self.member, CLIENTS)?;
+        // A response never arrives before an earlier one.
+        let earliest = last.map_or(0, |last| world.net.due(last.sent_at, last.arrives_at));
+        let sent_at = world.host.now();
+        Some(InFlight { sent_at, arrives_at: earliest.max(sent_at + delay), response })
+    }
+
+    /// Sends the requests that are due at `now`, and returns the time at which the next one is due, if any. A progress
+    /// request is due at `progress_at`, which then advances, unless `progress_interval` is 0.
+    fn send_due_requests(
+        &mut self,
+        requests: &mpsc::UnboundedSender<pb::WatchRequest>,
+        now: Micros,
+        progress_interval: Micros,
+        progress_at: &mut Micros,
+    ) -> Option<Micros> {
+        while let Some(request) = self.due(now) {
+            let _ = requests.send(pb::WatchRequest { request_union: Some(request) });
+        }
+        if progress_interval == 0 {
+            return self.next_due();
+        }
+
+        if *progress_at <= now {
+            let pause = if self.backlog < UNANSWERED_MAX { 0 } else { BACKOFF };
+            *progress_at = now + progress_interval.max(pause);
+            self.note_progress_request();
+            let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+            let _ = requests.send(pb::WatchRequest { request_union: Some(request) });
+        }
+        match self.next_due() {
+            Some(due) => Some(due.min(*progress_at)),
+            None => Some(*progress_at),
+        }
+    }
+
+    /// Returns whether a create request awaits its response. No other one may be sent until then.
+    fn is_creating(&self) -> bool {
+        self.wanted.iter().any(|watch| matches!(watch.phase, Phase::Requested(_)))
+    }
+
     /// Returns the next cancel or create request that is due at `now`, if any, and records it as sent.
     fn due(&mut self, now: Micros) -> Option<RequestUnion> {
         if let Some(watch_id) = self.stray.take() {
             return Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
         }
-        let leaving = |one: &Wanted| matches!(one.phase, Phase::Live(_, _, Some(at)) if at <= now);
-        if let Some(one) = self.wanted.iter_mut().find(|one| leaving(one)) {
-            let Phase::Live(log, watch_id, _) = one.phase else { return None };
-            one.phase = Phase::Canceling(log, watch_id);
-            let mut successors = std::mem::take(&mut one.successors);
+
+        let to_cancel = self
+            .wanted
+            .iter_mut()
+            .find(|watch| matches!(watch.phase, Phase::Live(_, _, Some(at)) if at <= now));
+        if let Some(watch) = to_cancel {
+            let Phase::Live(log, watch_id, _) = watch.phase else { return None };
+            watch.phase = Phase::Canceling(log, watch_id);
+            let mut successors = std::mem::take(&mut watch.successors);
             if let Some(mut next) = successors.pop() {
                 next.create.watch_id = watch_id;
                 next.phase = Phase::Due(now + next.wait);
-                self.stray = successors.is_empty().then_some(watch_id);
+                if successors.is_empty() {
+                    self.stray = Some(watch_id);
+                }
                 self.wanted.push(Wanted { successors, ..next });
             }
             let at = self.world.time();
@@ -307,54 +294,58 @@ impl<'a, H: Host> Stream<'a, H> {
             });
             return Some(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id }));
         }
-        if self.wanted.iter().any(|one| matches!(one.phase, Phase::Requested(_))) {
+
+        if self.is_creating() {
             return None;
         }
-        let place = self.wanted.iter().position(|one| matches!(one.phase, Phase::Due(at) if at <= now))?;
-        let log = self.note(place);
-        self.wanted[place].phase = Phase::Requested(log);
-        Some(RequestUnion::CreateRequest(self.wanted[place].create.clone()))
+        let position =
+            self.wanted.iter().position(|watch| matches!(watch.phase, Phase::Due(at) if at <= now))?;
+        let log = self.note(position);
+        self.wanted[position].phase = Phase::Requested(log);
+        Some(RequestUnion::CreateRequest(self.wanted[position].create.clone()))
     }
 
     /// Returns the time at which the next create or cancel request is due, if any is scheduled.
     fn next_due(&self) -> Option<Micros> {
-        let asking = self.wanted.iter().any(|one| matches!(one.phase, Phase::Requested(_)));
-        let at = |one: &Wanted| match one.phase {
-            Phase::Due(at) if !asking => Some(at),
+        let is_creating = self.is_creating();
+        let due_times = self.wanted.iter().filter_map(|watch| match watch.phase {
+            Phase::Due(at) if !is_creating => Some(at),
             Phase::Live(_, _, cancel) => cancel,
             Phase::Due(_) | Phase::Requested(_) | Phase::Canceling(..) | Phase::Done => None,
-        };
-        self.wanted.iter().filter_map(at).min()
+        });
+        due_times.min()
     }
 
-    /// Adds the watch at position `place` of `self.wanted` to the history, and returns its index there.
-    fn note(&mut self, place: usize) -> u64 {
+    /// Adds the watch at `position` of `self.wanted` to the history, and returns its index there.
+    fn note(&mut self, position: usize) -> u64 {
         let world = self.world;
-        let one = &self.wanted[place];
+        let watch = &self.wanted[position];
         let start = if self.number.is_none() { self.opened } else { world.time() };
         let client = self.client.number;
         let member = self.member;
         // A watch without a start revision that has received no response can't be resumed, so it counts as a separate
         // watch.
-        let resumes = one.before.filter(|_| one.create.start_revision > 0);
+        let resumes = if watch.create.start_revision > 0 { watch.before } else { None };
         let log = world.record(|history| {
             let id = history.watches.len() as u64;
             history.watches.push(WatchLog {
                 user: self.user.clone(),
                 stream: self.number.unwrap_or(id),
                 resumes,
-                ..WatchLog::new(id, client, member, one.create.clone(), start)
+                ..WatchLog::new(id, client, member, watch.create.clone(), start)
             });
             id
         });
-        world.probe.event(|| Event::Watch { client, text: format!("#{log} at {member}: {:?}", one.create) });
+        world
+            .probe
+            .event(|| Event::Watch { client, text: format!("#{log} at {member}: {:?}", watch.create) });
         self.number.get_or_insert(log);
         self.logs.push(log);
         log
     }
 
-    fn ask_progress(&mut self) {
-        self.progress_asked += 1;
+    fn note_progress_request(&mut self) {
+        self.progress_requests += 1;
         self.backlog = UNANSWERED_MAX.min(self.backlog + 1);
         let at = self.world.time();
         let live: Vec<u64> = self.wanted.iter().filter_map(Wanted::log).collect();
@@ -372,45 +363,44 @@ impl<'a, H: Host> Stream<'a, H> {
         world.probe.fold(&prost::Message::encode_to_vec(&response));
         world.probe.watch(&response);
         judge::judged!("watch/stray");
-        let heard: Vec<u64> = if response.created {
+        let recipients: Vec<u64> = if response.created {
             self.created(&response)
         } else if response.watch_id == -1 && !response.canceled {
             // A progress request is answered for the whole stream.
             self.backlog = self.backlog.saturating_sub(1);
-            match self.progress_asked.checked_sub(1) {
-                Some(left) => self.progress_asked = left,
+            match self.progress_requests.checked_sub(1) {
+                Some(remaining) => self.progress_requests = remaining,
                 None => world.fail(format!(
                     "watch/stray: member {} sent the progress of a stream to client {}, which had not requested it",
                     self.member, self.client.number
                 )),
             }
-            let live = |one: &&Wanted| matches!(one.phase, Phase::Live(..) | Phase::Canceling(..));
-            self.wanted.iter().filter(live).filter_map(Wanted::log).collect()
+            self.wanted.iter().filter(|watch| watch.watch_id().is_some()).filter_map(Wanted::log).collect()
+        } else if let Some(&log) = self.ids.get(&response.watch_id) {
+            vec![log]
         } else {
-            let known = self.ids.get(&response.watch_id).copied();
-            if known.is_none() {
-                world.fail(format!(
-                    "watch/stray: client {} received a response for unknown watch {} on a stream of member {}",
-                    self.client.number, response.watch_id, self.member
-                ));
-            }
-            known.into_iter().collect()
+            world.fail(format!(
+                "watch/stray: client {} received a response for unknown watch {} on a stream of member {}",
+                self.client.number, response.watch_id, self.member
+            ));
+            Vec::new()
         };
+
         let at = world.time();
         let client = self.client.number;
-        world.probe.event(|| Event::Watch { client, text: format!("#{heard:?} receives {response:?}") });
+        world.probe.event(|| Event::Watch { client, text: format!("#{recipients:?} receives {response:?}") });
         if response.canceled && !response.created {
             self.canceled(&response);
         }
-        for one in self.wanted.iter_mut() {
-            if one.log().is_some_and(|log| heard.contains(&log)) {
-                let from_now = one.create.start_revision == 0;
+        for watch in self.wanted.iter_mut() {
+            if watch.log().is_some_and(|log| recipients.contains(&log)) {
+                let from_now = watch.create.start_revision == 0;
                 let next = next_revision(&response, from_now).unwrap_or(0);
-                one.create.start_revision = one.create.start_revision.max(next);
+                watch.create.start_revision = watch.create.start_revision.max(next);
             }
         }
         world.record(|history| {
-            for log in heard {
+            for log in recipients {
                 if let Some(log) = history.watches.get_mut(log as usize) {
                     log.responses.push((at, response.clone()));
                 }
@@ -422,23 +412,24 @@ impl<'a, H: Host> Stream<'a, H> {
     /// index of that watch, or nothing if none was outstanding.
     fn created(&mut self, response: &pb::WatchResponse) -> Vec<u64> {
         let now = self.world.host.now();
-        let Some(one) = self.wanted.iter_mut().find(|one| matches!(one.phase, Phase::Requested(_))) else {
+        let Some(watch) = self.wanted.iter_mut().find(|watch| matches!(watch.phase, Phase::Requested(_)))
+        else {
             self.world.fail(format!(
                 "watch/stray: member {} created a watch for client {}, which had not requested one",
                 self.member, self.client.number
             ));
             return Vec::new();
         };
-        let Phase::Requested(log) = one.phase else { return Vec::new() };
+        let Phase::Requested(log) = watch.phase else { return Vec::new() };
         if response.canceled {
-            one.phase = Phase::Done;
+            watch.phase = Phase::Done;
             if asks_who(&response.cancel_reason) && self.client.is_somebody() {
-                one.phase = Phase::Due(now);
-                self.asks_who = true;
+                watch.phase = Phase::Due(now);
+                self.needs_login = true;
             }
         } else {
-            let cancel = one.cancel.map(|after| now + after);
-            one.phase = Phase::Live(log, response.watch_id, cancel);
+            let cancel = watch.cancel.map(|after| now + after);
+            watch.phase = Phase::Live(log, response.watch_id, cancel);
             self.ids.insert(response.watch_id, log);
         }
         vec![log]
@@ -448,17 +439,16 @@ impl<'a, H: Host> Stream<'a, H> {
     /// compacted revision.
     fn canceled(&mut self, response: &pb::WatchResponse) {
         let now = self.world.host.now();
-        let ours = |one: &&mut Wanted| match one.phase {
-            Phase::Live(_, id, _) | Phase::Canceling(_, id) => id == response.watch_id,
-            Phase::Due(_) | Phase::Requested(_) | Phase::Done => false,
+        let Some(watch) = self.wanted.iter_mut().find(|watch| watch.watch_id() == Some(response.watch_id))
+        else {
+            return;
         };
-        let Some(one) = self.wanted.iter_mut().find(ours) else { return };
-        let left = matches!(one.phase, Phase::Canceling(..));
-        one.phase = Phase::Done;
-        if !left && one.again && response.compact_revision > 0 {
-            one.create.start_revision = response.compact_revision;
-            one.before = None;
-            one.phase = Phase::Due(now);
+        let is_canceled_by_client = matches!(watch.phase, Phase::Canceling(..));
+        watch.phase = Phase::Done;
+        if !is_canceled_by_client && watch.again && response.compact_revision > 0 {
+            watch.create.start_revision = response.compact_revision;
+            watch.before = None;
+            watch.phase = Phase::Due(now);
         }
     }
 
@@ -475,13 +465,13 @@ impl<'a, H: Host> Stream<'a, H> {
                 }
             }
         });
-        for one in self.wanted.iter_mut() {
-            match one.phase {
+        for watch in self.wanted.iter_mut() {
+            match watch.phase {
                 Phase::Requested(log) | Phase::Live(log, ..) => {
-                    one.before = Some(log);
-                    one.phase = Phase::Due(now);
+                    watch.before = Some(log);
+                    watch.phase = Phase::Due(now);
                 }
-                Phase::Canceling(..) => one.phase = Phase::Done,
+                Phase::Canceling(..) => watch.phase = Phase::Done,
                 Phase::Due(_) | Phase::Done => {}
             }
         }
@@ -492,9 +482,12 @@ impl<'a, H: Host> Stream<'a, H> {
 /// `from_now` means that the watch has no start revision.
 fn next_revision(response: &pb::WatchResponse, from_now: bool) -> Option<i64> {
     let header = response.header.as_ref()?;
-    if response.created || response.canceled {
+    if response.created && from_now {
         // A watch without a start revision begins after the member's revision at its creation.
-        return (response.created && from_now).then_some(header.revision + 1);
+        return Some(header.revision + 1);
+    }
+    if response.created || response.canceled {
+        return None;
     }
     match response.events.last() {
         // After a fragment, further events of the same revision may still be missing.
@@ -536,7 +529,7 @@ mod tests {
             assert!(stream.due(0).is_some());
             stream.receive(created.clone());
             stream.receive(about(7));
-            stream.ask_progress();
+            stream.note_progress_request();
             stream.receive(about(-1));
         });
         assert!(right.is_empty(), "{right:?}");

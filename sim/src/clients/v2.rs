@@ -58,28 +58,35 @@ const CHECKED_AFTER: Micros = 6_000_000;
 
 /// Returns whether the run of `seed` has v2 clients. Runs without them show that an unused v2 store stays idle.
 pub(crate) fn are_in<H: Host>(world: &World<H>, seed: u64) -> bool {
-    world.has(ScenarioOption::V2)
-        || !world.has(ScenarioOption::EarlyEnd)
-            && (seed % 7 == 3 || world.has(ScenarioOption::EveryOption) && seed % 3 == 2)
+    if world.has(ScenarioOption::V2) {
+        return true;
+    }
+    if world.has(ScenarioOption::EarlyEnd) {
+        return false;
+    }
+    seed % 7 == 3 || (world.has(ScenarioOption::EveryOption) && seed % 3 == 2)
 }
 
-/// The workload of the v2 API. The second field is the time until which a run that ends early must wait for the v2
-/// oracle's verdict.
-pub(crate) struct V2Clients<H: Host>(World<H>, Micros);
+/// The workload of the v2 API.
+pub(crate) struct V2Clients<H: Host> {
+    world: World<H>,
+    /// The time until which a run that ends early must wait for the v2 oracle's verdict.
+    early_end: Micros,
+}
 
 impl<H: Host> Workload<H> for V2Clients<H> {
     fn start(&Setup { world, plan, settled_at, .. }: &Setup<'_, H>) -> Option<Self> {
         if !are_in(world, plan.seed) {
             return None;
         }
-        let early = plan.calm_from + CHECKED_AFTER;
-        let end = if world.has(ScenarioOption::V2) { early } else { settled_at };
+        let early_end = plan.calm_from + CHECKED_AFTER;
+        let end = if world.has(ScenarioOption::V2) { early_end } else { settled_at };
         world.host.spawn(Process::WORLD, Box::pin(run(world.clone(), plan.clone(), end)));
-        Some(Self(world.clone(), early))
+        Some(Self { world: world.clone(), early_end })
     }
 
     async fn check(self) {
-        self.0.until(self.1).await;
+        self.world.until(self.early_end).await;
     }
 }
 
@@ -104,9 +111,14 @@ async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
         () = clients.world.until(end) => {}
         _ = futures_util::future::join3(work, clients.witness(), clients.read_stored_events()) => {}
     }
+
     let (violations, judged) = check::v2::check(&lock(&clients.ops));
-    violations.iter().for_each(|violation| clients.world.fail(violation.to_string()));
-    (0..judged).for_each(|_| clients.world.probe.count("v2 response judged"));
+    for violation in &violations {
+        clients.world.fail(violation.to_string());
+    }
+    for _ in 0..judged {
+        clients.world.probe.count("v2 response judged");
+    }
 }
 
 struct Clients<'a, H: Host> {
@@ -135,7 +147,9 @@ impl<H: Host> Clients<'_, H> {
             if self.world.has(ScenarioOption::Revisits) && rng.chance(50_000) {
                 self.revisit(number, &rng).await;
             }
-            last = self.call(number, &rng, request).await.and_then(Result::ok).or(last);
+            if let Some(Ok(event)) = self.call(number, &rng, request).await {
+                last = Some(event);
+            }
         }
     }
 
@@ -146,7 +160,10 @@ impl<H: Host> Clients<'_, H> {
         let mut request = Request::new(Method::Put, *rng.pick(&PATHS));
         match (rng.below(14), known) {
             (0 | 1, _) => request.prev_exist = Some(rng.chance(500_000)),
-            (2, _) => (request.dir, request.prev_exist) = (true, Some(false)),
+            (2, _) => {
+                request.dir = true;
+                request.prev_exist = Some(false);
+            }
             (3, _) => request.method = Method::Post,
             (4 | 5, _) => {
                 request.method = Method::Delete;
@@ -165,17 +182,24 @@ impl<H: Host> Clients<'_, H> {
                 request.recursive = request.path == TOP || rng.chance(500_000);
             }
             (10 | 11, Some(node)) => {
-                request = Request::new(*rng.pick(&[Method::Put, Method::Put, Method::Delete]), &node.key);
-                match node.value.clone().filter(|value| !value.is_empty() && rng.chance(500_000)) {
-                    Some(value) => request.prev_value = value,
-                    None => request.prev_index = node.modified_index,
+                let method = *rng.pick(&[Method::Put, Method::Put, Method::Delete]);
+                request = Request::new(method, &node.key);
+                if let Some(value) = &node.value
+                    && !value.is_empty()
+                    && rng.chance(500_000)
+                {
+                    request.prev_value = value.clone();
+                } else {
+                    request.prev_index = node.modified_index;
                 }
             }
             _ => {}
         }
         if matches!(request.method, Method::Put | Method::Post) {
             request.value = if request.dir { String::new() } else { value };
-            request.expiration = rng.chance(250_000).then(|| self.wall(0).after_seconds(rng.below(5)));
+            if rng.chance(250_000) {
+                request.expiration = Some(self.wall(0).after_seconds(rng.below(5)));
+            }
         }
         request
     }
@@ -193,8 +217,13 @@ impl<H: Host> Clients<'_, H> {
             *flag |= rng.chance(300_000);
         }
         // Sometimes use a large value: a member keeps the value of a large event only in its backend.
-        request.value = value + &" ".repeat(if rng.chance(50_000) { 3_000 } else { 0 });
-        for option in (0..9).filter(|_| rng.chance(200_000)) {
+        let padding = if rng.chance(50_000) { 3_000 } else { 0 };
+        request.value = value + &" ".repeat(padding);
+
+        for option in 0..9 {
+            if !rng.chance(200_000) {
+                continue;
+            }
             match option {
                 0 => request.path = (*rng.pick(&[&PATHS[..], &[TOP]].concat())).into(),
                 1 => request.path = (*rng.pick(&HIDDEN)).into(),
@@ -218,17 +247,25 @@ impl<H: Host> Clients<'_, H> {
     /// Picks a v2 node that was deleted, replaced or has expired, and sends a request for its old version to every
     /// member.
     async fn revisit(&self, number: u32, rng: &Rng) {
-        let previous = |op: &V2Op| op.response.as_ref()?.result.as_ref().ok()?.prev_node.clone();
-        let gone: Vec<_> = lock(&self.ops).iter().filter_map(previous).collect();
-        let Some(node) = gone.get(rng.below(gone.len() as u64) as usize) else { return };
+        let mut gone = Vec::new();
+        for op in lock(&self.ops).iter() {
+            if let Some(response) = &op.response
+                && let Ok(event) = &response.result
+            {
+                gone.extend(event.prev_node.clone());
+            }
+        }
+        if gone.is_empty() {
+            return;
+        }
+
+        let node = rng.pick(&gone);
         let mut request = Request::new(*rng.pick(&[Method::Get, Method::Put, Method::Delete]), &node.key);
         request.prev_index = node.modified_index;
         request.refresh = true;
         request.quorum = rng.chance(500_000);
-        join_all(
-            self.world.addresses().into_iter().map(|member| self.call_at(number, member, request.clone())),
-        )
-        .await;
+        let members = self.world.addresses();
+        join_all(members.into_iter().map(|member| self.call_at(number, member, request.clone()))).await;
     }
 
     /// Periodically copies the v2 events from the most advanced member's backend into the history, for the oracle.
@@ -238,11 +275,16 @@ impl<H: Host> Clients<'_, H> {
         let mut since = 1;
         while world.has(ScenarioOption::EveryOption) {
             world.host.sleep(READ_EVERY).await;
-            let index_of = |member| Some((world.handle(member)?.v2_header().etcd_index, member));
-            let newest = world.addresses().into_iter().filter_map(index_of).max();
-            let Some((newest, member)) = newest.filter(|(newest, _)| *newest >= since) else {
+            let most_advanced = world
+                .addresses()
+                .into_iter()
+                .filter_map(|member| Some((world.handle(member)?.v2_header().etcd_index, member)))
+                .max();
+            let Some((newest, member)) = most_advanced else { continue };
+            if newest < since {
                 continue;
-            };
+            }
+
             let Some(tables) = world.copy_of_tables(member) else { continue };
             let unread = since..=newest;
             for index in unread {
@@ -265,9 +307,13 @@ impl<H: Host> Clients<'_, H> {
         request.recursive = true;
         request.since = 1;
         loop {
-            match self.call(CLIENTS, &rng, request.clone()).await.and_then(|result| result.ok()?.node) {
-                Some(node) => request.since = node.modified_index + 1,
-                None => self.world.host.sleep(READ_EVERY).await,
+            let response = self.call(CLIENTS, &rng, request.clone()).await;
+            if let Some(Ok(event)) = response
+                && let Some(node) = event.node
+            {
+                request.since = node.modified_index + 1;
+            } else {
+                self.world.host.sleep(READ_EVERY).await;
             }
         }
     }
@@ -332,26 +378,27 @@ impl<H: Host> Clients<'_, H> {
     async fn call_at(&self, number: u32, member: Address, request: Request) -> Option<Result<Event, Error>> {
         let world = &self.world;
         let client = FIRST_CLIENT + number;
-        let place = {
+        let position = {
             let mut ops = lock(&self.ops);
             ops.push(V2Op::new(request.clone(), world.time()));
             ops.len() - 1
         };
-        let wall_min = (world.host.now() > self.plan.calm_from).then(|| self.slowest_wall()).flatten();
-        let trace = |text: String| probe::Event::Watch { client, text: format!("v2 at {member}: {text}") };
-        world.probe.event(|| trace(format!("{request:?}")));
+        let wall_min = if world.host.now() > self.plan.calm_from { self.slowest_wall() } else { None };
+        world.probe.event(|| probe::Event::Watch { client, text: format!("v2 at {member}: {request:?}") });
+
         let sender = Client::new(world.clone(), client, TIMEOUT);
         let rpc = Rpc::with_options(|| Options::of_v2(&request));
         let served = sender.in_member(member, |handle| serve(world.host.clone(), handle, request));
         let Served { result, start_index, further } = served.await.flatten()?;
         rpc.ended(result.is_ok());
         world.probe.fold(format!("{result:?}").as_bytes());
-        world.probe.event(|| trace(format!("{result:?}")));
+        world.probe.event(|| probe::Event::Watch { client, text: format!("v2 at {member}: {result:?}") });
+
         let mut response = V2Response::new(world.time(), self.wall(self.ahead_ms), result.clone());
         response.wall_min = wall_min;
         response.start_index = start_index;
         response.further = further;
-        lock(&self.ops)[place].response = Some(response);
+        lock(&self.ops)[position].response = Some(response);
         Some(result)
     }
 
@@ -379,8 +426,8 @@ async fn serve<H: Host>(host: H, handle: SimHandle<H>, request: Request) -> Opti
     let mut start_index = None;
     let mut further = Vec::new();
     let is_stream = request.stream;
-    let result = match request.wait {
-        true => match handle.watch(request).await {
+    let result = if request.wait {
+        match handle.watch(request).await {
             Ok(mut watch) => {
                 let first = watch.events.next().await?;
                 start_index = Some(watch.start_index);
@@ -390,8 +437,9 @@ async fn serve<H: Host>(host: H, handle: SimHandle<H>, request: Request) -> Opti
                 Ok(first)
             }
             Err(error) => Err(error),
-        },
-        false => handle.request(request).await,
+        }
+    } else {
+        handle.request(request).await
     };
     let result = match result {
         Ok(event) => Ok(event),

@@ -33,8 +33,10 @@ pub(super) struct Visit<H: Host> {
     member: Address,
     process: Process,
     arrived: Micros,
-    /// The member's clock, and its reading when the request arrived.
-    clock: (SimClock<H>, Instant),
+    /// The member's clock.
+    clock: SimClock<H>,
+    /// The reading of `clock` when the request arrived.
+    clock_at_arrival: Instant,
     leader: watch::Receiver<Option<NodeId>>,
     served: Served,
 }
@@ -76,28 +78,30 @@ impl<H: Host> Visit<H> {
             served.committed = peers.map(|header| header.revision.0).max().unwrap_or(0);
         }
         let clock = world.clock(member)?;
-        let reading = clock.now();
-        Some(Self { member, process, arrived: world.host.now(), clock: (clock, reading), leader, served })
+        let clock_at_arrival = clock.now();
+        Some(Self { member, process, arrived: world.host.now(), clock, clock_at_arrival, leader, served })
     }
 
     /// Returns how long the request has been at the member, by the member's own clock.
     pub fn time_at_member(&self) -> Duration {
-        let (clock, arrived) = &self.clock;
-        Duration::from_millis(clock.now().since(*arrived))
+        Duration::from_millis(self.clock.now().since(self.clock_at_arrival))
     }
 
     /// Returns the member's state at the request's arrival and now. Returns `None` if the process that received the
     /// request has exited.
     pub fn so_far(&self, world: &World<H>, call: Option<&Call>) -> Option<Served> {
-        let handle =
-            world.handle(self.member).filter(|_| world.process(self.member) == Some(self.process))?;
+        let handle = world.handle(self.member)?;
+        if world.process(self.member) != Some(self.process) {
+            return None;
+        }
+
         let mut served = self.served.clone();
         served.after = state(&handle, call);
         served.may_be_relayed = world.net.has_relayed(self.member, self.arrived);
         // A member that stops closes the channel.
         served.leader_changed = self.leader.has_changed().unwrap_or(true);
-        if Exemption::LostDisk.applies(world.may_fork() && served.committed > served.before.header.revision.0)
-        {
+        let was_behind = served.committed > served.before.header.revision.0;
+        if Exemption::LostDisk.applies(world.may_fork() && was_behind) {
             served.committed = 0;
         }
         // A restored cluster may have compactions from before the restore, which this simulated cluster has not

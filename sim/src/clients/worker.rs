@@ -66,32 +66,47 @@ pub struct Worker<H: Host> {
 /// clients reuse.
 #[derive(Debug, Default)]
 pub struct Shared {
-    /// For each lease slot of the plan: its current lease id, and the number of ids assigned to it so far.
-    leases: Mutex<BTreeMap<u8, (i64, i64)>>,
+    /// The plan's lease slots, by their numbers.
+    leases: Mutex<BTreeMap<u8, LeaseSlot>>,
     /// The requests that the clients have sent, for replaying later. It is filled only if clients repeat requests in
     /// this run.
     pub(super) requests: Mutex<Vec<Call>>,
     /// The lock and election keys that the clients have held, for misbehaving clients to reuse.
-    pub(super) places: Mutex<Vec<LeaderKey>>,
+    pub(super) queue_keys: Mutex<Vec<LeaderKey>>,
+}
+
+#[derive(Debug, Default)]
+struct LeaseSlot {
+    current_id: i64,
+    /// The number of ids that have been assigned to the slot so far.
+    assigned: i64,
 }
 
 impl Shared {
-    fn leases(&self) -> MutexGuard<'_, BTreeMap<u8, (i64, i64)>> {
+    fn leases(&self) -> MutexGuard<'_, BTreeMap<u8, LeaseSlot>> {
         lock(&self.leases)
     }
 
     pub(super) fn lease(&self, slot: u8) -> i64 {
-        self.leases().get(&slot).map_or(LEASES * (i64::from(slot) + 1), |(id, _)| *id)
+        match self.leases().get(&slot) {
+            Some(lease) => lease.current_id,
+            None => first_lease_id(slot),
+        }
     }
 
     /// Assigns `id` to a lease slot, or a never used id if `id` is `None`. Returns the assigned id.
     fn next_lease(&self, slot: u8, id: Option<i64>) -> i64 {
         let mut leases = self.leases();
-        let (now, turn) = leases.entry(slot).or_default();
-        *turn += 1;
-        *now = id.unwrap_or(LEASES * (i64::from(slot) + 1) + *turn);
-        *now
+        let lease = leases.entry(slot).or_default();
+        lease.assigned += 1;
+        lease.current_id = id.unwrap_or(first_lease_id(slot) + lease.assigned);
+        lease.current_id
     }
+}
+
+/// Returns the lease id that a slot has before its first grant.
+fn first_lease_id(slot: u8) -> i64 {
+    LEASES * (i64::from(slot) + 1)
 }
 
 impl<H: Host> Worker<H> {
@@ -119,57 +134,82 @@ impl<H: Host> Worker<H> {
 
     /// Performs one action, and returns when its calls have ended.
     pub(crate) async fn step(&mut self, action: Action) {
-        let call: Call = match action {
-            Action::Range(step) => self.range(&step).into(),
-            Action::Put(step) => self.put(&step).into(),
-            Action::Delete { span, prev_kv } => delete(span, prev_kv).into(),
-            Action::Txn(step) => self.txn(&step).into(),
-            Action::Nest { key, depth } => nested(key, depth).into(),
+        match action {
             Action::Compact { rev, physical, hash } => {
                 self.call(pb::CompactionRequest { revision: self.rev(rev), physical }).await;
                 if hash {
                     self.hash_all(Rev::Back(0)).await;
                 }
-                return;
             }
-            Action::Grant { lease, ttl } => return self.grant(lease, ttl).await,
-            Action::Revoke { lease } => pb::LeaseRevokeRequest { id: self.shared.lease(lease) }.into(),
-            Action::KeepAlive { lease } => pb::LeaseKeepAliveRequest { id: self.shared.lease(lease) }.into(),
+            Action::Grant { lease, ttl } => self.grant(lease, ttl).await,
             Action::KeepAlives { leases } => {
                 let leases: Vec<i64> = leases.into_iter().map(|slot| self.shared.lease(slot)).collect();
-                return self.client.renew_together(self.member, &leases).await;
+                self.client.renew_together(self.member, &leases).await;
+            }
+            Action::Watch(step) => self.watch(&step),
+            Action::Lock { name, ttl, hold } => self.lock(name, ttl, hold).await,
+            Action::Turn(step) => self.take_turn(&step).await,
+            Action::Sessions(step) => self.hold_leases(&step),
+            Action::HashAll { rev } => self.hash_all(rev).await,
+            Action::Auth(step) => self.change_users(step).await,
+            Action::Become { user } => self.client.become_user(user.map(user_name)),
+            Action::Move { to } => self.member = to,
+
+            // Each of the remaining actions is a single call.
+            Action::Range(step) => self.perform(self.range(&step).into()).await,
+            Action::Put(step) => {
+                let put = self.put(&step);
+                self.perform(put.into()).await;
+            }
+            Action::Delete { span, prev_kv } => self.perform(delete(span, prev_kv).into()).await,
+            Action::Txn(step) => {
+                let txn = self.txn(&step);
+                self.perform(txn.into()).await;
+            }
+            Action::Nest { key, depth } => self.perform(nested(key, depth).into()).await,
+            Action::Revoke { lease } => {
+                let id = self.shared.lease(lease);
+                self.perform(pb::LeaseRevokeRequest { id }.into()).await;
+            }
+            Action::KeepAlive { lease } => {
+                let id = self.shared.lease(lease);
+                self.perform(pb::LeaseKeepAliveRequest { id }.into()).await;
             }
             Action::TimeToLive { lease, keys } => {
-                pb::LeaseTimeToLiveRequest { id: self.shared.lease(lease), keys }.into()
+                let id = self.shared.lease(lease);
+                self.perform(pb::LeaseTimeToLiveRequest { id, keys }.into()).await;
             }
-            Action::Leases => pb::LeaseLeasesRequest {}.into(),
-            Action::HashKv { rev } => pb::HashKvRequest { revision: self.rev(rev) }.into(),
-            Action::Defragment => pb::DefragmentRequest {}.into(),
-            Action::Status => pb::StatusRequest {}.into(),
-            Action::Watch(step) => return self.watch(&step),
-            Action::Lock { name, ttl, hold } => return self.lock(name, ttl, hold).await,
-            Action::Turn(step) => return self.take_turn(&step).await,
-            Action::Sessions(step) => return self.hold_leases(&step),
-            Action::Leader { name } => lead_request(name),
-            Action::HashAll { rev } => return self.hash_all(rev).await,
-            Action::Auth(step) => return self.change_users(step).await,
-            Action::Become { user } => return self.client.become_user(user.map(user_name)),
-            Action::Move { to } => {
-                self.member = to;
-                return;
+            Action::Leases => self.perform(pb::LeaseLeasesRequest {}.into()).await,
+            Action::HashKv { rev } => {
+                self.perform(pb::HashKvRequest { revision: self.rev(rev) }.into()).await
             }
-        };
+            Action::Defragment => self.perform(pb::DefragmentRequest {}.into()).await,
+            Action::Status => self.perform(pb::StatusRequest {}.into()).await,
+            Action::Leader { name } => self.perform(lead_request(name)).await,
+        }
+    }
+
+    /// Sends a call whose outcome matters only to the oracles.
+    async fn perform(&mut self, call: Call) {
         self.call(call).await;
     }
 
     async fn grant(&mut self, slot: u8, ttl: i64) {
-        let few = self.manners.leases;
-        let id = match self.rng.chance(self.manners.auto_ids) {
-            true => 0,
-            false => self.shared.next_lease(slot, few.get(usize::from(slot) % few.len().max(1)).copied()),
+        let reused_ids = self.manners.leases;
+        let id = if self.rng.chance(self.manners.auto_ids) {
+            // The member chooses the id.
+            0
+        } else if reused_ids.is_empty() {
+            self.shared.next_lease(slot, None)
+        } else {
+            let reused = reused_ids[usize::from(slot) % reused_ids.len()];
+            self.shared.next_lease(slot, Some(reused))
         };
+
         let outcome = self.call(pb::LeaseGrantRequest { ttl, id }).await;
-        if let (0, Outcome::Ok(Reply::LeaseGrant(granted))) = (id, outcome) {
+        if id == 0
+            && let Outcome::Ok(Reply::LeaseGrant(granted)) = outcome
+        {
             self.shared.next_lease(slot, Some(granted.id));
         }
     }
@@ -185,10 +225,12 @@ impl<H: Host> Worker<H> {
         if let Call::LeaseRevoke(request) = &call {
             self.grant_again(request.id, None);
         }
+
         let outcome = self.maybe_impatient(self.client.patience).call(self.member, call).await;
         match &outcome {
             Outcome::Ok(reply) => {
-                self.seen = self.seen.max(reply.header().map_or(0, |header| header.revision));
+                let revision = reply.header().map_or(0, |header| header.revision);
+                self.seen = self.seen.max(revision);
                 if let Reply::LeaseGrant(pb::LeaseGrantResponse { id, ttl, .. })
                 | Reply::LeaseKeepAlive(pb::LeaseKeepAliveResponse { id, ttl, .. }) = reply
                 {
@@ -218,10 +260,12 @@ impl<H: Host> Worker<H> {
             }
             self.world.probe.count("call abandoned and repeated");
             let delay = if self.rng.chance(300_000) { self.random_delay() } else { 0 };
-            let abandoned = self.random_delay();
-            let noticed = 4 * self.random_delay();
-            self.spawn_after(delay, call(self.client.patient(abandoned + noticed), self.member));
-            self.world.host.sleep(abandoned).await;
+            let abandoned_after = self.random_delay();
+            let noticed_after = 4 * self.random_delay();
+            let client = self.client.patient(abandoned_after + noticed_after);
+            self.spawn_after(delay, call(client, self.member));
+            self.world.host.sleep(abandoned_after).await;
+
             let mut others = self.world.addresses();
             others.retain(|other| *other != self.member);
             if !others.is_empty() {
@@ -241,7 +285,8 @@ impl<H: Host> Worker<H> {
 
     fn range(&self, step: &RangeStep) -> pb::RangeRequest {
         let (key, range_end) = bounds(step.span);
-        let bound = |n: usize| step.bounds[n].map_or(0, |rev| self.rev(rev));
+        let [min_mod_revision, max_mod_revision, min_create_revision, max_create_revision] =
+            step.bounds.map(|bound| bound.map_or(0, |rev| self.rev(rev)));
         pb::RangeRequest {
             key,
             range_end,
@@ -252,10 +297,10 @@ impl<H: Host> Worker<H> {
             serializable: step.serializable,
             keys_only: step.keys_only,
             count_only: step.count_only,
-            min_mod_revision: bound(0),
-            max_mod_revision: bound(1),
-            min_create_revision: bound(2),
-            max_create_revision: bound(3),
+            min_mod_revision,
+            max_mod_revision,
+            min_create_revision,
+            max_create_revision,
         }
     }
 
@@ -266,10 +311,14 @@ impl<H: Host> Worker<H> {
         if self.rng.chance(self.manners.same_value) {
             value = b"same".to_vec();
         }
+        let lease = match step.lease {
+            Some(slot) if !step.ignore_lease => self.shared.lease(slot),
+            _ => 0,
+        };
         pb::PutRequest {
             key: key(step.key),
             value: if step.ignore_value { Bytes::new() } else { value.into() },
-            lease: step.lease.filter(|_| !step.ignore_lease).map_or(0, |slot| self.shared.lease(slot)),
+            lease,
             prev_kv: step.prev_kv,
             ignore_value: step.ignore_value,
             ignore_lease: step.ignore_lease,
@@ -310,7 +359,8 @@ impl<H: Host> Worker<H> {
     /// random member.
     fn watch(&self, step: &StreamStep) {
         let wanted = step.watches.iter().map(|watch| self.with_shared_id(step, self.wanted(watch))).collect();
-        let span = self.rng.chance(self.manners.gives_up).then(|| self.random_delay()).or(step.span_micros);
+        let span =
+            if self.rng.chance(self.manners.gives_up) { Some(self.random_delay()) } else { step.span_micros };
         let reading = Reading {
             // Without a duration, the stream stays open until the run ends.
             until: span.map_or(Micros::MAX, |span| self.world.host.now() + span),
@@ -330,24 +380,26 @@ impl<H: Host> Worker<H> {
         if !self.rng.chance(self.manners.watch_ids) {
             return wanted;
         }
-        let successor = |_| {
-            let gap = if self.rng.chance(600_000) { 1 } else { self.random_delay() };
-            self.wanted(&WatchStep {
-                wait: gap,
-                cancel: Some(self.random_delay()),
-                ..self.rng.pick(&stream.watches).clone()
-            })
-        };
-        let successors = (0..self.rng.below(3)).map(successor).collect();
-        wanted.sharing(self.rng.below(3) as i64, self.random_delay(), successors)
+
+        let mut successors = Vec::new();
+        for _ in 0..self.rng.below(3) {
+            let wait = if self.rng.chance(600_000) { 1 } else { self.random_delay() };
+            let cancel = Some(self.random_delay());
+            let template = self.rng.pick(&stream.watches).clone();
+            successors.push(self.wanted(&WatchStep { wait, cancel, ..template }));
+        }
+        let watch_id = self.rng.below(3) as i64;
+        wanted.sharing(watch_id, self.random_delay(), successors)
     }
 
     fn wanted(&self, step: &WatchStep) -> Wanted {
         let (key, range_end) = bounds(step.span);
         // A separate random generator, so that the random sequences of pinned plans stay the same.
-        let odd = Rng::of(self.world.host.now(), "odd watch");
-        let (key, range_end) = match odd.below(3) {
-            _ if range_end.is_empty() || !odd.chance(self.manners.watch_ids / 4) => (key, range_end),
+        let rng = Rng::of(self.world.host.now(), "odd watch");
+        let oddity = rng.below(3);
+        let is_odd = !range_end.is_empty() && rng.chance(self.manners.watch_ids / 4);
+        let (key, range_end) = match oddity {
+            _ if !is_odd => (key, range_end),
             0 => (Bytes::new(), range_end),
             1 => (key.clone(), key),
             _ => (range_end, key),
@@ -376,7 +428,7 @@ impl<H: Host> Worker<H> {
     /// Executes an auth step, which changes or reads users and roles. If the outcome of a change is unknown, it follows
     /// up with `AuthStatus`, whose auth revision shows whether the change took effect.
     async fn change_users(&mut self, step: AuthStep) {
-        let asks = matches!(
+        let is_read = matches!(
             step,
             AuthStep::Status
                 | AuthStep::UserGet { .. }
@@ -384,12 +436,12 @@ impl<H: Host> Worker<H> {
                 | AuthStep::RoleGet { .. }
                 | AuthStep::RoleList
         );
-        let again = self.race(step).await;
+        let restoring_calls = self.race(step).await;
         let call = self.auth(step);
-        if self.call(call).await.is_unknown() && !asks {
+        if self.call(call).await.is_unknown() && !is_read {
             self.call(pb::AuthStatusRequest {}).await;
         }
-        for call in again {
+        for call in restoring_calls {
             if self.world.host.now() < self.until {
                 self.call(call).await;
             }
@@ -440,9 +492,16 @@ impl<H: Host> Worker<H> {
 /// Builds a put of the key `number`, wrapped in `depth` nested transactions.
 fn nested(number: u8, depth: u8) -> pb::TxnRequest {
     let put = pb::PutRequest { key: key(number), ..Default::default() };
-    let around =
-        |op| pb::TxnRequest { success: vec![pb::RequestOp { request: Some(op) }], ..Default::default() };
-    (1..depth).fold(around(OpRequest::RequestPut(put)), |inner, _| around(OpRequest::RequestTxn(inner)))
+    let mut txn = txn_of(OpRequest::RequestPut(put));
+    for _ in 1..depth {
+        txn = txn_of(OpRequest::RequestTxn(txn));
+    }
+    txn
+}
+
+/// Builds a transaction that executes `op` unconditionally.
+pub(super) fn txn_of(op: OpRequest) -> pb::TxnRequest {
+    pb::TxnRequest { success: vec![pb::RequestOp { request: Some(op) }], ..Default::default() }
 }
 
 fn delete(span: Span, prev_kv: bool) -> pb::DeleteRangeRequest {

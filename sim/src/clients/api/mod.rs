@@ -38,9 +38,9 @@ const TIMEOUT: Micros = 3_000_000;
 /// The minimum and maximum number of steps that this workload runs.
 const STEPS: (u64, u64) = (12, 60);
 
-/// Response chunk limits, as (keys, bytes). If either limit of the run is at most this, the workload sends more
-/// `RangeStream` requests.
-const SMALL_CHUNK: (usize, usize) = (8, 256);
+/// Response chunk limits. If either limit of the run is at most this, the workload sends more `RangeStream` requests.
+const SMALL_CHUNK_KEYS: usize = 8;
+const SMALL_CHUNK_BYTES: usize = 256;
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -82,16 +82,18 @@ impl<H: Host> Workload<H> for WholeApi {
             requests,
             until: plan.calm_from,
         });
-        let steps = WEIGHTS
-            .iter()
-            .flat_map(|(step, most)| std::iter::repeat_n(*step, rng.between(1, *most) as usize));
-        let mut steps: Vec<Step> = steps.collect();
+
+        let mut steps = Vec::new();
+        for (step, weight_max) in WEIGHTS {
+            let weight = rng.between(1, weight_max) as usize;
+            steps.extend(std::iter::repeat_n(step, weight));
+        }
         // A streamed range has several chunks only if the chunk limits are small.
-        if plan.knobs.tuning.chunk_keys_max <= SMALL_CHUNK.0
-            || plan.knobs.tuning.chunk_bytes_max <= SMALL_CHUNK.1
-        {
+        let tuning = &plan.knobs.tuning;
+        if tuning.chunk_keys_max <= SMALL_CHUNK_KEYS || tuning.chunk_bytes_max <= SMALL_CHUNK_BYTES {
             steps.extend([Step::RangeStream; 20]);
         }
+
         for _ in 0..rng.log_between(STEPS.0, STEPS.1) {
             let api = api.clone();
             let step = *rng.pick(&steps);
@@ -140,7 +142,11 @@ impl<H: Host> ApiClient<H> {
 
     /// Picks a random member to call. Returns `None` once the fault phase has ended.
     fn member(&self) -> Option<Address> {
-        self.world.anywhere(&self.rng).filter(|_| self.world.host.now() < self.until)
+        let member = self.world.anywhere(&self.rng)?;
+        if self.world.host.now() >= self.until {
+            return None;
+        }
+        Some(member)
     }
 
     /// Returns the current revision of `member`, or 1 if it is down, so that requests can use revisions close to the

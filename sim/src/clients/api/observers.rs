@@ -43,10 +43,12 @@ impl<H: Host> ApiClient<H> {
         let ledger = self.world.ledger();
         let timeline = self.world.record(|history| timeline_with_ledger(history, &ledger));
         for Observed { name, start, responses } in observed.into_iter().flatten() {
-            responses.iter().for_each(|_| self.world.probe.count("leader observed"));
-            let wrong = observe::wrong(&timeline, &name, start, &responses, self.world.compacted());
-            self.world
-                .fail_if(wrong.map(|wrong| format!("api/observe: in a stream from {start} on, {wrong}")));
+            for _ in &responses {
+                self.world.probe.count("leader observed");
+            }
+            if let Some(wrong) = observe::wrong(&timeline, &name, start, &responses, self.world.compacted()) {
+                self.world.fail(format!("api/observe: in a stream from {start} on, {wrong}"));
+            }
         }
     }
 
@@ -65,17 +67,18 @@ impl<H: Host> ApiClient<H> {
     async fn run_candidates(&self) {
         let rounds = self.rng.log_between(4, 16);
         while let Some(member) = self.member() {
-            let call = |_| {
+            let mut calls = Vec::new();
+            for _ in 0..self.rng.between(1, 4) {
                 let key = Bytes::from_static(self.rng.pick(&KEYS).as_bytes());
-                let call: Call = match self.rng.chance(400_000) {
-                    true => pb::DeleteRangeRequest { key, ..Default::default() }.into(),
-                    false => {
-                        pb::PutRequest { key, value: self.requests.value(), ..Default::default() }.into()
-                    }
+                let call: Call = if self.rng.chance(400_000) {
+                    pb::DeleteRangeRequest { key, ..Default::default() }.into()
+                } else {
+                    pb::PutRequest { key, value: self.requests.value(), ..Default::default() }.into()
                 };
-                self.client.call(member, call)
-            };
-            join_all((0..self.rng.between(1, 4)).map(call)).await;
+                calls.push(self.client.call(member, call));
+            }
+            join_all(calls).await;
+
             let next = self.world.host.now() + self.rng.below(2 * self.until / rounds);
             self.world.until(next.min(self.until)).await;
         }
@@ -96,8 +99,14 @@ impl<H: Host> ApiClient<H> {
                 loop {
                     match stream.next().await? {
                         Ok(Part::Reply(Reply::Leader(response))) => observed.responses.push(response),
-                        Ok(part) => break stream.fail_if("api/observe", Some(format!("{part:?} came"))),
-                        Err(status) => break stream.log_in_if_needed(&status).await,
+                        Ok(part) => {
+                            stream.fail_if("api/observe", Some(format!("{part:?} came")));
+                            break;
+                        }
+                        Err(status) => {
+                            stream.log_in_if_needed(&status).await;
+                            break;
+                        }
                     }
                     self.world.host.sleep(pause).await;
                 }

@@ -30,6 +30,29 @@ fn hash(password: &str) -> String {
     STANDARD.encode(Bcrypt(4).hash(password, [7; 16]))
 }
 
+/// Builds the request that adds the user without a password. The member must ignore both passwords in it.
+fn add_passwordless_user(password: &str) -> pb::AuthUserAddRequest {
+    pb::AuthUserAddRequest {
+        name: WITHOUT.to_owned(),
+        password: password.to_owned(),
+        options: Some(authpb::UserAddOptions { no_password: true }),
+        hashed_password: hash("given"),
+    }
+}
+
+/// Builds a password change for the user [`HASHED`].
+fn change_password(password: &str, hashed_password: String) -> pb::AuthUserChangePasswordRequest {
+    pb::AuthUserChangePasswordRequest {
+        name: HASHED.to_owned(),
+        password: password.to_owned(),
+        hashed_password,
+    }
+}
+
+fn alarm(action: AlarmAction) -> pb::AlarmRequest {
+    pb::AlarmRequest { action: action.into(), member_id: STRANGER, alarm: 0 }
+}
+
 impl<H: Host> ApiClient<H> {
     /// Adds either a user without a password or one with a hashed password, and tries to log in as that user. Returns
     /// `None` if a step failed or the fault phase has ended.
@@ -45,10 +68,12 @@ impl<H: Host> ApiClient<H> {
         let member = self.member()?;
         // This also gets a token, if one is needed.
         self.client.call(member, pb::AuthUserListRequest {}).await.reply()?;
-        let noted = self.client.record_call(member, &recorded.into());
-        let answer =
-            self.client.within(self.client.exchange(member, sent.into(), self.client.shown().0)).await;
-        self.client.record_response(noted, answer).reply().map(drop)
+
+        let pending = self.client.record_call(member, &recorded.into());
+        let exchange = self.client.exchange(member, sent.into(), self.client.proof());
+        let response = self.client.within(exchange).await;
+        self.client.record_response(pending, response).reply()?;
+        Some(())
     }
 
     async fn log_in_as(&self, name: &str, password: &str) -> Option<Outcome> {
@@ -58,13 +83,10 @@ impl<H: Host> ApiClient<H> {
     }
 
     async fn add_without_password(&self) -> Option<()> {
-        let add = |password: &str| pb::AuthUserAddRequest {
-            name: WITHOUT.to_owned(),
-            password: password.to_owned(),
-            options: Some(authpb::UserAddOptions { no_password: true }),
-            hashed_password: hash("given"),
-        };
-        self.change(add("given"), add("(none that anybody could give)")).await?;
+        let sent = add_passwordless_user("given");
+        let recorded = add_passwordless_user("(none that anybody could give)");
+        self.change(sent, recorded).await?;
+
         for password in ["given", ""] {
             let outcome = self.log_in_as(WITHOUT, password).await?;
             // etcd's error for such a user has no gRPC code of its own.
@@ -87,7 +109,7 @@ impl<H: Host> ApiClient<H> {
         let name = HASHED.to_owned();
         let ignored = hash("ignored");
         let last = Passwords::first(HASHED);
-        let options = self.rng.chance(500_000).then(authpb::UserAddOptions::default);
+        let options = if self.rng.chance(500_000) { Some(authpb::UserAddOptions::default()) } else { None };
         let add = pb::AuthUserAddRequest {
             name,
             password: "plain".into(),
@@ -96,13 +118,13 @@ impl<H: Host> ApiClient<H> {
         };
         self.change(add.clone(), add).await?;
         self.log_in_as(HASHED, self.rng.pick::<&str>(&["plain", "ignored"])).await?;
-        let change = |password: &str, hashed_password| pb::AuthUserChangePasswordRequest {
-            name: HASHED.to_owned(),
-            password: password.to_owned(),
-            hashed_password,
+
+        let sent = if self.rng.chance(700_000) {
+            change_password("", hash(&last))
+        } else {
+            change_password(&last, ignored)
         };
-        let sent = if self.rng.chance(700_000) { change("", hash(&last)) } else { change(&last, ignored) };
-        self.change(sent, change(&last, String::new())).await?;
+        self.change(sent, change_password(&last, String::new())).await?;
         self.log_in_as(HASHED, self.rng.pick::<&str>(&["plain", "ignored", ""])).await?;
         self.check_forbidden().await
     }
@@ -116,8 +138,7 @@ impl<H: Host> ApiClient<H> {
         if !client.log_in(member).await {
             return None;
         }
-        let alarm =
-            |action: AlarmAction| pb::AlarmRequest { action: action.into(), member_id: STRANGER, alarm: 0 };
+
         let calls: [Call; 7] = [
             alarm(AlarmAction::Activate).into(),
             alarm(AlarmAction::Deactivate).into(),

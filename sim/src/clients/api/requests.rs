@@ -30,8 +30,13 @@ fn op(request: Request) -> pb::RequestOp {
     pb::RequestOp { request: Some(request) }
 }
 
-fn then(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
+/// Builds a transaction without comparisons, which always executes `success`.
+fn unconditional(success: Vec<pb::RequestOp>) -> pb::TxnRequest {
     pb::TxnRequest { success, ..Default::default() }
+}
+
+fn owned_urls(urls: &[&str]) -> Vec<String> {
+    urls.iter().map(|url| (*url).to_owned()).collect()
 }
 
 impl Requests {
@@ -81,7 +86,7 @@ impl Requests {
     pub fn range(&self, now: i64, special: u32) -> pb::RangeRequest {
         let rng = &self.rng;
         let (key, range_end) = self.span();
-        let filter = || if rng.chance(special) { self.near(now) } else { 0 };
+        let random_bound = || if rng.chance(special) { self.near(now) } else { 0 };
         let sorted = rng.chance(2 * special);
         pb::RangeRequest {
             key,
@@ -93,10 +98,10 @@ impl Requests {
             serializable: rng.chance(400_000),
             keys_only: self.sometimes(),
             count_only: rng.chance(100_000),
-            min_mod_revision: filter(),
-            max_mod_revision: filter(),
-            min_create_revision: filter(),
-            max_create_revision: filter(),
+            min_mod_revision: random_bound(),
+            max_mod_revision: random_bound(),
+            min_create_revision: random_bound(),
+            max_create_revision: random_bound(),
         }
     }
 
@@ -107,7 +112,7 @@ impl Requests {
             key: self.key(),
             value: if ignore_value && !self.sometimes() { Bytes::new() } else { self.value() },
             // No such lease is ever granted.
-            lease: if self.rarely() || ignore_lease && self.sometimes() { -0x5eed } else { 0 },
+            lease: if self.rarely() || (ignore_lease && self.sometimes()) { -0x5eed } else { 0 },
             prev_kv: self.sometimes(),
             ignore_value,
             ignore_lease,
@@ -123,7 +128,8 @@ impl Requests {
     fn compare(&self, now: i64) -> pb::Compare {
         let (key, range_end) = self.span();
         let target = self.variant(5);
-        let target_union = match if self.sometimes() { self.rng.below(6) as i32 } else { target } {
+        let operand_kind = if self.sometimes() { self.rng.below(6) as i32 } else { target };
+        let target_union = match operand_kind {
             0 => Some(TargetUnion::Version(self.near(2))),
             1 => Some(TargetUnion::CreateRevision(self.near(now))),
             2 => Some(TargetUnion::ModRevision(self.near(now))),
@@ -135,53 +141,70 @@ impl Requests {
     }
 
     fn txn(&self, now: i64, depth: u32) -> pb::TxnRequest {
-        let one = |_| match self.rng.below(if depth < 2 { 8 } else { 5 }) {
-            _ if self.rng.chance(10_000) => pb::RequestOp { request: None },
+        let compare = (0..self.rng.below(2)).map(|_| self.compare(now)).collect();
+        let success = (0..self.rng.below(3)).map(|_| self.txn_op(now, depth)).collect();
+        let failure = (0..self.rng.below(3)).map(|_| self.txn_op(now, depth)).collect();
+        pb::TxnRequest { compare, success, failure }
+    }
+
+    /// Generates one operation of a transaction that is nested `depth` levels deep. Rarely, the operation is empty.
+    fn txn_op(&self, now: i64, depth: u32) -> pb::RequestOp {
+        // The kinds from 5 on are nested transactions.
+        let kinds = if depth < 2 { 8 } else { 5 };
+        let kind = self.rng.below(kinds);
+        if self.rng.chance(10_000) {
+            return pb::RequestOp { request: None };
+        }
+        match kind {
             0..3 => op(Request::RequestPut(self.put())),
             3 => op(Request::RequestDeleteRange(self.delete())),
             4 => op(Request::RequestRange(self.range(now, 150_000))),
             _ => op(Request::RequestTxn(self.txn(now, depth + 1))),
-        };
-        let branch = || (0..self.rng.below(3)).map(one).collect();
-        let compare = (0..self.rng.below(2)).map(|_| self.compare(now)).collect();
-        pb::TxnRequest { compare, success: branch(), failure: branch() }
+        }
     }
 
     /// Generates a read-only transaction. Often all its ranges are serializable, so that it needs no read index.
     fn reads(&self, now: i64) -> pb::TxnRequest {
         let serializable = self.rng.chance(600_000);
-        let read = |_| {
-            let range = self.range(now, 150_000);
-            op(Request::RequestRange(pb::RangeRequest {
-                serializable: serializable || range.serializable,
-                ..range
-            }))
-        };
-        let branch = || (0..self.rng.below(4)).map(read).collect();
         let compare = (0..self.rng.below(3)).map(|_| self.compare(now)).collect();
-        pb::TxnRequest { compare, success: branch(), failure: branch() }
+        let success = self.read_ops(now, serializable);
+        let failure = self.read_ops(now, serializable);
+        pb::TxnRequest { compare, success, failure }
+    }
+
+    /// Generates up to three ranges, for one branch of a read-only transaction.
+    fn read_ops(&self, now: i64, all_serializable: bool) -> Vec<pb::RequestOp> {
+        let mut ops = Vec::new();
+        for _ in 0..self.rng.below(4) {
+            let mut range = self.range(now, 150_000);
+            range.serializable |= all_serializable;
+            ops.push(op(Request::RequestRange(range)));
+        }
+        ops
+    }
+
+    /// Generates a transaction in which one of the three lists has `length` items, and the others are empty.
+    fn txn_of_length(&self, length: usize) -> pb::TxnRequest {
+        let compare = pb::Compare { key: key(0), ..Default::default() };
+        let range = pb::RangeRequest { key: key(0), count_only: true, ..Default::default() };
+        let ops = vec![op(Request::RequestRange(range)); length];
+        match self.rng.below(3) {
+            0 => pb::TxnRequest { compare: vec![compare; length], ..Default::default() },
+            1 => pb::TxnRequest { failure: ops, ..Default::default() },
+            _ => unconditional(ops),
+        }
     }
 
     /// Generates a transaction with the maximum allowed number of operations, or one more. Some of the operations may
     /// be in a nested transaction.
     fn long(&self) -> pb::TxnRequest {
-        let list = |length: usize| {
-            let compare = pb::Compare { key: key(0), ..Default::default() };
-            let range = pb::RangeRequest { key: key(0), count_only: true, ..Default::default() };
-            let ops = vec![op(Request::RequestRange(range)); length];
-            match self.rng.below(3) {
-                0 => pb::TxnRequest { compare: vec![compare; length], ..Default::default() },
-                1 => pb::TxnRequest { failure: ops, ..Default::default() },
-                _ => then(ops),
-            }
-        };
         let total = Settings::default().txn_ops_max + self.rng.below(2) as usize;
         let inner = self.rng.below(2) as usize * self.rng.between(1, 100) as usize;
-        let mut outer = list(total - inner);
+        let mut outer = self.txn_of_length(total - inner);
         if inner > 0 {
             let branch = if self.rng.chance(500_000) { &mut outer.success } else { &mut outer.failure };
             branch.pop();
-            branch.push(op(Request::RequestTxn(list(inner))));
+            branch.push(op(Request::RequestTxn(self.txn_of_length(inner))));
         }
         outer
     }
@@ -210,26 +233,32 @@ impl Requests {
 
     /// Generates a transaction that puts many keys, so that a streamed range needs several chunks.
     pub fn fill(&self) -> pb::TxnRequest {
-        let put =
-            |number| pb::PutRequest { key: key(number as u8), value: self.value(), ..Default::default() };
-        let some = (0..self.keys).filter(|_| self.rng.chance(700_000));
-        then(some.map(|number| op(Request::RequestPut(put(number)))).collect())
+        let mut puts = Vec::new();
+        for number in 0..self.keys {
+            if self.rng.chance(700_000) {
+                let put =
+                    pb::PutRequest { key: key(number as u8), value: self.value(), ..Default::default() };
+                puts.push(op(Request::RequestPut(put)));
+            }
+        }
+        unconditional(puts)
+    }
+
+    /// Generates an alarm request for an unknown member, with one of the first `kinds` alarm types.
+    fn alarm(&self, action: AlarmAction, kinds: u64) -> Call {
+        pb::AlarmRequest { action: action.into(), member_id: STRANGER, alarm: self.rng.below(kinds) as i32 }
+            .into()
     }
 
     /// Generates a maintenance or `MemberList` request that does not change the cluster's state.
     pub fn query(&self, now: i64) -> Call {
-        let alarm = |action: AlarmAction, kinds| pb::AlarmRequest {
-            action: action.into(),
-            member_id: STRANGER,
-            alarm: self.rng.below(kinds) as i32,
-        };
         match self.rng.below(12) {
             0..3 => pb::StatusRequest {}.into(),
             3 => pb::HashRequest {}.into(),
             4 | 5 => pb::HashKvRequest { revision: if self.sometimes() { 0 } else { self.near(now) } }.into(),
-            6 => alarm(AlarmAction::Get, 3).into(),
-            7 => alarm(AlarmAction::Deactivate, 3).into(),
-            8 => alarm(AlarmAction::Activate, 1).into(),
+            6 => self.alarm(AlarmAction::Get, 3),
+            7 => self.alarm(AlarmAction::Deactivate, 3),
+            8 => self.alarm(AlarmAction::Activate, 1),
             _ => pb::MemberListRequest { linearizable: !self.sometimes() }.into(),
         }
     }
@@ -238,10 +267,10 @@ impl Requests {
     pub fn refused(&self) -> Call {
         let rng = &self.rng;
         let id = STRANGER;
-        let urls = |urls: &[&str]| urls.iter().map(|url| (*url).to_owned()).collect();
+
         match rng.below(22) {
             0 => self.sized(self.request_bytes_max).into(),
-            1 => then(vec![op(Request::RequestPut(self.sized(self.request_bytes_max)))]).into(),
+            1 => unconditional(vec![op(Request::RequestPut(self.sized(self.request_bytes_max)))]).into(),
             2 => {
                 pb::CompactionRequest { revision: *rng.pick(&[-1, -2, i64::MIN]), physical: self.sometimes() }
                     .into()
@@ -250,13 +279,13 @@ impl Requests {
             4 | 5 => {
                 let wrong: [&[&str]; 3] = [&[], &["10.0.0.99"], &["http://10.0.0.99:2380", ""]];
                 pb::MemberAddRequest {
-                    peer_ur_ls: urls(rng.pick::<&[&str]>(&wrong)),
+                    peer_ur_ls: owned_urls(rng.pick::<&[&str]>(&wrong)),
                     is_learner: rng.chance(500_000),
                 }
                 .into()
             }
             6 => pb::MemberRemoveRequest { id }.into(),
-            7 => pb::MemberUpdateRequest { id, peer_ur_ls: urls(&["http://10.0.0.99:2380"]) }.into(),
+            7 => pb::MemberUpdateRequest { id, peer_ur_ls: owned_urls(&["http://10.0.0.99:2380"]) }.into(),
             8 => pb::MemberPromoteRequest { id }.into(),
             9 => pb::MoveLeaderRequest { target_id: id }.into(),
             10 => {

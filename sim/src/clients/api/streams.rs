@@ -58,7 +58,7 @@ impl<H: Host> Incoming<H> {
     pub async fn open(client: &Client<H>, member: Address, opening: Opening) -> Option<Self> {
         // Read the credentials at the time of sending, since the client may log in while the request is in flight.
         let world = &client.world;
-        let proof = client.shown().0;
+        let proof = client.proof();
         let (process, api) = client.within(client.reach(member)).await?.ok()?;
         let call = if let Opening::RangeStream(range) = &opening { Some(range.clone().into()) } else { None };
         let visit = Visit::begin(world, member, call.as_ref(), client.wants_leader());
@@ -73,17 +73,22 @@ impl<H: Host> Incoming<H> {
         let part = self.parts.recv().await.unwrap_or_else(|| Err(connection_reset()));
         let probe = &self.client.world.probe;
         let client = self.client.number;
-        let text = || format!("{:?} at {}: {part:?}", self.opening, self.member);
-        probe.event(|| Event::Watch { client, text: text().chars().take(TRACED_CHARS_MAX).collect() });
-        probe.fold(part.as_ref().err().map_or("", Status::message).as_bytes());
+        probe.event(|| {
+            let text = format!("{:?} at {}: {part:?}", self.opening, self.member);
+            Event::Watch { client, text: text.chars().take(TRACED_CHARS_MAX).collect() }
+        });
         let status = part.as_ref().err();
-        let cut = status.is_some_and(|status| refusals::is(status, NO_LEADER));
+        probe.fold(status.map_or("", Status::message).as_bytes());
+
+        let has_no_leader = status.is_some_and(|status| refusals::is(status, NO_LEADER));
         if let Some(served) = self.served()
-            && (!self.admitted || cut)
+            && (!self.admitted || has_no_leader)
         {
             self.fail_if("api/has-leader", served.leader(status));
         }
-        if let (Some(served), Ok(Part::Reply(reply))) = (self.served(), &part) {
+        if let Some(served) = self.served()
+            && let Ok(Part::Reply(reply)) = &part
+        {
             self.fail_if("api/header", served.header(reply.header()));
         }
         self.admitted = true;
@@ -109,12 +114,11 @@ impl<H: Host> Incoming<H> {
 
     /// Fails the run with a violation of `rule` if `wrong` contains the description of a problem with this stream.
     pub fn fail_if(&self, rule: &str, wrong: Option<String>) {
+        let Some(wrong) = wrong else { return };
         let world = &self.client.world;
         let opening = &self.opening;
         let member = self.member;
-        world.fail_if(
-            wrong.map(|wrong| format!("{rule} at {}: {opening:?} at member {member}: {wrong}", world.time())),
-        );
+        world.fail(format!("{rule} at {}: {opening:?} at member {member}: {wrong}", world.time()));
     }
 
     /// Logs in if `status` reports a missing or outdated auth token, so that the next request can succeed.
@@ -137,19 +141,25 @@ impl<H: Host> ApiClient<H> {
             request.key = vec![0].into();
             request.range_end = vec![0].into();
         }
-        let noted = client.record_call(member, &Call::from(request.clone()));
+
+        let pending = client.record_call(member, &Call::from(request.clone()));
         let Some(mut stream) = Incoming::open(client, member, Opening::RangeStream(request.clone())).await
         else {
-            client.record_response(noted, None);
+            client.record_response(pending, None);
             return;
         };
-        let answer = self.read_range(&mut stream, &request).await;
-        let status = answer.as_ref().map(|answer| answer.as_ref().err());
-        if let (Some(required), Some(status)) = (refusals::required_of_stream(&request), status) {
-            stream.fail_if("api/refusal", refusals::unmet(required, status));
+        let response = self.read_range(&mut stream, &request).await;
+
+        if let Some(required) = refusals::required_of_stream(&request)
+            && let Some(result) = &response
+        {
+            stream.fail_if("api/refusal", refusals::unmet(required, result.as_ref().err()));
         }
-        let failed = status.flatten().cloned();
-        client.record_response(noted, answer.map(|answer| answer.map(Reply::from)));
+        let failed = match &response {
+            Some(Err(status)) => Some(status.clone()),
+            Some(Ok(_)) | None => None,
+        };
+        client.record_response(pending, response.map(|result| result.map(Reply::from)));
         if let Some(status) = failed {
             stream.log_in_if_needed(&status).await;
         }
@@ -162,8 +172,8 @@ impl<H: Host> ApiClient<H> {
     ) -> Option<Result<pb::RangeResponse, Status>> {
         let pause = self.pause();
         let mut parts = Vec::new();
-        // A reader that stalls forever must not block compactions.
         let disturbed = self.rng.chance(400_000);
+        // A reader that stalls forever must not block compactions.
         let stalls = self.rng.chance(100_000);
         let failed = loop {
             match stream.next().await? {
@@ -174,32 +184,42 @@ impl<H: Host> ApiClient<H> {
             if parts.len() == 1 && disturbed {
                 self.disturb(stream.member).await;
             }
-            if stalls && Exemption::StalledReader.applies(is_memory_small()) {
-                self.world.host.sleep(EVICTED_AFTER).await;
-                return None;
-            } else if stalls {
-                self.world.until_clients_leave().await;
+            if stalls {
+                if Exemption::StalledReader.applies(is_memory_small()) {
+                    self.world.host.sleep(EVICTED_AFTER).await;
+                } else {
+                    self.world.until_clients_leave().await;
+                }
                 return None;
             }
-            self.world.host.sleep(if self.world.host.now() < self.until { pause } else { 0 }).await;
+            let delay = if self.world.host.now() < self.until { pause } else { 0 };
+            self.world.host.sleep(delay).await;
         };
+
         let served = stream.served();
         if let Some(status) = failed {
-            let compacted = served.filter(|_| refusals::is(&status, COMPACTED));
-            stream.fail_if(
-                "api/revision",
-                compacted.and_then(|served| served.compacted_under(request.revision)),
-            );
-            if !parts.is_empty() && refusals::is(&status, COMPACTED) {
+            let is_compacted = refusals::is(&status, COMPACTED);
+            if is_compacted && let Some(served) = served {
+                stream.fail_if("api/revision", served.compacted_under(request.revision));
+            }
+            if is_compacted && !parts.is_empty() {
                 self.world.probe.count("range stream compacted under its reader");
             }
             return Some(Err(status));
         }
+
         self.world.probe.count(if parts.len() > 1 { "range streamed in parts" } else { "range streamed" });
         let tuning = &self.world.knobs.tuning;
-        let joined = join_range(parts, tuning.chunk_keys_max, tuning.chunk_bytes_max);
-        let joined = joined.map_err(|wrong| stream.fail_if("api/range-stream", Some(wrong))).ok()?;
-        stream.fail_if("api/header", served.and_then(|served| served.header(joined.header.as_ref())));
+        let joined = match join_range(parts, tuning.chunk_keys_max, tuning.chunk_bytes_max) {
+            Ok(joined) => joined,
+            Err(wrong) => {
+                stream.fail_if("api/range-stream", Some(wrong));
+                return None;
+            }
+        };
+        if let Some(served) = served {
+            stream.fail_if("api/header", served.header(joined.header.as_ref()));
+        }
         Some(Ok(joined))
     }
 
@@ -253,18 +273,24 @@ pub(crate) async fn fetch_backup<H: Host>(
     }
     judge::judged!("api/snapshot");
     client.world.probe.count("backup streamed");
-    let checked = file.and_then(|file| open_backup(&file).map(|()| file).map_err(|fault| fault.to_string()));
-    checked.map_err(|wrong| stream.fail_if("api/snapshot", Some(wrong))).ok()
+    let wrong = match file {
+        Ok(file) => match open_backup(&file) {
+            Ok(()) => return Some(file),
+            Err(fault) => fault.to_string(),
+        },
+        Err(wrong) => wrong,
+    };
+    stream.fail_if("api/snapshot", Some(wrong));
+    None
 }
 
 fn open_backup(file: &[u8]) -> Result<(), Fault> {
     let disk = MemDisk::new();
     let path = "/backup";
-    let written = disk
+    let mut copy = disk
         .open(Path::new(path), OpenMode::Truncate)
-        .and_then(|mut copy| copy.write_at(0, file).map(|()| copy));
-    check_version(
-        &Database::open(written.map_err(|error| Fault::io("write the backup", error))?, path)?,
-        path,
-    )
+        .map_err(|error| Fault::io("write the backup", error))?;
+    copy.write_at(0, file).map_err(|error| Fault::io("write the backup", error))?;
+    let database = Database::open(copy, path)?;
+    check_version(&database, path)
 }

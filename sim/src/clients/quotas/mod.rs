@@ -106,11 +106,17 @@ impl<H: Host> Quotas<H> {
         let rng = &self.rng;
         // Clients of the proxy must be able to write under `k00`.
         let tight = if self.world.has(ScenarioOption::Proxy) { &TIGHT[..2] } else { &TIGHT };
-        let (prefix, least) = *rng.pick(&[(*rng.pick(tight), 0), (*rng.pick(&LOOSE), 1 << 40)]);
-        let limits = self.limits(least + rng.log_between(1, 100) - 1, least + rng.log_between(50, 200_000));
+        let tight_prefix = *rng.pick(tight);
+        let loose_prefix = *rng.pick(&LOOSE);
+        let (prefix, least) = *rng.pick(&[(tight_prefix, 0), (loose_prefix, 1 << 40)]);
+        let keys = least + rng.log_between(1, 100) - 1;
+        let bytes = least + rng.log_between(50, 200_000);
+        let limits = self.limits(keys, bytes);
+
         // Limits are never reused, so a quota that is equal before and after a backup was in force throughout it.
         let is_repeated = lock(&self.record).changes.iter().any(|change| change.limits == limits);
-        self.change(prefix, if is_repeated || rng.chance(300_000) { NO_LIMITS } else { limits }).await;
+        let removes = is_repeated || rng.chance(300_000);
+        self.change(prefix, if removes { NO_LIMITS } else { limits }).await;
     }
 
     /// Sets the quota of `prefix` through a random member, and records the change for the oracles. Returns `None`
@@ -145,46 +151,62 @@ impl<H: Host> Quotas<H> {
         while self.change(STEADY, limits).await.is_none() && self.world.host.now() < self.calm_from {
             self.world.host.sleep(self.calm_from / 32).await;
         }
-        let send = |round: u64| async move {
-            self.wait().await;
-            join_all((0..burst).map(|number| self.write(round * burst + number))).await;
-        };
-        join_all((0..2 + 2 * keys / burst).map(send)).await;
+        let rounds = 2 + 2 * keys / burst;
+        join_all((0..rounds).map(|round| self.write_burst(round * burst, burst))).await;
+    }
+
+    /// Waits for a random moment, and then writes `count` keys at once, from the key number `first` on.
+    async fn write_burst(&self, first: u64, count: u64) {
+        self.wait().await;
+        join_all((first..first + count).map(|number| self.write(number))).await;
     }
 
     /// Puts the key `number` under `STEADY` on a random member, or occasionally deletes an earlier key instead. Returns
     /// `None` unless the call succeeded.
     async fn write(&self, number: u64) -> Option<()> {
         let world = &self.world;
-        let member = world.anywhere(&self.rng).filter(|_| world.host.now() < self.calm_from)?;
-        let key = |number: u64| Bytes::from(format!("{STEADY}{number}"));
-        if self.rng.chance(100_000) {
-            let delete = pb::DeleteRangeRequest { key: key(self.rng.below(number)), ..Default::default() };
-            return self.client.call(member, delete).await.reply().map(drop);
+        let member = world.anywhere(&self.rng)?;
+        if world.host.now() >= self.calm_from {
+            return None;
         }
+        if self.rng.chance(100_000) {
+            let delete =
+                pb::DeleteRangeRequest { key: steady_key(self.rng.below(number)), ..Default::default() };
+            self.client.call(member, delete).await.reply()?;
+            return Some(());
+        }
+
+        let key = steady_key(number);
         let process = world.process(member);
         let handle = world.handle(member)?;
         let id = handle.header().member;
-        let knows_quota = internals::quotas(&handle).iter().any(|quota| quota.0 == STEADY);
+        let knows_quota = internals::quotas(&handle).iter().any(|(prefix, ..)| *prefix == STEADY);
         drop(handle);
         let has_quota = {
             let bound = &mut lock(&self.record).bound;
-            bound.extend(knows_quota.then_some(id));
+            if knows_quota {
+                bound.insert(id);
+            }
             bound.contains(&id)
         };
         if let Some(process) = process
             && has_quota
         {
-            lock(&self.record).in_flight.insert(key(number), (member, process));
+            lock(&self.record).in_flight.insert(key.clone(), (member, process));
         }
+
         let value = format!("quota {number:012}").into();
-        let outcome =
-            self.client.call(member, pb::PutRequest { key: key(number), value, ..Default::default() }).await;
+        let put = pb::PutRequest { key: key.clone(), value, ..Default::default() };
+        let outcome = self.client.call(member, put).await;
         if has_quota && !knows_quota && matches!(outcome, Outcome::Refused { .. }) {
             world.probe.count("quota: write refused that came before the quota was replayed");
         }
         outcome.reply()?;
-        lock(&self.record).settle(world, |sent| *sent == key(number));
+        lock(&self.record).settle(world, |sent| *sent == key);
         Some(())
     }
+}
+
+fn steady_key(number: u64) -> Bytes {
+    format!("{STEADY}{number}").into()
 }

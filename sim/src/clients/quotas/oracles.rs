@@ -95,27 +95,54 @@ impl Record {
     ) -> Vec<QuotaLimits> {
         let changes = self.changes.iter().filter(|change| change.prefix == prefix && change.start <= end);
         let seen = changes.clone().filter(|change| change.acknowledged.is_some_and(&has_seen));
-        let newest = seen.map(|change| change.start).max();
-        let current = changes.filter(|change| change.acknowledged.is_none_or(|done| Some(done.at) >= newest));
-        current.map(|change| change.limits).chain(newest.is_none().then_some(NO_LIMITS)).collect()
+        let newest_start = seen.map(|change| change.start).max();
+
+        let mut possible = Vec::new();
+        for change in changes {
+            // A change that was acknowledged before a visible one began has been replaced.
+            if let Some(newest_start) = newest_start
+                && change.acknowledged.is_some_and(|done| done.at < newest_start)
+            {
+                continue;
+            }
+            possible.push(change.limits);
+        }
+        if newest_start.is_none() {
+            possible.push(NO_LIMITS);
+        }
+        possible
     }
 
+    /// Returns whether the quota error `message` names a limit that may have been in force during `op`, for a prefix
+    /// that covers one of its puts.
     fn explains(&self, op: &Op, message: &str) -> bool {
         let puts = Writes::of(&op.call).puts;
         let end = op.end.unwrap_or(op.start).0;
-        let is_named = |(limit, unit): (Option<u64>, &str)| {
-            limit.is_some_and(|limit| message.contains(&format!(" of {limit} {unit} are used")))
-        };
-        TIGHT.into_iter().chain([STEADY]).any(|prefix| {
+        for prefix in TIGHT.into_iter().chain([STEADY]) {
+            let names_prefix = message.starts_with(&format!("{} {prefix:?} ", OVER_QUOTA.1));
+            let covers_a_put = puts.iter().any(|(key, _)| key.starts_with(prefix.as_bytes()));
             let possible = self.possible(prefix, end, |done| done.at < op.start.0);
-            message.starts_with(&format!("{} {prefix:?} ", OVER_QUOTA.1))
-                && puts.iter().any(|(key, _)| key.starts_with(prefix.as_bytes()))
-                && possible
-                    .into_iter()
-                    .flat_map(|limits| limits.into_iter().zip(["keys", "bytes"]))
-                    .any(is_named)
-        })
+            if names_prefix
+                && covers_a_put
+                && possible.into_iter().any(|limits| names_a_limit(message, limits))
+            {
+                return true;
+            }
+        }
+        false
     }
+}
+
+/// Returns whether the quota error `message` names the key limit or the byte limit of `limits`.
+fn names_a_limit(message: &str, limits: QuotaLimits) -> bool {
+    for (limit, unit) in limits.into_iter().zip(["keys", "bytes"]) {
+        if let Some(limit) = limit
+            && message.contains(&format!(" of {limit} {unit} are used"))
+        {
+            return true;
+        }
+    }
+    false
 }
 
 /// Computes each key's quota usage from the backend, as `[1 if the key exists, bytes of its rows]`. A tombstone counts
@@ -130,17 +157,31 @@ fn use_by_key(tables: &MemBackend, tombstones_after: &[u8]) -> Result<BTreeMap<B
         }
         // Large sizes are rounded down to 11 significant bits.
         let cut = if row.len() < 32 << 10 { 0 } else { row.len().ilog2() - 10 };
-        let used = keys.entry(kv.key).or_default();
-        let bytes = ROW_BYTES + u64::from(kv.version == 0) + (row.len() >> cut << cut) as u64;
-        let counts = kv.version > 0 || row_key[..8] > *tombstones_after;
-        *used = [(kv.version > 0).into(), used[1] + if counts { bytes } else { 0 }];
+        let rounded_len = (row.len() >> cut << cut) as u64;
+        let is_tombstone = kv.version == 0;
+        let exists = kv.version > 0;
+
+        let [used_keys, used_bytes] = keys.entry(kv.key).or_default();
+        *used_keys = exists.into();
+        if exists || row_key[..8] > *tombstones_after {
+            *used_bytes += ROW_BYTES + u64::from(is_tombstone) + rounded_len;
+        }
         Ok(Scan::Continue)
     })?;
     Ok(keys)
 }
 
+/// Adds up the usage of the keys that `counts` selects, as `[keys, bytes]`.
 fn sum(keys: &BTreeMap<Bytes, [u64; 2]>, counts: impl Fn(&Bytes) -> bool) -> [u64; 2] {
-    [0, 1].map(|unit| keys.iter().filter(|(key, _)| counts(key)).map(|(_, used)| used[unit]).sum())
+    let mut total_keys = 0;
+    let mut total_bytes = 0;
+    for (key, [used_keys, used_bytes]) in keys {
+        if counts(key) {
+            total_keys += used_keys;
+            total_bytes += used_bytes;
+        }
+    }
+    [total_keys, total_bytes]
 }
 
 impl<H: Host> Quotas<H> {
@@ -149,9 +190,12 @@ impl<H: Host> Quotas<H> {
         let world = &self.world;
         let mut judged = BTreeSet::new();
         while world.host.now() < end && world.failures().is_empty() {
-            for member in world.living().into_iter().filter(|member| world.has_sound_data(*member)) {
-                let fault = self.judge_member(member).err();
-                world.fail_if(fault.map(|fault| format!("oracle/blind: quotas of member {member}: {fault}")));
+            for member in world.living() {
+                if world.has_sound_data(member)
+                    && let Err(fault) = self.judge_member(member)
+                {
+                    world.fail(format!("oracle/blind: quotas of member {member}: {fault}"));
+                }
             }
             self.judge_refusals(&mut judged);
             world.host.sleep(100_000 + world.host.now() / 16).await;
@@ -159,15 +203,19 @@ impl<H: Host> Quotas<H> {
     }
 
     fn judge_refusals(&self, judged: &mut BTreeSet<u64>) {
-        let new = |op: &Op| match &op.outcome {
-            Outcome::Refused { code, message }
-                if message.starts_with(OVER_QUOTA.1) && judged.insert(op.id) =>
-            {
-                Some((op.clone(), *code, message.clone()))
+        // Copy the calls out: `record` holds the lock that `fail` needs.
+        let mut refused = Vec::new();
+        self.world.record(|history| {
+            for op in &history.ops {
+                if let Outcome::Refused { code, message } = &op.outcome
+                    && message.starts_with(OVER_QUOTA.1)
+                    && judged.insert(op.id)
+                {
+                    refused.push((op.clone(), *code, message.clone()));
+                }
             }
-            _ => None,
-        };
-        let refused: Vec<_> = self.world.record(|history| history.ops.iter().filter_map(new).collect());
+        });
+
         for (op, code, message) in refused {
             judge::judged!("quota/refusal");
             self.world.probe.count("quota: write refused");
@@ -182,17 +230,18 @@ impl<H: Host> Quotas<H> {
         let world = &self.world;
         let mut record = lock(&self.record);
         let now = world.host.now();
-        let Some((handle, tables)) = world.handle(member).zip(world.copy_of_tables(member)) else {
-            return Ok(());
-        };
+        let handle = world.handle(member);
+        let tables = world.copy_of_tables(member);
+        let Some(handle) = handle else { return Ok(()) };
+        let Some(tables) = tables else { return Ok(()) };
         let index = applied_index(&tables);
         let stored = quota_rows(&tables)?;
         let fail = |rule: &str, text: String| {
             world.fail(format!("quota/{rule} at {}: member {member}, index {index}: {text}", world.time()));
         };
-        let limits_of = |prefix: &str| stored.get(prefix.as_bytes()).copied().unwrap_or(NO_LIMITS);
+
         for prefix in TIGHT.into_iter().chain(LOOSE).chain([STEADY]) {
-            let found = limits_of(prefix);
+            let found = stored.get(prefix.as_bytes()).copied().unwrap_or(NO_LIMITS);
             let possible = record.possible(prefix, now, |done| done.index <= index);
             if !possible.contains(&NO_LIMITS) {
                 judge::judged!("quota/kept");
@@ -201,6 +250,7 @@ impl<H: Host> Quotas<H> {
                 fail("kept", format!("{prefix:?} has {found:?}, expected one of {possible:?}"));
             }
         }
+
         let Some(compacted) = finished_compaction(&tables) else { return Ok(()) };
         let keys = use_by_key(&tables, &compacted)?;
         let members = world.addresses().len() as u64;
@@ -209,35 +259,38 @@ impl<H: Host> Quotas<H> {
         let admitted = sum(&use_by_key(&tables, &[u8::MAX])?, |key| record.admitted.contains(key));
         // A member's share of a quota depends on the number of voters that it knows.
         let parts = if self.changes_members { 1 } else { 2 * members - 1 };
-        for ((limit, used), write) in limits_of(STEADY).into_iter().zip(admitted).zip(WRITE_MAX) {
-            if limit.is_some_and(|limit| used + write >= limit) {
+        let limits = stored.get(STEADY.as_bytes()).copied().unwrap_or(NO_LIMITS);
+        for ((limit, used), write) in limits.into_iter().zip(admitted).zip(WRITE_MAX) {
+            let Some(limit) = limit else { continue };
+            if used + write >= limit {
                 judge::judged!("quota/exceeded");
             }
-            if let Some(limit) =
-                limit.filter(|limit| used > limit + write + (members - 1) * write.max(limit / parts))
-            {
+            let share = write.max(limit / parts);
+            if used > limit + write + (members - 1) * share {
                 fail("exceeded", format!("{used} of {limit} are used under {STEADY:?}"));
             }
         }
+
         // While entries are being applied, the usage counters are ahead of the backend rows.
         let status = handle.status();
         let may_be_held = world.has(ScenarioOption::Holds) && now <= self.calm_from;
-        if !Exemption::ChangingUse
-            .applies(may_be_held || status.applied.0 != index || status.committed.0 > index)
-        {
-            let with_use = |(prefix, limits): (&Bytes, &QuotaLimits)| {
-                (prefix.clone(), *limits, sum(&keys, |key| key.starts_with(prefix)))
-            };
-            let found = internals::quotas(&handle);
-            let expected = Vec::from_iter(stored.iter().map(with_use));
-            if !expected.is_empty() {
-                judge::judged!("quota/used");
-            }
-            if found != expected {
-                fail("used", format!("it counts {found:?}, and its rows give {expected:?}"));
-            } else if !found.is_empty() {
-                world.probe.count("quota: use compared");
-            }
+        let is_applying = status.applied.0 != index || status.committed.0 > index;
+        if Exemption::ChangingUse.applies(may_be_held || is_applying) {
+            return Ok(());
+        }
+        let found = internals::quotas(&handle);
+        let mut expected = Vec::new();
+        for (prefix, limits) in &stored {
+            let used = sum(&keys, |key| key.starts_with(prefix));
+            expected.push((prefix.clone(), *limits, used));
+        }
+        if !expected.is_empty() {
+            judge::judged!("quota/used");
+        }
+        if found != expected {
+            fail("used", format!("it counts {found:?}, and its rows give {expected:?}"));
+        } else if !found.is_empty() {
+            world.probe.count("quota: use compared");
         }
         Ok(())
     }

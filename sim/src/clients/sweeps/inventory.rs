@@ -43,7 +43,8 @@ impl Inventory {
         let mut users = BTreeSet::new();
         for op in history.ops.iter().filter(|op| is_planned(op.client)) {
             let Some(reply) = op.outcome.reply() else { continue };
-            inventory.revision = inventory.revision.max(reply.header().map_or(0, |header| header.revision));
+            let revision = reply.header().map_or(0, |header| header.revision);
+            inventory.revision = inventory.revision.max(revision);
             keys.extend(Writes::of(&op.call).puts.into_iter().map(|(key, _)| key));
             users.extend(&op.user);
             if let Reply::LeaseGrant(granted) = reply {
@@ -69,9 +70,10 @@ impl Inventory {
                 Call::UserAdd(pb::AuthUserAddRequest { name, password, .. })
                 | Call::UserChangePassword(pb::AuthUserChangePasswordRequest { name, password, .. }),
                 _,
-            ) => self
-                .passwords
-                .push(pb::AuthenticateRequest { name: name.clone(), password: password.clone() }),
+            ) => {
+                let login = pb::AuthenticateRequest { name: name.clone(), password: password.clone() };
+                self.passwords.push(login);
+            }
             (Call::Lock(lock), Reply::Lock(locked)) => {
                 let key =
                     LeaderKey { name: lock.name.clone(), key: locked.key.clone(), rev: 0, lease: lock.lease };

@@ -86,11 +86,13 @@ impl<H: Host> Workload<H> for Sweeps<H> {
     async fn check(self) {
         let world = &self.world;
         let began = world.host.now();
-        let is_ready = |member| world.handle(member).is_some_and(|handle| handle.leader().borrow().is_some());
+
         let mut members: BTreeSet<Address> =
-            world.living().into_iter().filter(|member| !is_ready(*member)).collect();
+            world.living().into_iter().filter(|member| !self.has_leader(*member)).collect();
         members.extend(world.anywhere(&self.rng));
-        while world.host.now() < began + READY_WITHIN && !members.iter().copied().all(is_ready) {
+        while world.host.now() < began + READY_WITHIN
+            && !members.iter().all(|member| self.has_leader(*member))
+        {
             world.host.sleep(POLL_INTERVAL).await;
         }
         join_all(members.into_iter().map(|member| self.sweep(member, Occasion::Recovered))).await;
@@ -103,6 +105,10 @@ fn txn_of(requests: impl IntoIterator<Item = Request>) -> Call {
 }
 
 impl<H: Host> Sweeps<H> {
+    fn has_leader(&self, member: Address) -> bool {
+        self.world.handle(member).is_some_and(|handle| handle.leader().borrow().is_some())
+    }
+
     /// Starts a sweep soon after each occasion of the fault phase, unless the same one is waiting or running there.
     async fn follow_occasions(&self) {
         let world = &self.world;
@@ -196,11 +202,8 @@ impl<H: Host> Sweeps<H> {
             Credentials::Certificate(user) => return client.showing(Some(user), None),
             Credentials::Token(login) => *login,
         };
-        let (Call::Authenticate(request), Some(Reply::Authenticate(reply))) =
-            (&login.call, login.outcome.reply())
-        else {
-            return client;
-        };
+        let Call::Authenticate(request) = &login.call else { return client };
+        let Some(Reply::Authenticate(reply)) = login.outcome.reply() else { return client };
         let client = client.showing(Some(request.name.clone()), Some(reply.token.clone()));
         // The oracles identify a client's token by its last login.
         self.world.record(|history| {
@@ -212,25 +215,31 @@ impl<H: Host> Sweeps<H> {
     /// Returns a read and a write of keys that users have permissions on, and a use of each lease.
     fn calls_of_a_user(&self, leases: &[i64]) -> Vec<Call> {
         let rng = &self.rng;
-        let any_key = || key(rng.below(3) as u8);
-        let get =
-            pb::RangeRequest { key: any_key(), serializable: rng.chance(500_000), ..Default::default() };
-        let put = |lease| pb::PutRequest {
-            key: any_key(),
-            value: format!("swept {:x}", rng.bits()).into(),
-            lease,
+        let get = pb::RangeRequest {
+            key: self.random_key(),
+            serializable: rng.chance(500_000),
             ..Default::default()
         };
-        let mut calls: Vec<Call> = vec![get.into(), put(0).into()];
+        let mut calls: Vec<Call> = vec![get.into(), self.random_put(0).into()];
         for id in self.at_most(2, leases.to_vec()) {
             calls.push(match rng.below(4) {
                 0 => pb::LeaseKeepAliveRequest { id }.into(),
                 1 => pb::LeaseTimeToLiveRequest { id, keys: true }.into(),
-                2 => put(id).into(),
+                2 => self.random_put(id).into(),
                 _ => pb::LeaseRevokeRequest { id }.into(),
             });
         }
         calls
+    }
+
+    fn random_key(&self) -> Bytes {
+        key(self.rng.below(3) as u8)
+    }
+
+    fn random_put(&self, lease: i64) -> pb::PutRequest {
+        let key = self.random_key();
+        let value = format!("swept {:x}", self.rng.bits()).into();
+        pb::PutRequest { key, value, lease, ..Default::default() }
     }
 
     /// Returns the last compacted revision, or the one before it.
@@ -242,21 +251,23 @@ impl<H: Host> Sweeps<H> {
     fn calls_of_root(&self, old: &Inventory) -> Vec<Call> {
         let serializable = self.rng.chance(500_000);
         let keys = self.at_most(READS_MAX, old.keys.clone());
-        let get = |key: &Bytes| pb::RangeRequest { key: key.clone(), serializable, ..Default::default() };
-        let list_at =
-            |revision| pb::RangeRequest { range_end: Bytes::from_static(b"k003"), revision, ..get(&key(0)) };
+
         let oldest = self.world.compacted().max(self.world.first_revision());
         let revisions = self.at_most(READS_MAX, (oldest..=old.revision).collect());
+        let gets =
+            keys.iter().map(|key| pb::RangeRequest { key: key.clone(), serializable, ..Default::default() });
+        let lists = revisions.into_iter().map(|revision| list_at(revision, serializable));
+
         let mut calls = vec![
-            txn_of(keys.iter().map(get).map(Request::RequestRange)),
-            txn_of(revisions.into_iter().map(list_at).map(Request::RequestRange)),
-            list_at(self.around_compaction()).into(),
+            txn_of(gets.map(Request::RequestRange)),
+            txn_of(lists.map(Request::RequestRange)),
+            list_at(self.around_compaction(), serializable).into(),
             pb::HashKvRequest { revision: self.around_compaction() }.into(),
         ];
         calls.extend(old.leases.iter().map(|&id| pb::LeaseTimeToLiveRequest { id, keys: true }.into()));
-        calls.extend(
-            self.at_most(1, old.leases.clone()).pop().map(|id| pb::LeaseKeepAliveRequest { id }.into()),
-        );
+        if let Some(id) = self.at_most(1, old.leases.clone()).pop() {
+            calls.push(pb::LeaseKeepAliveRequest { id }.into());
+        }
         if self.world.knobs.auth {
             calls.extend([pb::AuthUserListRequest {}.into(), pb::AuthRoleListRequest {}.into()]);
         }
@@ -291,6 +302,12 @@ impl<H: Host> Sweeps<H> {
             _ => proclaim(&client, member, old, format!("{} at {member}", client.number).into()).await,
         }
     }
+}
+
+/// Returns a read of the keys from `k000` up to `k003` at `revision`.
+fn list_at(revision: i64, serializable: bool) -> pb::RangeRequest {
+    let range_end = Bytes::from_static(b"k003");
+    pb::RangeRequest { key: key(0), range_end, revision, serializable, ..Default::default() }
 }
 
 fn has_user(op: &Op) -> bool {
