@@ -34,20 +34,25 @@ impl<H: Host> Nemesis<H> {
     fn has_majority_without(&self, member: Address, voters: &[Address]) -> bool {
         // A learner that may be promoted at any time raises the quorum, but may not be able to contribute to it.
         let promoting = lock(&self.promoting).clone();
-        let coming = |address: &Address| {
-            !voters.contains(address) && self.world.id(*address).is_some_and(|id| promoting.contains(&id))
-        };
-        let coming = self.world.living().into_iter().filter(coming).count();
-        let sound = |voter: &&Address| **voter != member && self.is_sound(**voter);
-        voters.iter().filter(sound).count() * 2 > voters.len() + coming
+        let mut voters_max = voters.len();
+        for address in self.world.living() {
+            if !voters.contains(&address) && self.world.id(address).is_some_and(|id| promoting.contains(&id))
+            {
+                voters_max += 1;
+            }
+        }
+
+        let sound = voters.iter().filter(|voter| **voter != member && self.is_sound(**voter)).count();
+        sound * 2 > voters_max
     }
 
     /// Returns whether `member` may be removed from the cluster, because a majority of the remaining voters is intact
     /// and so holds every committed entry.
     pub(super) fn may_remove(&self, member: Address) -> bool {
-        let is_spare = self.views_without(member).into_iter().all(|mut left| {
-            left.retain(|voter| *voter != member);
-            left.iter().filter(|voter| self.is_sound(**voter)).count() * 2 > left.len()
+        let is_spare = self.views_without(member).into_iter().all(|mut voters| {
+            voters.retain(|voter| *voter != member);
+            let sound = voters.iter().filter(|voter| self.is_sound(**voter)).count();
+            sound * 2 > voters.len()
         });
         !Exemption::KeepMajority.applies(!is_spare)
     }

@@ -1,8 +1,9 @@
 //! The backup fault of the nemesis: it takes a backup from any member at any time, restores it into a separate cluster,
 //! and checks that the result is the original cluster's state at that time.
 
-use std::{path::Path, sync::atomic::Ordering::Relaxed};
+use std::{collections::BTreeMap, path::Path, sync::atomic::Ordering::Relaxed};
 
+use bytes::Bytes;
 use kontiki::{
     error::Fault,
     interchange::{bbolt::Database, check_version},
@@ -21,7 +22,10 @@ use crate::{
         api::fetch_backup,
         client::{Client, ROOT},
     },
-    cluster::{truth::quota_rows, world::World},
+    cluster::{
+        truth::{QuotaLimits, quota_rows},
+        world::World,
+    },
     drivers::host::{Host, Process},
     history::{self, Call, Op, Outcome, Reply},
 };
@@ -55,43 +59,41 @@ fn record_backup_read<H: Host>(
     });
 }
 
+/// Returns the quotas in the backend of `member`, by their prefixes. There are none if the backend can't be read.
+fn stored_quotas<H: Host>(world: &World<H>, member: Address) -> BTreeMap<Bytes, QuotaLimits> {
+    let Some(tables) = world.copy_of_tables(member) else { return BTreeMap::new() };
+    quota_rows(&tables).unwrap_or_default()
+}
+
 impl<H: Host> Nemesis<H> {
     /// Takes a backup from `member`, sleeping `pause` after each chunk, restores it into a separate cluster, and checks
     /// the result. The backup must contain everything that the member had shown to clients before.
     pub(super) async fn back_up(&self, member: Address, pause: Micros) {
         let world = &self.world;
         let Some(process) = world.process(member) else { return };
-        let quotas = || {
-            let tables = world.copy_of_tables(member).filter(|_| world.process(member) == Some(process));
-            tables.and_then(|tables| quota_rows(&tables).ok()).unwrap_or_default()
-        };
-        let quotas_before = quotas();
+        let quotas_before = stored_quotas(world, member);
         let count = pb::RangeRequest { count_only: true, ..everything() };
         let Outcome::Ok(Reply::Range(before)) = self.operator.call(member, count).await else { return };
         let seen = before.header.unwrap_or_default();
         let start = world.time();
         let Some(file) = self.save(member, process, pause).await else {
-            return Exemption::BackupInterrupted.count();
+            Exemption::BackupInterrupted.count();
+            return;
         };
+
         let restored = self.restored.fetch_add(1, Relaxed);
         let address = RESTORED_AT.start + restored % RESTORED_AT.len() as Address;
         let new = world.beside();
         if let Err(fault) = restore(&new, address, &file) {
-            return world.fail(format!("backup/whole: it can't be restored: {fault}"));
+            world.fail(format!("backup/whole: it can't be restored: {fault}"));
+            return;
         }
         // Copy this count, because the restored cluster's counters are dropped with it.
         if new.probe.counts().contains_key("power lost in a restore") {
             world.probe.count("restore with each power loss");
         }
-        let kept =
-            new.copy_of_tables(address).and_then(|tables| quota_rows(&tables).ok()).unwrap_or_default();
-        for (prefix, limits) in quotas().iter().filter(|quota| quotas_before.get(quota.0) == Some(quota.1)) {
-            judge::judged!("quota/kept");
-            world.probe.count("quota: restored from a backup");
-            if kept.get(prefix) != Some(limits) {
-                world.fail(format!("quota/kept: a restored backup lacks {limits:?} for {prefix:?}"));
-            }
-        }
+        self.check_quotas(member, process, &quotas_before, &stored_quotas(&new, address));
+
         new.start(address);
         let client = Client::new(new.clone(), Op::OPERATOR, CALL_TIMEOUT).as_root();
         disarm_corrupt(&new, &client, address).await;
@@ -103,6 +105,7 @@ impl<H: Host> Nemesis<H> {
         // A deletion is accepted even if the original cluster had exceeded its quota.
         let delete = pb::DeleteRangeRequest { key: "nothing".into(), ..Default::default() };
         let written = call_until_ok(&new, &client, address, delete).await;
+
         judge::judged!("backup/serves");
         match (leases, state, written) {
             (Some(_), Some(_), Some(_)) if has_lost_keys => {
@@ -124,8 +127,35 @@ impl<H: Host> Nemesis<H> {
             _ => world
                 .fail(format!("backup/serves: the cluster restored at {address} does not serve requests")),
         }
-        new.failures().into_iter().for_each(|failure| world.fail(failure));
+        for failure in new.failures() {
+            world.fail(failure);
+        }
         new.end();
+    }
+
+    /// Checks that `restored` has each quota that `process` of `member` had `before` the backup, and still has.
+    fn check_quotas(
+        &self,
+        member: Address,
+        process: Process,
+        before: &BTreeMap<Bytes, QuotaLimits>,
+        restored: &BTreeMap<Bytes, QuotaLimits>,
+    ) {
+        let world = &self.world;
+        let after = stored_quotas(world, member);
+        if world.process(member) != Some(process) {
+            return;
+        }
+        for (prefix, limits) in &after {
+            if before.get(prefix) != Some(limits) {
+                continue;
+            }
+            judge::judged!("quota/kept");
+            world.probe.count("quota: restored from a backup");
+            if restored.get(prefix) != Some(limits) {
+                world.fail(format!("quota/kept: a restored backup lacks {limits:?} for {prefix:?}"));
+            }
+        }
     }
 
     /// Downloads a backup from `member` chunk by chunk, sleeping `pause` after each. Returns `None` if the download
@@ -139,26 +169,33 @@ impl<H: Host> Nemesis<H> {
         }
         // Go through the gRPC endpoint: only that knows what the member has shown through a relay target.
         if world.net.has_relayed(member, 0) {
-            let file = fetch_backup(&self.operator, member, pause).await;
-            return file.filter(|_| world.process(member) == Some(process));
+            let file = fetch_backup(&self.operator, member, pause).await?;
+            if world.process(member) != Some(process) {
+                return None;
+            }
+            return Some(file);
         }
+
         let (reply, begun) = oneshot::channel();
         world.host.spawn(process, Box::pin(async move { drop(reply.send(handle.snapshot().await)) }));
         let mut body = begun.await.ok()?.ok()?;
         let mut file = Vec::new();
-        while let Some(piece) = body.pieces.recv().await {
-            file.extend_from_slice(&piece);
+        while let Some(chunk) = body.pieces.recv().await {
+            file.extend_from_slice(&chunk);
             world.host.sleep(pause).await;
         }
-        (file.len() as u64 == body.bytes).then_some(file)
+        if file.len() as u64 != body.bytes {
+            return None;
+        }
+        Some(file)
     }
 }
 
 /// Disarms the CORRUPT alarms of a restored member, as an operator would. As in etcd, a restore keeps the alarms of its
 /// backup.
 async fn disarm_corrupt<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
-    let kept = world.copy_of_tables(member).and_then(|tables| Alarms::load(&tables).ok());
-    for alarm in kept.map(|alarms| alarms.get(AlarmKind::Corrupt)).unwrap_or_default() {
+    let Some(Ok(alarms)) = world.copy_of_tables(member).map(|tables| Alarms::load(&tables)) else { return };
+    for alarm in alarms.get(AlarmKind::Corrupt) {
         call_until_ok(world, client, member, disarm_request(alarm.member.0, pb::AlarmType::Corrupt)).await;
     }
 }
@@ -186,12 +223,11 @@ fn restore<H: Host>(new: &World<H>, address: Address, file: &[u8]) -> Result<(),
     judge::judged!("backup/whole");
     let disk = MemDisk::new();
     let path = "/backup";
-    let write = || -> std::io::Result<_> {
-        let mut copy = disk.open(Path::new(path), OpenMode::Truncate)?;
-        copy.write_at(0, file)?;
-        Ok(copy)
-    };
-    let database = Database::open(write().map_err(|error| Fault::io("write the backup", error))?, path)?;
+    let mut copy = disk
+        .open(Path::new(path), OpenMode::Truncate)
+        .map_err(|error| Fault::io("write the backup", error))?;
+    copy.write_at(0, file).map_err(|error| Fault::io("write the backup", error))?;
+    let database = Database::open(copy, path)?;
     check_version(&database, path)?;
     new.restore_member(address, address..=address, &database, 0)
 }

@@ -22,19 +22,24 @@ impl<H: Host> Nemesis<H> {
         let is_checked = options.repair && options.check_interval != Duration::ZERO;
         let damage = rot::rot(file, offset, mask);
         let flaw = match (offset >> 16) % 8 {
-            3 => return self.lose_state_hash(member, down).await,
-            4 | 5 if is_checked => Some(Flaw::WrongRow(if world.has(ScenarioOption::VariedFaults) {
-                self.rng.bits()
-            } else {
-                0
-            })),
+            3 => {
+                self.lose_state_hash(member, down).await;
+                return;
+            }
+            4 | 5 if is_checked => {
+                let bits = if world.has(ScenarioOption::VariedFaults) { self.rng.bits() } else { 0 };
+                Some(Flaw::WrongRow(bits))
+            }
             6 if is_checked => Some(Flaw::BadBlock),
+            // Damage the files of the running member instead of its backend.
             7 if is_checked => None,
             kind => {
                 Exemption::RareChecks.applies(kind > 3);
-                return self.damage(member, damage, down).await;
+                self.damage(member, damage, down).await;
+                return;
             }
         };
+
         if Exemption::AlreadyDamaged.applies(world.excused().contains(&member))
             || world.handle(member).is_none()
             || !self.may_lose(member)

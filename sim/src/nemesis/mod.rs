@@ -23,7 +23,7 @@ use std::{
     collections::BTreeSet,
     pin::Pin,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex,
         atomic::{AtomicU32, Ordering::Relaxed},
     },
 };
@@ -33,6 +33,7 @@ use kontiki::{runtime::Clock as _, types::NodeId, wire::etcdserverpb as pb};
 
 use crate::{
     base::{
+        lock::lock,
         rng::Rng,
         units::{Address, CLIENTS, Micros},
     },
@@ -56,6 +57,12 @@ pub const OPERATOR_MAX: Micros = 7_000_000;
 /// The timeout for each call that a simulated operator makes.
 const CALL_TIMEOUT: Micros = 3_000_000;
 
+#[derive(Default)]
+struct PickedFollower {
+    at: Micros,
+    member: Address,
+}
+
 /// Injects the faults of a plan into a simulated cluster, and performs operator actions such as membership changes.
 #[derive(Clone)]
 pub struct Nemesis<H: Host> {
@@ -73,7 +80,7 @@ pub struct Nemesis<H: Host> {
     promoting: Arc<Mutex<BTreeSet<NodeId>>>,
     /// When a follower was last picked as a fault's target, and which one, so that simultaneous faults hit the same
     /// follower.
-    picked: Arc<Mutex<(Micros, Address)>>,
+    picked: Arc<Mutex<PickedFollower>>,
     /// For a fault that waited for a trigger event, the member in which that event occurred.
     triggered_in: Option<Address>,
     /// The address of the member that a fault hit most recently.
@@ -153,24 +160,31 @@ impl<H: Host> Nemesis<H> {
         self.in_flight.load(Relaxed) == 0
     }
 
+    /// Returns the member that `who` names at this moment, or `None` if no such member is expected to serve.
     fn resolve_target(&self, who: Who) -> Option<Address> {
         let living = self.world.living();
         let leader = self.world.leader();
         match who {
-            Who::At(address) => living.contains(&address).then_some(address),
-            Who::Struck => Some(self.triggered_in.unwrap_or(self.last_hit.load(Relaxed)))
-                .filter(|address| living.contains(address)),
+            Who::At(address) if living.contains(&address) => Some(address),
+            Who::At(_) => None,
+            Who::Struck => {
+                let address = self.triggered_in.unwrap_or(self.last_hit.load(Relaxed));
+                if living.contains(&address) { Some(address) } else { None }
+            }
             Who::Leader => leader.or_else(|| living.first().copied()),
             // Addresses are assigned in ascending order.
             Who::Newest => living.last().copied(),
             Who::Follower => {
                 let followers: Vec<Address> = living.into_iter().filter(|a| Some(*a) != leader).collect();
-                let mut picked = self.picked.lock().unwrap_or_else(PoisonError::into_inner);
+                let mut picked = lock(&self.picked);
                 let now = self.world.host.now();
-                if !followers.is_empty() && (now > picked.0 + 1 || !followers.contains(&picked.1)) {
-                    *picked = (now, *self.rng.pick(&followers));
+                if followers.is_empty() {
+                    return None;
                 }
-                (!followers.is_empty()).then_some(picked.1)
+                if now > picked.at + 1 || !followers.contains(&picked.member) {
+                    *picked = PickedFollower { at: now, member: *self.rng.pick(&followers) };
+                }
+                Some(picked.member)
             }
         }
     }
@@ -213,15 +227,18 @@ impl<H: Host> Nemesis<H> {
 
     /// Injects `fault`, and returns when it has ended.
     pub(crate) async fn carry_out(&self, fault: Fault) {
-        let Some(who) = fault.who() else { return self.cluster_fault(&fault).await };
-        if let Some(member) = self.resolve_target(who) {
-            if !matches!(fault, Fault::Rush { .. }) {
-                self.last_hit.store(member, Relaxed);
-            }
-            self.note(member, &fault);
-            self.member_fault(&fault, member).await;
-            self.note_end(member, &fault);
+        let Some(who) = fault.who() else {
+            self.cluster_fault(&fault).await;
+            return;
+        };
+        let Some(member) = self.resolve_target(who) else { return };
+
+        if !matches!(fault, Fault::Rush { .. }) {
+            self.last_hit.store(member, Relaxed);
         }
+        self.note(member, &fault);
+        self.member_fault(&fault, member).await;
+        self.note_end(member, &fault);
     }
 
     /// Injects a fault that does not target one existing member, such as a partition or the crash of all members.
@@ -231,10 +248,10 @@ impl<H: Host> Nemesis<H> {
             Fault::Split { side, span } => self.split(fault, side, *span).await,
             Fault::Seesaw { rounds, span, back } => {
                 for _ in 0..*rounds {
-                    let led = self.world.leader();
+                    let old_leader = self.world.leader();
                     self.split(fault, &self.minority_of_the_leader(), *span).await;
                     if *back {
-                        self.transfer_back(led);
+                        self.transfer_back(old_leader);
                         self.wait(*span / 2).await;
                     }
                 }
@@ -310,9 +327,10 @@ impl<H: Host> Nemesis<H> {
             Fault::Flags { down, flags, .. } => self.change_flags(member, *flags, *down).await,
             Fault::Backup { pause, .. } => self.back_up(member, *pause).await,
             Fault::Hold { inbound, outbound, span, bulk, spread, .. } => {
-                let held = |link: &mut Link| (link.held, link.bulk, link.spread) = (true, *bulk, *spread);
                 let ways = (*inbound, *outbound);
-                self.set_links(member, ways, held);
+                self.set_links(member, ways, |link| {
+                    *link = Link { held: true, bulk: *bulk, spread: *spread, ..*link }
+                });
                 self.wait(*span).await;
                 self.set_links(member, ways, |link| link.held = false);
                 self.set_links(member, ways, |link| link.spread = 0);
@@ -322,8 +340,8 @@ impl<H: Host> Nemesis<H> {
             }
             Fault::Rush { pause, span, looks, leases, .. } => {
                 let until = self.end_after(*span);
-                let what = Rush { hit: member, looks: *looks, leases: *leases, pause: *pause, until };
-                rush::rush(world.clone(), self.rng.clone(), what).await;
+                let burst = Rush { hit: member, looks: *looks, leases: *leases, pause: *pause, until };
+                rush::rush(world.clone(), self.rng.clone(), burst).await;
             }
             other => self.disk_fault(other, member).await,
         }
@@ -333,7 +351,8 @@ impl<H: Host> Nemesis<H> {
     /// hold that data.
     async fn disk_fault(&self, fault: &Fault, member: Address) {
         let world = &self.world;
-        let (Some(disk), Some(pace)) = (world.disk(member), world.pace(member)) else { return };
+        let Some(disk) = world.disk(member) else { return };
+        let Some(pace) = world.pace(member) else { return };
         match fault {
             Fault::CrashInDisk { operation, down, .. } => {
                 disk.crash_at(disk.operations() + operation);
@@ -349,7 +368,7 @@ impl<H: Host> Nemesis<H> {
             }
             Fault::DiskError { operation, errno, down, .. } if self.may_lose(member) => {
                 // The member may exit, but all that it has acknowledged is on the disk; only the failed write is not.
-                let sound = !world.excused().contains(&member);
+                let was_sound = !world.excused().contains(&member);
                 world.excuse_from_starting(member);
                 world.set_faulty_disk(member, true);
                 if self.rng.chance(300_000) {
@@ -363,7 +382,7 @@ impl<H: Host> Nemesis<H> {
                 disk.heal();
                 pace.set_full(false);
                 world.set_faulty_disk(member, false);
-                if sound {
+                if was_sound {
                     // The failed write was never acknowledged, so the member is intact and must not exit again.
                     world.forgive(member);
                 }
@@ -415,8 +434,13 @@ impl<H: Host> Nemesis<H> {
         let others = self.world.addresses().into_iter().filter(|other| *other != member);
         for other in others.chain([CLIENTS]) {
             // A member that is cut off from its peers often remains reachable for clients.
-            if other == CLIENTS && !(inbound && outbound && self.rng.chance(500_000)) && cut {
-                continue;
+            if other == CLIENTS {
+                // This draws also when the links are restored. Skipping that draw would change the runs of pinned
+                // plans.
+                let cuts_clients = inbound && outbound && self.rng.chance(500_000);
+                if cut && !cuts_clients {
+                    continue;
+                }
             }
             if inbound {
                 self.world.net.set_link(other, member, |link| link.cut = cut);
@@ -441,46 +465,48 @@ impl<H: Host> Nemesis<H> {
     }
 
     async fn lag(&self, member: Address, ways: (bool, bool), worse: Link, span: Micros) {
-        let to = |to: Link| move |link: &mut Link| *link = Link { cut: link.cut, ..to };
-        self.set_links(member, ways, to(worse));
+        self.set_links(member, ways, |link| *link = Link { cut: link.cut, ..worse });
         self.wait(span).await;
-        self.set_links(member, ways, to(self.world.net.usual()));
+        let usual = self.world.net.usual();
+        self.set_links(member, ways, |link| *link = Link { cut: link.cut, ..usual });
     }
 
     /// Waits for the trigger event `on`, ignoring the first `skip` occurrences, and injects the fault `what` after a
     /// further `after` microseconds. Does nothing if the fault phase ends first.
     async fn wait_for(&self, on: Moment, skip: u64, after: Micros, what: Fault) {
-        let coming = self.world.moments.next(on, skip);
-        let come = tokio::select! {
+        let trigger = self.world.moments.next(on, skip);
+        let triggered_in = tokio::select! {
             biased;
-            come = coming => come.ok(),
+            member = trigger => member.ok(),
             () = self.world.host.sleep_until(self.calm_from) => None,
         };
-        if let Some(member) = come {
-            self.wait(after).await;
-            if self.world.host.now() < self.calm_from {
-                self.world.probe.count("fault at a moment");
-                let here = Self { triggered_in: Some(member), ..self.clone() };
-                here.boxed(what).await;
-            }
+        let Some(member) = triggered_in else { return };
+
+        self.wait(after).await;
+        if self.world.host.now() < self.calm_from {
+            self.world.probe.count("fault at a moment");
+            let triggered = Self { triggered_in: Some(member), ..self.clone() };
+            triggered.boxed(what).await;
         }
     }
 
     async fn split(&self, fault: &Fault, side: &[Address], span: Micros) {
         self.note(0, fault);
-        let set = |cut: bool| {
-            let all = self.world.addresses();
-            for &a in all.iter().filter(|a| side.contains(a)) {
-                for &b in all.iter().filter(|b| !side.contains(b)) {
-                    self.world.net.set_link(a, b, |link| link.cut = cut);
-                    self.world.net.set_link(b, a, |link| link.cut = cut);
-                }
-            }
-        };
-        set(true);
+        self.set_partition(side, true);
         self.wait(span).await;
-        set(false);
+        self.set_partition(side, false);
         self.note_end(0, fault);
+    }
+
+    /// Cuts or restores all links between the members in `side` and the other members.
+    fn set_partition(&self, side: &[Address], cut: bool) {
+        let all = self.world.addresses();
+        for &a in all.iter().filter(|a| side.contains(a)) {
+            for &b in all.iter().filter(|b| !side.contains(b)) {
+                self.world.net.set_link(a, b, |link| link.cut = cut);
+                self.world.net.set_link(b, a, |link| link.cut = cut);
+            }
+        }
     }
 
     /// Picks one side of a partition: the leader and a random set of other members, as long as they stay a minority.
@@ -496,31 +522,37 @@ impl<H: Host> Nemesis<H> {
         side
     }
 
-    /// Asks the current leader to transfer leadership back to `led`, the previous leader, without waiting for the
-    /// response.
-    fn transfer_back(&self, led: Option<Address>) {
-        let (Some(leader), Some(led)) = (self.world.leader(), led) else { return };
-        let Some(NodeId(target_id)) = self.world.id(led).filter(|_| led != leader) else { return };
+    /// Asks the current leader to transfer leadership back to `old_leader`, without waiting for the response.
+    fn transfer_back(&self, old_leader: Option<Address>) {
+        let Some(leader) = self.world.leader() else { return };
+        let Some(old_leader) = old_leader else { return };
+        let Some(NodeId(target_id)) = self.world.id(old_leader) else { return };
+        if old_leader == leader {
+            return;
+        }
+
         let operator = self.operator.clone();
-        let ask = async move { drop(operator.call(leader, pb::MoveLeaderRequest { target_id }).await) };
-        self.world.host.spawn(Process::WORLD, Box::pin(ask));
+        let transfer = async move { drop(operator.call(leader, pb::MoveLeaderRequest { target_id }).await) };
+        self.world.host.spawn(Process::WORLD, Box::pin(transfer));
     }
 
     async fn weather(&self, fault: &Fault, worse: Link, span: Micros) {
         self.note(0, fault);
         let ends: Vec<Address> = self.world.addresses().into_iter().chain([CLIENTS]).collect();
-        let set = |to: Link| {
-            for &from in &ends {
-                for &other in ends.iter().filter(|other| **other != from) {
-                    self.world.net.set_link(from, other, |link| *link = Link { cut: link.cut, ..to });
-                }
-            }
-        };
-        set(worse);
+        self.set_link_quality(&ends, worse);
         self.wait(span).await;
         // Read the default again: if the liveness phase has begun meanwhile, it is better than before.
-        set(self.world.net.usual());
+        self.set_link_quality(&ends, self.world.net.usual());
         self.note_end(0, fault);
+    }
+
+    /// Gives all links between `ends` the settings of `quality`. Links that are cut stay cut.
+    fn set_link_quality(&self, ends: &[Address], quality: Link) {
+        for &from in ends {
+            for &to in ends.iter().filter(|to| **to != from) {
+                self.world.net.set_link(from, to, |link| *link = Link { cut: link.cut, ..quality });
+            }
+        }
     }
 
     async fn move_leader(&self, fault: &Fault, to: Address) {

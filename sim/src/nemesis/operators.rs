@@ -6,7 +6,7 @@ use std::{
     sync::MutexGuard,
 };
 
-use kontiki::{membership::Member, server::api::MemberApi as _, types::NodeId, wire::etcdserverpb as pb};
+use kontiki::{server::api::MemberApi as _, types::NodeId, wire::etcdserverpb as pb};
 
 use super::{Nemesis, OPERATOR_MAX};
 use crate::{
@@ -48,6 +48,26 @@ const RETRIED: [&str; 6] = [
 /// unknown outcome.
 const CONCLUSIVE: [&str; 2] = ["already exist", "not found"];
 
+/// The members of the cluster, as one member has reported them.
+#[derive(Clone, Default)]
+struct MemberList {
+    /// The id of the member that has reported the list, or 0 if none has.
+    responder: u64,
+    members: Vec<pb::Member>,
+}
+
+impl MemberList {
+    fn new(header: Option<pb::ResponseHeader>, members: Vec<pb::Member>) -> Self {
+        Self { responder: header.map_or(0, |header| header.member_id), members }
+    }
+}
+
+/// Returns whether `outcome` is a rejection whose message contains one of `texts`.
+fn is_refused_with(outcome: &Outcome, texts: &[&str]) -> bool {
+    let Outcome::Refused { message, .. } = outcome else { return false };
+    texts.iter().any(|text| message.contains(text))
+}
+
 impl<H: Host> Nemesis<H> {
     fn changing(&self) -> MutexGuard<'_, BTreeSet<Address>> {
         lock(&self.changing)
@@ -58,8 +78,10 @@ impl<H: Host> Nemesis<H> {
     pub(super) async fn exclusively(&self, member: Address, change: impl Future<Output = ()>) {
         {
             let mut changing = self.changing();
-            if self.world.knobs.one_operator && !changing.is_empty() || !changing.insert(member) {
-                return Exemption::OneOperator.count();
+            let is_operator_busy = self.world.knobs.one_operator && !changing.is_empty();
+            if is_operator_busy || !changing.insert(member) {
+                Exemption::OneOperator.count();
+                return;
             }
         }
         change.await;
@@ -83,23 +105,29 @@ impl<H: Host> Nemesis<H> {
     /// the attempts or the time run out, or if an earlier attempt may have taken effect.
     pub(super) async fn request(&self, call: impl Into<Call>) -> Option<Outcome> {
         let call = call.into();
-        let mut open = false;
+        let mut may_have_taken_effect = false;
         for _ in 0..TRIES_MAX {
             if self.world.host.now() > self.calm_from + OPERATOR_MAX {
                 break;
             }
             // Any member can forward the request to the leader.
-            let leader = self.world.leader().filter(|_| self.rng.chance(750_000));
-            let member = leader.unwrap_or_else(|| self.any_member());
+            let member = match self.world.leader() {
+                Some(leader) if self.rng.chance(750_000) => leader,
+                _ => self.any_member(),
+            };
             let outcome = self.operator.call(member, call.clone()).await;
-            let refused = |texts: &[&str]| matches!(&outcome, Outcome::Refused { message, .. } if texts.iter().any(|text| message.contains(text)));
+
             // The added member's id depends on the time, so a retry in another second avoids a removed id.
-            let has_removed_id = matches!(call, Call::MemberAdd(_)) && refused(&["not found"]);
+            let has_removed_id =
+                matches!(call, Call::MemberAdd(_)) && is_refused_with(&outcome, &["not found"]);
             if outcome.is_unknown() {
-                open = true;
-            } else if !refused(&RETRIED) && !has_removed_id {
-                let says = outcome.reply().is_some() || !open || refused(&CONCLUSIVE);
-                return says.then_some(outcome);
+                may_have_taken_effect = true;
+            } else if !is_refused_with(&outcome, &RETRIED) && !has_removed_id {
+                let is_conclusive = outcome.reply().is_some() || is_refused_with(&outcome, &CONCLUSIVE);
+                if may_have_taken_effect && !is_conclusive {
+                    return None;
+                }
+                return Some(outcome);
             }
             self.world.host.sleep(500_000).await;
         }
@@ -108,8 +136,7 @@ impl<H: Host> Nemesis<H> {
 
     /// Requests the removal of the member `id` from the cluster. Returns `true` only if it is certainly removed.
     async fn remove(&self, member: Address, id: NodeId) -> bool {
-        let leaving = || lock(&self.leaving);
-        leaving().insert(id);
+        lock(&self.leaving).insert(id);
         self.world.moments.come(Moment::Asked, member);
         match self.request(pb::MemberRemoveRequest { id: id.0 }).await {
             Some(Outcome::Ok(_)) => true,
@@ -128,36 +155,46 @@ impl<H: Host> Nemesis<H> {
             return None;
         }
         // Keep the member list from the response: if the quorum needs the added member, nobody may respond later.
-        let told = match added {
-            Some(Outcome::Ok(Reply::MemberAdd(reply))) => {
-                Some((reply.header.map_or(0, |header| header.member_id), reply.members))
-            }
+        let list_after_add = match added {
+            Some(Outcome::Ok(Reply::MemberAdd(reply))) => Some(MemberList::new(reply.header, reply.members)),
             _ => None,
         };
-        for turn in 0..JOIN_TRIES_MAX {
+
+        for attempt in 0..JOIN_TRIES_MAX {
             if self.world.host.now() > self.calm_from + 2 * OPERATOR_MAX {
                 break;
             }
             // Fetch the current list: a change that got no response may have taken effect since.
-            let (mut teller, mut members) = self.members().await;
+            let mut list = self.members().await;
             // The member may have come up meanwhile, started by another task. Then its disk must not be wiped.
             if let Some(id) = self.world.id(address) {
                 return Some(id);
             }
-            if members.is_empty() {
-                (teller, members) =
-                    told.clone().unwrap_or_else(|| (0, self.assumed_members(address, turn % 2 == 1)));
+            let is_odd_attempt = attempt % 2 == 1;
+            if list.members.is_empty() {
+                list = match &list_after_add {
+                    Some(list) => list.clone(),
+                    None => {
+                        MemberList { responder: 0, members: self.assumed_members(address, is_odd_attempt) }
+                    }
+                };
             }
-            let joining = members.iter().find(|m| m.peer_ur_ls.contains(&url)).map(|m| NodeId(m.id));
-            if let (Some(id), false) = (joining, self.world.runs(address)) {
+
+            let joining = list.members.iter().find(|member| member.peer_ur_ls.contains(&url));
+            if let Some(joining) = joining
+                && !self.world.runs(address)
+            {
                 // A joining member queries its peers in the order of their names, and trusts the first response. Vary
                 // the order, so that a peer which lags until there is a quorum is not always first.
-                let own = |m: &pb::Member| match m.id {
-                    own if own == id.0 => name(address),
-                    first if first == teller && turn % 2 == 1 => format!("a{first:x}"),
-                    other => format!("x{other:x}"),
-                };
-                let cluster = members.iter().map(|m| (own(m), m.peer_ur_ls.clone())).collect();
+                let mut cluster = BTreeMap::new();
+                for member in &list.members {
+                    let name = match member.id {
+                        own if own == joining.id => name(address),
+                        first if first == list.responder && is_odd_attempt => format!("a{first:x}"),
+                        other => format!("x{other:x}"),
+                    };
+                    cluster.insert(name, member.peer_ur_ls.clone());
+                }
                 self.world.wipe(address, cluster);
                 self.world.start(address);
             }
@@ -169,30 +206,32 @@ impl<H: Host> Nemesis<H> {
     /// Guesses the member list for when no member reports it, assuming that the member at `address` was added. With
     /// `all`, it includes the members that have never started.
     fn assumed_members(&self, address: Address, all: bool) -> Vec<pb::Member> {
-        let others = self.world.living().into_iter();
-        let others = others.filter(|other| *other != address && (all || self.world.id(*other).is_some()));
-        let member = |at: Address| pb::Member {
-            // Any number will do for a member whose id is unknown.
-            id: self.world.id(at).map_or(at.into(), |id| id.0),
-            peer_ur_ls: vec![self.world.peer_url(at)],
-            ..Default::default()
-        };
-        others.chain([address]).map(member).collect()
+        let mut addresses = self.world.living();
+        addresses.retain(|other| *other != address && (all || self.world.id(*other).is_some()));
+        addresses.push(address);
+
+        let mut members = Vec::with_capacity(addresses.len());
+        for at in addresses {
+            members.push(pb::Member {
+                // Any number will do for a member whose id is unknown.
+                id: self.world.id(at).map_or(at.into(), |id| id.0),
+                peer_ur_ls: vec![self.world.peer_url(at)],
+                ..Default::default()
+            });
+        }
+        members
     }
 
-    /// Requests the member list from the leader, or else from any member. Returns the responder's id and the list, or 0
-    /// and an empty list on failure.
-    async fn members(&self) -> (u64, Vec<pb::Member>) {
+    /// Requests the member list from the leader, or else from any member. Returns an empty list on failure.
+    async fn members(&self) -> MemberList {
         let member = self.world.leader().unwrap_or_else(|| self.any_member());
         // A member that does not know its cluster yet has not opened its client port.
         if self.world.handle(member).is_some_and(|handle| handle.members().is_empty()) {
-            return (0, Vec::new());
+            return MemberList::default();
         }
         match self.operator.call(member, pb::MemberListRequest { linearizable: false }).await {
-            Outcome::Ok(Reply::MemberList(reply)) => {
-                (reply.header.map_or(0, |header| header.member_id), reply.members)
-            }
-            _ => (0, Vec::new()),
+            Outcome::Ok(Reply::MemberList(reply)) => MemberList::new(reply.header, reply.members),
+            _ => MemberList::default(),
         }
     }
 
@@ -200,23 +239,25 @@ impl<H: Host> Nemesis<H> {
     /// restores the disk. Fails the run if the member rejoins, since it would have forgotten its votes and acknowledged
     /// entries.
     pub(super) async fn start_without_disk(&self, member: Address) {
-        let known = self.world.id(member).is_some_and(|id| self.is_known_to_all(id));
-        let up = self.world.excused().contains(&member) || self.world.runs(member);
+        let is_known = self.world.id(member).is_some_and(|id| self.is_known_to_all(id));
+        let is_damaged_or_running = self.world.excused().contains(&member) || self.world.runs(member);
         // A member that began alone would bootstrap another cluster: its flags name no peer that could object.
-        let asks = self.world.is_told_of_others(member);
+        let has_peers = self.world.is_told_of_others(member);
         // Two members without disks at once may be a majority, and then nobody is left to object.
-        let first = !self.world.lacks_a_disk();
-        if up
-            || Exemption::UnknownToPeers.applies(!known || !asks)
-            || Exemption::KeepMajority.applies(!first)
+        let is_a_disk_missing = self.world.lacks_a_disk();
+        if is_damaged_or_running
+            || Exemption::UnknownToPeers.applies(!is_known || !has_peers)
+            || Exemption::KeepMajority.applies(is_a_disk_missing)
             || !self.rng.chance(200_000)
         {
             return;
         }
         // This could not be distinguished from a fresh cluster whose other members start later.
         if self.world.could_found_anew(member) {
-            return Exemption::UnknownToPeers.count();
+            Exemption::UnknownToPeers.count();
+            return;
         }
+
         self.world.probe.count("founder started without its disk");
         self.world.probe.event(|| Event::Fault { member, text: "started without its disk".into() });
         self.world.give_up(member);
@@ -237,25 +278,27 @@ impl<H: Host> Nemesis<H> {
 
     /// Returns whether at least one member is serving, and all serving members list the member `id` as started.
     pub(super) fn is_known_to_all(&self, id: NodeId) -> bool {
-        let lists =
-            self.world.living().into_iter().filter_map(|other| self.world.handle(other)).map(|h| h.members());
-        let mut lists = lists.peekable();
-        let known = |list: Vec<Member>| list.iter().any(|m| m.id == id && m.has_published());
-        lists.peek().is_some() && lists.all(known)
+        let mut is_any_serving = false;
+        for other in self.world.living() {
+            let Some(handle) = self.world.handle(other) else { continue };
+            if !handle.members().iter().any(|member| member.id == id && member.has_published()) {
+                return false;
+            }
+            is_any_serving = true;
+        }
+        is_any_serving
     }
 
     async fn promote(&self, member: Address, id: NodeId) {
         if self.world.excused().contains(&member) {
             // The learner's disk is damaged, which may not have shown yet.
-            return Exemption::AlreadyDamaged.count();
+            Exemption::AlreadyDamaged.count();
+            return;
         }
         self.world.moments.come(Moment::Asked, member);
         lock(&self.promoting).insert(id);
-        let refused = matches!(
-            self.request(pb::MemberPromoteRequest { id: id.0 }).await,
-            Some(Outcome::Refused { .. })
-        );
-        if refused {
+        let outcome = self.request(pb::MemberPromoteRequest { id: id.0 }).await;
+        if matches!(outcome, Some(Outcome::Refused { .. })) {
             lock(&self.promoting).remove(&id);
         }
     }
@@ -305,13 +348,14 @@ impl<H: Host> Nemesis<H> {
     pub(super) async fn leave(&self, member: Address, linger: Micros) {
         // The others count on the member until they learn of its removal. If they can't do without it, it must exit by
         // itself.
-        let spare = self.may_lose(member);
-        if let Some(id) = self.world.id(member)
-            && self.world.living().len() > 1
-            && self.may_remove(member)
-            && self.remove(member, id).await
-            && spare
-        {
+        let is_spare = self.may_lose(member);
+        let Some(id) = self.world.id(member) else { return };
+        if self.world.living().len() <= 1 || !self.may_remove(member) {
+            return;
+        }
+
+        let is_removed = self.remove(member, id).await;
+        if is_removed && is_spare {
             self.world.give_up(member);
             self.wait(linger).await;
             self.world.crash(member, End::Kill);

@@ -24,52 +24,70 @@ impl<H: Host> Nemesis<H> {
     /// Returns `None` if that would not be safe.
     pub(crate) async fn roll_back_after(&self, writes: impl Future<Output = ()>) -> Option<()> {
         let world = &self.world;
-        let member = self.resolve_target(Who::Follower).filter(|_| world.integrity().repair)?;
+        let member = self.resolve_target(Who::Follower)?;
+        if !world.integrity().repair {
+            return None;
+        }
         let process = world.process(member);
         let term = world.term(member)?;
-        let kept = world.last_durable_entry(member).filter(|last| last.term == term)?;
+        let last_kept = world.last_durable_entry(member).filter(|last| last.term == term)?;
         if !world.has_entries_after_snapshot(member) {
             // The oracles would take a start from a snapshot alone for the end of a repair.
             return None;
         }
-        let image = world.disk_image(member).filter(|_| world.has_sound_data(member))?;
+        let image = world.disk_image(member)?;
+        if !world.has_sound_data(member) {
+            return None;
+        }
         writes.await;
 
         let lost = self.common_last_entry().await?;
         let is_unchanged = world.process(member) == process
             && world.term(member) == Some(term)
             && world.has_sound_data(member);
-        let leader =
-            world.leader().filter(|leader| *leader != member && world.term(*leader) == Some(term))?;
-        if !is_unchanged || lost == kept || world.voters().len() < 3 || !self.may_lose(member) {
+        let leader = world.leader()?;
+        if leader == member || world.term(leader) != Some(term) {
             return None;
         }
+        if !is_unchanged || lost == last_kept || world.voters().len() < 3 || !self.may_lose(member) {
+            return None;
+        }
+
         world.probe.count("disk rolled back");
         world.probe.event(|| Event::Fault {
             member,
-            text: format!("its disk is rolled back from {lost:?} to {kept:?}"),
+            text: format!("its disk is rolled back from {lost:?} to {last_kept:?}"),
         });
         let repairs = world.repairs(member);
         world.crash(member, End::Power);
         world.roll_back(member, image);
         world.start(member);
 
-        let applied = || world.handle(member).map(|handle| handle.status().applied.0);
         let caught_up = async {
-            while world.is_damaged(member) && applied() < Some(lost.index) {
+            while world.is_damaged(member) && self.applied_index(member) < Some(lost.index) {
                 world.host.sleep(POLL_INTERVAL).await;
             }
         };
         world.eventually(caught_up).await?;
-        if world.repairs(member) == repairs && applied() < Some(lost.index) {
+        if world.repairs(member) == repairs && self.applied_index(member) < Some(lost.index) {
             // An operator has replaced the member.
             return None;
         }
         // A leader that is cut off stays in its term, although the others have elected another.
         let has_later_term = world.addresses().into_iter().any(|other| world.term(other) > Some(term));
         let has_same_leader = world.term(leader) == Some(term) && !has_later_term;
-        self.judge_recovery(member, repairs, has_same_leader && self.has_leader_counted_on(member, kept));
+        self.judge_recovery(
+            member,
+            repairs,
+            has_same_leader && self.has_leader_counted_on(member, last_kept),
+        );
         Some(())
+    }
+
+    /// Returns the applied index of `member`, or `None` if it is not serving.
+    fn applied_index(&self, member: Address) -> Option<u64> {
+        let handle = self.world.handle(member)?;
+        Some(handle.status().applied.0)
     }
 
     /// Waits for up to an election timeout until all voters' durable logs end with the same committed entry, and returns
@@ -79,13 +97,10 @@ impl<H: Host> Nemesis<H> {
         let until = (world.host.now() + world.knobs.election()).min(self.calm_from);
         while world.host.now() < until {
             let last = world.last_durable_entry(world.leader()?)?;
-            let has_applied =
-                |voter| world.handle(voter).is_some_and(|handle| handle.status().applied.0 == last.index);
-            if world
-                .voters()
-                .into_iter()
-                .all(|voter| world.last_durable_entry(voter) == Some(last) && has_applied(voter))
-            {
+            let is_common = world.voters().into_iter().all(|voter| {
+                world.last_durable_entry(voter) == Some(last) && self.applied_index(voter) == Some(last.index)
+            });
+            if is_common {
                 return Some(last);
             }
             world.host.sleep(world.knobs.write_time()).await;
@@ -93,14 +108,15 @@ impl<H: Host> Nemesis<H> {
         None
     }
 
-    /// Returns whether the leader has shown that it knows `member` to have entries after `kept`. Their acknowledgements
-    /// may have been lost on the way.
-    fn has_leader_counted_on(&self, member: Address, kept: LogFact) -> bool {
+    /// Returns whether the leader has shown that it knows `member` to have entries after `last_kept`. Their
+    /// acknowledgements may have been lost on the way.
+    fn has_leader_counted_on(&self, member: Address, last_kept: LogFact) -> bool {
         let Some(id) = self.world.id(member) else { return false };
         self.world.record(|history| {
             let mut to_member =
-                history.messages.iter().filter(|sent| sent.to == id.0 && sent.term == kept.term);
-            to_member.any(|sent| matches!(sent.fact, Fact::Heartbeat { commit, .. } if commit > kept.index))
+                history.messages.iter().filter(|sent| sent.to == id.0 && sent.term == last_kept.term);
+            to_member
+                .any(|sent| matches!(sent.fact, Fact::Heartbeat { commit, .. } if commit > last_kept.index))
         })
     }
 

@@ -41,7 +41,10 @@ const REPAIRED_WITHIN: Micros = 22_000_000;
 /// Substrings of the exit messages of a member that its peers can't repair, or must not: a database left by a takeover
 /// from etcd may be newer than all their data.
 const BEYOND_REPAIR: [&str; 3] =
-    ["It cannot be repaired", "before it could repair itself", "a takeover has left that database"];
+    ["It cannot be repaired", STOPPED_BEFORE_REPAIR, "a takeover has left that database"];
+
+/// A substring of the one exit message in [`BEYOND_REPAIR`] that need not name the damage and its remedy.
+const STOPPED_BEFORE_REPAIR: &str = "before it could repair itself";
 
 /// The interval at which an operator tries to replace a damaged member that stays down.
 const REPLACE_EVERY: Micros = 1_000_000;
@@ -67,14 +70,19 @@ const OTHER_FAULTS: [&str; 5] = [
     "could not retrieve cluster information",
 ];
 
-/// Returns a violation unless `words`, the exit message of a damaged member, names the damage, its location and the
+/// Returns a violation unless the `exit_message` of a damaged member names the damage, its location and the
 /// remedy, or stems from another injected fault.
-fn check_exit_message(member: Address, words: &str) -> Option<String> {
-    let clear = PROBLEMS.iter().any(|part| words.contains(part))
-        && PATH_AND_REMEDY.iter().all(|part| words.contains(part));
-    let other = OTHER_FAULTS.iter().any(|part| words.contains(part));
-    (!clear && !other)
-        .then(|| format!("member {member}'s disk was damaged, and all that it says is: {words}"))
+fn check_exit_message(member: Address, exit_message: &str) -> Option<String> {
+    let is_clear = PROBLEMS.iter().any(|part| exit_message.contains(part))
+        && PATH_AND_REMEDY.iter().all(|part| exit_message.contains(part));
+    if is_clear || is_from_other_fault(exit_message) {
+        return None;
+    }
+    Some(format!("member {member}'s disk was damaged, and all that it says is: {exit_message}"))
+}
+
+fn is_from_other_fault(exit_message: &str) -> bool {
+    OTHER_FAULTS.iter().any(|part| exit_message.contains(part))
 }
 
 /// The part of a member's stored data that a corruption fault damages.
@@ -116,7 +124,7 @@ impl Part {
 }
 
 /// A byte range of a file on a member's disk in which corruption may be injected.
-pub(super) struct Place {
+pub(super) struct Region {
     path: PathBuf,
     bytes: Range<u64>,
     part: Part,
@@ -124,37 +132,54 @@ pub(super) struct Place {
 
 /// Returns the byte ranges in `files` that may be corrupted: those where a member can detect damage, or does not need
 /// the data.
-fn damageable(disk: &MemDisk, files: &[PathBuf]) -> Vec<Place> {
-    let is = |path: &Path, ending: &str| path.to_string_lossy().ends_with(ending);
-    let len = |path: &Path| disk.contents(path).map_or(0, |bytes| bytes.len() as u64);
-    let segments: Vec<&PathBuf> = files.iter().filter(|path| is(path, ".wal")).collect();
-    let mut places = Vec::new();
+fn damageable(disk: &MemDisk, files: &[PathBuf]) -> Vec<Region> {
+    let segments: Vec<&PathBuf> = files.iter().filter(|path| has_ending(path, ".wal")).collect();
+    let mut regions = Vec::new();
     if let Some((tail, before)) = segments.split_last() {
         for path in before {
-            places.push(Place { path: path.to_path_buf(), bytes: 0..len(path), part: Part::Log });
+            regions.push(Region {
+                path: path.to_path_buf(),
+                bytes: 0..file_len(disk, path),
+                part: Part::Log,
+            });
         }
         let bytes = disk.contents(tail).unwrap_or_default();
         let used = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |at| at as u64 + 1);
         let vouched = disk.vouched(tail).unwrap_or(0);
         Exemption::KeepWalEnd.applies(vouched < used);
-        places.push(Place { path: tail.to_path_buf(), bytes: 0..vouched, part: Part::Log });
+        regions.push(Region { path: tail.to_path_buf(), bytes: 0..vouched, part: Part::Log });
         let free = used + TRAILING_ZEROS_MAX..bytes.len() as u64;
-        places.push(Place { path: tail.to_path_buf(), bytes: free, part: Part::Free });
+        regions.push(Region { path: tail.to_path_buf(), bytes: free, part: Part::Free });
     }
     for path in files {
         let part = match path {
-            path if is(path, ".snap") => Part::Description,
-            path if is(path, ".snap.kontiki") => Part::Body,
-            path if path.parent().is_some_and(|dir| is(dir, "kontiki-index")) => Part::Index,
+            path if has_ending(path, ".snap") => Part::Description,
+            path if has_ending(path, ".snap.kontiki") => Part::Body,
+            path if path.parent().is_some_and(|dir| has_ending(dir, "kontiki-index")) => Part::Index,
             _ => continue,
         };
-        places.push(Place { path: path.clone(), bytes: 0..len(path), part });
+        regions.push(Region { path: path.clone(), bytes: 0..file_len(disk, path), part });
     }
-    places.retain(|place| !place.bytes.is_empty());
-    places
+    regions.retain(|region| !region.bytes.is_empty());
+    regions
 }
 
-impl Place {
+fn has_ending(path: &Path, ending: &str) -> bool {
+    path.to_string_lossy().ends_with(ending)
+}
+
+/// Returns the length of the file at `path`, or 0 if it can't be read.
+fn file_len(disk: &MemDisk, path: &Path) -> u64 {
+    disk.contents(path).map_or(0, |bytes| bytes.len() as u64)
+}
+
+/// Returns the item at `number` modulo the number of items, or `None` if there are none.
+fn wrapping_get<T>(items: &[T], number: u64) -> Option<&T> {
+    let position = number.checked_rem(items.len() as u64)?;
+    items.get(position as usize)
+}
+
+impl Region {
     /// Returns the numbers of the sectors that lie entirely within this byte range.
     fn sectors(&self) -> Range<u64> {
         self.bytes.start.div_ceil(SECTOR)..self.bytes.end / SECTOR
@@ -163,40 +188,43 @@ impl Place {
 
 /// A function that corrupts a disk within the allowed byte ranges. It returns the part that it damaged, or `None` if it
 /// damaged nothing.
-pub(super) type Damage = Box<dyn FnOnce(&MemDisk, &[Place]) -> Option<Part> + Send>;
+pub(super) type Damage = Box<dyn FnOnce(&MemDisk, &[Region]) -> Option<Part> + Send>;
 
 /// Returns the last range of WAL records that may be corrupted, which is normally in the newest segment.
-fn tail(places: &[Place]) -> Option<&Place> {
-    places.iter().rfind(|place| place.part == Part::Log)
+fn tail(regions: &[Region]) -> Option<&Region> {
+    regions.iter().rfind(|region| region.part == Part::Log)
 }
 
 /// Returns a fault that flips the bits `mask` in one byte of a disk. `file` selects the byte range, and `offset` the
 /// byte within it.
 pub(super) fn rot(file: u64, offset: u64, mask: u8) -> Damage {
-    Box::new(move |disk, places| {
-        let any = || places.get((file / 2).checked_rem(places.len() as u64)? as usize);
+    Box::new(move |disk, regions| {
         // Half of the time, hit the last WAL segment, which every start reads.
-        let place = if file.is_multiple_of(2) { tail(places).or_else(any)? } else { any()? };
-        let at = place.bytes.start + offset % (place.bytes.end - place.bytes.start);
-        disk.rot(&place.path, at, mask.max(1)).ok()?;
-        Some(place.part)
+        let region = match tail(regions) {
+            Some(tail) if file.is_multiple_of(2) => tail,
+            _ => wrapping_get(regions, file / 2)?,
+        };
+        let at = region.bytes.start + offset % (region.bytes.end - region.bytes.start);
+        disk.rot(&region.path, at, mask.max(1)).ok()?;
+        Some(region.part)
     })
 }
 
 /// Returns a fault that overwrites one sector of the WAL with another, as a misdirected write would. `from` and `to`
 /// select the sectors.
 pub(super) fn misdirect(from: u64, to: u64) -> Damage {
-    Box::new(move |disk, places| {
-        let log = places.iter().filter(|place| place.part == Part::Log);
-        let log: Vec<&Place> =
-            if from.is_multiple_of(2) { tail(places).into_iter().collect() } else { log.collect() };
+    Box::new(move |disk, regions| {
+        let log: Vec<&Region> = if from.is_multiple_of(2) {
+            tail(regions).into_iter().collect()
+        } else {
+            regions.iter().filter(|region| region.part == Part::Log).collect()
+        };
         let sectors: Vec<(&Path, u64)> = log
             .iter()
-            .flat_map(|place| place.sectors().map(|sector| (place.path.as_path(), sector)))
+            .flat_map(|region| region.sectors().map(|sector| (region.path.as_path(), sector)))
             .collect();
-        let one = |number: u64| sectors.get(number.checked_rem(sectors.len() as u64)? as usize).copied();
-        let from = one(from)?;
-        let to = one(to)?;
+        let from = *wrapping_get(&sectors, from)?;
+        let to = *wrapping_get(&sectors, to)?;
         if from == to {
             return None;
         }
@@ -240,9 +268,11 @@ impl<H: Host> Nemesis<H> {
     /// Applies `damage` to the disk of `member` now. Returns whether it hit data that the member may need.
     pub(super) fn hit(&self, member: Address, damage: Damage) -> bool {
         let world = &self.world;
-        let part =
-            world.disk(member).and_then(|disk| damage(&disk, &damageable(&disk, &world.files(member))));
-        part.inspect(|part| world.probe.count(part.name())).is_some_and(Part::is_needed)
+        let Some(disk) = world.disk(member) else { return false };
+        let regions = damageable(&disk, &world.files(member));
+        let Some(part) = damage(&disk, &regions) else { return false };
+        world.probe.count(part.name());
+        part.is_needed()
     }
 
     /// Supervises a damaged member: waits until it has repaired itself, or replaces it if it can't be repaired. A
@@ -252,31 +282,38 @@ impl<H: Host> Nemesis<H> {
         let world = &self.world;
         let repairs = world.integrity().repair;
         let until = self.calm_from + OPERATOR_MAX;
-        let has_given_up = |words: &String| !repairs || BEYOND_REPAIR.iter().any(|part| words.contains(part));
+        let deadline = if repairs { self.calm_from + REPAIRED_WITHIN } else { until };
         if repairs {
             judge::judged!("repair/stopped");
         }
-        let words = loop {
+
+        let exit_message = loop {
             if !world.excused().contains(&member) || world.is_unmounted(member) {
                 // The member has repaired itself, or was replaced. Only an undamaged member has its disk unmounted.
                 return;
             }
-            match world.last_words(member).filter(|_| !world.runs(member)) {
-                Some(words) if has_given_up(&words) => break words,
-                Some(words) if !OTHER_FAULTS.iter().any(|part| words.contains(part)) => {
+            if let Some(exit_message) = world.last_words(member)
+                && !world.runs(member)
+            {
+                let has_given_up = !repairs || BEYOND_REPAIR.iter().any(|part| exit_message.contains(part));
+                if has_given_up {
+                    break exit_message;
+                }
+                if !is_from_other_fault(&exit_message) {
                     // With two voters, the other one is no majority. An initial member that was never admitted requests
                     // no repair.
                     if Exemption::ExitUnrepaired
                         .applies(world.voters().len() < 3 || world.is_unadmitted(member))
                     {
-                        break words;
+                        break exit_message;
                     }
-                    return world
-                        .fail(format!("repair/stopped: member {member} does not repair itself: {words}"));
+                    world.fail(format!(
+                        "repair/stopped: member {member} does not repair itself: {exit_message}"
+                    ));
+                    return;
                 }
-                Some(_) | None => {}
             }
-            if world.host.now() >= if repairs { self.calm_from + REPAIRED_WITHIN } else { until } {
+            if world.host.now() >= deadline {
                 if world.handle(member).is_some() {
                     world.probe.count("damage that cost nothing");
                 }
@@ -287,8 +324,11 @@ impl<H: Host> Nemesis<H> {
             }
             world.host.sleep(POLL_INTERVAL).await;
         };
+
         world.probe.count("member stopped by damage");
-        world.fail_if(check_exit_message(member, &words).filter(|_| !words.contains(BEYOND_REPAIR[1])));
+        if !exit_message.contains(STOPPED_BEFORE_REPAIR) {
+            world.fail_if(check_exit_message(member, &exit_message));
+        }
         while world.host.now() < until && world.excused().contains(&member) && !world.runs(member) {
             self.exclusively(member, self.replace(member, true, 0)).await;
             world.host.sleep(REPLACE_EVERY).await;

@@ -81,15 +81,15 @@ impl<H: Host> Nemesis<H> {
             return false;
         }
         world.crash(member, *self.rng.pick(&[End::Kill, End::Power]));
-        let (Some(disk), Some(tables)) = (world.disk(member), world.copy_of_tables(member)) else {
-            return false;
-        };
+        let Some(disk) = world.disk(member) else { return false };
+        let Some(tables) = world.copy_of_tables(member) else { return false };
         disk.heal();
         if in_place {
             // What a kill left in the page cache has been written back by now, unless a failed sync dropped it.
             disk.crash(|choices| choices - 1);
         }
-        let judged =
+
+        let fail =
             |rule: &str, fault: Fault| world.fail(format!("takeover/{rule}: member {member}: {fault}"));
         let stopped = match Stopped::read(disk, tables) {
             Ok(Some(stopped)) if world.has_sound_data(member) => stopped,
@@ -98,28 +98,28 @@ impl<H: Host> Nemesis<H> {
                 return true;
             }
             Err(fault) => {
-                judged("kept", fault);
+                fail("kept", fault);
                 return true;
             }
         };
         world.probe.count("takeover of an export");
         judge::judged!("takeover/export");
-        stopped.export_and_take_back().unwrap_or_else(|fault| judged("export", fault));
+        if let Err(fault) = stopped.export_and_take_back() {
+            fail("export", fault);
+        }
+
         // The database written for etcd has no lease checkpoints, and a member must not lose any that it got from the
         // log.
-        let checkpointed = |leases: Book| leases.iter().any(|(_, lease)| lease.remaining > 0);
-        if !Exemption::NoTakeover.applies(!in_place || Book::load(&stopped.tables).is_ok_and(checkpointed)) {
-            world.probe.count("takeover");
-            judge::judged!("takeover/kept");
-            world
-                .probe
-                .event(|| Event::Fault { member, text: "its directory is taken over from etcd".into() });
-            match stopped.take_over(&self.rng, world.has(ScenarioOption::EveryPowerLoss), &|what| {
-                world.probe.count(what)
-            }) {
-                Ok(tables) => world.set_tables(member, tables),
-                Err(fault) => judged("kept", fault),
-            }
+        if Exemption::NoTakeover.applies(!in_place || stopped.has_lease_checkpoints()) {
+            return true;
+        }
+        world.probe.count("takeover");
+        judge::judged!("takeover/kept");
+        world.probe.event(|| Event::Fault { member, text: "its directory is taken over from etcd".into() });
+        let enumerates = world.has(ScenarioOption::EveryPowerLoss);
+        match stopped.take_over(&self.rng, enumerates, &|what| world.probe.count(what)) {
+            Ok(tables) => world.set_tables(member, tables),
+            Err(fault) => fail("kept", fault),
         }
         true
     }
@@ -134,6 +134,13 @@ struct Stopped {
     log: Recovered,
 }
 
+/// What etcd's directory held before the takeover, which must preserve it.
+struct EtcdDirectory {
+    /// The name and contents of each database file.
+    databases: Vec<(String, Vec<u8>)>,
+    inspection: interchange::Inspection,
+}
+
 fn failed(error: io::Error) -> Fault {
     Fault::io("the simulated disk", error)
 }
@@ -142,7 +149,9 @@ fn failed(error: io::Error) -> Fault {
 /// links, so etcd's databases are copied.
 fn attempt(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fault> {
     // Remove an earlier copy, so that this one is named `etcd.old` and not as a second takeover's would be.
-    remove(disk, &paths.data, OLD).and_then(|()| disk.sync_dir(&paths.data)).map_err(failed)?;
+    remove(disk, &paths.data, OLD).map_err(failed)?;
+    disk.sync_dir(&paths.data).map_err(failed)?;
+
     let takeover = Takeover::begin(disk.clone(), paths.clone())?;
     let open = |dir: &Path| disk.create_dir_all(dir).map(|()| tables.clone()).map_err(failed);
     let staged = takeover.stage(open, |_, _| Err(io::ErrorKind::Unsupported.into()));
@@ -155,9 +164,9 @@ fn complete(disk: &MemDisk, paths: &Paths, tables: &MemBackend) -> Result<(), Fa
     attempt(disk, paths, tables)?;
     let durable = durable(disk);
     demand(!Takeover::is_due(&durable, paths), || "a power loss takes it back".into())?;
-    let left = databases_in(&durable, paths)?;
+    let remaining = databases_in(&durable, paths)?;
     let is_placeholder =
-        matches!(&left[..], [(name, text)] if name == "db" && text.starts_with(b"Kontiki placeholder"));
+        matches!(&remaining[..], [(name, text)] if name == "db" && text.starts_with(b"Kontiki placeholder"));
     demand(is_placeholder, || "the placeholder is not all that is left of etcd's databases".into())
 }
 
@@ -179,10 +188,16 @@ impl Stopped {
         let applied = contents.position.last.index;
         let file = paths.snap.join(snapshot_file::snapshot_name(start));
         let has_file = start.index == Index(0) || snapshot_file::read_snapshot(&disk, &file).is_ok();
-        let fits = has_file
-            && applied >= start.index.max(Index(1))
-            && !contents.roster.is_removed(log.identity.node);
-        Ok(fits.then_some(Self { disk, paths, tables, contents, log }))
+        let is_behind = applied < start.index.max(Index(1));
+        if !has_file || is_behind || contents.roster.is_removed(log.identity.node) {
+            return Ok(None);
+        }
+        Ok(Some(Self { disk, paths, tables, contents, log }))
+    }
+
+    fn has_lease_checkpoints(&self) -> bool {
+        let Ok(leases) = Book::load(&self.tables) else { return false };
+        leases.iter().any(|(_, lease)| lease.remaining > 0)
     }
 
     /// Exports a copy of the member to etcd's format, takes the export over, and checks that the state, the vote and
@@ -196,15 +211,16 @@ impl Stopped {
         attempt(&disk, &to, &tables)?;
         self.contents.are_in(&tables)?;
         let applied = self.contents.position.last.index;
-        let promises = |log: &Recovered| {
-            let tail = log.entries.iter().filter(|entry| entry.index > applied);
-            let tail: Vec<_> = tail.map(|&Entry { term, index, .. }| LogId { term, index }).collect();
+        let raft_state_of = |log: &Recovered| {
+            let unapplied = log.entries.iter().filter(|entry| entry.index > applied);
+            let tail: Vec<_> = unapplied.map(|&Entry { term, index, .. }| LogId { term, index }).collect();
             (log.identity, log.hard_state.term, log.hard_state.vote, log.hard_state.commit.max(applied), tail)
         };
+        let exported = wal::read(&disk, &to.wal, None)?;
         same(
             "ids, term, vote, commit index and entries",
-            &promises(&wal::read(&disk, &to.wal, None)?),
-            &promises(&self.log),
+            &raft_state_of(&exported),
+            &raft_state_of(&self.log),
         )
     }
 
@@ -222,40 +238,18 @@ impl Stopped {
         let found = interchange::inspect(disk, paths)?;
         same("problems of the check", &found.problems, &Vec::new())?;
         same("members of the check", &found.roster, &self.contents.roster)?;
+
+        // Count the disk operations of a takeover, on a copy.
         let trial = disk.fork();
         attempt(&trial, paths, &MemBackend::new())?;
         let operations = trial.operations() - disk.operations();
-        // Takes `disk` over after up to `interruptions` interrupted attempts, and checks what each attempt leaves.
-        let finish = |disk: &MemDisk,
-                      interruptions: u64,
-                      interrupt: &dyn Fn(&MemBackend) -> Result<(), Fault>| {
-            let mut interruptions = 0..interruptions;
-            loop {
-                let tables = MemBackend::new();
-                if interruptions.next().is_some() {
-                    interrupt(&tables)?
-                } else {
-                    complete(disk, paths, &tables)?
-                }
-                self.has_the_log(disk, paths)?;
-                if Takeover::is_due(disk, paths) {
-                    demand(databases_in(disk, paths)? == databases, || "etcd's database has changed".into())?;
-                    continue;
-                }
-                let disk = durable(disk);
-                let old = Paths::new(&paths.data.join(OLD), None);
-                self.has_the_log(&disk, &old)?;
-                demand(databases_in(&disk, &old)? == databases, || format!("{OLD} lacks etcd's database"))?;
-                same(OLD, &interchange::inspect(&disk, &old)?.handed, &found.handed)?;
-                let tables = tables.crash(0);
-                return self.contents.are_in(&tables).map(|()| tables);
-            }
-        };
+        let original = EtcdDirectory { databases, inspection: found };
+
         if enumerates {
             for operation in 0..operations {
                 count("power lost in a takeover");
                 let copy = disk.fork();
-                finish(&copy, 1, &|tables| {
+                self.finish(&copy, &original, 1, &|tables| {
                     copy.crash_at(copy.operations() + operation);
                     let _ = attempt(&copy, paths, tables);
                     copy.crash(|choices| rng.below(choices));
@@ -263,7 +257,9 @@ impl Stopped {
                 })?;
             }
         }
-        finish(disk, rng.below(INTERRUPTIONS_MAX + 1), &|tables| {
+
+        let interruptions = rng.below(INTERRUPTIONS_MAX + 1);
+        self.finish(disk, &original, interruptions, &|tables| {
             count("takeover interrupted");
             // Favour the last steps, which are few and decisive.
             let operation = if rng.chance(500_000) {
@@ -275,13 +271,52 @@ impl Stopped {
         })
     }
 
+    /// Takes `disk` over after up to `interruptions` attempts that `interrupt` makes, and checks what each attempt
+    /// leaves.
+    fn finish(
+        &self,
+        disk: &MemDisk,
+        original: &EtcdDirectory,
+        mut interruptions: u64,
+        interrupt: &dyn Fn(&MemBackend) -> Result<(), Fault>,
+    ) -> Result<MemBackend, Fault> {
+        let paths = &self.paths;
+        let tables = loop {
+            let tables = MemBackend::new();
+            if interruptions > 0 {
+                interruptions -= 1;
+                interrupt(&tables)?;
+            } else {
+                complete(disk, paths, &tables)?;
+            }
+            self.has_the_log(disk, paths)?;
+            if !Takeover::is_due(disk, paths) {
+                break tables;
+            }
+            demand(databases_in(disk, paths)? == original.databases, || {
+                "etcd's database has changed".into()
+            })?;
+        };
+
+        let disk = durable(disk);
+        let old = Paths::new(&paths.data.join(OLD), None);
+        self.has_the_log(&disk, &old)?;
+        demand(databases_in(&disk, &old)? == original.databases, || format!("{OLD} lacks etcd's database"))?;
+        same(OLD, &interchange::inspect(&disk, &old)?.handed, &original.inspection.handed)?;
+
+        let tables = tables.crash(0);
+        self.contents.are_in(&tables)?;
+        Ok(tables)
+    }
+
     /// Attempts a takeover that hits a disk error or a crash at its disk operation number `operation`, and then makes
     /// the disk usable again.
     fn interrupt(&self, rng: &Rng, operation: u64, tables: &MemBackend) -> Result<(), Fault> {
         let Self { disk, paths, .. } = self;
-        match rng.chance(300_000) {
-            true => disk.fail_at(disk.operations() + operation, *rng.pick(&[EIO, ENOSPC])),
-            false => disk.crash_at(disk.operations() + operation),
+        if rng.chance(300_000) {
+            disk.fail_at(disk.operations() + operation, *rng.pick(&[EIO, ENOSPC]));
+        } else {
+            disk.crash_at(disk.operations() + operation);
         }
         // Ignore the result: the attempt is checked by what it leaves on the disk.
         let _ = attempt(disk, paths, tables);
@@ -305,19 +340,18 @@ impl Stopped {
         count: &dyn Fn(&'static str),
     ) -> Result<Vec<(String, Vec<u8>)>, Fault> {
         let Self { disk, paths, tables, contents, log } = self;
-        let is_body = |name: &String| name.ends_with(".snap.kontiki") || name.ends_with(".snap.db");
-        let bodies = disk.list(&paths.snap).map_err(failed)?.into_iter().filter(is_body);
-        for (dir, name) in bodies
-            .map(|name| (&paths.snap, name))
-            .chain(KONTIKI_FILES.map(|name| (&paths.member, name.into())))
-        {
-            remove(disk, dir, &name).map_err(failed)?;
+        for name in disk.list(&paths.snap).map_err(failed)? {
+            if name.ends_with(".snap.kontiki") || name.ends_with(".snap.db") {
+                remove(disk, &paths.snap, &name).map_err(failed)?;
+            }
         }
-        let write = |name: &str, tables: &MemBackend| {
-            interchange::write_database(
-                disk.open(&paths.snap.join(name), OpenMode::Truncate).map_err(failed)?,
-                tables,
-            )
+        for name in KONTIKI_FILES {
+            remove(disk, &paths.member, name).map_err(failed)?;
+        }
+
+        let write_database = |name: &str, tables: &MemBackend| {
+            let file = disk.open(&paths.snap.join(name), OpenMode::Truncate).map_err(failed)?;
+            interchange::write_database(file, tables)
         };
         let at = contents.position.last.index;
         if at == log.start.last.index && rng.chance(500_000) {
@@ -326,10 +360,10 @@ impl Stopped {
             let mut batch = Batch::default();
             state::put_position(&Default::default(), None, &mut batch);
             older.write(batch)?;
-            write("db", &older)?;
-            write(&format!("{:016x}.snap.db", at.0), tables)?;
+            write_database("db", &older)?;
+            write_database(&format!("{:016x}.snap.db", at.0), tables)?;
         } else {
-            write("db", tables)?;
+            write_database("db", tables)?;
         }
         // Make all of these changes durable.
         disk.crash(|choices| choices - 1);
@@ -354,8 +388,12 @@ fn remove(disk: &MemDisk, dir: &Path, name: &str) -> io::Result<()> {
 
 /// Returns the name and contents of each of etcd's database files in the snapshot directory.
 fn databases_in(disk: &MemDisk, paths: &Paths) -> Result<Vec<(String, Vec<u8>)>, Fault> {
-    let names = disk.list(&paths.snap).map_err(failed)?.into_iter();
-    let read =
-        |name: String| disk.contents(&paths.snap.join(&name)).map(|bytes| (name, bytes)).map_err(failed);
-    names.filter(|name| name.ends_with("db") && !name.starts_with("tmp")).map(read).collect()
+    let mut databases = Vec::new();
+    for name in disk.list(&paths.snap).map_err(failed)? {
+        if name.ends_with("db") && !name.starts_with("tmp") {
+            let bytes = disk.contents(&paths.snap.join(&name)).map_err(failed)?;
+            databases.push((name, bytes));
+        }
+    }
+    Ok(databases)
 }

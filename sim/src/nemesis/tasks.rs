@@ -54,14 +54,8 @@ impl<H: Host> Nemesis<H> {
             }
             Task::StayAtEndpoint { who, span, is_go_client } => {
                 let until = self.end_after(span);
-                endpoint::stay_at(
-                    world.clone(),
-                    self.rng.clone(),
-                    self.resolve_target(who)?,
-                    until,
-                    is_go_client,
-                )
-                .await;
+                let member = self.resolve_target(who)?;
+                endpoint::stay_at(world.clone(), self.rng.clone(), member, until, is_go_client).await;
             }
             Task::CloseWatch { who } => closed_watch::close_watch(world, self.resolve_target(who)?).await?,
             Task::AbandonLock { who, timeout } => {
@@ -115,14 +109,15 @@ impl<H: Host> Nemesis<H> {
     async fn fail_links(&self, member: Address, to: Peers, holds: bool, span: Micros) {
         let world = &self.world;
         let leader = world.leader();
-        let is_affected = |peer: &Address| match to {
+        let mut peers = world.addresses();
+        peers.retain(|peer| *peer != member);
+        peers.retain(|peer| match to {
             // The leader has no link to itself, so it loses all.
             Peers::Leader => Some(*peer) == leader || Some(member) == leader,
             Peers::Followers => Some(*peer) != leader,
             Peers::All => true,
-        };
-        let peers: Vec<Address> =
-            world.addresses().into_iter().filter(|peer| *peer != member).filter(is_affected).collect();
+        });
+
         let set_failed = |has_failed: bool| {
             let change = |link: &mut Link| if holds { link.held = has_failed } else { link.cut = has_failed };
             for peer in &peers {

@@ -23,10 +23,15 @@ impl<H: Host> Nemesis<H> {
     /// Sends each call once, a leadership transfer to the leader, and any other call to a random member.
     async fn send_unsafe(&self, calls: impl IntoIterator<Item = Call>) {
         for call in calls {
-            let leader = self.world.leader().filter(|_| matches!(call, Call::MoveLeader(_)));
-            if self.world.host.now() < self.calm_from {
-                self.operator.call(leader.unwrap_or_else(|| self.any_member()), call).await;
+            let leader = self.world.leader();
+            if self.world.host.now() >= self.calm_from {
+                continue;
             }
+            let member = match leader {
+                Some(leader) if matches!(call, Call::MoveLeader(_)) => leader,
+                _ => self.any_member(),
+            };
+            self.operator.call(member, call).await;
         }
     }
 
@@ -41,7 +46,8 @@ impl<H: Host> Nemesis<H> {
         ];
         if changes_members {
             self.send_unsafe(calls).await;
-            return self.exclusively(ABSENT[0], self.rely_on_an_absent_learner()).await;
+            self.exclusively(ABSENT[0], self.rely_on_an_absent_learner()).await;
+            return;
         }
         let voter = self.any_member();
         if let Some(NodeId(id)) = world.id(voter) {
@@ -69,7 +75,7 @@ impl<H: Host> Nemesis<H> {
     /// quorum. Returns `None` if the member is not serving.
     pub(super) async fn endanger_quorum(&self, member: Address) -> Option<()> {
         let world = &self.world;
-        // A change that is still under way could make these requests safe.
+        // A change that is still in flight could make these requests safe.
         self.operator.call(member, pb::MemberListRequest { linearizable: true }).await.reply()?;
         let id = world.handle(member)?.header().member.0;
         let voters = world.voters_known_to(member);

@@ -49,30 +49,37 @@ impl<H: Host> Nemesis<H> {
     /// after `down` microseconds.
     pub(super) async fn move_away(&self, member: Address, down: Micros) {
         let Some(id) = self.world.id(member) else { return };
-        // A member that still awaits admission knows its peers only from its flags, and would miss the move.
-        let waits = |other: &Address| self.world.id(*other).is_none() || self.world.waits(*other);
+
         // A damaged member is not listening, so it would not learn of the move.
-        if Exemption::AlreadyDamaged.applies(!self.world.excused().is_empty())
-            || Exemption::UnknownToPeers
-                .applies(!self.is_known_to_all(id) || self.world.living().iter().any(waits))
-        {
+        if Exemption::AlreadyDamaged.applies(!self.world.excused().is_empty()) {
             return;
         }
+        // A member that still awaits admission knows its peers only from its flags, and would miss the move.
+        if Exemption::UnknownToPeers.applies(!self.is_known_to_all(id) || self.is_any_unadmitted()) {
+            return;
+        }
+
         let port = self.world.port(member) + 1;
         let update = pb::MemberUpdateRequest { id: id.0, peer_ur_ls: vec![peer_url_at(member, port)] };
-        let told = self.operator.call(self.any_member(), update).await;
-        if matches!(told, Outcome::Refused { .. }) {
+        let outcome = self.operator.call(self.any_member(), update).await;
+        if matches!(outcome, Outcome::Refused { .. }) {
             return;
         }
         self.world.stop(member, self.stop_timeout()).await;
         // Without a response, the update may take effect later or never, so the member listens on both ports.
-        self.world.listen(member, port, told.reply().is_some());
+        self.world.listen(member, port, outcome.reply().is_some());
         self.wait(down).await;
         self.world.start(member);
-        if told.reply().is_none() {
+        if outcome.reply().is_none() {
             // A member that loses its id is identified by its peer URLs, so the operator must settle the update.
             self.update(member).await;
         }
+    }
+
+    /// Returns whether some member has never started, or still awaits admission.
+    fn is_any_unadmitted(&self) -> bool {
+        let world = &self.world;
+        world.living().into_iter().any(|member| world.id(member).is_none() || world.waits(member))
     }
 
     /// Adds a second peer URL to those of `member`, and withdraws it while the member is down. Its peers try both URLs
@@ -122,7 +129,10 @@ impl<H: Host> Nemesis<H> {
     async fn restart_those_with_a_quota(&self) {
         for member in self.world.living() {
             // A member that was permanently lost meanwhile must not be restarted.
-            let handle = self.world.handle(member).filter(|_| self.world.living().contains(&member));
+            if !self.world.living().contains(&member) {
+                continue;
+            }
+            let handle = self.world.handle(member);
             if handle.is_some_and(|handle| handle.limits().quota_bytes_max < u64::MAX) {
                 self.world.crash(member, End::Kill);
                 self.world.start(member);
@@ -164,8 +174,8 @@ impl<H: Host> Nemesis<H> {
 
     async fn disarm(&self) {
         for NodeId(member_id) in self.full() {
-            let asked = self.world.leader().unwrap_or_else(|| self.any_member());
-            self.operator.call(asked, disarm_request(member_id, pb::AlarmType::Nospace)).await;
+            let member = self.world.leader().unwrap_or_else(|| self.any_member());
+            self.operator.call(member, disarm_request(member_id, pb::AlarmType::Nospace)).await;
         }
         self.world.host.sleep(POLL_INTERVAL / 2).await;
     }
