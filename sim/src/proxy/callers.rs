@@ -23,11 +23,11 @@ pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
     loop {
         let caller = Caller { site, instance: proxies.next().await, identity: site.logins.any(&site.rng) };
         // Some clients give up while the proxy is still handling their call.
-        let patience = if site.rng.chance(80_000) { site.rng.log_between(100, SECOND) } else { 8 * SECOND };
+        let timeout = if site.rng.chance(80_000) { site.rng.log_between(100, SECOND) } else { 8 * SECOND };
         tokio::select! {
             biased;
             () = caller.step(proxies) => {}
-            () = site.world.host.sleep(patience) => {}
+            () = site.world.host.sleep(timeout) => {}
         }
     }
 }
@@ -89,11 +89,14 @@ impl<H: Host> Caller<'_, H> {
     async fn read_around(&self, proxies: &Proxies<H>, call: Call) {
         let site = self.site;
         let read = self.site.requests.read_of(&call);
-        let instance = site.rng.pick(&[proxies.ready(), vec![self.instance.clone()]].concat()).clone();
+        let mut instances = proxies.ready();
+        instances.push(self.instance.clone());
+        let instance = site.rng.pick(&instances).clone();
         let writer = Caller { instance, ..*self };
         if site.rng.chance(500_000) {
             self.call(read.clone()).await;
         }
+
         let during = async {
             if site.rng.chance(600_000) {
                 site.world.host.sleep(site.rng.log_between(1, 20 * MS)).await;
@@ -101,16 +104,17 @@ impl<H: Host> Caller<'_, H> {
             }
         };
         let varies = site.world.has(ScenarioOption::VariedFaults);
-        let patience =
+        let timeout =
             if varies && site.rng.chance(200_000) { site.rng.log_between(100, 20 * MS) } else { 8 * SECOND };
         let write = async {
             tokio::select! {
                 biased;
                 is_known = writer.call(call) => is_known,
-                () = site.world.host.sleep(patience) => false,
+                () = site.world.host.sleep(timeout) => false,
             }
         };
         let (is_known, ()) = join(write, during).await;
+
         self.call(read.clone()).await;
         if varies && !is_known {
             // The write may take effect after the last read has put the old value into a cache.
@@ -126,9 +130,10 @@ impl<H: Host> Caller<'_, H> {
         let grant = requests.grant();
         let read = pb::RangeRequest { key: key.clone(), ..Default::default() };
         self.call(grant).await;
-        join(self.call(pb::PutRequest { lease: grant.id, ..requests.put(key) }), self.bypass(grant.id)).await;
-        join(self.call(read.clone()), self.call(pb::LeaseTimeToLiveRequest { id: grant.id, keys: true }))
-            .await;
+        let put = pb::PutRequest { lease: grant.id, ..requests.put(key) };
+        join(self.call(put), self.bypass(grant.id)).await;
+        let time_to_live = pb::LeaseTimeToLiveRequest { id: grant.id, keys: true };
+        join(self.call(read.clone()), self.call(time_to_live)).await;
         self.call(pb::LeaseRevokeRequest { id: grant.id }).await;
         self.call(read).await;
     }

@@ -119,7 +119,16 @@ async fn write_all<H: Host>(site: &Site<H>, member: Address, op: fn(Bytes) -> Re
         let key = [site.setup.namespace.as_bytes(), key].concat();
         txn.success.push(pb::RequestOp { request: Some(op(key.into())) });
     }
-    Some(site.logins.direct.call(member, txn).await.reply()?.header()?.revision)
+    let outcome = site.logins.direct.call(member, txn).await;
+    Some(outcome.reply()?.header()?.revision)
+}
+
+fn put_op(key: Bytes) -> Request {
+    Request::RequestPut(pb::PutRequest { key, ..Default::default() })
+}
+
+fn delete_op(key: Bytes) -> Request {
+    Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() })
 }
 
 /// Puts and then deletes all keys, so that every watch has an event. Then checks that the proxies deliver the events,
@@ -128,18 +137,17 @@ async fn watches<H: Host>(proxies: &Proxies<H>, leader: Address) -> Option<()> {
     let site = &proxies.site;
     let instances = proxies.ready();
     let before: Vec<u64> = instances.iter().map(|instance| instance.upstream.observer().tick()).collect();
-    let put = |key| Request::RequestPut(pb::PutRequest { key, ..Default::default() });
-    let delete = |key| Request::RequestDeleteRange(pb::DeleteRangeRequest { key, ..Default::default() });
-    let put = write_all(site, leader, put).await?;
-    let deleted = write_all(site, leader, delete).await?;
+    let put_revision = write_all(site, leader, put_op).await?;
+    let delete_revision = write_all(site, leader, delete_op).await?;
+
     let progress =
         !Exemption::ProxyRareProgress.applies(site.world.knobs.watch_progress_ms > PROGRESS_MS_MAX);
     for (Instance { upstream, .. }, before) in instances.iter().zip(before) {
         let wrong = || {
             let observer = upstream.observer();
-            observer.late(put, progress).or_else(|| observer.unshared(put, before))
+            observer.late(put_revision, progress).or_else(|| observer.unshared(put_revision, before))
         };
-        demand(site, || upstream.observer().awaits(deleted, progress), wrong).await?;
+        demand(site, || upstream.observer().awaits(delete_revision, progress), wrong).await?;
     }
     Some(())
 }
@@ -155,7 +163,9 @@ pub(super) async fn revoke_lost_sessions<H: Host>(
     let mut sessions = site.traffic().sessions.clone();
     for instance in instances {
         let last = sessions.iter().rposition(|(client, _)| *client == instance.upstream.client.number);
-        last.into_iter().for_each(|last| _ = sessions.remove(last));
+        if let Some(last) = last {
+            sessions.remove(last);
+        }
     }
     for (client, id) in sessions {
         if site.logins.direct.call(leader, pb::LeaseRevokeRequest { id }).await.is_unknown() {
@@ -173,9 +183,8 @@ async fn calls<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
     }
     // With authentication, a proxy has no user with which to release its held keys. With slow reads, a member takes
     // long to notify it.
-    if !Exemption::ProxyHeldKey
-        .applies(site.has_leasing() && (site.world.knobs.auth || site.world.knobs.read > 0))
-    {
+    let may_keep_keys = site.has_leasing() && (site.world.knobs.auth || site.world.knobs.read > 0);
+    if !Exemption::ProxyHeldKey.applies(may_keep_keys) {
         for key in &site.requests.keys {
             let put = pb::PutRequest { lease: 0, ..site.requests.put(key.clone()) };
             in_time(site, "a put", instance.call(site.logins.metadata(0), put.into())).await?;
@@ -191,7 +200,8 @@ async fn read<H: Host>(
 ) -> Option<(pb::RangeResponse, Served)> {
     let site = &instance.upstream.site;
     let range = pb::RangeRequest { key: key.clone(), serializable, ..Default::default() };
-    match in_time(site, "a range", instance.call(site.logins.metadata(0), range.into())).await?? {
+    let call = instance.call(site.logins.metadata(0), range.into());
+    match in_time(site, "a range", call).await?? {
         (Outcome::Ok(Reply::Range(reply)), served) => Some((reply, served)),
         _ => None,
     }
@@ -201,9 +211,12 @@ async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
     let world = &site.world;
     let keys = &site.requests.keys;
     for key in keys {
-        // A user may not be permitted to read.
         let Some((first, _)) = read(instance, key, false).await else {
-            return Exemption::UnfinishedCheck.applies(world.knobs.auth).then_some(());
+            // A user may not be permitted to read.
+            if Exemption::UnfinishedCheck.applies(world.knobs.auth) {
+                return Some(());
+            }
+            return None;
         };
         let (second, served) = read(instance, key, true).await?;
         // With ordering, a newer response in between makes the cached one stale.
@@ -213,6 +226,7 @@ async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
             world.fail(format!("proxy/cache: the response for {key:?} was not kept"));
         }
     }
+
     // A linearizable read that takes no virtual time was served from a key that the proxy holds by leasing.
     let now = world.host.now();
     let mut count = 0;

@@ -46,13 +46,13 @@ pub(super) struct Instance<H: Host> {
 }
 
 impl<H: Host> Instance<H> {
-    /// Starts a process for the proxy with the index `place`. `floor` is the newest revision in any response of that
+    /// Starts a process for the proxy with the index `position`. `floor` is the newest revision in any response of that
     /// proxy's previous process; with ordering, the new one must not respond with an older revision.
-    fn start(site: &Arc<Site<H>>, place: usize, floor: i64) -> Self {
+    fn start(site: &Arc<Site<H>>, position: usize, floor: i64) -> Self {
         let host = &site.world.host;
         let setup = &site.setup;
         let observer = Observer::new(setup.clone(), floor);
-        let upstream = Upstream::new(site.clone(), host.start(ADDRESS + place as Address), observer);
+        let upstream = Upstream::new(site.clone(), host.start(ADDRESS + position as Address), observer);
         upstream.trace(|| format!("starts with {setup:?} and {:?}", site.limits));
         let cluster = Arc::new(upstream.clone());
         let process = Arc::new(upstream.clone());
@@ -79,15 +79,15 @@ impl<H: Host> Instance<H> {
             let rpc = Rpc::with_options(|| Options::of_proxied(&metadata));
             rpc.sent_to_proxy(call.name(), || call.encode());
             let mut handler = pin!(this.dispatch(&metadata, call));
-            let answer = poll_fn(|context| {
+            let attributed = poll_fn(|context| {
                 *lock(&this.upstream.current_call) = Some(number);
                 let polled = handler.as_mut().poll(context);
                 *lock(&this.upstream.current_call) = None;
                 polled
             });
-            let answer = answer.await;
-            rpc.answered(&answer);
-            Ok(this.end(number, answer))
+            let result = attributed.await;
+            rpc.answered(&result);
+            Ok(this.end(number, result))
         };
         run_in(&self.upstream.site.world.host, self.upstream.process, handler).await.ok()?
     }
@@ -97,21 +97,24 @@ impl<H: Host> Instance<H> {
     pub async fn renew(&self, metadata: MetadataMap, leases: Vec<i64>) {
         let this = self.clone();
         let handler = async move {
-            let begin =
-                |id: &i64| (*id, this.begin(&metadata, &pb::LeaseKeepAliveRequest { id: *id }.into()));
-            let mut waiting: Vec<(i64, u64)> = leases.iter().map(begin).collect();
+            let mut waiting = Vec::with_capacity(leases.len());
+            for &id in &leases {
+                let number = this.begin(&metadata, &pb::LeaseKeepAliveRequest { id }.into());
+                waiting.push((id, number));
+            }
+
             let rpc = Rpc::of("LeaseKeepAlive");
             let renewals = rpc.sending_to_proxy(renewals(leases)).map(Ok);
             let renewed = this.services.lease.keep_alive_over(request(&metadata, renewals));
-            let mut renewed = renewed.inspect(|answer| rpc.answered(answer));
+            let mut renewed = renewed.inspect(|result| rpc.answered(result));
             while !waiting.is_empty() {
-                let answer =
+                let result =
                     renewed.next().await.unwrap_or_else(|| Err(Status::internal("the stream has ended")));
-                let place =
-                    waiting.iter().position(|(id, _)| answer.as_ref().is_ok_and(|answer| answer.id == *id));
-                let is_last = answer.is_err();
-                let (_, number) = waiting.remove(place.unwrap_or(0));
-                this.end(number, answer.map(Reply::from));
+                let position =
+                    waiting.iter().position(|(id, _)| result.as_ref().is_ok_and(|result| result.id == *id));
+                let is_last = result.is_err();
+                let (_, number) = waiting.remove(position.unwrap_or(0));
+                this.end(number, result.map(Reply::from));
                 if is_last {
                     break;
                 }
@@ -147,17 +150,26 @@ impl<H: Host> Instance<H> {
         number
     }
 
-    fn end(&self, number: u64, answer: Result<Reply, Status>) -> Option<(Outcome, Served)> {
+    fn end(&self, number: u64, result: Result<Reply, Status>) -> Option<(Outcome, Served)> {
         let site = &self.upstream.site;
-        let failed = |status: Status| Outcome::from_status(status.code() as i32, status.message());
-        let outcome = answer.map_or_else(failed, Outcome::Ok);
+        let outcome = match result {
+            Ok(reply) => Outcome::Ok(reply),
+            Err(status) => Outcome::from_status(status.code() as i32, status.message()),
+        };
         self.upstream.trace(|| format!("call {number} gets {outcome:?}"));
         if let Some(reply) = outcome.reply() {
             site.world.probe.fold(&reply.encode());
             site.requests.saw(reply.header().map_or(0, |header| header.revision));
         }
-        let served = self.upstream.observer().end(number, outcome.clone());
-        let served = served.map_err(|wrong| site.world.fail(wrong)).ok()?;
+
+        let verdict = self.upstream.observer().end(number, outcome.clone());
+        let served = match verdict {
+            Ok(served) => served,
+            Err(wrong) => {
+                site.world.fail(wrong);
+                return None;
+            }
+        };
         site.world.probe.count(match served {
             Served::Cached => "proxy: response from the cache",
             Served::Held => "proxy: response from held keys",
@@ -175,8 +187,9 @@ pub(super) struct Proxies<H: Host> {
 
 impl<H: Host> Proxies<H> {
     pub fn start(site: &Arc<Site<H>>) -> Self {
-        let count = if site.rng.chance(if site.has_leasing() { 850_000 } else { 250_000 }) { 2 } else { 1 };
-        let instances = Mutex::new((0..count).map(|place| Instance::start(site, place, 0)).collect());
+        let chance_of_two = if site.has_leasing() { 850_000 } else { 250_000 };
+        let count = if site.rng.chance(chance_of_two) { 2 } else { 1 };
+        let instances = Mutex::new((0..count).map(|position| Instance::start(site, position, 0)).collect());
         Self { site: site.clone(), instances }
     }
 
@@ -203,8 +216,8 @@ impl<H: Host> Proxies<H> {
         let rng = &self.site.rng;
         for _ in 0..rng.below(4) {
             host.sleep(rng.log_between(site.calm_from / 16, site.calm_from / 2)).await;
-            let place = rng.below(lock(&self.instances).len() as u64) as usize;
-            let upstream = lock(&self.instances)[place].upstream.clone();
+            let position = rng.below(lock(&self.instances).len() as u64) as usize;
+            let upstream = lock(&self.instances)[position].upstream.clone();
             // Some faults outlast a leasing session.
             let span = rng.log_between(SECOND / 10, SECOND)
                 + rng.below(2) * 2 * site.limits.session_ttl.unsigned_abs() * SECOND;
@@ -214,8 +227,8 @@ impl<H: Host> Proxies<H> {
                     host.kill(upstream.process);
                     // With authentication, the new process has no user with which to read the current revision.
                     let floor = if site.world.knobs.auth { 0 } else { upstream.observer().newest() };
-                    let restarted = Instance::start(site, place, floor);
-                    lock(&self.instances)[place] = restarted;
+                    let restarted = Instance::start(site, position, floor);
+                    lock(&self.instances)[position] = restarted;
                 }
                 1 => {
                     upstream.trace(|| format!("is cut off for {span} µs"));
@@ -243,6 +256,8 @@ impl<H: Host> Proxies<H> {
     }
 
     pub fn stop(&self) {
-        self.upstreams().iter().for_each(|upstream| self.site.world.host.kill(upstream.process));
+        for upstream in &self.upstreams() {
+            self.site.world.host.kill(upstream.process);
+        }
     }
 }

@@ -4,7 +4,7 @@
 
 use std::{collections::BTreeMap, sync::Mutex};
 
-use tonic::metadata::MetadataMap;
+use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 
 use crate::{
     base::{lock::lock, rng::Rng, units::Micros},
@@ -59,15 +59,17 @@ pub(super) struct Logins<H: Host> {
 
 impl<H: Host> Logins<H> {
     pub fn draw(world: World<H>, passwords: Passwords, rng: &Rng) -> Self {
-        // Some clients send a token even if the cluster has no authentication.
-        let identity = |number: u8| Identity {
-            user: world.knobs.auth.then(|| user_name(number)),
-            token: (!world.knobs.auth && number > 0).then(|| format!("token{number}")),
-            header: if rng.chance(800_000) { "token" } else { "authorization" },
-            wants_leader: rng.chance(200_000),
-            next_login: 0,
-        };
-        let identities = (0..rng.log_between(1, 3) as u8).map(identity).collect();
+        let mut identities = Vec::new();
+        for number in 0..rng.log_between(1, 3) as u8 {
+            identities.push(Identity {
+                user: world.knobs.auth.then(|| user_name(number)),
+                // Some clients send a token even if the cluster has no authentication.
+                token: if !world.knobs.auth && number > 0 { Some(format!("token{number}")) } else { None },
+                header: if rng.chance(800_000) { "token" } else { "authorization" },
+                wants_leader: rng.chance(200_000),
+                next_login: 0,
+            });
+        }
         let state = Mutex::new(State { identities, clients: BTreeMap::new(), next: PROXIES.start });
         let direct = Client::new(world.clone(), DIRECT, CALL_TIMEOUT).as_root();
         Self { world, passwords, direct, state }
@@ -88,9 +90,11 @@ impl<H: Host> Logins<H> {
     pub fn metadata(&self, identity: usize) -> MetadataMap {
         let identity = &lock(&self.state).identities[identity];
         let mut metadata = MetadataMap::new();
-        let token = identity.token.as_deref().map(|token| (identity.header, token));
-        for (name, value) in token.into_iter().chain(identity.wants_leader.then_some(("hasleader", "true"))) {
-            metadata.insert(name, value.parse().expect("a token is a header's value"));
+        if let Some(token) = &identity.token {
+            metadata.insert(identity.header, token.parse().expect("a token is a header's value"));
+        }
+        if identity.wants_leader {
+            metadata.insert("hasleader", AsciiMetadataValue::from_static("true"));
         }
         metadata
     }
@@ -99,8 +103,10 @@ impl<H: Host> Logins<H> {
     /// if no login has succeeded yet.
     pub fn old_metadata(&self, rng: &Rng) -> Option<MetadataMap> {
         let clients = &lock(&self.state).clients;
+        let position = rng.below(clients.len() as u64) as usize;
+        let token = clients.keys().nth(position)?;
         let mut metadata = MetadataMap::new();
-        metadata.insert("token", clients.keys().nth(rng.below(clients.len() as u64) as usize)?.parse().ok()?);
+        metadata.insert("token", token.parse().ok()?);
         Some(metadata)
     }
 

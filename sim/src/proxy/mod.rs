@@ -37,7 +37,9 @@ use crate::{
 
 /// The workload that runs the gRPC proxies and their clients, in a run with [`ScenarioOption::Proxy`]. Its channel closes when
 /// the proxies' liveness checks have finished.
-pub(crate) struct ProxyClients(oneshot::Receiver<()>);
+pub(crate) struct ProxyClients {
+    examined: oneshot::Receiver<()>,
+}
 
 impl<H: Host> Workload<H> for ProxyClients {
     fn start(&Setup { world, plan, ref passwords, .. }: &Setup<'_, H>) -> Option<Self> {
@@ -47,11 +49,11 @@ impl<H: Host> Workload<H> for ProxyClients {
         let (running, examined) = oneshot::channel();
         let site = Site::draw(world.clone(), plan, passwords.clone(), Rng::of(plan.seed, "proxy"));
         world.host.spawn(Process::WORLD, Box::pin(run(Arc::new(site), running)));
-        Some(Self(examined))
+        Some(Self { examined })
     }
 
     async fn check(self) {
-        let _ = self.0.await;
+        let _ = self.examined.await;
     }
 }
 

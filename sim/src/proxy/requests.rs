@@ -75,7 +75,10 @@ impl Requests {
 
     pub fn key(&self) -> Bytes {
         // One key is hot.
-        if self.rng.chance(400_000) { &self.keys[1] } else { self.rng.pick(&self.keys) }.clone()
+        if self.rng.chance(400_000) {
+            return self.keys[1].clone();
+        }
+        self.rng.pick(&self.keys).clone()
     }
 
     /// Draws a `(key, range_end)` pair that covers at least one of the workload's keys.
@@ -136,7 +139,10 @@ impl Requests {
     fn vary_range(&self, range: &mut pb::RangeRequest) {
         range.sort_order = self.rng.below(3) as i32;
         range.sort_target = self.rng.below(5) as i32;
-        for option in (0..9).filter(|_| self.rng.chance(200_000)) {
+        for option in 0..9 {
+            if !self.rng.chance(200_000) {
+                continue;
+            }
             match option {
                 0 => range.revision = self.recent(),
                 1 => range.min_create_revision = self.recent(),
@@ -252,21 +258,45 @@ impl Requests {
 
     fn txn(&self, may_nest: bool) -> pb::TxnRequest {
         let rng = &self.rng;
-        let op = |request| pb::RequestOp { request: Some(request) };
+
         let only_reads = rng.chance(400_000);
         let writes_all = rng.chance(150_000);
-        let any = |_| match rng.below(if may_nest { 7 } else { 6 }) {
+        let compare = (0..rng.below(3)).map(|_| self.compare()).collect();
+        if writes_all {
+            return pb::TxnRequest { compare, success: self.put_all(), failure: self.put_all() };
+        }
+        let success = (0..rng.below(3)).map(|_| self.txn_op(may_nest, only_reads)).collect();
+        let failure = (0..rng.below(3)).map(|_| self.txn_op(may_nest, only_reads)).collect();
+        pb::TxnRequest { compare, success, failure }
+    }
+
+    /// Draws a branch of a transaction that puts each key.
+    fn put_all(&self) -> Vec<pb::RequestOp> {
+        let puts = self.keys.iter().map(|key| self.put(key.clone()));
+        puts.map(|put| pb::RequestOp { request: Some(Request::RequestPut(put)) }).collect()
+    }
+
+    /// Draws one operation of a transaction.
+    fn txn_op(&self, may_nest: bool, only_reads: bool) -> pb::RequestOp {
+        let kinds = if may_nest { 7 } else { 6 };
+        let request = match self.rng.below(kinds) {
             kind if only_reads || kind < 2 => Request::RequestRange(self.plain_read()),
             2..5 => Request::RequestPut(self.put(self.key())),
             5 => Request::RequestDeleteRange(self.delete()),
             _ => Request::RequestTxn(self.txn(false)),
         };
-        let branch = || match writes_all {
-            true => self.keys.iter().map(|key| op(Request::RequestPut(self.put(key.clone())))).collect(),
-            false => (0..rng.below(3)).map(any).map(op).collect(),
-        };
-        let compare = (0..rng.below(3)).map(|_| self.compare()).collect();
-        pb::TxnRequest { compare, success: branch(), failure: branch() }
+        pb::RequestOp { request: Some(request) }
+    }
+
+    /// Draws a subset of the two watch filters, `NOPUT` and `NODELETE`.
+    fn watch_filters(&self) -> Vec<i32> {
+        let mut filters = Vec::new();
+        for filter in 0..2 {
+            if self.rng.chance(150_000) {
+                filters.push(filter);
+            }
+        }
+        filters
     }
 
     pub fn watch(&self) -> pb::WatchCreateRequest {
@@ -277,7 +307,7 @@ impl Requests {
             range_end,
             progress_notify: rng.chance(400_000),
             prev_kv: rng.chance(500_000),
-            filters: (0..2).filter(|_| rng.chance(150_000)).collect(),
+            filters: self.watch_filters(),
             watch_id: if rng.chance(250_000) { rng.between(1, 4) as i64 } else { 0 },
             ..Default::default()
         };
@@ -286,8 +316,15 @@ impl Requests {
             14..20 => create.start_revision = self.seen.load(Relaxed) + rng.log_between(1, 20) as i64,
             20 | 21 => create.start_revision = 1,
             22 => create.start_revision = -1,
-            23 => (create.key, create.range_end) = (self.keys[1].clone(), self.keys[0].clone()),
-            24 => (create.key, create.range_end) = (Bytes::new(), Bytes::from_static(&[0])),
+            // The range ends before it begins.
+            23 => {
+                create.key = self.keys[1].clone();
+                create.range_end = self.keys[0].clone();
+            }
+            24 => {
+                create.key = Bytes::new();
+                create.range_end = Bytes::from_static(&[0]);
+            }
             _ => {}
         }
         create

@@ -59,16 +59,21 @@ pub(super) struct Traffic {
     pub sessions: Vec<(u32, i64)>,
 }
 
+/// Draws a limit: more often than not a small one of at most `small_max`, and otherwise `usual`.
+fn small_or_usual(rng: &Rng, small_max: u64, usual: usize) -> usize {
+    if rng.chance(600_000) { rng.log_between(1, small_max) as usize } else { usual }
+}
+
 fn limits(rng: &Rng) -> Limits {
     let usual = Limits::default();
-    let small = |max, usual| if rng.chance(600_000) { rng.log_between(1, max) as usize } else { usual };
+
     Limits {
-        cached_max: small(8, usual.cached_max),
-        unread_max: small(64, usual.unread_max).max(2),
-        renewals_max: small(3, usual.renewals_max),
+        cached_max: small_or_usual(rng, 8, usual.cached_max),
+        unread_max: small_or_usual(rng, 64, usual.unread_max).max(2),
+        renewals_max: small_or_usual(rng, 3, usual.renewals_max),
         idle_max: Duration::from_millis(rng.log_between(10, 10_000)),
-        held_keys_max: small(4, usual.held_keys_max),
-        held_bytes_max: small(100, usual.held_bytes_max).max(8),
+        held_keys_max: small_or_usual(rng, 4, usual.held_keys_max),
+        held_bytes_max: small_or_usual(rng, 100, usual.held_bytes_max).max(8),
         backoff_ms: rng.log_between(1, usual.backoff_ms),
         session_ttl: *rng.pick(&[2, 2, 2, 3, 5]),
     }

@@ -79,8 +79,16 @@ impl<H: Host> Upstream<H> {
         let observer = Arc::new(Mutex::new(observer));
         let client = site.logins.new_client();
         lock(&site.world.proxies).push(observer.clone());
-        let (current_call, cut_until, turn) = Default::default();
-        Self { site, process, observer, client, current_call, cut_until, turn, clock }
+        Self {
+            site,
+            process,
+            observer,
+            client,
+            current_call: Arc::default(),
+            cut_until: Arc::default(),
+            turn: Arc::default(),
+            clock,
+        }
     }
 
     pub fn observer(&self) -> MutexGuard<'_, Observer> {
@@ -102,7 +110,10 @@ impl<H: Host> Upstream<H> {
     /// `Unavailable` after a short wait if there is none.
     async fn pick(&self) -> Result<Address, Status> {
         let pinned = self.site.traffic().pinned;
-        let mut members = pinned.map_or_else(|| self.site.world.addresses(), |member| vec![member]);
+        let mut members = match pinned {
+            Some(member) => vec![member],
+            None => self.site.world.addresses(),
+        };
         members.retain(|member| self.reaches(*member));
         if members.is_empty() {
             self.site.traffic().failures += 1;
@@ -123,13 +134,20 @@ impl<H: Host> Upstream<H> {
         let client = self.client_of(who);
         let (reply, outcome) = oneshot::channel();
         // The connection may break before the request arrives, or before the response does.
-        let early = site.draws_fault(site.breaks / 2);
-        let late = site.draws_fault(site.breaks / 2);
-        let reply = (!early).then_some(reply);
+        let breaks_early = site.draws_fault(site.breaks / 2);
+        let breaks_late = site.draws_fault(site.breaks / 2);
+        let reply = if breaks_early {
+            // The proxy sees the break at once, while its request is still on the way.
+            drop(reply);
+            None
+        } else {
+            Some(reply)
+        };
+
         site.traffic().calls += 1;
         site.traffic().in_flight += 1;
         let travel = async move {
-            if early || site.draws_fault(site.holds) {
+            if breaks_early || site.draws_fault(site.holds) {
                 site.hold(HOLD_MAX).await;
             }
             let outcome = client.call_once(member, call).await;
@@ -139,7 +157,7 @@ impl<H: Host> Upstream<H> {
             site.traffic().in_flight -= 1;
             site.traffic().failures += u64::from(outcome.is_unknown());
             if let Some(reply) = reply
-                && !late
+                && !breaks_late
             {
                 drop(reply.send(outcome));
             }
@@ -152,12 +170,17 @@ impl<H: Host> Upstream<H> {
         let current_call = *lock(&self.current_call);
         let outside = self.observer().sends(&call);
         self.site.world.fail_if(outside);
-        let outcome = async {
+
+        let exchange = async {
             let member = if let Some(member) = member { member } else { self.pick().await? };
             self.send(&who, member, call.clone()).await.map_err(|_| connection_reset())
         };
-        let outcome = outcome.await.unwrap_or_else(|status| Outcome::Unknown(status.message().into()));
-        if let (None, Outcome::Ok(Reply::LeaseGrant(granted))) = (current_call, &outcome) {
+        let outcome = exchange.await.unwrap_or_else(|status| Outcome::Unknown(status.message().into()));
+
+        // A lease that the proxy grants outside of any client's call is that of a leasing session.
+        if current_call.is_none()
+            && let Outcome::Ok(Reply::LeaseGrant(granted)) = &outcome
+        {
             self.site.traffic().sessions.push((self.client.number, granted.id));
         }
         self.observer().exchanged(current_call, who, call, outcome.clone());
@@ -184,7 +207,8 @@ impl<H: Host> Upstream<H> {
         let (process, api) = site.world.api(member).ok_or_else(connection_reset)?;
         let (to_member, passed) = mpsc::unbounded_channel();
         let passed = stream::unfold(passed, |mut passed| async { Some((Ok(passed.recv().await?), passed)) });
-        let mut request = with_proof(passed.boxed(), self.client_of(&who).shown().0.as_ref());
+        let (proof, _) = self.client_of(&who).shown();
+        let mut request = with_proof(passed.boxed(), proof.as_ref());
         if let Some(value) = caller.request(()).metadata().get("hasleader") {
             request.metadata_mut().insert("hasleader", value.clone());
         }
@@ -200,17 +224,17 @@ impl<H: Host> Upstream<H> {
             }
         };
         site.world.host.spawn(process, holds::task(&site.world.host, "Watch", serve));
-        let (creating, numbers, arrived) = Default::default();
+
         Ok(Watch {
             upstream: self.clone(),
             who,
             member,
             requests,
             to_member,
-            creating,
-            numbers,
+            creating: VecDeque::new(),
+            numbers: BTreeMap::new(),
             responses,
-            arrived,
+            arrived: Vec::new(),
         })
     }
 }
@@ -290,8 +314,8 @@ impl<H: Host> Watch<H> {
         let site = self.upstream.site.clone();
         let member = self.member;
         loop {
-            let is_left = site.traffic().pinned.is_some_and(|pinned| pinned != member);
-            if is_left || !self.upstream.reaches(member) || site.draws_fault(site.breaks) {
+            let is_pinned_elsewhere = site.traffic().pinned.is_some_and(|pinned| pinned != member);
+            if is_pinned_elsewhere || !self.upstream.reaches(member) || site.draws_fault(site.breaks) {
                 return Err(connection_reset());
             }
             if let Some(next) = self.arrived.pop() {
@@ -307,8 +331,11 @@ impl<H: Host> Watch<H> {
                 () = site.world.host.sleep(PING_EVERY) => continue,
             };
             self.arrived.reverse();
-            let delay = site.world.net.passage(member, CLIENTS).filter(|_| count > 0);
-            let delay = delay.ok_or_else(connection_reset)?;
+            let delay = site.world.net.passage(member, CLIENTS).ok_or_else(connection_reset)?;
+            if count == 0 {
+                // The member has closed the stream.
+                return Err(connection_reset());
+            }
             if !site.is_calm() {
                 site.world.net.travel(delay).await;
             }
@@ -408,10 +435,8 @@ impl<H: Host> Upstream<H> {
             let upstream = upstream.clone();
             let who = who.clone();
             async move {
-                match upstream
-                    .call(who, Some(member).filter(|at| upstream.reaches(*at)), request.into())
-                    .await?
-                {
+                let member = if upstream.reaches(member) { Some(member) } else { None };
+                match upstream.call(who, member, request.into()).await? {
                     Reply::LeaseKeepAlive(response) => Ok(response),
                     other => unreachable!("a member has responded with {other:?}"),
                 }

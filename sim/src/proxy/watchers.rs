@@ -60,17 +60,27 @@ async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
             }
             first = responses.next() => first,
         };
-        let mut next = Some(first);
-        let mut waited = Vec::new();
-        while let Some(Some(Ok(response))) = next {
-            waited.push(response);
-            next = responses.next().now_or_never();
-        }
-        if let Some(last) = next {
-            return stream.cut(last.and_then(Result::err));
+
+        // Take all responses that are ready.
+        let mut next = first;
+        let mut ready = Vec::new();
+        loop {
+            match next {
+                Some(Ok(response)) => ready.push(response),
+                Some(Err(status)) => {
+                    stream.cut(Some(status));
+                    return;
+                }
+                None => {
+                    stream.cut(None);
+                    return;
+                }
+            }
+            let Some(item) = responses.next().now_or_never() else { break };
+            next = item;
         }
         rpc.ended(true);
-        stream.read(waited);
+        stream.read(ready);
         if site.draws_fault(slow) {
             site.hold(3 * SECOND).await;
         }
