@@ -29,12 +29,13 @@ fn main() -> ExitCode {
     // Exit quietly if the output pipe is closed, as by `head`. By default Rust ignores SIGPIPE, and printing panics.
     let _ =
         signal_hook::flag::register_conditional_default(signal_hook::consts::SIGPIPE, Arc::new(true.into()));
-    let done = match Arguments::parse().command {
+
+    let result = match Arguments::parse().command {
         Command::Plans(command) => command.execute(),
         Command::Explore(explore) => explore.execute(),
         Command::Managed(managed) => Ok(managed.execute()),
     };
-    match done {
+    match result {
         Ok(code) => code,
         Err(error) => {
             eprintln!("sim: {error:#}");

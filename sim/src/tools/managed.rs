@@ -1,7 +1,11 @@
 //! The `sim managed` command. It runs seeds of the simulation in `crate::managed`, which tests managed membership on
 //! Kubernetes pods, and prints violations and event counts.
 
-use std::{collections::BTreeMap, path::PathBuf, process::ExitCode};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    process::ExitCode,
+};
 
 use anyhow::Context as _;
 use clap::Args;
@@ -26,6 +30,12 @@ pub struct Managed {
     log: bool,
 }
 
+fn read_plan(path: &Path) -> anyhow::Result<Plan> {
+    let text = read(path)?;
+    serde_json::from_str(&text)
+        .with_context(|| format!("{} is not a valid plan of managed membership", path.display()))
+}
+
 impl Managed {
     /// Runs the seeds and prints the results. The exit code is 1 if any seed has a violation, and 2 if the plan file
     /// can't be read.
@@ -37,13 +47,14 @@ impl Managed {
     }
 
     fn run(&self) -> anyhow::Result<ExitCode> {
-        let read_plan = |path: &PathBuf| {
-            let plan = serde_json::from_str::<Plan>(&read(path)?);
-            plan.with_context(|| format!("{} is not a valid plan of managed membership", path.display()))
+        let given = self.plan.as_deref().map(read_plan).transpose()?;
+        let again = match &self.plan {
+            Some(path) => format!(" --plan {}", path.display()),
+            None => String::new(),
         };
-        let given = self.plan.as_ref().map(read_plan).transpose()?;
-        let again = self.plan.as_ref().map_or(String::new(), |path| format!(" --plan {}", path.display()));
-        let first = self.seed.or(given.as_ref().map(|plan| plan.seed)).unwrap_or(0);
+        let default_seed = given.as_ref().map_or(0, |plan| plan.seed);
+        let first = self.seed.unwrap_or(default_seed);
+
         let mut counts = BTreeMap::new();
         let mut failed = 0;
         for seed in first..first.saturating_add(self.count) {

@@ -77,15 +77,19 @@ impl Explore {
             self.swarm.driver() == Driver::Storm,
             "explore needs the event-loop driver: use --driver storm"
         );
-        let stored = self.corpus.as_deref().map(read_plans).transpose()?.unwrap_or_default();
+        let stored = match &self.corpus {
+            Some(folder) => read_plans(folder)?,
+            None => Vec::new(),
+        };
         fs::create_dir_all(&self.out).with_context(|| format!("create {}", self.out.display()))?;
         let search = Mutex::new(Search { stored, ..Search::default() });
         let rng = Rng::of(self.from, "explore");
         std::thread::scope(|scope| {
             let work = || {
-                let done = self.work(&search, &rng);
+                let result = self.work(&search, &rng);
+                // A job that ends with an error stops the others too.
                 lock(&search).stopped = true;
-                done
+                result
             };
             let jobs: Vec<_> = (0..self.jobs.max(1)).map(|_| scope.spawn(work)).collect();
             jobs.into_iter().try_for_each(|job| job.join().map_err(|_| anyhow::anyhow!("a job panicked"))?)
@@ -118,17 +122,25 @@ impl Explore {
         Ok(())
     }
 
+    /// Returns the next scenario to run: a stored one, a mutation, or a fresh seed's. Returns `None` when the search is
+    /// over.
     fn next(&self, search: &Mutex<Search>, rng: &Rng) -> Option<Scenario> {
         let search = &mut *lock(search);
         if search.stopped || search.cpu.as_secs() >= self.cpu_seconds {
             return None;
         }
-        let mut mutant =
-            || Some(mutate(rng, rng.chance(self.mutants * 10_000).then(|| search.corpus.pick(rng))??));
-        search.stored.pop().or_else(&mut mutant).or_else(|| {
-            search.fresh += 1;
-            Some(self.swarm.scenario(self.from.wrapping_add(search.fresh - 1)))
-        })
+        if let Some(stored) = search.stored.pop() {
+            return Some(stored);
+        }
+        if rng.chance(self.mutants * 10_000)
+            && let Some(parent) = search.corpus.pick(rng)
+        {
+            return Some(mutate(rng, parent));
+        }
+
+        let seed = self.from.wrapping_add(search.fresh);
+        search.fresh += 1;
+        Some(self.swarm.scenario(seed))
     }
 
     fn report_failure(&self, scenario: &Scenario, verdict: &Verdict) -> anyhow::Result<()> {
@@ -143,13 +155,18 @@ impl Explore {
 fn save(folder: &Path, prefix: &str, scenario: &Scenario) -> anyhow::Result<PathBuf> {
     let json = serde_json::to_string(scenario)?;
     let file = folder.join(format!("{prefix}-{:016x}.json", xxh3_64(json.as_bytes())));
-    source::write(&file, &json).map(|()| file)
+    source::write(&file, &json)?;
+    Ok(file)
+}
+
+/// Returns the paths of the entries of `folder`, which is created if it is missing.
+fn list(folder: &Path) -> std::io::Result<Vec<PathBuf>> {
+    fs::create_dir_all(folder)?;
+    fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect()
 }
 
 fn read_plans(folder: &Path) -> anyhow::Result<Vec<Scenario>> {
-    let listed = fs::create_dir_all(folder)
-        .and_then(|()| fs::read_dir(folder)?.map(|entry| Ok(entry?.path())).collect());
-    let mut files: Vec<PathBuf> = listed.with_context(|| format!("list {}", folder.display()))?;
+    let mut files = list(folder).with_context(|| format!("list {}", folder.display()))?;
     files.retain(|file| file.extension().is_some_and(|extension| extension == "json"));
     files.sort();
     files.iter().map(|file| source::read_plan(file)).collect()

@@ -55,9 +55,12 @@ impl Worlds {
     /// that kind. Kinds that `is_possible` rejects are skipped.
     pub fn of_mixed(seed: u64, on_madsim: bool, is_possible: impl Fn(Self) -> bool) -> (Self, u64) {
         let mix: &[_] = if on_madsim { &MIX_ON_MADSIM } else { &MIX };
-        let found =
-            mix.iter().find(|(kind, period, remainder)| seed % period == *remainder && is_possible(*kind));
-        found.map_or((Self::Dense, seed), |(kind, period, _)| (*kind, seed / period))
+        for &(kind, period, remainder) in mix {
+            if seed % period == remainder && is_possible(kind) {
+                return (kind, seed / period);
+            }
+        }
+        (Self::Dense, seed)
     }
 
     /// Returns the name of this kind as a value of `--worlds`.

@@ -31,8 +31,8 @@ impl Report {
         let verdict = alone(self.source.driver(), &scenario, true)?;
         let plan = scenario.plan;
         let page = report::page(&plan, &verdict, &self.source.again(), self.events_max)?;
-        let out =
-            self.out.unwrap_or_else(|| format!("seed-{}.html", self.source.seed.unwrap_or(plan.seed)).into());
+        let seed = self.source.seed.unwrap_or(plan.seed);
+        let out = self.out.unwrap_or_else(|| format!("seed-{seed}.html").into());
         source::write(&out, &page)?;
         println!("{} ({} kB): open it in a browser", out.display(), page.len() / 1024);
         match verdict.violations.first() {

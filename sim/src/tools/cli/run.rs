@@ -104,10 +104,10 @@ pub struct Replay {
 }
 
 fn seeds(text: &str) -> Result<(u64, u64), String> {
-    let wrong = || format!("{text:?} is not a seed range: expected A..B");
-    let (from, to) = text.split_once("..").ok_or_else(wrong)?;
-    let from = from.parse().map_err(|_| wrong())?;
-    let to = if to.is_empty() { u64::MAX } else { to.parse().map_err(|_| wrong())? };
+    let syntax_error = || format!("{text:?} is not a seed range: expected A..B");
+    let (from, to) = text.split_once("..").ok_or_else(syntax_error)?;
+    let from = from.parse().map_err(|_| syntax_error())?;
+    let to = if to.is_empty() { u64::MAX } else { to.parse().map_err(|_| syntax_error())? };
     if from < to { Ok((from, to)) } else { Err(format!("{text:?} is empty")) }
 }
 
@@ -147,20 +147,22 @@ pub fn once(driver: Driver, scenario: &Scenario) -> anyhow::Result<Verdict> {
 /// wakes the receivers of a `watch` channel in a random order, whose seed depends on the number of threads that the
 /// process has started.
 fn in_child_process(scenario: &Scenario) -> anyhow::Result<Verdict> {
-    let own = std::env::current_exe().context("find the simulator's executable")?;
-    let mut child = Command::new(own)
-        .args(["one"])
-        .envs(reach::is_enabled().then_some((COUNT_REQUESTS, "1")))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .context("start a process for the run")?;
+    let executable = std::env::current_exe().context("find the simulator's executable")?;
+    let mut command = Command::new(executable);
+    command.arg("one").stdin(Stdio::piped()).stdout(Stdio::piped());
+    if reach::is_enabled() {
+        command.env(COUNT_REQUESTS, "1");
+    }
+    let mut child = command.spawn().context("start a process for the run")?;
+
     let input = child.stdin.take().context("the run's process has no stdin")?;
     serde_json::to_writer(input, scenario)?;
     let output = child.wait_with_output()?;
     let (verdict, reached): (Verdict, Option<reach::Report>) = serde_json::from_slice(&output.stdout)
         .with_context(|| format!("seed {}: the run's process gave no verdict", scenario.plan.seed))?;
-    reached.into_iter().for_each(reach::Report::merge);
+    if let Some(reached) = reached {
+        reach::Report::merge(reached);
+    }
     Ok(verdict)
 }
 
@@ -211,37 +213,51 @@ struct Totals {
     simulated: Duration,
     ran: Duration,
     judged: Duration,
-    /// For each kind of simulation: the number of seeds run, and their total CPU time.
-    kinds: BTreeMap<Worlds, (u64, Duration)>,
+    kinds: BTreeMap<Worlds, KindTotals>,
     counts: BTreeMap<String, u64>,
-    excuses: BTreeMap<Exemption, u64>,
+    exemptions: BTreeMap<Exemption, u64>,
     rules: RuleTotals,
     outcomes: BTreeMap<String, u64>,
     undecided: u64,
-    /// The number of revisions whose contents the oracles could check with certainty, and the number of all revisions.
-    revisions: (u64, u64),
+    revisions: u64,
+    /// The number of revisions whose contents the oracles could check with certainty.
+    judged_revisions: u64,
     coverage: Coverage,
     /// A combined hash of all runs' hashes, which does not depend on the order in which they finished.
     hash: u64,
     failed: Vec<(u64, Verdict)>,
 }
 
+/// The number of seeds of one kind of simulation, and their total CPU time.
+#[derive(Debug, Default)]
+struct KindTotals {
+    seeds: u64,
+    cpu: Duration,
+}
+
 impl Totals {
     fn add(&mut self, seed: u64, kind: Worlds, mut verdict: Verdict) {
-        let (seeds, cpu) = self.kinds.entry(kind).or_default();
-        *seeds += 1;
-        *cpu = *cpu + verdict.took.0 + verdict.took.1;
+        let (run_time, oracle_time) = verdict.took;
+        let (judged_revisions, revisions) = verdict.judged;
+        let kind_totals = self.kinds.entry(kind).or_default();
+        kind_totals.seeds += 1;
+        kind_totals.cpu += run_time + oracle_time;
+
         self.runs += 1;
         self.simulated += verdict.simulated;
-        self.ran += verdict.took.0;
-        self.judged += verdict.took.1;
+        self.ran += run_time;
+        self.judged += oracle_time;
         self.undecided += verdict.undecided.len() as u64;
-        self.revisions = (self.revisions.0 + verdict.judged.0, self.revisions.1 + verdict.judged.1);
+        self.revisions += revisions;
+        self.judged_revisions += judged_revisions;
         self.coverage.merge(&verdict.coverage);
         self.hash = self.hash.wrapping_add(mix(seed ^ verdict.hash));
+
+        // Take the rules and exemptions out of the counts first, so that they are not listed as events.
         self.rules.take_from(&mut verdict);
-        for excuse in Exemption::ALL {
-            *self.excuses.entry(*excuse).or_default() += verdict.counts.remove(excuse.key()).unwrap_or(0);
+        for exemption in Exemption::ALL {
+            *self.exemptions.entry(*exemption).or_default() +=
+                verdict.counts.remove(exemption.key()).unwrap_or(0);
         }
         for (what, count) in &verdict.counts {
             *self.counts.entry(what.clone()).or_default() += count;
@@ -256,7 +272,7 @@ impl Totals {
 
     /// Returns the fraction of all revisions that the oracles could check with certainty.
     fn judged_share(&self) -> f64 {
-        self.revisions.0 as f64 / self.revisions.1.max(1) as f64
+        self.judged_revisions as f64 / self.revisions.max(1) as f64
     }
 
     /// Returns whether the oracles gave up so many searches that the absence of violations is inconclusive.
@@ -270,27 +286,30 @@ impl Totals {
 
     /// Prints each kind of simulation with its seeds per CPU second and its share of the CPU time.
     fn print_kinds(&self) {
-        let describe = |(kind, (seeds, cpu)): (&Worlds, &(u64, Duration))| {
+        let mut rows = Vec::new();
+        for (kind, KindTotals { seeds, cpu }) in &self.kinds {
             let share = 100.0 * cpu.div_duration_f64(self.cpu());
             let speed = *seeds as f64 / cpu.as_secs_f64();
-            (
-                format!("{}: {share:.0} % of the CPU time, {speed:.1} seeds per CPU second", kind.name()),
-                *seeds,
-            )
-        };
-        text::table("kinds of runs", self.kinds.iter().map(describe));
+            let label =
+                format!("{}: {share:.0} % of the CPU time, {speed:.1} seeds per CPU second", kind.name());
+            rows.push((label, *seeds));
+        }
+        text::table("kinds of runs", rows.into_iter());
     }
 
     /// Prints the exemptions that the runs used: first the relaxed checks, then the withheld faults.
-    fn print_excuses(&self) {
+    fn print_exemptions(&self) {
         for (title, withholds_fault) in
             [("exemptions: relaxed checks", false), ("exemptions: withheld faults", true)]
         {
             let used = self
-                .excuses
+                .exemptions
                 .iter()
-                .filter(|(excuse, n)| **n > 0 && excuse.withholds_fault() == withholds_fault);
-            text::table(title, used.map(|(excuse, n)| (format!("{excuse:?}: {}", excuse.reason()), *n)));
+                .filter(|(exemption, n)| **n > 0 && exemption.withholds_fault() == withholds_fault);
+            text::table(
+                title,
+                used.map(|(exemption, n)| (format!("{exemption:?}: {}", exemption.reason()), *n)),
+            );
         }
     }
 
@@ -329,7 +348,10 @@ impl Run {
     /// up too many searches.
     #[allow(clippy::disallowed_methods)]
     pub fn execute(self) -> anyhow::Result<ExitCode> {
-        let (from, to) = self.seed.map_or(self.seeds, |seed| (seed, seed + 1));
+        let (from, to) = match self.seed {
+            Some(seed) => (seed, seed + 1),
+            None => self.seeds,
+        };
         let bar = bar(from, to)?;
         if self.reach {
             reach::enable();
@@ -338,6 +360,7 @@ impl Run {
         // The first Ctrl-C lets the runs in progress finish. A second one exits at once.
         signal_hook::flag::register_conditional_default(signal_hook::consts::SIGINT, stop.clone())?;
         signal_hook::flag::register(signal_hook::consts::SIGINT, stop.clone())?;
+
         let began = Instant::now();
         let next = AtomicU64::new(from);
         let totals = Mutex::new(Totals::default());
@@ -357,21 +380,7 @@ impl Run {
                             return;
                         }
                         match run.one(seed) {
-                            Ok(verdict) => {
-                                bar.inc(1);
-                                if !verdict.is_clean() {
-                                    if !run.json {
-                                        bar.suspend(|| text::failure(seed, &run.swarm.again(), &verdict));
-                                    }
-                                    stop.fetch_or(!run.keep_going, Relaxed);
-                                }
-                                let mut totals = lock(totals);
-                                totals.add(seed, run.swarm.kind(seed).0, verdict);
-                                bar.set_message(totals.line());
-                                let spent =
-                                    run.cpu_seconds.is_some_and(|most| totals.cpu().as_secs() >= most);
-                                stop.fetch_or(spent, Relaxed);
-                            }
+                            Ok(verdict) => run.record(seed, verdict, totals, bar, stop),
                             Err(error) => {
                                 stop.store(true, Relaxed);
                                 let _ = errors.send(error);
@@ -386,78 +395,106 @@ impl Run {
         if let Ok(error) = failures.try_recv() {
             return Err(error);
         }
+
         let totals = unlock(totals);
-        self.print(&totals, began.elapsed())?;
+        if self.json {
+            self.print_json(&totals, began.elapsed())?;
+        } else {
+            self.print_text(&totals, began.elapsed());
+        }
         if totals.is_inconclusive() {
             eprintln!(
                 "sim: the oracles gave up {} searches, so the result is inconclusive",
                 totals.undecided
             );
         }
-        Ok(if totals.failed.is_empty() && !totals.is_inconclusive() {
-            ExitCode::SUCCESS
-        } else {
-            ExitCode::from(1)
-        })
+        let has_passed = totals.failed.is_empty() && !totals.is_inconclusive();
+        Ok(if has_passed { ExitCode::SUCCESS } else { ExitCode::from(1) })
+    }
+
+    /// Reports the verdict of `seed`, and adds it to `totals`. Sets `stop` if no more seeds are to be run.
+    fn record(
+        &self,
+        seed: u64,
+        verdict: Verdict,
+        totals: &Mutex<Totals>,
+        bar: &ProgressBar,
+        stop: &AtomicBool,
+    ) {
+        bar.inc(1);
+        if !verdict.is_clean() {
+            if !self.json {
+                bar.suspend(|| text::failure(seed, &self.swarm.again(), &verdict));
+            }
+            stop.fetch_or(!self.keep_going, Relaxed);
+        }
+
+        let mut totals = lock(totals);
+        let (kind, _) = self.swarm.kind(seed);
+        totals.add(seed, kind, verdict);
+        bar.set_message(totals.line());
+        let is_budget_spent = self.cpu_seconds.is_some_and(|budget| totals.cpu().as_secs() >= budget);
+        stop.fetch_or(is_budget_spent, Relaxed);
     }
 
     fn one(&self, seed: u64) -> anyhow::Result<Verdict> {
         let (scenario, explored) = self.swarm.explored(seed)?;
-        let run = || once(self.swarm.driver(), &scenario);
-        let mut verdict = run()?;
+        let mut verdict = once(self.swarm.driver(), &scenario)?;
         verdict.took.0 += explored;
         if !self.reaching.is_empty() && self.reaching.iter().all(|event| verdict.reaches(event)) {
             eprintln!("seed {seed} reaches {:?}", self.reaching);
         }
         if self.twice {
-            verdict.violations.extend(differ(verdict.hash, run()?.hash));
+            let second = once(self.swarm.driver(), &scenario)?;
+            verdict.violations.extend(differ(verdict.hash, second.hash));
         }
         Ok(verdict)
     }
 
-    fn print(&self, totals: &Totals, took: Duration) -> anyhow::Result<()> {
+    fn print_json(&self, totals: &Totals, took: Duration) -> anyhow::Result<()> {
+        let kinds = totals.kinds.iter().map(|(kind, KindTotals { seeds, cpu })| {
+            (kind.name(), serde_json::json!({"seeds": seeds, "cpu_seconds": cpu.as_secs_f64()}))
+        });
+        let failed: Vec<_> = totals
+            .failed
+            .iter()
+            .map(|(seed, verdict)| {
+                let rules: Vec<String> = verdict.violations.iter().map(|text| rules::of(text)).collect();
+                serde_json::json!({"seed": seed, "rules": rules, "violations": verdict.violations})
+            })
+            .collect();
+        let missing: Vec<String> = totals
+            .coverage
+            .missing()
+            .iter()
+            .map(|(table, row, column)| format!("{table}: {row}: {column}"))
+            .collect();
+        let exemptions: BTreeMap<_, _> =
+            totals.exemptions.iter().map(|(exemption, n)| (format!("{exemption:?}"), n)).collect();
+        let result = serde_json::json!({
+            "runs": totals.runs,
+            "seconds": took.as_secs_f64(),
+            "cpu_seconds": {"runs": totals.ran.as_secs_f64(), "oracles": totals.judged.as_secs_f64()},
+            "worlds": kinds.collect::<BTreeMap<_, _>>(),
+            "simulated_seconds": totals.simulated.as_secs_f64(),
+            "simulated_per_real": totals.speed(),
+            "undecided": totals.undecided,
+            "revisions_judged": totals.judged_share(),
+            "hash": format!("{:016x}", totals.hash),
+            "happened": totals.counts,
+            "excuses": exemptions,
+            "rules": totals.rules,
+            "outcomes": totals.outcomes,
+            "never_reached": if self.coverage { missing } else { Vec::new() },
+            "reach": reach::Report::now().map(|report| report.json()),
+            "failed": failed,
+        });
+        println!("{}", serde_json::to_string_pretty(&result)?);
+        Ok(())
+    }
+
+    fn print_text(&self, totals: &Totals, took: Duration) {
         let per_second = totals.speed();
-        if self.json {
-            let kinds = totals.kinds.iter().map(|(kind, (seeds, cpu))| {
-                (kind.name(), serde_json::json!({"seeds": seeds, "cpu_seconds": cpu.as_secs_f64()}))
-            });
-            let failed: Vec<_> = totals
-                .failed
-                .iter()
-                .map(|(seed, verdict)| {
-                    let rules: Vec<String> = verdict.violations.iter().map(|text| rules::of(text)).collect();
-                    serde_json::json!({"seed": seed, "rules": rules, "violations": verdict.violations})
-                })
-                .collect();
-            let missing: Vec<String> = totals
-                .coverage
-                .missing()
-                .iter()
-                .map(|(table, row, column)| format!("{table}: {row}: {column}"))
-                .collect();
-            let excuses: BTreeMap<_, _> =
-                totals.excuses.iter().map(|(excuse, n)| (format!("{excuse:?}"), n)).collect();
-            let result = serde_json::json!({
-                "runs": totals.runs,
-                "seconds": took.as_secs_f64(),
-                "cpu_seconds": {"runs": totals.ran.as_secs_f64(), "oracles": totals.judged.as_secs_f64()},
-                "worlds": kinds.collect::<BTreeMap<_, _>>(),
-                "simulated_seconds": totals.simulated.as_secs_f64(),
-                "simulated_per_real": per_second,
-                "undecided": totals.undecided,
-                "revisions_judged": totals.judged_share(),
-                "hash": format!("{:016x}", totals.hash),
-                "happened": totals.counts,
-                "excuses": excuses,
-                "rules": totals.rules,
-                "outcomes": totals.outcomes,
-                "never_reached": if self.coverage { missing } else { Vec::new() },
-                "reach": reach::Report::now().map(|report| report.json()),
-                "failed": failed,
-            });
-            println!("{}", serde_json::to_string_pretty(&result)?);
-            return Ok(());
-        }
         println!(
             "{} runs, {} failed, in {:.1} s ({:.1} runs/s): {:.0} s simulated, {per_second:.0} per CPU second; \
              oracles took {:.1} s",
@@ -471,7 +508,7 @@ impl Run {
         println!(
             "{:.2} % of {} revisions checked; undecided searches: {}",
             totals.judged_share() * 100.0,
-            totals.revisions.1,
+            totals.revisions,
             totals.undecided
         );
         if totals.runs > 1 {
@@ -480,18 +517,22 @@ impl Run {
             text::table("calls", totals.outcomes.iter().map(|(what, n)| (what.clone(), *n)));
             totals.rules.print();
         }
-        totals.print_excuses();
+        totals.print_exemptions();
         if self.coverage {
             totals.coverage.print();
         }
-        reach::Report::now().inspect(|report| print!("{report}"));
-        Ok(())
+        if let Some(report) = reach::Report::now() {
+            print!("{report}");
+        }
     }
 }
 
 /// Returns a determinism violation if the hashes of two runs of the same seed differ.
 fn differ(one: u64, other: u64) -> Option<String> {
-    (one != other).then(|| format!("determinism: two runs differ: {one:016x} and {other:016x}"))
+    if one == other {
+        return None;
+    }
+    Some(format!("determinism: two runs differ: {one:016x} and {other:016x}"))
 }
 
 impl Replay {

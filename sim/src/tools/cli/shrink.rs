@@ -47,17 +47,18 @@ impl Shrink {
         let scenario = self.source.scenario()?;
         let first = once(self.source.driver(), &scenario)?;
         let rule = first.violations.first().map(|violation| rules::of(violation));
-        let is_kept = |verdict: &Verdict| match &rule {
-            Some(rule) => rules::is_broken(rule, &verdict.violations),
-            None => verdict.is_clean(),
-        } && self.reaching.iter().all(|event| verdict.reaches(event));
-        anyhow::ensure!(is_kept(&first), "the run does not reach all of {:?}", self.reaching);
+        anyhow::ensure!(
+            self.reproduces(rule.as_deref(), &first),
+            "the run does not reach all of {:?}",
+            self.reaching
+        );
         if let Some(rule) = &rule {
             println!("{} events break {rule}: {}", shrink::events(&scenario.plan), first.violations[0]);
         } else if self.reaching.is_empty() {
             println!("nothing is wrong: there is nothing to shrink");
             return Ok(ExitCode::from(2));
         }
+
         let began = Instant::now();
         let budget = Duration::from_secs(self.budget);
         let bar =
@@ -69,27 +70,36 @@ impl Shrink {
                 return None;
             }
             match once(self.source.driver(), scenario) {
-                Ok(verdict) => Some(is_kept(&verdict)),
+                Ok(verdict) => Some(self.reproduces(rule.as_deref(), &verdict)),
                 Err(error) => {
                     broken = Some(error);
                     None
                 }
             }
         };
-        let mut tell = |now: shrink::Progress<'_>| {
-            runs = now.runs;
+        let mut on_progress = |progress: shrink::Progress<'_>| {
+            runs = progress.runs;
             bar.set_message(format!(
                 "{} faults, {} steps; run {}: {}",
-                now.faults, now.steps, now.runs, now.pass
+                progress.faults, progress.steps, progress.runs, progress.pass
             ));
             bar.tick();
         };
-        let small = shrink::shrink_scenario(scenario.clone(), &mut fails, &mut tell);
+        let small = shrink::shrink_scenario(scenario.clone(), &mut fails, &mut on_progress);
         bar.finish_and_clear();
         if let Some(error) = broken {
             return Err(error);
         }
         self.finish(&scenario.plan, &small, runs, began.elapsed())
+    }
+
+    /// Returns whether a run breaks `rule`, or passes if there is none, and reaches all events of `--reaching`.
+    fn reproduces(&self, rule: Option<&str>, verdict: &Verdict) -> bool {
+        let has_same_result = match rule {
+            Some(rule) => rules::is_broken(rule, &verdict.violations),
+            None => verdict.is_clean(),
+        };
+        has_same_result && self.reaching.iter().all(|event| verdict.reaches(event))
     }
 
     fn finish(
@@ -119,7 +129,9 @@ impl Shrink {
             scenario.prologue.steps.len(),
             serde_json::to_string(&scenario.extras)?,
         );
-        for violation in once(self.source.driver(), scenario)?.violations.iter().take(1) {
+
+        let verdict = once(self.source.driver(), scenario)?;
+        if let Some(violation) = verdict.violations.first() {
             println!("  {violation}");
         }
         let program = source::program();

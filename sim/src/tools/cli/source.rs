@@ -53,12 +53,12 @@ pub struct SwarmArguments {
     #[arg(long)]
     fair_weather: bool,
     /// Enable these scenario options in every run, in addition to those that its seed selects.
-    #[arg(long, value_delimiter = ',', value_parser = extra, value_name = "OPTION")]
+    #[arg(long, value_delimiter = ',', value_parser = scenario_option, value_name = "OPTION")]
     with: Vec<ScenarioOption>,
 }
 
 /// Parses a value of `--with`: the name of a scenario option, as it is written in a plan file.
-fn extra(name: &str) -> serde_json::Result<ScenarioOption> {
+fn scenario_option(name: &str) -> serde_json::Result<ScenarioOption> {
     serde_json::from_value(name.into())
 }
 
@@ -123,7 +123,8 @@ impl SwarmArguments {
         let mut cpu = Duration::ZERO;
         let mut corpus = Corpus::default();
         let rng = Rng::of(seed, "explore");
-        if self.kind(seed).0 == Worlds::Explored {
+        let (kind, _) = self.kind(seed);
+        if kind == Worlds::Explored {
             for _ in 0..EXPLORED_RUNS {
                 let trial = Trial::of(&scenario)?;
                 cpu += trial.cpu();
@@ -148,16 +149,16 @@ impl SwarmArguments {
             (Worlds::Disasters, _) => swarm.disaster(seed),
             (Worlds::FillingDisks, _) => swarm.filling_disks(seed),
             (Worlds::Managed, _) => Scenario::new(swarm.empty(seed), [ScenarioOption::Managed]),
-            (Worlds::PowerLosses, turn) => swarm.power_losses(seed, turn),
+            (Worlds::PowerLosses, index) => swarm.power_losses(seed, index),
             (Worlds::Lives, _) => {
-                let mut life = swarm.archive_life(seed);
-                life.extras.extend([
+                let mut backup = swarm.archive_life(seed);
+                backup.extras.extend([
                     ScenarioOption::Audits,
                     ScenarioOption::WholeApi,
                     ScenarioOption::VariedFaults,
                 ]);
-                life.extras.extend(ScenarioOption::drawn(seed).take(&ScenarioOption::Knobs));
-                life
+                backup.extras.extend(ScenarioOption::drawn(seed).take(&ScenarioOption::Knobs));
+                backup
             }
         };
         if self.fair_weather {
@@ -181,12 +182,12 @@ impl SwarmArguments {
     /// reproduces the same plans.
     pub fn again(&self) -> String {
         let usual = Self::default();
-        let mut said = String::new();
+        let mut arguments = String::new();
         if self.driver == Driver::Whole {
-            said.push_str(" --driver whole");
+            arguments.push_str(" --driver whole");
         }
         if self.worlds != usual.worlds {
-            said.push_str(&format!(" --worlds {}", self.worlds.name()));
+            arguments.push_str(&format!(" --worlds {}", self.worlds.name()));
         }
         for (name, value, usual) in [
             ("stormy", self.stormy, usual.stormy),
@@ -194,16 +195,17 @@ impl SwarmArguments {
             ("members", u64::from(self.members), u64::from(usual.members)),
         ] {
             if value != usual {
-                said.push_str(&format!(" --{name} {value}"));
+                arguments.push_str(&format!(" --{name} {value}"));
             }
         }
         if self.fair_weather {
-            said.push_str(" --fair-weather");
+            arguments.push_str(" --fair-weather");
         }
-        for extra in &self.with {
-            said.push_str(&format!(" --with {}", serde_json::json!(extra).as_str().unwrap_or_default()));
+        for option in &self.with {
+            arguments
+                .push_str(&format!(" --with {}", serde_json::json!(option).as_str().unwrap_or_default()));
         }
-        said
+        arguments
     }
 }
 
@@ -228,7 +230,10 @@ impl Source {
     pub fn scenario(&self) -> anyhow::Result<Scenario> {
         match &self.plan {
             Some(path) => read_plan(path),
-            None => Ok(self.swarm.explored(self.seed.unwrap_or_default())?.0),
+            None => {
+                let (scenario, _) = self.swarm.explored(self.seed.unwrap_or_default())?;
+                Ok(scenario)
+            }
         }
     }
 

@@ -25,7 +25,8 @@ impl<'a> Trial<'a> {
     }
 
     pub fn cpu(&self) -> Duration {
-        self.verdict.took.0 + self.verdict.took.1
+        let (run_time, oracle_time) = self.verdict.took;
+        run_time + oracle_time
     }
 
     /// Offers this run's plan to `corpus`. Returns whether it was kept, because it reached new features.

@@ -47,25 +47,27 @@ impl Zoo {
     /// Tests each selected patch, and prints the score table. The exit code is 1 if a bug was not caught, a patch is
     /// broken, or the control run failed.
     pub fn execute(self) -> anyhow::Result<ExitCode> {
-        let scratch = Scratch::new(self.scratch.clone().map_or_else(cache, Ok)?)?;
+        let root = match &self.scratch {
+            Some(root) => root.clone(),
+            None => cache()?,
+        };
+        let scratch = Scratch::new(root)?;
         let patches = scratch.patches()?;
-        let wanted = |name: &String| self.only.is_empty() || self.only.contains(name);
-        let whole =
-            patches.iter().filter(|(name, _)| wanted(name)).filter_map(|(_, patch)| patch.as_ref().ok());
-        let (control, woven) = match scratch.build_woven(&whole.collect::<Vec<_>>()) {
+        let selected: Vec<_> =
+            patches.iter().filter(|(name, _)| self.only.is_empty() || self.only.contains(name)).collect();
+        let valid: Vec<&Patch> = selected.iter().filter_map(|(_, patch)| patch.as_ref().ok()).collect();
+        let (control, woven) = match scratch.build_woven(&valid) {
             Ok(built) => built,
             Err(why) => {
                 eprintln!("sim: each patch gets its own build, since one build of all has failed: {why:#}");
                 (scratch.build_control()?, BTreeMap::new())
             }
         };
+
         let names: Vec<&str> = patches.iter().map(|(name, _)| name.as_str()).collect();
-        let mut table = self.write.then(|| Table::read(scratch.score_file(), &names));
+        let mut table = if self.write { Some(Table::read(scratch.score_file(), &names)) } else { None };
         let mut rows = Vec::new();
-        for (name, patch) in patches.clone() {
-            if !wanted(&name) {
-                continue;
-            }
+        for (name, patch) in selected.into_iter().cloned() {
             let row = match patch {
                 Ok(patch) => self.row(&scratch, &patch, woven.get(&patch.id), &control)?,
                 Err(why) => {
@@ -76,17 +78,25 @@ impl Zoo {
             if let End::Broken(why) = &row.end {
                 eprintln!("{}: {why}", row.id);
             }
-            table.as_mut().map_or(Ok(()), |table| table.put(row.clone()))?;
+            if let Some(table) = &mut table {
+                table.put(row.clone())?;
+            }
             rows.push(row);
         }
+
         let control = if self.control > 0 { Some(self.control(&scratch, &control)?) } else { None };
         println!("\n{}", score(&rows, control.as_ref()));
-        if let (Some(table), Some(control)) = (&mut table, &control) {
+        if let Some(table) = &mut table
+            && let Some(control) = &control
+        {
             table.put(control.clone())?;
         }
-        let caught = |row: &Row| matches!(&row.end, End::Ran(catch) if catch.failed.is_some());
-        let clean = control.is_none_or(|row| matches!(row.end, End::Ran(_)) && !caught(&row));
-        Ok(if clean && rows.iter().all(caught) { ExitCode::SUCCESS } else { ExitCode::from(1) })
+
+        let are_all_caught =
+            rows.iter().all(|row| matches!(&row.end, End::Ran(catch) if catch.failed.is_some()));
+        let is_control_clean =
+            control.is_none_or(|row| matches!(&row.end, End::Ran(catch) if catch.failed.is_none()));
+        Ok(if is_control_clean && are_all_caught { ExitCode::SUCCESS } else { ExitCode::from(1) })
     }
 
     /// Tests one bug, and returns its row of the score table. It uses the prebuilt program `woven` if there is one, and
@@ -98,10 +108,17 @@ impl Zoo {
         woven: Option<&PathBuf>,
         control: &Path,
     ) -> anyhow::Result<Row> {
-        let ran = woven.cloned().map_or_else(|| scratch.plant(patch).and_then(|()| scratch.build()), Ok);
-        let ran = ran.and_then(|program| self.hunt(scratch, &program, control));
+        let program = match woven {
+            Some(program) => Ok(program.clone()),
+            None => scratch.plant(patch).and_then(|()| scratch.build()),
+        };
+        let result = program.and_then(|program| self.hunt(scratch, &program, control));
         scratch.restore()?;
-        let end = ran.map_or_else(|why| End::Broken(format!("{why:#}")), End::Ran);
+
+        let end = match result {
+            Ok(catch) => End::Ran(catch),
+            Err(why) => End::Broken(format!("{why:#}")),
+        };
         let Patch { id, tier, oracle, .. } = patch.clone();
         Ok(Row { id, tier, oracle, end })
     }
@@ -112,8 +129,8 @@ impl Zoo {
         let mut all = Catch::default();
         let mut from = self.seeds;
         loop {
-            let left = self.budget.saturating_sub(all.cpu_seconds as u64);
-            let catch = scratch.run(program, from, left, self.jobs)?;
+            let remaining_seconds = self.budget.saturating_sub(all.cpu_seconds as u64);
+            let catch = scratch.run(program, from, remaining_seconds, self.jobs)?;
             all.runs += catch.runs;
             all.cpu_seconds += catch.cpu_seconds;
             match catch.failed {
@@ -130,9 +147,12 @@ impl Zoo {
 }
 
 fn cache() -> anyhow::Result<PathBuf> {
-    let own = std::env::var_os("KONTIKI_CACHE").map(PathBuf::from);
-    let cache = own.or_else(|| Some(PathBuf::from(std::env::var_os("HOME")?).join(".cache/kontiki")));
-    Ok(cache.context("no cache directory: set KONTIKI_CACHE or HOME, or pass --scratch")?.join("zoo"))
+    if let Some(cache) = std::env::var_os("KONTIKI_CACHE") {
+        return Ok(PathBuf::from(cache).join("zoo"));
+    }
+    let home = std::env::var_os("HOME")
+        .context("no cache directory: set KONTIKI_CACHE or HOME, or pass --scratch")?;
+    Ok(PathBuf::from(home).join(".cache/kontiki/zoo"))
 }
 
 /// The score table in `sim/zoo/SCORE.md`. The file is rewritten after each row, because a full run takes a long time.
@@ -145,9 +165,14 @@ impl Table {
     /// Reads the existing score table from `file`, keeping the rows of the patches in `names` and of the control run. A
     /// missing file gives an empty table.
     fn read(file: PathBuf, names: &[&str]) -> Self {
-        let rows = source::read(&file).unwrap_or_default();
-        let rows = rows.lines().filter_map(Row::parse).map(|row| (row.id.clone(), row));
-        Self { rows: rows.filter(|(id, _)| id == CONTROL || names.contains(&id.as_str())).collect(), file }
+        let text = source::read(&file).unwrap_or_default();
+        let mut rows = BTreeMap::new();
+        for row in text.lines().filter_map(Row::parse) {
+            if row.id == CONTROL || names.contains(&row.id.as_str()) {
+                rows.insert(row.id.clone(), row);
+            }
+        }
+        Self { rows, file }
     }
 
     fn put(&mut self, row: Row) -> anyhow::Result<()> {

@@ -35,9 +35,12 @@ pub(crate) fn features(verdict: &Verdict) -> BTreeSet<u64> {
     let ops = &verdict.history.ops;
     let kinds: Vec<u64> = ops.iter().map(kind).collect();
     for (at, op) in ops.iter().enumerate() {
-        let later = ops.iter().zip(&kinds).skip(at + 1).take(OVERLAPS_MAX);
-        let beside = later.filter(|(other, _)| other.member == op.member && Some(other.start) < op.end);
-        all.extend(beside.map(|(_, other)| kinds[at].rotate_left(1) ^ other));
+        let Some(end) = op.end else { continue };
+        for (later, later_kind) in ops.iter().zip(&kinds).skip(at + 1).take(OVERLAPS_MAX) {
+            if later.member == op.member && later.start < end {
+                all.insert(kinds[at].rotate_left(1) ^ later_kind);
+            }
+        }
     }
     all.extend(kinds);
     all.extend(sequences(&verdict.history));

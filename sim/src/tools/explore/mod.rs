@@ -49,9 +49,14 @@ impl Corpus {
     /// Counts the coverage features of a finished run, and keeps its plan if any of them is new. Returns whether the
     /// plan was kept.
     pub fn add(&mut self, scenario: &Scenario, features: impl IntoIterator<Item = u64>, cost: u64) -> bool {
-        let is_new =
-            |feature: &u64| *self.seen.entry(*feature).and_modify(|runs| *runs += 1).or_insert(1) == 1;
-        let found: Vec<u64> = features.into_iter().filter(is_new).collect();
+        let mut found = Vec::new();
+        for feature in features {
+            let runs = self.seen.entry(feature).or_default();
+            *runs += 1;
+            if *runs == 1 {
+                found.push(feature);
+            }
+        }
         if found.is_empty() {
             return false;
         }
@@ -74,8 +79,8 @@ impl Corpus {
 
     /// Picks a promising plan to mutate next. Returns `None` if the corpus is empty.
     pub fn pick(&mut self, rng: &Rng) -> Option<Scenario> {
-        let kept = self.entries.len();
-        let drawn = (0..CANDIDATES.min(kept)).map(|_| rng.below(kept as u64) as usize);
+        let count = self.entries.len();
+        let drawn = (0..CANDIDATES.min(count)).map(|_| rng.below(count as u64) as usize);
         let best = drawn.min_by_key(|at| self.burden(*at))?;
         self.entries[best].mutants += 1;
         Some(self.entries[best].scenario.clone())

@@ -20,7 +20,8 @@ use crate::{
 const FINDINGS_MAX: usize = 20;
 
 /// The minimum and maximum length of the time span before a violation that the report initially shows.
-const WINDOW: (Micros, Micros) = (100_000, 3_000_000);
+const WINDOW_MIN: Micros = 100_000;
+const WINDOW_MAX: Micros = 3_000_000;
 
 /// Builds the data of a run's HTML report. `again` holds the arguments of `sim replay` for this run, and `events_max`
 /// limits the number of events.
@@ -93,23 +94,27 @@ fn findings(verdict: &Verdict) -> Vec<Finding> {
         .into_iter()
         .map(|violation| (violation.to_string(), violation))
         .collect();
-    let find = |text: &String| match judged.get(text) {
-        Some(violation) => Finding {
-            rule: rules::of(text),
-            text: words::cut(violation.text.clone(), 2_000),
-            at: violation.at.0,
-            calls: violation.ops.clone(),
-            watches: violation.watches.clone(),
-            members: Vec::new(),
-        },
-        None => Finding {
-            rule: rules::of(text),
-            text: words::cut(text.clone(), 2_000),
-            at: failed_at(&verdict.trace, text),
-            ..Finding::default()
-        },
-    };
-    let mut findings: Vec<Finding> = verdict.violations.iter().take(FINDINGS_MAX).map(find).collect();
+
+    let mut findings = Vec::new();
+    for text in verdict.violations.iter().take(FINDINGS_MAX) {
+        let finding = match judged.get(text) {
+            Some(violation) => Finding {
+                rule: rules::of(text),
+                text: words::cut(violation.text.clone(), 2_000),
+                at: violation.at.0,
+                calls: violation.ops.clone(),
+                watches: violation.watches.clone(),
+                members: Vec::new(),
+            },
+            None => Finding {
+                rule: rules::of(text),
+                text: words::cut(text.clone(), 2_000),
+                at: failed_at(&verdict.trace, text),
+                ..Finding::default()
+            },
+        };
+        findings.push(finding);
+    }
     // The earliest violation is closest to the cause. The sort is stable, so ties keep the oracles' order.
     findings.sort_by_key(|finding| finding.at);
     findings
@@ -120,7 +125,7 @@ fn shorten_exits(story: &mut Story) {
     for at in 1..story.marks.len() {
         let exit = &story.marks[at - 1];
         let failure = &story.marks[at];
-        if (exit.kind, failure.kind, exit.at) == (MarkKind::Exit, MarkKind::Failure, failure.at) {
+        if exit.kind == MarkKind::Exit && failure.kind == MarkKind::Failure && exit.at == failure.at {
             story.marks[at - 1].text = "ends by itself".to_owned();
         }
     }
@@ -152,23 +157,31 @@ fn name_members(story: &mut Story, trace: &[Traced]) {
 
 /// Returns the time at which the trace records the failure `text`, or the end of the trace if it has no such entry.
 fn failed_at(trace: &[Traced], text: &str) -> Micros {
-    let noted = trace.iter().find(
-        |traced| matches!(&traced.event, Event::Fault { text: t, .. } if t.strip_prefix("FAILURE: ") == Some(text)),
-    );
-    noted.or(trace.last()).map_or(0, |traced| traced.at)
+    for traced in trace {
+        if let Event::Fault { text: fault, .. } = &traced.event
+            && fault.strip_prefix("FAILURE: ") == Some(text)
+        {
+            return traced.at;
+        }
+    }
+    trace.last().map_or(0, |traced| traced.at)
 }
 
 /// Returns each number `N` that occurs as `member N` in `text`.
 fn named_members(text: &str) -> Vec<u32> {
-    let number = |behind: &str| behind.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok();
-    text.split("member ").skip(1).filter_map(number).collect()
+    text.split("member ").skip(1).filter_map(leading_number).collect()
+}
+
+fn leading_number(text: &str) -> Option<u32> {
+    let digits = text.split(|c: char| !c.is_ascii_digit()).next()?;
+    digits.parse().ok()
 }
 
 /// The state that is kept while a run's trace is converted into the report's data.
 #[derive(Default)]
 struct TraceState {
     /// Maps each peer message's number in the trace to its index in `Story::messages`.
-    places: BTreeMap<u64, usize>,
+    positions: BTreeMap<u64, usize>,
     kinds: BTreeMap<String, usize>,
     members: BTreeSet<u32>,
     /// The plan's faults that have not yet appeared in the trace.
@@ -176,24 +189,26 @@ struct TraceState {
 }
 
 fn take_trace(story: &mut Story, trace: &[Traced], plan: &Plan) {
-    let mut reading = TraceState {
+    let mut state = TraceState {
         due: plan.faults.clone(),
         members: (1..=plan.knobs.members).collect(),
         ..TraceState::default()
     };
     for traced in trace {
-        take_event(story, &mut reading, traced, plan.calm_from);
+        take_event(story, &mut state, traced, plan.calm_from);
     }
-    let mut kinds: Vec<(String, usize)> = reading.kinds.into_iter().collect();
-    kinds.sort_by_key(|(_, place)| *place);
+    let mut kinds: Vec<(String, usize)> = state.kinds.into_iter().collect();
+    kinds.sort_by_key(|(_, position)| *position);
     story.kinds = kinds.into_iter().map(|(kind, _)| kind).collect();
-    story.members = reading.members.into_iter().collect();
+    story.members = state.members.into_iter().collect();
 }
 
-fn take_event(story: &mut Story, reading: &mut TraceState, traced: &Traced, calm_from: Micros) {
+fn take_event(story: &mut Story, state: &mut TraceState, traced: &Traced, calm_from: Micros) {
     let at = traced.at;
     let mut mark = |member: u32, kind, term, text: &str| {
-        reading.members.extend((member > 0).then_some(member));
+        if member > 0 {
+            state.members.insert(member);
+        }
         story.marks.push(Mark { at, member, kind, term, text: text.to_owned() });
     };
     match &traced.event {
@@ -209,12 +224,12 @@ fn take_event(story: &mut Story, reading: &mut TraceState, traced: &Traced, calm
         }
         Event::Fault { member, text } => match text.strip_prefix("FAILURE: ") {
             Some(failure) => mark(*member, MarkKind::Failure, 0, failure),
-            None => take_fault(story, reading, at, *member, text, calm_from),
+            None => take_fault(story, state, at, *member, text, calm_from),
         },
         Event::Send { number, from, to, kind, term, detail } => {
-            let known = reading.kinds.len();
-            let kind = *reading.kinds.entry(kind.clone()).or_insert(known);
-            reading.places.insert(*number, story.messages.len());
+            let known = state.kinds.len();
+            let kind = *state.kinds.entry(kind.clone()).or_insert(known);
+            state.positions.insert(*number, story.messages.len());
             story.messages.push(Message {
                 number: *number,
                 from: *from,
@@ -227,13 +242,13 @@ fn take_event(story: &mut Story, reading: &mut TraceState, traced: &Traced, calm
             });
         }
         Event::Deliver { number } => {
-            if let Some(place) = reading.places.get(number) {
-                story.messages[*place].arrived.push(at);
+            if let Some(position) = state.positions.get(number) {
+                story.messages[*position].arrived.push(at);
             }
         }
         Event::Lose { number } => {
-            if let Some(place) = reading.places.get(number) {
-                story.messages[*place].lost = Some(at);
+            if let Some(position) = state.positions.get(number) {
+                story.messages[*position].lost = Some(at);
             }
         }
         Event::Applied { member, index, term, hash } => {
@@ -253,15 +268,15 @@ fn ended(how: &str) -> &'static str {
 /// up in the plan.
 fn take_fault(
     story: &mut Story,
-    reading: &mut TraceState,
+    state: &mut TraceState,
     at: Micros,
     member: u32,
     text: &str,
     calm_from: Micros,
 ) {
-    let begun = reading.due.iter().position(|due| due.at <= at && format!("{:?}", due.what) == text);
-    let Some(place) = begun else { return };
-    let fault = reading.due.remove(place).what;
+    let begun = state.due.iter().position(|due| due.at <= at && format!("{:?}", due.what) == text);
+    let Some(position) = begun else { return };
+    let fault = state.due.remove(position).what;
     let to = (at + fault.span()).min(calm_from.max(at));
     let name = fault.name().to_owned();
     story.faults.push(Band { from: at, to, member, name, text: text.to_owned() });
@@ -272,64 +287,70 @@ fn take_fault(
 fn clients(story: &Story) -> Vec<(u32, String)> {
     let calls = story.calls.iter().map(|call| call.client);
     let all: BTreeSet<u32> = calls.chain(story.watches.iter().map(|watch| watch.client)).collect();
-    let name = |client| match client {
+    all.into_iter().map(|client| (client, client_name(client))).collect()
+}
+
+fn client_name(client: u32) -> String {
+    match client {
         0 => "witness".to_owned(),
         900 => "prober".to_owned(),
         Op::OPERATOR => "operator".to_owned(),
         client => format!("client {client}"),
-    };
-    all.into_iter().map(|client| (client, name(client))).collect()
+    }
 }
 
 /// Returns the time range that the report initially shows: from the earliest call involved in the first violation to
 /// that violation, with a margin on both sides.
 fn window(story: &Story) -> (Micros, Micros) {
     let Some(finding) = story.findings.first() else {
-        return (0, story.end.min(WINDOW.1));
+        return (0, story.end.min(WINDOW_MAX));
     };
     let calls = story.calls.iter().filter(|call| finding.calls.contains(&call.id));
     let begin = calls.map(|call| call.from).min().unwrap_or(finding.at).min(finding.at);
-    let width = (finding.at - begin).clamp(WINDOW.0, WINDOW.1);
+    let width = (finding.at - begin).clamp(WINDOW_MIN, WINDOW_MAX);
     let end = finding.at + width / 4;
-    ((finding.at.saturating_sub(width)).saturating_sub(width / 4), end.max(WINDOW.0))
+    ((finding.at.saturating_sub(width)).saturating_sub(width / 4), end.max(WINDOW_MIN))
 }
 
 /// Drops events until the report has at most `events_max`: first heartbeats, then other messages, then applied batches.
 /// Of each kind, those farthest from the initial window are dropped first.
 fn limit(story: &mut Story, events_max: usize) {
     let (from, to) = story.window;
-    let far = |at: Micros| if at < from { from - at } else { at.saturating_sub(to) };
+    let distance = |at: Micros| if at < from { from - at } else { at.saturating_sub(to) };
     let heard: usize = story.watches.iter().map(|watch| watch.heard.len()).sum();
-    let mut over = (story.messages.len() + story.applied.len() + heard).saturating_sub(events_max);
-    let beats: Vec<bool> = story.kinds.iter().map(|kind| kind.starts_with("Heartbeat")).collect();
+    let mut excess = (story.messages.len() + story.applied.len() + heard).saturating_sub(events_max);
+
+    let is_heartbeat: Vec<bool> = story.kinds.iter().map(|kind| kind.starts_with("Heartbeat")).collect();
     for heartbeats in [true, false] {
         let mut distances: Vec<Micros> = story
             .messages
             .iter()
-            .filter(|message| beats[message.kind] == heartbeats)
-            .map(|message| far(message.sent))
+            .filter(|message| is_heartbeat[message.kind] == heartbeats)
+            .map(|message| distance(message.sent))
             .collect();
         distances.sort_unstable_by(|a, b| b.cmp(a));
-        if over == 0 || distances.is_empty() {
+        if excess == 0 || distances.is_empty() {
             continue;
         }
-        let limit = distances[over.min(distances.len()) - 1];
+        let limit = distances[excess.min(distances.len()) - 1];
         let before = story.messages.len();
-        story.messages.retain(|message| beats[message.kind] != heartbeats || far(message.sent) < limit);
-        let gone = before - story.messages.len();
-        over = over.saturating_sub(gone);
+        story
+            .messages
+            .retain(|message| is_heartbeat[message.kind] != heartbeats || distance(message.sent) < limit);
+        let dropped = before - story.messages.len();
+        excess = excess.saturating_sub(dropped);
         let what = if heartbeats { "heartbeats and their answers" } else { "other messages" };
         let behind = limit as f64 / 1e6;
         story.left_out.push(format!(
-            "{gone} {what}, from {behind:.1} s away from the first window on, are left out to keep this page small."
+            "{dropped} {what}, from {behind:.1} s away from the first window on, are left out to keep this page small."
         ));
     }
-    if over > 0 {
+    if excess > 0 {
         let before = story.applied.len();
-        let mut distances: Vec<Micros> = story.applied.iter().map(|applied| far(applied.0)).collect();
+        let mut distances: Vec<Micros> = story.applied.iter().map(|Applied(at, ..)| distance(*at)).collect();
         distances.sort_unstable_by(|a, b| b.cmp(a));
-        if let Some(limit) = distances.get(over.min(distances.len()).saturating_sub(1)).copied() {
-            story.applied.retain(|applied| far(applied.0) < limit);
+        if let Some(limit) = distances.get(excess.min(distances.len()).saturating_sub(1)).copied() {
+            story.applied.retain(|Applied(at, ..)| distance(*at) < limit);
         }
         story.left_out.push(format!("{} applied batches are left out too.", before - story.applied.len()));
     }

@@ -6,7 +6,7 @@
 pub fn ddmin<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> Option<bool>) -> Vec<T> {
     let mut chunk = items.len();
     while chunk > 0 {
-        let mut cut = false;
+        let mut has_shrunk = false;
         // Start at the end, since late items rarely affect early ones.
         let mut end = items.len();
         while end > 0 {
@@ -15,14 +15,16 @@ pub fn ddmin<T: Clone>(mut items: Vec<T>, mut fails: impl FnMut(&[T]) -> Option<
             match fails(&rest) {
                 Some(true) => {
                     items = rest;
-                    cut = true;
+                    has_shrunk = true;
                 }
                 Some(false) => {}
                 None => return items,
             }
             end = begin;
         }
-        if chunk == 1 && cut && !items.is_empty() {
+
+        // One removal may make another possible, so repeat the pass over single items until it removes none.
+        if chunk == 1 && has_shrunk && !items.is_empty() {
             continue;
         }
         chunk = if chunk == 1 { 0 } else { chunk.div_ceil(2).min(items.len()) };

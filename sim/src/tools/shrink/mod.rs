@@ -89,11 +89,12 @@ pub(crate) fn shrink_scenario(
 
 /// Minimizes all of a scenario but its plan.
 fn fewer_additions(scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Option<bool>) -> Scenario {
-    let mut scenario = fewer_extras(scenario, fails);
+    let mut scenario = fewer_options(scenario, fails);
     scenario.tasks =
         ddmin(scenario.tasks.clone(), |kept| fails(&Scenario { tasks: kept.to_vec(), ..scenario.clone() }));
     scenario.checks =
         ddmin(scenario.checks.clone(), |kept| fails(&Scenario { checks: kept.to_vec(), ..scenario.clone() }));
+
     let with_prologue = |prologue| Scenario { prologue, ..scenario.clone() };
     let mut age = scenario.prologue.age;
     let steps = ddmin(scenario.prologue.steps.clone(), |kept| {
@@ -110,11 +111,11 @@ fn fewer_additions(scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Optio
     with_prologue(Prologue { age, steps })
 }
 
-fn fewer_extras(mut scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Option<bool>) -> Scenario {
-    for extra in scenario.extras.clone() {
-        scenario.extras.remove(&extra);
+fn fewer_options(mut scenario: Scenario, fails: &mut dyn FnMut(&Scenario) -> Option<bool>) -> Scenario {
+    for option in scenario.extras.clone() {
+        scenario.extras.remove(&option);
         if fails(&scenario) != Some(true) {
-            scenario.extras.insert(extra);
+            scenario.extras.insert(option);
         }
     }
     scenario
@@ -185,9 +186,10 @@ impl Shrinker<'_> {
 
     fn fewer_steps(&mut self) {
         let plan = self.plan.clone();
-        let places = plan.clients.iter().enumerate();
-        let all: Vec<(usize, usize)> =
-            places.flat_map(|(client, steps)| (0..steps.len()).map(move |step| (client, step))).collect();
+        let mut all = Vec::new();
+        for (client, steps) in plan.clients.iter().enumerate() {
+            all.extend((0..steps.len()).map(|step| (client, step)));
+        }
         ddmin(all, |kept| self.try_plan("fewer steps", with_steps(&plan, kept)));
     }
 
@@ -213,23 +215,27 @@ impl Shrinker<'_> {
         }
     }
 
-    fn plainer<T>(&mut self, place: impl Fn(&mut Plan) -> &mut T)
+    /// Simplifies the fault or step that `select` finds in a plan, one change at a time, as long as the plan still
+    /// fails.
+    fn plainer<T>(&mut self, select: impl Fn(&mut Plan) -> &mut T)
     where
         T: serde::Serialize + serde::de::DeserializeOwned + PartialEq,
     {
         loop {
             let mut plan = self.plan.clone();
-            let tries = plain::simpler(place(&mut plan));
+            let candidates = plain::simpler(select(&mut plan));
             let mut changed = false;
-            for simple in tries {
+            for simple in candidates {
                 let mut plan = self.plan.clone();
-                *place(&mut plan) = simple;
+                *select(&mut plan) = simple;
                 match self.try_plan("plain events", plan) {
-                    Some(true) => changed = true,
-                    Some(false) => continue,
+                    Some(true) => {
+                        changed = true;
+                        break;
+                    }
+                    Some(false) => {}
                     None => return,
                 }
-                break;
             }
             if !changed {
                 return;
@@ -241,7 +247,10 @@ impl Shrinker<'_> {
 /// Returns the midpoint of two times for a binary search, or `None` once they are too close for further steps to be
 /// worthwhile.
 fn middle(low: Micros, high: Micros) -> Option<Micros> {
-    (high > low + 200_000 && high > low + high / 16).then(|| low + (high - low) / 2)
+    if high <= low + 200_000 || high <= low + high / 16 {
+        return None;
+    }
+    Some(low + (high - low) / 2)
 }
 
 /// Returns a copy of `plan` whose fault phase ends at `calm_from`, without the faults and steps that would begin later.

@@ -25,11 +25,20 @@ impl Patch {
         if diff.is_empty() {
             return Err("its diff is empty".into());
         }
-        let field = |name: &str| {
-            let line = header.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
-            line.map(|value| value.trim().to_owned()).ok_or_else(|| format!("it has no line {name}:"))
-        };
-        Ok(Self { id: field("Id")?, tier: field("Tier")?, oracle: field("Oracle")?, text: text.to_owned() })
+        Ok(Self {
+            id: field(header, "Id")?,
+            tier: field(header, "Tier")?,
+            oracle: field(header, "Oracle")?,
+            text: text.to_owned(),
+        })
+    }
+}
+
+/// Returns the value of the first line `name: value` in `header`.
+fn field(header: &str, name: &str) -> Result<String, String> {
+    match header.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')) {
+        Some(value) => Ok(value.trim().to_owned()),
+        None => Err(format!("it has no line {name}:")),
     }
 }
 

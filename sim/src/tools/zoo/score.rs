@@ -51,11 +51,15 @@ impl Row {
         let cells: Vec<&str> =
             line.strip_prefix("| ")?.strip_suffix(" |")?.split('|').map(str::trim).collect();
         let [id, tier, how, runs, cpu, rule, oracle, seed] = cells[..] else { return None };
-        let catch = |failed| Some(Catch { runs: runs.parse().ok()?, cpu_seconds: cpu.parse().ok()?, failed });
-        let end = match how {
-            "caught" => End::Ran(catch(Some((seed.parse().ok()?, vec![rule.to_owned()])))?),
-            "survived" => End::Ran(catch(None)?),
-            broken => End::Broken(broken.strip_prefix("error: ")?.to_owned()),
+        let end = if let Some(why) = how.strip_prefix("error: ") {
+            End::Broken(why.to_owned())
+        } else {
+            let failed = match how {
+                "caught" => Some((seed.parse().ok()?, vec![rule.to_owned()])),
+                "survived" => None,
+                _ => return None,
+            };
+            End::Ran(Catch { runs: runs.parse().ok()?, cpu_seconds: cpu.parse().ok()?, failed })
         };
         Some(Self { id: id.into(), tier: tier.into(), oracle: oracle.into(), end })
     }
@@ -77,13 +81,14 @@ pub fn score(rows: &[Row], control: Option<&Row>) -> String {
     for row in rows.iter().chain(control) {
         let _ = writeln!(text, "{}", row.line());
     }
+
     let mut tiers: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
     let mut times = Vec::new();
     for row in rows {
-        let tier = tiers.entry(&row.tier).or_default();
-        tier.1 += 1;
+        let (caught, all) = tiers.entry(&row.tier).or_default();
+        *all += 1;
         if let Some(cpu) = row.cpu_if_caught() {
-            tier.0 += 1;
+            *caught += 1;
             times.push(cpu);
         }
     }
@@ -91,6 +96,7 @@ pub fn score(rows: &[Row], control: Option<&Row>) -> String {
     for (tier, (caught, all)) in tiers {
         let _ = writeln!(text, "- {tier}: {caught} of {all}");
     }
+
     times.sort_by(f64::total_cmp);
     if let Some(median) = times.get(times.len() / 2) {
         let _ = writeln!(text, "\nMedian time to catch: {median:.1} CPU seconds");

@@ -186,10 +186,10 @@ impl Scratch {
             .output()
             .context("run cargo")?;
         if !built.status.success() {
-            let words = String::from_utf8_lossy(&built.stderr);
-            let from = words.find("error").unwrap_or(0);
-            let said: String = words[from..].chars().take(STDERR_CHARS_MAX).collect();
-            bail!("it does not compile: {said}");
+            let stderr = String::from_utf8_lossy(&built.stderr);
+            let from = stderr.find("error").unwrap_or(0);
+            let errors: String = stderr[from..].chars().take(STDERR_CHARS_MAX).collect();
+            bail!("it does not compile: {errors}");
         }
         Ok(target.join("sim/sim"))
     }
@@ -211,26 +211,23 @@ impl Scratch {
         &self,
         patches: &[&Patch],
     ) -> anyhow::Result<(PathBuf, BTreeMap<String, PathBuf>)> {
-        let source = |file: &str| fs::read_to_string(self.checkout.join(file)).unwrap_or_default();
         let mut versions: BTreeMap<&str, BTreeMap<usize, String>> = BTreeMap::new();
         let mut scripts = BTreeMap::new();
         for (number, patch) in patches.iter().enumerate() {
-            let files = patch.text.lines().filter_map(|line| line.strip_prefix("+++ b/"));
-            let read = |file| Ok((file, fs::read_to_string(self.tree().join(file))?));
-            let patched: anyhow::Result<Vec<(&str, String)>> =
-                self.plant(patch).and_then(|()| files.map(read).collect());
+            let patched = self.plant_and_read(patch);
             self.restore()?;
             // If a patch does not apply, the error is reported later, when it is built on its own.
             let Ok(patched) = patched else { continue };
-            if patched.iter().all(|(file, text)| weave::fits(&source(file), text)) {
-                patched
-                    .into_iter()
-                    .for_each(|(file, text)| drop(versions.entry(file).or_default().insert(number, text)));
+            if patched.iter().all(|(file, text)| weave::fits(&self.original(file), text)) {
+                for (file, text) in patched {
+                    versions.entry(file).or_default().insert(number, text);
+                }
                 scripts.insert(patch.id.clone(), self.write_script(number)?);
             }
         }
+
         for (file, patched) in &versions {
-            fs::write(self.tree().join(file), weave::weave(&source(file), patched))?;
+            fs::write(self.tree().join(file), weave::weave(&self.original(file), patched))?;
         }
         for crate_root in ["src/lib.rs", "src/core/src/lib.rs"] {
             let file = self.tree().join(crate_root);
@@ -239,6 +236,21 @@ impl Scratch {
         let control = self.build_control();
         self.restore()?;
         Ok((control?, scripts))
+    }
+
+    /// Applies `patch`, and returns the name and the new text of each file that it changes.
+    fn plant_and_read<'a>(&self, patch: &'a Patch) -> anyhow::Result<Vec<(&'a str, String)>> {
+        self.plant(patch)?;
+        let mut files = Vec::new();
+        for file in patch.text.lines().filter_map(|line| line.strip_prefix("+++ b/")) {
+            files.push((file, fs::read_to_string(self.tree().join(file))?));
+        }
+        Ok(files)
+    }
+
+    /// Returns the text of `file` in the checkout, which is empty for a file that only a patch creates.
+    fn original(&self, file: &str) -> String {
+        fs::read_to_string(self.checkout.join(file)).unwrap_or_default()
     }
 
     fn write_script(&self, number: usize) -> anyhow::Result<PathBuf> {
@@ -281,28 +293,26 @@ impl Scratch {
             .current_dir(&self.root)
             .output()
             .context("run the simulator")?;
-        let said = String::from_utf8_lossy(&run.stdout);
-        let words = String::from_utf8_lossy(&run.stderr);
+        let stdout = String::from_utf8_lossy(&run.stdout);
+        let stderr = String::from_utf8_lossy(&run.stderr);
         // If a task never yields, the process exits without printing a result.
-        if let Some(seed) = stuck::seed_in(&words) {
+        if let Some(seed) = stuck::seed_in(&stderr) {
             let failed = Some((seed, vec!["a task never yields".into()]));
             return Ok(Catch { runs: seed - from + 1, cpu_seconds: began.elapsed().as_secs_f64(), failed });
         }
-        let result: RunSummary = serde_json::from_str(&said).with_context(|| {
+
+        let result: RunSummary = serde_json::from_str(&stdout).with_context(|| {
             format!(
                 "it ended with {} and said: {}",
                 run.status,
-                words.chars().take(STDERR_CHARS_MAX).collect::<String>()
+                stderr.chars().take(STDERR_CHARS_MAX).collect::<String>()
             )
         })?;
+        let first_failed = result.failed.into_iter().min_by_key(|failed| failed.seed);
         Ok(Catch {
             runs: result.runs,
             cpu_seconds: result.cpu_seconds.runs + result.cpu_seconds.oracles,
-            failed: result
-                .failed
-                .into_iter()
-                .min_by_key(|failed| failed.seed)
-                .map(|failed| (failed.seed, failed.rules)),
+            failed: first_failed.map(|failed| (failed.seed, failed.rules)),
         })
     }
 }

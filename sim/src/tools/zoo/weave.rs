@@ -36,31 +36,38 @@ struct Parts<'a> {
     added: BTreeMap<usize, String>,
 }
 
+/// The part of a function in which a line of source is. `indent` is the indentation of the function's first line.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Within {
+    Nothing,
+    Signature { indent: usize },
+    Body { indent: usize },
+}
+
 impl<'a> Parts<'a> {
     fn of(source: &'a str) -> Self {
         let mut frames = Vec::new();
         let mut bodies = Vec::new();
         let mut from = 0;
         let mut at = 0;
-        // The indentation of the current function, and whether this line is in its body rather than its signature.
-        let mut within: Option<(usize, bool)> = None;
+        let mut within = Within::Nothing;
         for line in source.split_inclusive('\n') {
             let text = line.trim();
             let indent = line.len() - line.trim_start().len();
-            if within.is_none() && begins_function(text) {
-                within = Some((indent, false));
+            if within == Within::Nothing && begins_function(text) {
+                within = Within::Signature { indent };
             }
             match within {
-                Some((own, false)) if text.ends_with('{') => {
+                Within::Signature { indent } if text.ends_with('{') => {
                     frames.push(&source[from..at + line.len()]);
                     from = at + line.len();
-                    within = Some((own, true));
+                    within = Within::Body { indent };
                 }
-                Some((_, false)) if text.ends_with([';', '}']) => within = None,
-                Some((own, true)) if own == indent && text == "}" => {
+                Within::Signature { .. } if text.ends_with([';', '}']) => within = Within::Nothing,
+                Within::Body { indent: function_indent } if function_indent == indent && text == "}" => {
                     bodies.push(&source[from..at]);
                     from = at;
-                    within = None;
+                    within = Within::Nothing;
                 }
                 _ => {}
             }
@@ -101,9 +108,15 @@ fn begins_function(line: &str) -> bool {
 pub fn fits(source: &str, patched: &str) -> bool {
     let own = Parts::of(source);
     let other = Parts::aligned_with(&own, patched);
-    let opaque = |frame: &str| frame.rsplit("fn ").next().is_some_and(|head| head.contains("-> impl"));
+
     let mut bodies = own.bodies.iter().zip(&other.bodies).zip(&own.frames);
-    own.frames == other.frames && bodies.all(|((own, other), frame)| own == other || !opaque(frame))
+    own.frames == other.frames
+        && bodies.all(|((own, other), frame)| own == other || !returns_impl_trait(frame))
+}
+
+/// Returns whether the signature at the end of `frame` has the return type `impl Trait`.
+fn returns_impl_trait(frame: &str) -> bool {
+    frame.rsplit("fn ").next().is_some_and(|signature| signature.contains("-> impl"))
 }
 
 /// Merges patched versions into the file `source`, so that each changed function selects its body by the active patch.
@@ -121,10 +134,11 @@ pub fn weave(source: &str, patched: &BTreeMap<usize, String>) -> String {
         for (number, other) in others.iter().filter(|(_, other)| other.bodies[at] != *body) {
             let _ = writeln!(arms, "{number} => {{\n{}}}", other.bodies[at]);
         }
-        let _ = match arms.is_empty() {
-            true => write!(woven, "{body}"),
-            false => writeln!(woven, "match crate::planted() {{\n{arms}_ => {{\n{body}}}\n}}"),
-        };
+        if arms.is_empty() {
+            woven.push_str(body);
+        } else {
+            let _ = writeln!(woven, "match crate::planted() {{\n{arms}_ => {{\n{body}}}\n}}");
+        }
     }
     woven
 }
