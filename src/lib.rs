@@ -43,9 +43,10 @@
 //!
 //! # The other modules
 //!
-//! The state machines, from [`types`] to [`node`], are re-exported from the crate `kontiki-core`, which does no I/O. All
-//! other modules are the server's internals, which are public for the simulator, the fuzzer and the tests. Items that
-//! have been released keep working, but they were not designed to be used alone. `ARCHITECTURE.md` describes the modules.
+//! The state machines, from [`types`] to [`node`], are re-exported from the crate `kontiki-core`, which does no I/O.
+//! All other modules are the server's internals, which are public for the simulator, the fuzzer and the tests. Items
+//! that have been released keep working, but they were not designed to be used alone. `ARCHITECTURE.md` describes the
+//! modules.
 //!
 //! # Features
 //!
@@ -64,6 +65,7 @@
 // These builds omit the offline commands, which are the only users of some storage code.
 #![cfg_attr(any(madsim, fuzzing, not(feature = "cli")), allow(dead_code, unused_imports))]
 
+mod api_adapters;
 pub mod archive;
 mod deprecated;
 pub mod embed;

@@ -1,5 +1,5 @@
 //! Deprecated aliases that keep the released paths of moved modules working. The crate root re-exports them, and the
-//! simulator itself does not use them.
+//! simulator itself does not use them. Renamed items are in `renamed`.
 
 /// Declares deprecated alias modules. `old = folder::new;` creates a module `old` that re-exports everything in
 /// `folder::new`. Further items for that module can follow in braces.
@@ -42,19 +42,19 @@ moved! {
     rng = base::rng;
     rule = check::rules;
     runtime = cluster::seams { pub use crate::cluster::pace::Pace; };
-    rush = clients::rush;
+    rush = clients::burst { pub use crate::renamed::rush::*; };
     sessions = clients::sessions;
     shrink = tools::shrink;
-    storm = drivers::storm;
+    storm = drivers::event_loop;
     stream = clients::stream;
     swarm = plan::swarm;
     workload = clients::worker { pub use crate::clients::names::key; };
-    world = cluster::world;
+    world = cluster::simulated { pub use crate::renamed::world::*; };
     zoo = tools::zoo;
 }
 
 #[cfg(madsim)]
-moved! { whole = drivers::whole; }
+moved! { whole = drivers::madsim_driver; }
 
 /// The deprecated path of the generator of the clients' steps.
 #[deprecated = "use `plan::swarm`, which draws a whole plan"]

@@ -6,7 +6,7 @@
 //!                    │
 //!             nemesis, clients ─▶ cluster: members, disks, clocks, network
 //!                                     │
-//!                                  drivers: storm (an event loop of our own) or whole (madsim)
+//!                                  drivers: an event loop of our own, or madsim
 //! ```
 //!
 //! Each module uses only those before it in this list:
@@ -36,6 +36,7 @@ pub mod managed;
 pub mod nemesis;
 pub mod plan;
 mod proxy;
+mod renamed;
 pub mod run;
 pub mod tools;
 

@@ -45,7 +45,8 @@ pub struct Archive {
     pub store: Arc<dyn ArchiveStore>,
     /// How often the member writes to the archive, and how long objects are kept.
     pub options: ArchiveOptions,
-    /// The keys of an encrypted archive. Without any, the member writes a plain archive, and nothing to an encrypted one.
+    /// The keys of an encrypted archive. Without any, the member writes a plain archive, and nothing to an encrypted
+    /// one.
     pub keys: BackupKeys,
 }
 

@@ -25,7 +25,7 @@ const CLIENT_FLAGS: [&str; 7] = ["--endpoints", "--cacert", "--cert", "--key", "
 pub fn main(args: &[String]) -> i32 {
     let is_etcd = args.first().is_some_and(|program| program.rsplit('/').next() == Some("etcd"));
     match role(args) {
-        (Role::Server, rest) if check_takeover::is_asked(rest) => check_takeover::main(rest),
+        (Role::Server, rest) if check_takeover::is_requested(rest) => check_takeover::main(rest),
         (Role::Server, rest) if is_etcd => run_server(rest),
         (Role::Server, rest) => run_own(rest).unwrap_or_else(|| run_server(rest)),
         (Role::Ctl, rest) => ctl::main(rest),

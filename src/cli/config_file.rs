@@ -272,7 +272,7 @@ pub fn read(
 
     let config = &mut settings.config;
     // Only on the command line does the default of --initial-cluster conflict with discovery.
-    if config.discovery.is_asked() && config.initial_cluster == INITIAL_CLUSTER_DEFAULT {
+    if config.discovery.is_configured() && config.initial_cluster == INITIAL_CLUSTER_DEFAULT {
         config.initial_cluster.clear();
     }
     // Setting listen-client-urls without advertise-client-urls is an error only on the command line.

@@ -295,10 +295,10 @@ mod tests {
         let name = "cli::tests::a_panic_on_any_thread_ends_the_process_with_one_line";
         let mut again = Command::new(env::current_exe().expect("this test"));
         let output = again.args([name, "--exact", "--nocapture"]).env(INSIDE, "1").output().expect("it runs");
-        let told = String::from_utf8_lossy(&output.stderr);
-        assert!(!String::from_utf8_lossy(&output.stdout).contains("it went on"), "{told}");
-        assert_eq!(output.status.code(), Some(1), "{told}");
-        assert_eq!(told.lines().count(), 1, "{told}");
-        assert!(told.contains("applier") && told.contains("two lines"), "{told}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(!String::from_utf8_lossy(&output.stdout).contains("it went on"), "{stderr}");
+        assert_eq!(output.status.code(), Some(1), "{stderr}");
+        assert_eq!(stderr.lines().count(), 1, "{stderr}");
+        assert!(stderr.contains("applier") && stderr.contains("two lines"), "{stderr}");
     }
 }

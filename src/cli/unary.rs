@@ -13,7 +13,7 @@ use crate::wire::{codec::Raw, etcdserverpb as pb, kontikipb as own};
 /// The request message of a unary gRPC method, linked to that method's path and response type.
 pub trait Unary: Message {
     /// The type of the method's response message.
-    type Answer: Message + Default;
+    type Response: Message + Default;
     /// The gRPC path of the method, such as `/etcdserverpb.KV/Range`.
     const PATH: &'static str;
 }
@@ -21,7 +21,7 @@ pub trait Unary: Message {
 macro_rules! unary {
     ($($service:literal { $($method:ident $request:path => $response:path,)+ })+) => {$($(
         impl Unary for $request {
-            type Answer = $response;
+            type Response = $response;
             const PATH: &'static str = concat!("/", $service, "/", stringify!($method));
         }
     )+)+};

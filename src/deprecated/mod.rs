@@ -7,6 +7,7 @@
 //! tuple structs are re-exported, because an alias supports neither `use Enum::*` nor a tuple constructor.
 
 mod adapters;
+mod methods;
 
 use std::time::Duration;
 
@@ -23,7 +24,36 @@ use crate::{
     types::NodeId,
 };
 
-pub mod api;
+pub mod api {
+    pub use crate::server::api::MemberApi as Member;
+
+    kontiki_core::aliases! {
+        Answer = server::api::ResponseFuture;
+        Asker = server::api::Requester;
+        Charge = server::api::Reservation;
+        ChargedChunks = server::api::ReservedChunks;
+        KvHash = mvcc::Hash;
+        Limits = server::settings::Limits;
+    }
+}
+
+#[cfg(feature = "cli")]
+#[cfg(not(any(madsim, fuzzing)))]
+pub mod check_takeover {
+    /// An old name of [`crate::cli::server::check_takeover::is_requested`].
+    #[deprecated = "use `is_requested`"]
+    pub fn is_asked(args: &[String]) -> bool {
+        crate::cli::server::check_takeover::is_requested(args)
+    }
+}
+
+pub mod net {
+    /// The old path of [`crate::server::net::responses`].
+    #[deprecated = "use `server::net::responses`"]
+    pub mod answers {
+        pub use crate::server::net::responses::*;
+    }
+}
 
 pub mod interchange {
     /// An old name of [`crate::interchange::BackupStream`].
@@ -106,7 +136,8 @@ pub mod ports {
         /// and the directory was written by etcd.
         #[deprecated = "`server::process::serve` does this"]
         pub async fn at_start(config: &Config, tls: &Arc<Tls>) -> Result<(), Fault> {
-            convert::if_asked(config, &Default::default(), tls, Default::default(), &Default::default()).await
+            convert::if_requested(config, &Default::default(), tls, Default::default(), &Default::default())
+                .await
         }
     }
 }
@@ -177,7 +208,7 @@ pub mod server {
             Access = server::ports::http::Access;
             Endpoints = server::ports::http::Endpoints;
             RaftVars = server::ports::http::RaftVars;
-            Versions = server::net::answers::Versions;
+            Versions = server::net::responses::Versions;
         }
     }
 
@@ -195,6 +226,7 @@ pub mod runtime {
     #[cfg(not(any(madsim, fuzzing)))]
     #[allow(deprecated)]
     pub use super::production::Production;
+    pub use crate::runtime::{LeaderRequest as Question, LeaderResponse as PeerAnswer};
 }
 
 #[cfg(not(any(madsim, fuzzing)))]

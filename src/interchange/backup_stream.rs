@@ -98,7 +98,7 @@ impl<V: OneMoment> BackupStream<V> {
     }
 
     /// Returns the next chunk of the database file, of roughly `bytes_max` bytes, or `None` at the end of the file.
-    pub fn next_piece(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Fault> {
+    pub fn next_chunk(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Fault> {
         if !self.begun {
             self.begun = true;
             return Ok(Some(self.plan.opening.clone()));
@@ -307,12 +307,12 @@ mod tests {
         backend.clear().expect("memory has no faults");
         for bytes_max in [1, 5_000, 1 << 20, usize::MAX] {
             let mut stream = BackupStream::new(plan.clone());
-            let mut pieces = Vec::new();
-            while let Some(piece) = stream.next_piece(bytes_max).expect("no fault") {
-                pieces.extend_from_slice(&piece);
+            let mut chunks = Vec::new();
+            while let Some(chunk) = stream.next_chunk(bytes_max).expect("no fault") {
+                chunks.extend_from_slice(&chunk);
             }
-            assert_eq!((stream.bytes(), pieces.len() as u64), (bytes, bytes));
-            assert!(pieces == whole, "{bytes_max}");
+            assert_eq!((stream.bytes(), chunks.len() as u64), (bytes, bytes));
+            assert!(chunks == whole, "{bytes_max}");
         }
     }
 }

@@ -13,8 +13,8 @@
 //! member, which keeps its identity. [`inspect`] reports in advance what problems a takeover would run into. [`adopt`]
 //! converts the snapshot that an etcd leader sends to a member that is far behind.
 //!
-//! [`bbolt`] implements the file format. [`write_database`] and [`RestoreRows`] decide which rows to keep. [`make_member`]
-//! adds the rest of a data directory, a WAL and a `.snap` file, as etcd's `snapshot restore` does.
+//! [`bbolt`] implements the file format. [`write_database`] and [`RestoreRows`] decide which rows to keep.
+//! [`make_member`] adds the rest of a data directory, a WAL and a `.snap` file, as etcd's `snapshot restore` does.
 //!
 //! Invariants: the keys of a bucket are ascending and unique; an input file may hold arbitrary bytes; a data directory
 //! is complete or does not exist; the same backup and arguments always produce the same member.

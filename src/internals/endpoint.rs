@@ -45,8 +45,8 @@ impl<R: Runtime> Endpoint<R> {
     pub async fn serve_relayed(self, mut request: http::Request<Body>) -> http::Response<Body> {
         relay::headers::receive(&mut request);
         let result = match request.uri().path() {
-            relay::PROBE_PATH => self.relay.answer_probe(&request.into_parts().0).await,
-            relay::WITHDRAW_PATH => self.relay.answer_withdrawal(&request.into_parts().0).await,
+            relay::PROBE_PATH => self.relay.respond_to_probe(&request.into_parts().0).await,
+            relay::DROP_PROPOSALS_PATH => self.relay.respond_to_drop_request(&request.into_parts().0).await,
             _ => {
                 let router = self.router.over(&Connection::default());
                 let Ok(response) = router.serve(request, BodyMemory::Unreserved, None).await;

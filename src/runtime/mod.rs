@@ -154,7 +154,7 @@ pub trait Runtime: Clone + Send + Sync + 'static {
     }
 
     /// Sends an encoded consistency-check or repair request to the member at the given peer URLs, where
-    /// `Handle::answer_member` handles it. Returns the response, or an error message. `timeout` applies to each URL
+    /// `Handle::respond_to_member` handles it. Returns the response, or an error message. `timeout` applies to each URL
     /// separately.
     fn call_member(
         &self,
@@ -296,17 +296,17 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
     fn ask(
         &self,
         id: NodeId,
-        request: Question,
-    ) -> impl Future<Output = Option<Result<PeerAnswer, Refusal>>> + Send;
+        request: LeaderRequest,
+    ) -> impl Future<Output = Option<Result<LeaderResponse, Refusal>>> + Send;
 
     /// Like [`PeerNet::ask`], but with the auth token of the client that made the request. As in etcd, only a promotion
     /// carries the token: lease permissions are checked by the member that the client is connected to.
     fn ask_with_token(
         &self,
         id: NodeId,
-        request: Question,
+        request: LeaderRequest,
         _token: Option<&str>,
-    ) -> impl Future<Output = Option<Result<PeerAnswer, Refusal>>> + Send {
+    ) -> impl Future<Output = Option<Result<LeaderResponse, Refusal>>> + Send {
         self.ask(id, request)
     }
 
@@ -381,7 +381,7 @@ pub trait PeerNet: Clone + Send + Sync + 'static {
 
 /// A client request that a member forwards to the leader, because only the leader can serve it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Question {
+pub enum LeaderRequest {
     /// Renew a lease.
     RenewLease(LeaseId),
     /// Look up a lease's remaining TTL, and also its attached keys if the flag is true.
@@ -390,9 +390,9 @@ pub enum Question {
     Promote(NodeId),
 }
 
-/// The leader's response to a forwarded lease or promotion request (a [`Question`]).
+/// The leader's response to a forwarded lease or promotion request (a [`LeaderRequest`]).
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum PeerAnswer {
+pub enum LeaderResponse {
     /// The TTL of the renewed lease, in seconds. It is `None` if the lease does not exist, and 0 if the lease has
     /// expired but is not revoked yet.
     Renewed(Option<i64>),

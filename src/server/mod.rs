@@ -33,8 +33,9 @@
 //! Under madsim, `net`, `metrics`, `peer` and `ports` are compiled only for the simulator's use. In that build, tokio's
 //! `Instant` is std's `Instant` on a simulated clock.
 //!
-//! These modules make decisions that are local to a member: admission, quota checks, timeouts, how to recover, and what to
-//! propose. What an entry does to the replicated state is decided in the pure modules, so that all members apply it alike.
+//! These modules make decisions that are local to a member: admission, quota checks, timeouts, how to recover, and what
+//! to propose. What an entry does to the replicated state is decided in the pure modules, so that all members apply it
+//! alike.
 
 pub mod api;
 pub(crate) mod backup;

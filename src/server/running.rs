@@ -37,7 +37,7 @@ impl<R: Runtime> Running<R> {
         let paths = Paths::new(&settings.data_dir, settings.wal_dir.as_deref());
         let on_repair = || startup.enter(Phase::Repairing);
         let boot = || integrity::boot_repaired(&runtime, &settings, &paths, &on_repair);
-        let booted = member::boot_with_room(&runtime, &paths, &startup, boot).await?;
+        let booted = member::boot_with_space(&runtime, &paths, &startup, boot).await?;
         startup.enter(Phase::Waiting);
 
         let backup = Feed::open(&runtime, &settings, &paths, booted.me, &booted.machine);
@@ -55,7 +55,8 @@ impl<R: Runtime> Running<R> {
     }
 
     /// Waits until the member may serve clients: it is [ready](Handle::ready), has caught up with the cluster, and has
-    /// passed the initial corruption check if that is enabled. A member with a full disk serves earlier, through the relay.
+    /// passed the initial corruption check if that is enabled. A member with a full disk serves earlier, through the
+    /// relay.
     pub fn may_serve(&self) -> impl Future<Output = ()> + Send + use<R> {
         let checked = self.checked.clone();
         let startup = self.startup.clone();

@@ -39,7 +39,7 @@ pub(crate) fn empty(disk: &impl Disk, dir: &Path) {
 
 /// Empties `damaged-N` directories, oldest first, until `needed` bytes are free for the member with these `paths`. The
 /// directory with the number `spared` stays as it is.
-pub(crate) fn make_room(disk: &impl Disk, paths: &Paths, needed: u64, spared: Option<u64>) {
+pub(crate) fn free_up_space(disk: &impl Disk, paths: &Paths, needed: u64, spared: Option<u64>) {
     if !lacks_space(disk, paths, needed) {
         return;
     }

@@ -85,7 +85,7 @@ fn write_to<T: Tables>(
 
     let mut writer = FramesWriter::create(disk, path, MAGIC)?;
     let mut bytes = 0;
-    while let Some(chunk) = cut.piece(store).map_err(|Overtaken| NotWritten::Overtaken)? {
+    while let Some(chunk) = cut.next_chunk(store).map_err(|Overtaken| NotWritten::Overtaken)? {
         bytes += chunk.len() as u64;
         if bytes > bytes_max {
             return Err(NotWritten::TooLarge);

@@ -28,7 +28,7 @@ pub(crate) const AFTER_FLUSH_BYTES: u64 = FULL_BYTES / 2;
 
 /// Returns the free space in bytes for the directory `dir`, or `u64::MAX` if that is unknown. A directory that is
 /// missing or broken is reported by the code that uses it.
-pub(crate) fn room(disk: &impl Disk, dir: &Path) -> u64 {
+pub(crate) fn free_bytes(disk: &impl Disk, dir: &Path) -> u64 {
     disk.room(dir).unwrap_or(u64::MAX)
 }
 

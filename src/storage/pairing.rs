@@ -1,8 +1,8 @@
 //! Checks that a data directory and a WAL belong together. Startup, takeovers and the offline commands call it before
 //! they apply any entry.
 //!
-//! With `--wal-dir`, an operator can replace one of the two and keep the other, as after a restore. Member ids, terms and
-//! indices repeat in each history, so the entries often fit, and would produce data that never existed.
+//! With `--wal-dir`, an operator can replace one of the two and keep the other, as after a restore. Member ids, terms
+//! and indices repeat in each history, so the entries often fit, and would produce data that never existed.
 //!
 //! A mismatch is refused, and never repaired from the peers: both parts are intact, and either may be an only copy. So
 //! each rule needs positive evidence. A WAL that is merely damaged passes, and recovery reports it.
@@ -78,8 +78,8 @@ impl DataDir {
         self.applied.index
     }
 
-    /// Refuses the WAL in `paths` if its ids or its first records show that it is not this directory's. Call this before
-    /// the WAL is locked, because closing a segment releases this process's lock on it.
+    /// Refuses the WAL in `paths` if its ids or its first records show that it is not this directory's. Call this
+    /// before the WAL is locked, because closing a segment releases this process's lock on it.
     pub fn check_opening(&self, disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
         let Some(identity) = wal::identity(disk, &paths.wal) else { return Ok(()) };
         let opening = Opening::read(disk, &paths.wal);
@@ -186,8 +186,8 @@ impl DataDir {
     }
 }
 
-/// Refuses a separate WAL if the data directory has the `.snap` file for none of its `snapshot_records`. A takeover needs
-/// this check, because etcd keeps no id of its WAL.
+/// Refuses a separate WAL if the data directory has the `.snap` file for none of its `snapshot_records`. A takeover
+/// needs this check, because etcd keeps no id of its WAL.
 pub(crate) fn check_snapshots(
     disk: &impl Disk,
     paths: &Paths,

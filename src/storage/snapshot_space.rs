@@ -37,7 +37,7 @@ pub(crate) fn require(disk: &impl Disk, dir: &Path, bytes: u64) -> io::Result<()
         return Ok(());
     }
     if let Some(data) = dir.parent().and_then(Path::parent) {
-        damaged_dirs::make_room(disk, &Paths::new(data, None), needed, None);
+        damaged_dirs::free_up_space(disk, &Paths::new(data, None), needed, None);
     }
     if fits(disk, dir, bytes) { Ok(()) } else { Err(shortage(disk, dir, bytes)) }
 }

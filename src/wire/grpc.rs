@@ -153,10 +153,10 @@ mod tests {
     #[test]
     fn last_prefix_is_found_at_any_chunk_size() {
         let bytes = b"\0\0\0\0\x03abc\0\0\0\0\0\0\0\0\0\x02d";
-        for piece in 1..bytes.len() {
+        for chunk in 1..bytes.len() {
             let mut framing = Framing::default();
-            let left = bytes.chunks(piece).filter_map(|piece| framing.pass(piece).last_prefix).last();
-            assert_eq!((left, framing.seen), (Some((false, 2)), 6), "in pieces of {piece}");
+            let left = bytes.chunks(chunk).filter_map(|chunk| framing.pass(chunk).last_prefix).last();
+            assert_eq!((left, framing.seen), (Some((false, 2)), 6), "in pieces of {chunk}");
         }
         assert_eq!(Framing::default().pass(&bytes[..4]).last_prefix, None);
     }

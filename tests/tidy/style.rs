@@ -95,6 +95,7 @@ const LAYERS: &[&str] = &[
     "embed",
     "cli",
     "internals",
+    "api_adapters",
     "deprecated",
 ];
 

@@ -7,6 +7,16 @@ pub mod check {
         kv::{compaction, model, order, request, watch},
     };
 
+    /// The old path of [`crate::check::invariants`].
+    #[deprecated = "use `check::invariants`"]
+    pub mod promises {
+        pub use crate::check::invariants::*;
+
+        /// An old name of [`Invariants`].
+        #[deprecated = "use `check::invariants::Invariants`"]
+        pub type Promises = Invariants;
+    }
+
     /// The old path of [`crate::check::kv::linear`].
     #[deprecated = "use `check::kv::linear` and `check::kv::claims`"]
     pub mod linear {
@@ -14,6 +24,24 @@ pub mod check {
             claims::{Owner, Timeline},
             linear::{check, timeline},
         };
+    }
+}
+
+pub mod api {
+    /// The old path of [`crate::check::api::responses`].
+    #[deprecated = "use `check::api::responses`"]
+    pub mod answers {
+        pub use crate::check::api::responses::*;
+    }
+}
+
+pub mod members {
+    use crate::history::History;
+
+    /// An old name of [`crate::check::members::requested_removals`].
+    #[deprecated = "use `requested_removals`"]
+    pub fn asked_to_leave(history: &History) -> impl Iterator<Item = u64> {
+        crate::check::members::requested_removals(history)
     }
 }
 
@@ -29,4 +57,10 @@ pub mod history {
     /// An old name of [`crate::history::StateHashFact`].
     #[deprecated = "use `history::StateHashFact`"]
     pub type MarkFact = crate::history::StateHashFact;
+}
+
+impl crate::history::Outcome {
+    /// An old name of [`Self::NO_RESPONSE`].
+    #[deprecated = "use `NO_RESPONSE`"]
+    pub const NO_ANSWER: &str = Self::NO_RESPONSE;
 }

@@ -1,6 +1,8 @@
 //! Virtual time and network addresses, as the whole simulator uses them, and the conversions between addresses and peer
 //! URLs.
 
+pub use crate::renamed::units::*;
+
 /// A point of virtual time: microseconds since the run began.
 pub type Micros = u64;
 
@@ -25,12 +27,12 @@ pub fn peer_url_at(address: Address, port: u16) -> String {
 }
 
 /// Parses a simulated peer URL into its address and port. Returns `None` for any other URL.
-pub fn place_of(url: &str) -> Option<(Address, u16)> {
+pub fn parse_peer_url(url: &str) -> Option<(Address, u16)> {
     let (address, port) = url.strip_prefix("http://10.0.0.")?.split_once(':')?;
     Some((address.parse().ok()?, port.parse().ok()?))
 }
 
 /// Returns the address in a simulated peer URL, or `None` for any other URL.
 pub fn address_of(url: &str) -> Option<Address> {
-    place_of(url).map(|(address, _)| address)
+    parse_peer_url(url).map(|(address, _)| address)
 }

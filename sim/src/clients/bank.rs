@@ -10,7 +10,7 @@ use super::{
 use crate::{
     base::rng::Rng,
     check::bank,
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::{Host, Process},
     history::Reply,
     plan::ScenarioOption,
@@ -22,35 +22,38 @@ const CLIENTS: [u32; 2] = [850, 851];
 /// The approximate number of transfers that each bank client attempts during the fault phase.
 const TRANSFERS: u64 = 8;
 
-pub(crate) struct Bank<H: Host>(World<H>);
+pub(crate) struct Bank<H: Host> {
+    cluster: SimCluster<H>,
+}
 
 impl<H: Host> Workload<H> for Bank<H> {
-    fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
-        if !world.has(ScenarioOption::Bank) {
+    fn start(&Setup { cluster, plan, .. }: &Setup<'_, H>) -> Option<Self> {
+        if !cluster.has(ScenarioOption::Bank) {
             return None;
         }
         for number in CLIENTS {
-            let world = world.clone();
+            let cluster = cluster.clone();
             let until = plan.calm_from;
             let rng = Rng::of(plan.seed, &format!("bank client {number}"));
-            let client = Client::new(world.clone(), number, plan.knobs.patience).as_root();
-            let host = world.host.clone();
+            let client = Client::new(cluster.clone(), number, plan.knobs.patience).as_root();
+            let host = cluster.host.clone();
             let work = async move {
-                while world.host.now() < until
-                    && let Some(member) = world.anywhere(&rng)
+                while cluster.host.now() < until
+                    && let Some(member) = cluster.anywhere(&rng)
                 {
                     transfer(&client, member, &rng).await;
-                    world.host.sleep(rng.below(2 * until / TRANSFERS)).await;
+                    cluster.host.sleep(rng.below(2 * until / TRANSFERS)).await;
                 }
             };
-            host.spawn(Process::WORLD, Box::pin(work));
+            host.spawn(Process::SIMULATOR, Box::pin(work));
         }
-        Some(Self(world.clone()))
+        Some(Self { cluster: cluster.clone() })
     }
 
     async fn check(self) {
-        let violations = self.0.record(|history| bank::check(history));
-        violations.iter().for_each(|violation| self.0.fail(violation.to_string()));
+        for violation in self.cluster.record(|history| bank::check(history)) {
+            self.cluster.fail(violation.to_string());
+        }
     }
 }
 
@@ -81,6 +84,6 @@ async fn transfer<H: Host>(client: &Client<H>, member: u32, rng: &Rng) -> Option
     if !matches!(written.reply()?, Reply::Txn(txn) if txn.succeeded) {
         return None;
     }
-    client.world.probe.count("bank transfer");
+    client.cluster.probe.count("bank transfer");
     Some(())
 }

@@ -1,8 +1,8 @@
 //! The simulated client that all workloads use. It sends calls over unreliable links to the members' production
 //! handlers, logs in when needed, and records each call in the history. Watches are in [`super::stream`].
 //!
-//! The driver decides how a request reaches its handler: the event-loop driver (`storm`) calls the member's router, and
-//! the madsim driver (`whole`) connects to its client port. If a request or response is lost, the client waits until
+//! The driver decides how a request reaches its handler: the event-loop driver calls the member's router, and
+//! the madsim driver connects to its client port. If a request or response is lost, the client waits until
 //! its timeout.
 
 use std::{
@@ -30,16 +30,18 @@ use crate::{
         moments::Output,
         net::RETRANSMIT_EVERY,
         probe::Event,
-        world::{SimHandle, World},
+        simulated::{SimCluster, SimHandle},
     },
     drivers::{
+        event_loop::run_in,
         host::{Host, Process, Proof, connection_reset, with_proof},
         reach::{Options, Rpc},
-        storm::run_in,
         streams::{Opening, Part},
     },
     history::{Call, Op, Outcome, Reply},
 };
+
+pub use crate::renamed::client::*;
 
 /// The request timeout of the clients that check the cluster's liveness.
 pub(crate) const CHECK_TIMEOUT: Micros = 7_000_000;
@@ -79,7 +81,7 @@ const LOG_IN_PAUSE: Micros = 2_000_000;
 /// session.
 #[derive(Clone)]
 pub struct Client<H: Host> {
-    pub(super) world: World<H>,
+    pub(super) cluster: SimCluster<H>,
     /// The number that identifies this client in traces and the history.
     pub number: u32,
     /// The client's request timeout.
@@ -98,11 +100,11 @@ pub struct Client<H: Host> {
 
 impl<H: Host> Client<H> {
     /// Creates an anonymous client. `number` identifies it in the history, and `patience` is its request timeout.
-    pub fn new(world: World<H>, number: u32, patience: Micros) -> Self {
+    pub fn new(cluster: SimCluster<H>, number: u32, patience: Micros) -> Self {
         let passwords = Passwords::default();
         let session = Arc::default();
         Self {
-            world,
+            cluster,
             number,
             patience,
             passwords,
@@ -128,7 +130,7 @@ impl<H: Host> Client<H> {
 
     /// Returns a clone of the client whose request timeout is `patience`.
     #[must_use]
-    pub fn patient(&self, patience: Micros) -> Self {
+    pub fn with_timeout(&self, patience: Micros) -> Self {
         Self { patience, ..self.clone() }
     }
 
@@ -172,7 +174,7 @@ impl<H: Host> Client<H> {
 
     /// Creates a separate, anonymous client with the same timeout and password registry as this one.
     pub(super) fn other(&self, number: u32) -> Self {
-        Self::new(self.world.clone(), number, self.patience).knowing(self.passwords.clone())
+        Self::new(self.cluster.clone(), number, self.patience).knowing(self.passwords.clone())
     }
 
     /// Switches the client to `user`, or to anonymous for `None`, and discards its token. The client logs in when a
@@ -240,14 +242,14 @@ impl<H: Host> Client<H> {
     /// so that the call is worth retrying.
     pub async fn would_pass(&self, member: Address, outcome: &Outcome) -> bool {
         let (Outcome::Refused { message, .. } | Outcome::Unknown(message)) = outcome else { return false };
-        asks_who(message) && self.log_in(member).await
+        is_token_error(message) && self.log_in(member).await
     }
 
     /// Logs in at `member` as the client's user, trying that user's recent passwords, and stores the token. Returns
     /// whether it succeeded. An anonymous client, or one with a certificate, sends nothing and returns `false`.
     pub async fn log_in(&self, member: Address) -> bool {
         let Some(user) = self.session().user.clone() else { return false };
-        if self.certified || self.world.host.now() < self.session().next_login {
+        if self.certified || self.cluster.host.now() < self.session().next_login {
             return false;
         }
         for password in self.passwords.likely(&user) {
@@ -265,16 +267,16 @@ impl<H: Host> Client<H> {
                 Outcome::Refused { .. } | Outcome::Unknown(_) | Outcome::Ok(_) => return false,
             }
         }
-        self.session().next_login = self.world.host.now() + LOG_IN_PAUSE;
+        self.session().next_login = self.cluster.host.now() + LOG_IN_PAUSE;
         false
     }
 
     /// Records an internal request that `member` may make on this client's behalf at any later time, such as the put
     /// behind a `Lock` call. Returns the id of the operation in the history, whose outcome stays unknown.
     pub fn note_done_for(&self, member: Address, call: Call) -> u64 {
-        let start = self.world.time();
+        let start = self.cluster.time();
         let (_, user) = self.shown();
-        self.world.record(|history| {
+        self.cluster.record(|history| {
             let id = history.ops.len() as u64;
             let outcome = Outcome::Unknown(Outcome::NOTE.into());
             let client = self.number;
@@ -286,7 +288,7 @@ impl<H: Host> Client<H> {
     /// Replaces the request of the operation `note`, recorded by [`Self::note_done_for`], once its exact contents are
     /// known.
     pub(super) fn note_was(&self, note: u64, call: Call) {
-        self.world.record(|history| {
+        self.cluster.record(|history| {
             if let Some(op) = history.ops.get_mut(note as usize) {
                 op.call = call;
             }
@@ -295,8 +297,8 @@ impl<H: Host> Client<H> {
 
     /// Marks the operation `note`, recorded by [`Self::note_done_for`], as one that the member never executed.
     pub fn note_undone(&self, note: u64) {
-        let end = self.world.time();
-        self.world.record(|history| {
+        let end = self.cluster.time();
+        self.cluster.record(|history| {
             if let Some(op) = history.ops.get_mut(note as usize) {
                 op.end = Some(end);
                 op.outcome = Outcome::Refused { code: 1, message: "it was not needed".into() };
@@ -315,7 +317,7 @@ impl<H: Host> Client<H> {
     /// Sends a request that must be rejected, without recording it in the history. Most oracles would treat it as a
     /// change that may have taken effect.
     pub(super) async fn call_unrecorded(&self, member: Address, call: Call) {
-        let probe = &self.world.probe;
+        let probe = &self.cluster.probe;
         let client = self.number;
         let name = call.name();
         let response = self.within(self.exchange(member, call, self.proof())).await;
@@ -325,7 +327,7 @@ impl<H: Host> Client<H> {
         };
         probe.fold(error.as_bytes());
         probe.event(|| Event::Watch { client, text: format!("unrecorded {name} at {member}: {error}") });
-        if asks_who(&error) {
+        if is_token_error(&error) {
             self.log_in(member).await;
         }
     }
@@ -342,15 +344,15 @@ impl<H: Host> Client<H> {
             let (process, api) = self.reach(member).await?;
             let mut requests = Vec::with_capacity(leases.len());
             for &id in leases {
-                requests.push(self.world.note_request(member, &pb::LeaseKeepAliveRequest { id }.into()));
+                requests.push(self.cluster.note_request(member, &pb::LeaseKeepAliveRequest { id }.into()));
             }
-            let arrived = self.world.host.now();
-            let renewed = self.world.host.renew(process, member, api, leases.to_vec(), proof).await;
+            let arrived = self.cluster.host.now();
+            let renewed = self.cluster.host.renew(process, member, api, leases.to_vec(), proof).await;
             for (request, renewed) in requests.into_iter().zip(renewed.iter().flatten()) {
                 if let Ok(renewed) = renewed
-                    && !self.world.net.has_relayed(member, arrived)
+                    && !self.cluster.net.has_relayed(member, arrived)
                 {
-                    self.world.observer.response(request, &(*renewed).into());
+                    self.cluster.observer.response(request, &(*renewed).into());
                 }
             }
             self.travel(member, CLIENTS).await;
@@ -371,10 +373,10 @@ impl<H: Host> Client<H> {
 
     /// Records the start of a call in the history and the trace.
     pub(super) fn record_call(&self, member: Address, call: &Call) -> PendingCall {
-        let world = &self.world;
-        let start = world.time();
+        let cluster = &self.cluster;
+        let start = cluster.time();
         let (_, user) = self.shown();
-        let index = world.record(|history| {
+        let index = cluster.record(|history| {
             let id = history.ops.len() as u64;
             history.ops.push(Op {
                 id,
@@ -388,7 +390,7 @@ impl<H: Host> Client<H> {
             });
             id
         });
-        world.probe.event(|| Event::Call {
+        cluster.probe.event(|| Event::Call {
             op: index,
             client: self.number,
             member,
@@ -404,7 +406,7 @@ impl<H: Host> Client<H> {
         PendingCall { index, name }: PendingCall,
         response: Option<Result<Reply, Status>>,
     ) -> Outcome {
-        let world = &self.world;
+        let cluster = &self.cluster;
         let outcome = match response {
             Some(Ok(reply)) => Outcome::Ok(reply),
             // The call may already have written its key to the queue, which it then deletes.
@@ -415,18 +417,18 @@ impl<H: Host> Client<H> {
                 Outcome::Unknown(status.message().into())
             }
             Some(Err(status)) => Outcome::from_status(status.code() as i32, status.message()),
-            None => Outcome::Unknown(Outcome::NO_ANSWER.into()),
+            None => Outcome::Unknown(Outcome::NO_RESPONSE.into()),
         };
-        let end = world.time();
+        let end = cluster.time();
         match &outcome {
-            Outcome::Ok(reply) => world.probe.fold(&reply.encode()),
+            Outcome::Ok(reply) => cluster.probe.fold(&reply.encode()),
             Outcome::Refused { message, .. } | Outcome::Unknown(message) => {
-                world.probe.fold(message.as_bytes())
+                cluster.probe.fold(message.as_bytes())
             }
         }
-        world.probe.outcome(name, &outcome);
-        world.probe.event(|| Event::Return { op: index, text: format!("{outcome:?}") });
-        world.record(|history| {
+        cluster.probe.outcome(name, &outcome);
+        cluster.probe.event(|| Event::Return { op: index, text: format!("{outcome:?}") });
+        cluster.record(|history| {
             // The operation is missing if the history has been closed meanwhile.
             if let Some(op) = history.ops.get_mut(index as usize) {
                 op.end = Some(end);
@@ -440,7 +442,7 @@ impl<H: Host> Client<H> {
         tokio::select! {
             biased;
             done = work => Some(done),
-            () = self.world.host.sleep(self.patience) => None,
+            () = self.cluster.host.sleep(self.patience) => None,
         }
     }
 
@@ -453,9 +455,9 @@ impl<H: Host> Client<H> {
         proof: Option<Proof>,
     ) -> Result<Reply, Status> {
         let (process, api) = self.reach(member).await?;
-        let request = self.world.note_request(member, &call);
-        let arrived = self.world.host.now();
-        let visit = Visit::begin(&self.world, member, Some(&call), self.wants_leader());
+        let request = self.cluster.note_request(member, &call);
+        let arrived = self.cluster.host.now();
+        let visit = Visit::begin(&self.cluster, member, Some(&call), self.wants_leader());
         let api = slow_readers::maybe_slowed(self, api, &call);
         let special = self.special_envelope(proof.as_ref());
         let rpc = Rpc::with_options(|| match &special {
@@ -465,36 +467,36 @@ impl<H: Host> Client<H> {
 
         let result = if let Some(envelope) = special {
             let (sender, mut parts) = mpsc::channel(1);
-            self.world.host.open(process, member, api, Opening::Call(call.clone()), envelope, sender);
+            self.cluster.host.open(process, member, api, Opening::Call(call.clone()), envelope, sender);
             match parts.recv().await {
                 Some(Ok(Part::Reply(reply))) => Ok(reply),
                 Some(Err(status)) => Err(status),
                 Some(Ok(_)) | None => Err(connection_reset()),
             }
         } else {
-            self.world.host.call(process, member, api, call.clone(), proof).await
+            self.cluster.host.call(process, member, api, call.clone(), proof).await
         };
 
-        rpc.answered(&result);
+        rpc.responded(&result);
         self.judge(member, visit, &call, result.as_ref());
         if let Ok(reply) = &result
-            && !self.world.net.has_relayed(member, arrived)
+            && !self.cluster.net.has_relayed(member, arrived)
         {
-            self.world.observer.response(request, reply);
+            self.cluster.observer.response(request, reply);
         }
-        self.world.moments.output(member, Output::Answer);
+        self.cluster.moments.output(member, Output::Answer);
         self.travel(member, CLIENTS).await;
         result
     }
 
     /// Runs the API oracle on a response at the moment it leaves `member`, and fails the run on a violation.
     fn judge(&self, member: Address, visit: Option<Visit<H>>, call: &Call, result: Result<&Reply, &Status>) {
-        let world = &self.world;
+        let cluster = &self.cluster;
         let Some(visit) = visit else {
             Exemption::EndedProcess.count();
             return;
         };
-        let Some(served) = visit.so_far(world, Some(call)) else {
+        let Some(served) = visit.so_far(cluster, Some(call)) else {
             Exemption::EndedProcess.count();
             return;
         };
@@ -503,7 +505,7 @@ impl<H: Host> Client<H> {
         if let Some(wrong) =
             redirects::wrong(call, is_go_client, &served, visit.time_at_member(), result.err())
         {
-            world.fail(format!("endpoint/redirect at {}: member {member} {wrong}", world.time()));
+            cluster.fail(format!("endpoint/redirect at {}: member {member} {wrong}", cluster.time()));
         }
 
         let violation = match refusals::wrong(call, served.request_bytes_max, result.err()) {
@@ -511,10 +513,10 @@ impl<H: Host> Client<H> {
             None => served.call(call, result),
         };
         if let Some((rule, wrong)) = violation {
-            let at = world.time();
+            let at = cluster.time();
             let number = self.number;
             let name = call.name();
-            world.fail(format!("{rule} at {at}: client {number}'s {name} at member {member}: {wrong}"));
+            cluster.fail(format!("{rule} at {at}: client {number}'s {name} at member {member}: {wrong}"));
         }
     }
 
@@ -530,8 +532,8 @@ impl<H: Host> Client<H> {
     {
         let exchange = async {
             let (process, _) = self.reach(member).await.ok()?;
-            let work = work(self.world.handle(member)?);
-            let done = run_in(&self.world.host, process, async move { Ok(work.await) }).await.ok();
+            let work = work(self.cluster.handle(member)?);
+            let done = run_in(&self.cluster.host, process, async move { Ok(work.await) }).await.ok();
             self.travel(member, CLIENTS).await;
             done
         };
@@ -543,7 +545,7 @@ impl<H: Host> Client<H> {
     pub(super) async fn reach(&self, member: Address) -> Result<(Process, Api<SimHandle<H>>), Status> {
         self.travel(CLIENTS, member).await;
         let (process, api) =
-            self.world.api(member).ok_or_else(|| Status::unavailable(Outcome::UNDELIVERED))?;
+            self.cluster.api(member).ok_or_else(|| Status::unavailable(Outcome::UNDELIVERED))?;
         match &self.connection {
             Some(connection) => Ok((process, api.over(connection))),
             None => Ok((process, api)),
@@ -554,12 +556,12 @@ impl<H: Host> Client<H> {
     /// message, unless the client retransmits.
     pub(crate) async fn travel(&self, from: Address, to: Address) {
         loop {
-            match self.world.net.passage(from, to) {
+            match self.cluster.net.passage(from, to) {
                 Some(delay) => {
-                    self.world.net.travel(delay).await;
+                    self.cluster.net.travel(delay).await;
                     return;
                 }
-                None if self.retransmits => self.world.host.sleep(RETRANSMIT_EVERY).await,
+                None if self.retransmits => self.cluster.host.sleep(RETRANSMIT_EVERY).await,
                 None => std::future::pending().await,
             }
         }
@@ -567,7 +569,7 @@ impl<H: Host> Client<H> {
 }
 
 /// Returns whether an error message says that the request's auth token is missing, invalid or outdated.
-pub fn asks_who(message: &str) -> bool {
+pub fn is_token_error(message: &str) -> bool {
     const TOKEN_ERRORS: [Refusal; 3] =
         [Refusal::UserEmpty, Refusal::InvalidAuthToken, Refusal::AuthOldRevision];
     // Some methods use a prefix other than `etcdserver: `.

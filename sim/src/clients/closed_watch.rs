@@ -6,16 +6,16 @@ use kontiki::wire::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use tokio::sync::mpsc;
 
 use super::client::Client;
-use crate::{base::units::Address, cluster::world::World, drivers::host::Host};
+use crate::{base::units::Address, cluster::simulated::SimCluster, drivers::host::Host};
 
 /// Cancels the only watch of a stream and closes the stream's sending side. The member must then end the stream.
 /// Returns `None` if the watch was not created.
-pub(crate) async fn close_watch<H: Host>(world: &World<H>, member: Address) -> Option<()> {
-    let client = Client::for_task(world);
-    let (process, api) = world.api(member)?;
+pub(crate) async fn close_watch<H: Host>(cluster: &SimCluster<H>, member: Address) -> Option<()> {
+    let client = Client::for_task(cluster);
+    let (process, api) = cluster.api(member)?;
     let (requests, requests_at_member) = mpsc::unbounded_channel();
     let (responses_at_member, mut responses) = mpsc::channel(1);
-    world.host.watch(process, member, api, client.proof(), requests_at_member, responses_at_member);
+    cluster.host.watch(process, member, api, client.proof(), requests_at_member, responses_at_member);
 
     let create =
         RequestUnion::CreateRequest(pb::WatchCreateRequest { key: "closed".into(), ..Default::default() });
@@ -26,9 +26,9 @@ pub(crate) async fn close_watch<H: Host>(world: &World<H>, member: Address) -> O
     drop(requests);
 
     judged!("endpoint/closed-watch");
-    let ended = world.eventually(async { while responses.recv().await.is_some() {} }).await;
-    if ended.is_none() && world.is_in_service(member, process) {
-        world.fail(format!(
+    let ended = cluster.eventually(async { while responses.recv().await.is_some() {} }).await;
+    if ended.is_none() && cluster.is_in_service(member, process) {
+        cluster.fail(format!(
             "endpoint/closed-watch: member {member} keeps a stream that has no watch and can get none"
         ));
     }

@@ -1,5 +1,6 @@
 //! A client that treats one endpoint as a single server: it keeps one connection, writes its own key, and reads it back
-//! in each way that a member can serve alone. The ledger oracle checks the order of its writes and the age of its reads.
+//! in each way that a member can serve alone. The ledger oracle checks the order of its writes and the age of its
+//! reads.
 
 use bytes::Bytes;
 use judge::judged;
@@ -16,7 +17,7 @@ use crate::{
         units::{Address, Micros},
     },
     check::ledger::label,
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::{Host, Process},
     history::{Call, Outcome},
 };
@@ -30,7 +31,7 @@ const TIMEOUT: Micros = 12_000_000;
 const WRITES_MAX: u64 = 40;
 
 struct EndpointClient<H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     member: Address,
@@ -42,45 +43,46 @@ struct EndpointClient<H: Host> {
 
 /// Runs a client at `member` until the time `until`.
 pub(crate) async fn stay_at<H: Host>(
-    world: World<H>,
+    cluster: SimCluster<H>,
     rng: Rng,
     member: Address,
     until: Micros,
     is_go_client: bool,
 ) {
-    let number = FIRST_CLIENT + world.probe.turn("client that stays at one endpoint");
+    let number = FIRST_CLIENT + cluster.probe.turn("client that stays at one endpoint");
     let metadata = if is_go_client { GO_CLIENT } else { &[] };
     // With a certificate, no login has to get through the degraded member.
-    let client = Client::new(world.clone(), number, TIMEOUT)
+    let client = Client::new(cluster.clone(), number, TIMEOUT)
         .certified(true)
         .as_root()
         .on_one_connection()
         .sending(metadata);
     let key = format!("endpoint/{number}").into();
-    let mut this = EndpointClient { world, client, rng, member, key, has_deleted: false, acknowledged: None };
+    let mut this =
+        EndpointClient { cluster, client, rng, member, key, has_deleted: false, acknowledged: None };
     if this.rng.chance(500_000) {
         this.watch_until(until);
     }
 
-    let pause_max = 3 * until.saturating_sub(this.world.host.now()) / WRITES_MAX;
+    let pause_max = 3 * until.saturating_sub(this.cluster.host.now()) / WRITES_MAX;
     for number in 0..WRITES_MAX {
-        if this.world.host.now() >= until {
+        if this.cluster.host.now() >= until {
             return;
         }
         // A failed write is followed by the next one at once.
         if !this.write(number).await.is_unknown() {
             this.read().await;
-            this.world.host.sleep(this.rng.below(pause_max)).await;
+            this.cluster.host.sleep(this.rng.below(pause_max)).await;
         }
     }
 }
 
 impl<H: Host> EndpointClient<H> {
     /// Returns the client, half of the time with a timeout after which it gives up long before the member would.
-    fn impatient_or_not(&self) -> Client<H> {
-        let knobs = &self.world.knobs;
+    fn with_drawn_timeout(&self) -> Client<H> {
+        let knobs = &self.cluster.knobs;
         if self.rng.chance(500_000) {
-            return self.client.patient(self.rng.between(knobs.write_time(), 2 * knobs.election()));
+            return self.client.with_timeout(self.rng.between(knobs.write_time(), 2 * knobs.election()));
         }
         self.client.clone()
     }
@@ -96,12 +98,12 @@ impl<H: Host> EndpointClient<H> {
             pb::PutRequest { key, value: label.into(), ..Default::default() }.into()
         };
         // A write at another member makes this member's watch mirror an event, or overwrites an abandoned write.
-        let member = match self.world.anywhere(&self.rng) {
+        let member = match self.cluster.anywhere(&self.rng) {
             Some(other) if self.rng.chance(200_000) => other,
             _ => self.member,
         };
-        let process = self.world.process(member);
-        let outcome = self.impatient_or_not().call(member, call).await;
+        let process = self.cluster.process(member);
+        let outcome = self.with_drawn_timeout().call(member, call).await;
         if member == self.member
             && let Some(header) = outcome.reply().and_then(|reply| reply.header())
         {
@@ -111,13 +113,13 @@ impl<H: Host> EndpointClient<H> {
     }
 
     async fn read(&self) {
-        let client = self.impatient_or_not();
+        let client = self.with_drawn_timeout();
         let get = pb::RangeRequest { key: self.key.clone(), ..Default::default() };
         match self.rng.below(10) {
             0..=4 => drop(client.call(self.member, pb::RangeRequest { serializable: true, ..get }).await),
             5 => drop(client.call(self.member, get).await),
             6 => drop(client.call(self.member, pb::HashKvRequest::default()).await),
-            7 | 8 => self.watch_until(self.world.host.now() + self.world.knobs.election()),
+            7 | 8 => self.watch_until(self.cluster.host.now() + self.cluster.knobs.election()),
             _ => self.take_snapshot(&client).await,
         }
     }
@@ -127,24 +129,24 @@ impl<H: Host> EndpointClient<H> {
         let reading = Reading { until, slow: 0, slow_until: 0, ask_progress: 0 };
         let wanted = vec![Wanted::new(create)];
         let watching = keep_watching(
-            self.world.clone(),
+            self.cluster.clone(),
             self.client.clone(),
             self.rng.clone(),
             self.member,
             wanted,
             reading,
         );
-        self.world.host.spawn(Process::WORLD, Box::pin(watching));
+        self.cluster.host.spawn(Process::SIMULATOR, Box::pin(watching));
     }
 
     /// Downloads a snapshot, which is not in the history. A member never relays it, so the member itself must have
     /// applied all that it has acknowledged.
     async fn take_snapshot(&self, client: &Client<H>) {
-        let world = &self.world;
+        let cluster = &self.cluster;
         let is_saved = back_up(client, self.member, 0).await;
         let Some((process, acknowledged)) = self.acknowledged else { return };
-        let Some(handle) = world.handle(self.member) else { return };
-        if world.process(self.member) != Some(process) {
+        let Some(handle) = cluster.handle(self.member) else { return };
+        if cluster.process(self.member) != Some(process) {
             return;
         }
 
@@ -154,9 +156,9 @@ impl<H: Host> EndpointClient<H> {
         }
         judged!("endpoint/reflection");
         if is_saved {
-            world.fail(format!(
+            cluster.fail(format!(
                 "endpoint/reflection at {}: member {} has acknowledged revision {acknowledged}, and serves a snapshot at {applied}",
-                world.time(),
+                cluster.time(),
                 self.member
             ));
         }

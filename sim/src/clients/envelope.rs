@@ -18,11 +18,11 @@ impl<H: Host> Client<H> {
     /// Sometimes builds an empty gRPC request with an alternative form of credentials, which the member must treat as
     /// equivalent to `proof`. Returns `None` if the usual form is to be sent.
     pub(super) fn unusual_envelope(&self, proof: Option<&Proof>) -> Option<Request<()>> {
-        if !self.world.has(ScenarioOption::EveryOption) || !self.world.knobs.auth {
+        if !self.cluster.has(ScenarioOption::EveryOption) || !self.cluster.knobs.auth {
             return None;
         }
         let root = Proof::Certificate(ROOT.to_owned());
-        let form = mix(self.world.host.now() ^ u64::from(self.number)) % 12;
+        let form = mix(self.cluster.host.now() ^ u64::from(self.number)) % 12;
         match (proof, form) {
             (Some(Proof::Token(token)), 0) => with_metadata(None, ("authorization", token)),
             (Some(Proof::Token(token)), 1) => {

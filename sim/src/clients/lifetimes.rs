@@ -10,7 +10,7 @@ use crate::{
         units::{Address, Micros},
     },
     check::ledger::token_probe,
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::Host,
 };
 
@@ -24,39 +24,39 @@ const POLL_INTERVAL: Micros = 500_000;
 
 /// Logs in at `member`, and uses the token there until the time `until`. The pauses between uses are mostly shorter
 /// than the token's TTL, and sometimes longer.
-pub(crate) async fn use_token<H: Host>(world: &World<H>, rng: &Rng, member: Address, until: Micros) {
-    let client = Client::for_task(world).certified(false);
-    let ttl = world.knobs.token_life().as_micros() as Micros;
-    let too_long = ttl + 2 * world.knobs.token_ttl * world.knobs.drift_ppm + 1_100_000;
+pub(crate) async fn use_token<H: Host>(cluster: &SimCluster<H>, rng: &Rng, member: Address, until: Micros) {
+    let client = Client::for_task(cluster).certified(false);
+    let ttl = cluster.knobs.token_life().as_micros() as Micros;
+    let too_long = ttl + 2 * cluster.knobs.token_ttl * cluster.knobs.drift_ppm + 1_100_000;
     let mut has_token = false;
-    while world.host.now() < until {
+    while cluster.host.now() < until {
         // A call without a response may use the token at any later time, so each failure is followed by a new login.
         if !has_token && !client.log_in(member).await {
-            world.host.sleep(POLL_INTERVAL).await;
+            cluster.host.sleep(POLL_INTERVAL).await;
             continue;
         }
-        let fits = world.host.now() + too_long < until;
+        let fits = cluster.host.now() + too_long < until;
         let pause = if fits && rng.chance(300_000) { too_long } else { rng.between(ttl / 4, ttl / 2) };
-        world.until(until.min(world.host.now() + pause)).await;
+        cluster.until(until.min(cluster.host.now() + pause)).await;
         has_token = client.call_once(member, token_probe().into()).await.reply().is_some();
     }
 }
 
 /// Grants a long lease, never renews it, and asks random members for its remaining TTL until the time `until`.
-pub(crate) async fn age_lease<H: Host>(world: &World<H>, rng: &Rng, until: Micros) {
-    let client = Client::for_task(world);
+pub(crate) async fn age_lease<H: Host>(cluster: &SimCluster<H>, rng: &Rng, until: Micros) {
+    let client = Client::for_task(cluster);
     let id = LEASES + i64::from(client.number);
     client.call_eventually(pb::LeaseGrantRequest { id, ttl: TTL }).await;
-    while world.host.now() < until
-        && let Some(member) = world.anywhere(rng)
+    while cluster.host.now() < until
+        && let Some(member) = cluster.anywhere(rng)
     {
         client.call(member, pb::LeaseTimeToLiveRequest { id, keys: false }).await;
-        world.host.sleep(rng.below(2 * POLL_INTERVAL)).await;
+        cluster.host.sleep(rng.below(2 * POLL_INTERVAL)).await;
     }
     client.revoke_eventually(id).await;
 }
 
 /// Grants a lease with the shortest TTL at `member`, and leaves it to expire.
-pub(crate) async fn grant_short_lease<H: Host>(world: &World<H>, member: Address) {
-    Client::for_task(world).call(member, pb::LeaseGrantRequest { id: 0, ttl: 1 }).await;
+pub(crate) async fn grant_short_lease<H: Host>(cluster: &SimCluster<H>, member: Address) {
+    Client::for_task(cluster).call(member, pb::LeaseGrantRequest { id: 0, ttl: 1 }).await;
 }

@@ -14,7 +14,7 @@ use super::{
 use crate::{
     base::units::{Address, Micros},
     check::{kv::types::Kv, liveness::skips_revision, locks::key_of},
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::{Host, Process},
     history::Outcome,
 };
@@ -31,8 +31,8 @@ const FOREVER: Micros = 3_600_000_000;
 const POLL_INTERVAL: Micros = 250_000;
 
 /// Waits at `member` for a lock that is never released, and gives up after `timeout`.
-pub(crate) async fn abandon_lock<H: Host>(world: &World<H>, member: Address, timeout: Micros) {
-    let waiter = Waiter::new(world, member, "abandoned");
+pub(crate) async fn abandon_lock<H: Host>(cluster: &SimCluster<H>, member: Address, timeout: Micros) {
+    let waiter = Waiter::new(cluster, member, "abandoned");
     if let Some(process) = waiter.prepare().await {
         waiter.give_up_after(process, timeout).await;
     }
@@ -42,12 +42,12 @@ pub(crate) async fn abandon_lock<H: Host>(world: &World<H>, member: Address, tim
 /// Waits at `member` for a lock or an election that is released after `held_for`. The waiter has a token if
 /// authentication is enabled.
 pub(crate) async fn await_lock<H: Host>(
-    world: &World<H>,
+    cluster: &SimCluster<H>,
     member: Address,
     held_for: Micros,
     is_election: bool,
 ) {
-    let waiter = Waiter::new(world, member, if is_election { "election" } else { "awaited" });
+    let waiter = Waiter::new(cluster, member, if is_election { "election" } else { "awaited" });
     if let Some(process) = waiter.prepare().await {
         waiter.wait_for_release(process, held_for).await;
     }
@@ -55,7 +55,7 @@ pub(crate) async fn await_lock<H: Host>(
 }
 
 struct Waiter<'a, H: Host> {
-    world: &'a World<H>,
+    cluster: &'a SimCluster<H>,
     client: Client<H>,
     member: Address,
     /// The name of the lock.
@@ -64,10 +64,10 @@ struct Waiter<'a, H: Host> {
 }
 
 impl<'a, H: Host> Waiter<'a, H> {
-    fn new(world: &'a World<H>, member: Address, name_prefix: &str) -> Self {
-        let client = Client::for_task(world);
+    fn new(cluster: &'a SimCluster<H>, member: Address, name_prefix: &str) -> Self {
+        let client = Client::for_task(cluster);
         let lease = LEASES + i64::from(client.number);
-        Self { world, name: format!("{name_prefix}{}", client.number).into(), client, member, lease }
+        Self { cluster, name: format!("{name_prefix}{}", client.number).into(), client, member, lease }
     }
 
     fn holder_key(&self) -> Bytes {
@@ -80,39 +80,39 @@ impl<'a, H: Host> Waiter<'a, H> {
         self.client.call(self.member, pb::LeaseGrantRequest { id: self.lease, ttl: TTL }).await.reply()?;
         let holder = pb::PutRequest { key: self.holder_key(), ..Default::default() };
         self.client.call(self.member, holder).await.reply()?;
-        self.world.process(self.member)
+        self.cluster.process(self.member)
     }
 
     async fn read_key(&self) -> QueueKey {
-        let Some(leader) = self.world.leader() else { return QueueKey::Unknown };
+        let Some(leader) = self.cluster.leader() else { return QueueKey::Unknown };
         read_queue_key(&self.client, leader, &self.name, self.lease).await
     }
 
     /// Returns whether the waiter's key and the holder's are both in the queue. If another client has deleted the
     /// holder's key, the waiter may have acquired the lock, and then rightly keeps its key.
     async fn waits_behind_holder(&self) -> bool {
-        let Some(leader) = self.world.leader() else { return false };
+        let Some(leader) = self.cluster.leader() else { return false };
         let holder = read_queue_key(&self.client, leader, &self.name, 0).await;
         matches!(holder, QueueKey::Queued(_)) && matches!(self.read_key().await, QueueKey::Queued(_))
     }
 
     /// Returns whether `process` still serves, and has learned that the waiter is in the queue with `key`.
     fn is_responsible(&self, process: Process, key: &Kv) -> bool {
-        self.world.is_in_service(self.member, process)
-            && !self.world.record(|history| skips_revision(history, self.member, key.create_revision))
+        self.cluster.is_in_service(self.member, process)
+            && !self.cluster.record(|history| skips_revision(history, self.member, key.create_revision))
     }
 
     async fn give_up_after(&self, process: Process, timeout: Micros) {
-        let world = self.world;
-        let impatient = self.client.patient(timeout);
+        let cluster = self.cluster;
+        let impatient = self.client.with_timeout(timeout);
         let read_halfway = async {
-            world.host.sleep(timeout / 2).await;
+            cluster.host.sleep(timeout / 2).await;
             self.read_key().await
         };
         let call = queue_for(&impatient, self.member, self.name.clone(), self.lease, false);
         let (outcome, key) = join(call, read_halfway).await;
         let QueueKey::Queued(key) = key else { return };
-        if outcome != Outcome::Unknown(Outcome::NO_ANSWER.into()) || !H::CANCELS_CALLS {
+        if outcome != Outcome::Unknown(Outcome::NO_RESPONSE.into()) || !H::CANCELS_CALLS {
             return;
         }
 
@@ -122,11 +122,11 @@ impl<'a, H: Host> Waiter<'a, H> {
                     judged!("endpoint/failed-lock");
                     return;
                 }
-                world.host.sleep(POLL_INTERVAL).await;
+                cluster.host.sleep(POLL_INTERVAL).await;
             }
         };
-        if world.eventually(deletion).await.is_none() && self.waits_behind_holder().await {
-            world.fail(format!(
+        if cluster.eventually(deletion).await.is_none() && self.waits_behind_holder().await {
+            cluster.fail(format!(
                 "endpoint/failed-lock: member {} leaves {:?} in the queue",
                 self.member, key.key
             ));
@@ -134,20 +134,20 @@ impl<'a, H: Host> Waiter<'a, H> {
     }
 
     async fn wait_for_release(&self, process: Process, held_for: Micros) {
-        let world = self.world;
-        let with_token = Client::for_task(world).certified(false);
-        if world.knobs.auth {
+        let cluster = self.cluster;
+        let with_token = Client::for_task(cluster).certified(false);
+        if cluster.knobs.auth {
             with_token.log_in(self.member).await;
         }
         // A response that the network loses would look like one that the member never sent.
-        let patient = with_token.patient(FOREVER).retransmitting();
+        let patient = with_token.with_timeout(FOREVER).retransmitting();
         let overdue = async {
-            world.host.sleep(held_for).await;
+            cluster.host.sleep(held_for).await;
             let release = pb::DeleteRangeRequest { key: self.holder_key(), ..Default::default() };
             if !self.client.call_eventually(release).await {
                 return false;
             }
-            world.eventually(self.until_nothing_is_owed(process)).await.is_none()
+            cluster.eventually(self.until_nothing_is_owed(process)).await.is_none()
         };
         let is_overdue = tokio::select! {
             biased;
@@ -160,7 +160,7 @@ impl<'a, H: Host> Waiter<'a, H> {
             is_overdue = overdue => is_overdue,
         };
         if is_overdue && matches!(self.read_key().await, QueueKey::Queued(_)) {
-            world.fail(format!(
+            cluster.fail(format!(
                 "locks/woken: lease {:x} still waits at member {}, long after the holder has left",
                 self.lease, self.member
             ));
@@ -170,9 +170,9 @@ impl<'a, H: Host> Waiter<'a, H> {
     /// Returns once `process` is found to owe the waiter no response: the waiter's key was not written by the end of
     /// the faults, or the process does not know of it.
     async fn until_nothing_is_owed(&self, process: Process) {
-        self.world.host.sleep(self.world.fault_phase_left()).await;
+        self.cluster.host.sleep(self.cluster.fault_phase_left()).await;
         loop {
-            self.world.host.sleep(POLL_INTERVAL).await;
+            self.cluster.host.sleep(POLL_INTERVAL).await;
             match self.read_key().await {
                 QueueKey::Absent => return,
                 QueueKey::Queued(key) if !self.is_responsible(process, &key) => return,

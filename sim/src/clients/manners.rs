@@ -1,5 +1,6 @@
-//! The rates at which the plan's clients misbehave in a run with [`ScenarioOption::Rude`](crate::plan::ScenarioOption::Rude), for example
-//! by duplicating or abandoning requests. The rates are generated from the seed.
+//! The rates at which the plan's clients misbehave in a run with
+//! [`ScenarioOption::Rude`](crate::plan::ScenarioOption::Rude), for example by duplicating or abandoning requests. The
+//! rates are generated from the seed.
 
 use crate::base::rng::Rng;
 

@@ -3,6 +3,7 @@
 
 pub(crate) mod api;
 pub(crate) mod bank;
+pub mod burst;
 pub mod client;
 pub(crate) mod closed_watch;
 pub(crate) mod endpoint;
@@ -10,14 +11,13 @@ mod envelope;
 pub(crate) mod lifetimes;
 pub(crate) mod lock_waiter;
 mod manners;
+mod misbehavior;
 pub mod names;
 mod passwords;
 pub(crate) mod planned;
 pub(crate) mod queues;
 pub(crate) mod quotas;
 mod redirects;
-mod rude;
-pub mod rush;
 pub mod sessions;
 pub(crate) mod slow_readers;
 pub mod stream;
@@ -28,3 +28,5 @@ mod visit;
 mod wanted;
 pub mod worker;
 pub(crate) mod workload;
+
+pub use crate::renamed::clients::*;

@@ -27,15 +27,15 @@ pub(super) fn is_planned(client: u32) -> bool {
 pub(crate) struct PlannedClients;
 
 impl<H: Host> Workload<H> for PlannedClients {
-    fn start(&Setup { world, plan, ref passwords, ref shared, .. }: &Setup<'_, H>) -> Option<Self> {
-        let metadata = if world.has(ScenarioOption::GoClients) { GO_CLIENT } else { &[] };
+    fn start(&Setup { cluster, plan, ref passwords, ref shared, .. }: &Setup<'_, H>) -> Option<Self> {
+        let metadata = if cluster.has(ScenarioOption::GoClients) { GO_CLIENT } else { &[] };
         for (steps, number) in plan.clients.iter().zip(1..) {
-            let client = Client::new(world.clone(), number, plan.knobs.patience)
+            let client = Client::new(cluster.clone(), number, plan.knobs.patience)
                 .knowing(passwords.clone())
                 .sending(metadata)
                 .certified(number <= plan.knobs.certified);
-            let worker = Worker::new(world.clone(), client, plan, shared.clone());
-            world.host.spawn(Process::WORLD, Box::pin(worker.work(steps.clone())));
+            let worker = Worker::new(cluster.clone(), client, plan, shared.clone());
+            cluster.host.spawn(Process::SIMULATOR, Box::pin(worker.work(steps.clone())));
         }
         Some(Self)
     }
@@ -45,9 +45,9 @@ impl<H: Host> Workload<H> for PlannedClients {
 pub(crate) struct Witness;
 
 impl<H: Host> Workload<H> for Witness {
-    fn start(&Setup { world, plan, settled_at, ends_at, .. }: &Setup<'_, H>) -> Option<Self> {
-        let client = Client::new(world.clone(), 0, CHECK_TIMEOUT).as_root();
-        let start_revision = match world.first_revision() {
+    fn start(&Setup { cluster, plan, settled_at, ends_at, .. }: &Setup<'_, H>) -> Option<Self> {
+        let client = Client::new(cluster.clone(), 0, CHECK_TIMEOUT).as_root();
+        let start_revision = match cluster.first_revision() {
             1 => 1,
             // An old cluster is compacted up to its first revision.
             first => first + 1,
@@ -64,8 +64,8 @@ impl<H: Host> Workload<H> for Witness {
         // The final checks may take as long as the cluster was given to recover from the faults.
         let until = ends_at + (settled_at - plan.calm_from);
         let reading = Reading { until, slow: 0, slow_until: 0, ask_progress: 1_000_000 };
-        let watching = keep_watching(world.clone(), client, rng, 1, vec![Wanted::new(create)], reading);
-        world.host.spawn(Process::WORLD, Box::pin(watching));
+        let watching = keep_watching(cluster.clone(), client, rng, 1, vec![Wanted::new(create)], reading);
+        cluster.host.spawn(Process::SIMULATOR, Box::pin(watching));
         Some(Self)
     }
 }

@@ -17,7 +17,7 @@ use crate::{
         units::{Address, Micros},
     },
     check::{kv::types::Kv, liveness::skips_revision, locks::key_of},
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::Host,
     history::{Outcome, Reply},
     plan::ScenarioOption,
@@ -64,13 +64,13 @@ pub(super) async fn read_queue_key<H: Host>(
 }
 
 /// Runs the check with a lock or an election. `serve` lists the members that can be called.
-pub(crate) async fn examine<H: Host>(world: &World<H>, seed: u64, serve: &[Address]) {
+pub(crate) async fn examine<H: Host>(cluster: &SimCluster<H>, seed: u64, serve: &[Address]) {
     let rng = Rng::of(seed, "queue");
     if serve.is_empty() {
         return;
     }
     // Lock calls don't retry after a login, so use a certificate, which does not expire.
-    let client = Client::new(world.clone(), 940, TIMEOUT).certified(true).as_root();
+    let client = Client::new(cluster.clone(), 940, TIMEOUT).certified(true).as_root();
     let member = *rng.pick(serve);
     let mut leases = Vec::new();
     for _ in 0..2 {
@@ -81,21 +81,21 @@ pub(crate) async fn examine<H: Host>(world: &World<H>, seed: u64, serve: &[Addre
         }
     }
 
-    let second = if world.has(ScenarioOption::Retries) { Some(*rng.pick(serve)) } else { None };
+    let second = if cluster.has(ScenarioOption::Retries) { Some(*rng.pick(serve)) } else { None };
     // A name that no step of a plan has.
     let name = turn_name(rng.chance(500_000), u8::MAX);
-    let queue = Queue { world, name, client, rng, member, second };
+    let queue = Queue { cluster, name, client, rng, member, second };
     if let [holder, waiter] = leases[..] {
-        world.fail_if(queue.cancel_waiter(holder, waiter).await);
+        cluster.fail_if(queue.cancel_waiter(holder, waiter).await);
     }
     for id in leases {
         queue.client.call(member, pb::LeaseRevokeRequest { id }).await;
     }
-    world.fail_if(queue.take_without_lease().await);
+    cluster.fail_if(queue.take_without_lease().await);
 }
 
 struct Queue<'a, H: Host> {
-    world: &'a World<H>,
+    cluster: &'a SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     member: Address,
@@ -106,7 +106,7 @@ struct Queue<'a, H: Host> {
 
 impl<H: Host> Queue<'_, H> {
     async fn wait(&self, lease: i64, timeout: Micros) -> Outcome {
-        queue_for(&self.client.patient(timeout), self.member, self.name.clone(), lease, false).await
+        queue_for(&self.client.with_timeout(timeout), self.member, self.name.clone(), lease, false).await
     }
 
     /// Checks that a `Lock` or `Campaign` call without a lease is granted a session lease, with the default TTL and the
@@ -125,7 +125,7 @@ impl<H: Host> Queue<'_, H> {
 
     /// Returns whether `member` got the write at `revision` in a snapshot, so that its call never learned of it.
     fn has_missed(&self, member: Address, revision: i64) -> bool {
-        self.world.record(|history| skips_revision(history, member, revision))
+        self.cluster.record(|history| skips_revision(history, member, revision))
     }
 
     /// Takes the lock with the lease `holder`, cancels a call of `waiter`, and checks that its key is removed. Returns
@@ -134,7 +134,7 @@ impl<H: Host> Queue<'_, H> {
         if !H::CANCELS_CALLS {
             return None;
         }
-        let host = &self.world.host;
+        let host = &self.cluster.host;
         let began = host.now();
         self.wait(holder, TIMEOUT).await.reply()?;
         // Time the cancellation to fall while the waiter joins the queue, reads it, or begins to watch.
@@ -142,11 +142,11 @@ impl<H: Host> Queue<'_, H> {
         let repeat = async {
             let member = self.second?;
             host.sleep(self.rng.below(commit)).await;
-            let client = self.client.patient(self.rng.below(6 * commit));
+            let client = self.client.with_timeout(self.rng.below(6 * commit));
             Some(queue_for(&client, member, self.name.clone(), waiter, true).await)
         };
         let (first, second) = join(self.wait(waiter, self.rng.below(3 * commit)), repeat).await;
-        let timed_out = Outcome::Unknown(Outcome::NO_ANSWER.into());
+        let timed_out = Outcome::Unknown(Outcome::NO_RESPONSE.into());
         if first != timed_out || second.as_ref().is_some_and(|second| *second != timed_out) {
             return None;
         }

@@ -9,12 +9,12 @@ use kontiki::error::Refusal;
 use tonic::Status;
 
 use crate::{
-    check::{Exemption, api::answers::Served, kv::request::txn_is_serializable},
+    check::{Exemption, api::responses::Served, kv::request::txn_is_serializable},
     history::{Call, Outcome},
 };
 
-/// The Go client attempts a call 100 times, and [`GO_CLIENT`](super::client::GO_CLIENT) names a timeout of a minute. With
-/// shorter holds, a client that has only this endpoint would give up before its deadline.
+/// The Go client attempts a call 100 times, and [`GO_CLIENT`](super::client::GO_CLIENT) names a timeout of a minute.
+/// With shorter holds, a client that has only this endpoint would give up before its deadline.
 const HOLD_MIN: Duration = Duration::from_millis(600);
 
 fn needs_no_leader(call: &Call) -> bool {

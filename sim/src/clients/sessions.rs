@@ -35,7 +35,7 @@ use crate::{
     },
     check::{kv::types::Kv, locks::key_of},
     clients::names::{is_election, turn_name},
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::{Host, Process},
     history::{self, Call, Held, HeldKind, Outcome, Reply},
     plan::{ScenarioOption, SessionsStep, TurnStep},
@@ -95,8 +95,8 @@ fn rewrite(key: &Bytes) -> Call {
 }
 
 /// Returns whether the history already has an operation with the request `call`.
-fn is_recorded<H: Host>(world: &World<H>, call: &Call) -> bool {
-    world.record(|history| history.ops.iter().any(|op| op.call == *call))
+fn is_recorded<H: Host>(cluster: &SimCluster<H>, call: &Call) -> bool {
+    cluster.record(|history| history.ops.iter().any(|op| op.call == *call))
 }
 
 fn deleted(key: &Bytes) -> pb::DeleteRangeRequest {
@@ -130,9 +130,9 @@ pub(crate) async fn queue_for<H: Host>(
 
     let create = put_once(&key, value.clone(), lease);
     // A stalled member repeats the call at its relay target.
-    let again = again || is_recorded(&client.world, &create) || client.world.has(ScenarioOption::Relay);
+    let again = again || is_recorded(&client.cluster, &create) || client.cluster.has(ScenarioOption::Relay);
     client.note_done_for(member, create);
-    if again && !is_recorded(&client.world, &rewrite(&key)) {
+    if again && !is_recorded(&client.cluster, &rewrite(&key)) {
         client.note_done_for(member, rewrite(&key));
     }
     if election && again {
@@ -236,7 +236,7 @@ impl<H: Host> Worker<H> {
     /// Acquires a lock or wins an election through the member's service, and holds it for a while. Then it releases the
     /// key or abandons it, as `step` says.
     pub(crate) async fn take_turn(&mut self, step: &TurnStep) {
-        let requested_at = self.world.time();
+        let requested_at = self.cluster.time();
         let Some(granted) = self.open_session(step.ttl).await else { return };
         let lease = granted.id;
         let ttl = granted.ttl as u64 * SECOND;
@@ -272,7 +272,7 @@ impl<H: Host> Worker<H> {
         })
         .await;
         for _ in 0..2 {
-            let client = self.maybe_impatient(LOCK_TIMEOUT);
+            let client = self.maybe_with_short_timeout(LOCK_TIMEOUT);
             let outcome = queue_for(&client, self.member, name.clone(), lease, again).await;
             match outcome {
                 Outcome::Ok(Reply::Lock(reply)) => {
@@ -289,15 +289,15 @@ impl<H: Host> Worker<H> {
     }
 
     async fn hold(&mut self, step: &TurnStep, queue_key: LeaderKey, expires: Micros) {
-        let from = self.world.time();
+        let from = self.cluster.time();
         let end = (from.0 + step.hold).min(expires).max(from.0);
         if step.election && step.proclaim {
-            self.world.host.sleep_until(from.0 + (end - from.0) / 2).await;
+            self.cluster.host.sleep_until(from.0 + (end - from.0) / 2).await;
             let value = format!("{} again", queue_key.lease).into();
             proclaim(&self.client, self.member, queue_key.clone(), value).await;
         }
-        self.world.host.sleep_until(end).await;
-        let until = self.world.time();
+        self.cluster.host.sleep_until(end).await;
+        let until = self.cluster.time();
         if from.0 < expires && queue_key.rev > 0 {
             self.note_held(step.election, step.name, &queue_key, from, until);
         }
@@ -331,36 +331,36 @@ impl<H: Host> Worker<H> {
             from,
             until: Some(until),
         };
-        self.world.record(|history| history.held.push(held));
+        self.cluster.record(|history| history.held.push(held));
     }
 
     /// Spawns a task that renews `leases` every `pause`, up to `times` times, and switches members when a call's
     /// outcome is unknown. Setting the returned flag stops the task.
     fn renew(&self, leases: Vec<i64>, pause: Micros, times: usize) -> Arc<AtomicBool> {
         let stop: Arc<AtomicBool> = Arc::default();
-        let world = self.world.clone();
+        let cluster = self.cluster.clone();
         let client = self.client.clone();
         let rng = self.rng.clone();
         let stopped = stop.clone();
         let until = self.until;
         let mut member = self.member;
         let work = async move {
-            let client = client.patient(pause.max(SECOND));
+            let client = client.with_timeout(pause.max(SECOND));
             for _ in 0..times {
-                world.host.sleep(pause).await;
+                cluster.host.sleep(pause).await;
                 for id in &leases {
-                    if stopped.load(Relaxed) || world.host.now() >= until {
+                    if stopped.load(Relaxed) || cluster.host.now() >= until {
                         return;
                     }
                     // Like a real client, switch to another member if this one does not respond.
                     if client.call(member, pb::LeaseKeepAliveRequest { id: *id }).await.is_unknown() {
-                        let Some(other) = world.anywhere(&rng) else { return };
+                        let Some(other) = cluster.anywhere(&rng) else { return };
                         member = other;
                     }
                 }
             }
         };
-        self.world.host.spawn(Process::WORLD, Box::pin(work));
+        self.cluster.host.spawn(Process::SIMULATOR, Box::pin(work));
         stop
     }
 
@@ -368,7 +368,7 @@ impl<H: Host> Worker<H> {
     /// them expire.
     pub(crate) fn hold_leases(&self, step: &SessionsStep) {
         let holder = LeaseHolder {
-            world: self.world.clone(),
+            cluster: self.cluster.clone(),
             client: self.client.clone(),
             rng: self.rng.clone(),
             member: self.member,
@@ -376,14 +376,14 @@ impl<H: Host> Worker<H> {
             until: self.until,
             step: step.clone(),
         };
-        self.world.host.spawn(Process::WORLD, Box::pin(holder.run()));
+        self.cluster.host.spawn(Process::SIMULATOR, Box::pin(holder.run()));
     }
 
     /// Takes a lock with the recipe of etcd's client library: each contender puts a leased key under the lock's prefix,
     /// and the oldest key holds the lock. Holds it for `hold`, and then revokes the lease.
     pub(crate) async fn lock(&mut self, name: u8, ttl: i64, hold: Micros) {
         let prefix = format!("lock{name}/");
-        let requested_at = self.world.time();
+        let requested_at = self.cluster.time();
         let Some(granted) = self.open_session(ttl).await else { return };
         let lease = granted.id;
         let own = String::from_utf8_lossy(&key_of(&turn_name(false, name), lease)).into_owned();
@@ -391,21 +391,21 @@ impl<H: Host> Worker<H> {
         // The client treats its session as over from the earliest time at which the lease may expire.
         let expires = requested_at.0 + granted.ttl as u64 * 1_000_000;
         for _ in 0..LOCK_TRIES_MAX {
-            if self.world.host.now() >= expires.min(self.until) {
+            if self.cluster.host.now() >= expires.min(self.until) {
                 break;
             }
             let Some(is_first) = self.is_first(&prefix, created).await else { continue };
             if !is_first {
-                self.world.host.sleep(LOCK_PAUSE).await;
+                self.cluster.host.sleep(LOCK_PAUSE).await;
                 continue;
             }
 
-            let from = self.world.time();
+            let from = self.cluster.time();
             let end = (from.0 + hold).min(expires);
-            self.world.host.sleep_until(end.max(from.0)).await;
-            let until = self.world.time();
+            self.cluster.host.sleep_until(end.max(from.0)).await;
+            let until = self.cluster.time();
             if from.0 < expires {
-                self.world.record(|history| {
+                self.cluster.record(|history| {
                     history.held.push(Held {
                         kind: HeldKind::Lock,
                         name: prefix.clone(),
@@ -483,7 +483,7 @@ impl<H: Host> Worker<H> {
 /// The state of the task that executes one `SessionsStep`: it grants some leases, renews them, and revokes them or lets
 /// them expire.
 struct LeaseHolder<H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     member: Address,
@@ -497,13 +497,13 @@ impl<H: Host> LeaseHolder<H> {
     async fn call(&mut self, call: impl Into<Call>) -> Outcome {
         let outcome = self.client.call(self.member, call).await;
         if outcome.is_unknown() {
-            self.member = self.world.anywhere(&self.rng).unwrap_or(self.member);
+            self.member = self.cluster.anywhere(&self.rng).unwrap_or(self.member);
         }
         outcome
     }
 
     fn is_over(&self) -> bool {
-        self.world.host.now() >= self.until
+        self.cluster.host.now() >= self.until
     }
 
     async fn run(mut self) {
@@ -526,7 +526,7 @@ impl<H: Host> LeaseHolder<H> {
         // Depending on the step, renew shortly before the leases expire, or long before.
         let pause = (self.step.ttl as u64 * SECOND / 100 * u64::from(self.step.renew_percent)).max(1_000);
         for _ in 0..self.step.renewals {
-            self.world.host.sleep(pause).await;
+            self.cluster.host.sleep(pause).await;
             if self.step.together && !self.is_over() {
                 self.client.renew_together(self.member, &leases).await;
                 continue;
@@ -539,7 +539,7 @@ impl<H: Host> LeaseHolder<H> {
             }
         }
         if self.step.late {
-            self.world.host.sleep(self.step.ttl as u64 * SECOND).await;
+            self.cluster.host.sleep(self.step.ttl as u64 * SECOND).await;
             self.renew_late(&leases).await;
         }
 
@@ -549,12 +549,12 @@ impl<H: Host> LeaseHolder<H> {
             }
             if self.step.revoke {
                 // Race the revocation with a keep-alive on a random member.
-                let member = self.world.anywhere(&self.rng).unwrap_or(self.member);
+                let member = self.cluster.anywhere(&self.rng).unwrap_or(self.member);
                 self.spawn_keep_alive(member, id);
                 self.call(pb::LeaseRevokeRequest { id }).await;
 
                 // After the revocation, every member must report that the lease is gone.
-                let member = *self.rng.pick(&self.world.addresses());
+                let member = *self.rng.pick(&self.cluster.addresses());
                 self.spawn_keep_alive(member, id);
                 self.call(pb::LeaseKeepAliveRequest { id }).await;
             }
@@ -568,7 +568,7 @@ impl<H: Host> LeaseHolder<H> {
         let renew = async move {
             client.call(member, pb::LeaseKeepAliveRequest { id }).await;
         };
-        self.world.host.spawn(Process::WORLD, Box::pin(renew));
+        self.cluster.host.spawn(Process::SIMULATOR, Box::pin(renew));
     }
 
     /// Sends many keep-alives to random members for leases that may have expired, without waiting for responses. This
@@ -576,10 +576,10 @@ impl<H: Host> LeaseHolder<H> {
     async fn renew_late(&self, leases: &[i64]) {
         for _ in 0..LATE_RENEWALS {
             for &id in leases {
-                let Some(member) = self.world.anywhere(&self.rng) else { return };
+                let Some(member) = self.cluster.anywhere(&self.rng) else { return };
                 self.spawn_keep_alive(member, id);
             }
-            self.world.host.sleep(self.rng.log_between(500, LATE_PAUSE_MAX)).await;
+            self.cluster.host.sleep(self.rng.log_between(500, LATE_PAUSE_MAX)).await;
             if self.is_over() {
                 return;
             }

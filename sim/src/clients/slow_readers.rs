@@ -1,5 +1,5 @@
-//! Puts readers where a member least expects them, in runs with [`ScenarioOption::SlowReaders`]. The usual oracles check what
-//! they get.
+//! Puts readers where a member least expects them, in runs with [`ScenarioOption::SlowReaders`]. The usual oracles
+//! check what they get.
 //!
 //! - Any client may take a response piece by piece, and wait for a compaction or a snapshot in between. A member reads
 //!   the values of a large response only as it sends them.
@@ -26,7 +26,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    cluster::world::{Occasion, SimHandle, World},
+    cluster::simulated::{Occasion, SimCluster, SimHandle},
     drivers::host::{Host, Process},
     history::Call,
     plan::{Moment, ScenarioOption},
@@ -50,32 +50,32 @@ pub(super) fn maybe_slowed<H: Host>(
     api: Api<SimHandle<H>>,
     call: &Call,
 ) -> Api<SimHandle<H>> {
-    let world = &client.world;
+    let cluster = &client.cluster;
     let may_be_large = matches!(call, Call::Range(_) | Call::Txn(_) | Call::DeleteRange(_));
-    if !may_be_large || !world.has(ScenarioOption::SlowReaders) || world.fault_phase_left() == 0 {
+    if !may_be_large || !cluster.has(ScenarioOption::SlowReaders) || cluster.fault_phase_left() == 0 {
         return api;
     }
-    let rng = Rng::of(world.host.now() ^ u64::from(client.number), "slow reader");
+    let rng = Rng::of(cluster.host.now() ^ u64::from(client.number), "slow reader");
     if client.number != CLIENT && !rng.chance(100_000) {
         return api;
     }
-    let world = world.clone();
-    internals::map_responses(api, move |body| slowed(world.clone(), rng.clone(), body))
+    let cluster = cluster.clone();
+    internals::map_responses(api, move |body| slowed(cluster.clone(), rng.clone(), body))
 }
 
-fn slowed<H: Host>(world: World<H>, rng: Rng, mut body: Body) -> Body {
+fn slowed<H: Host>(cluster: SimCluster<H>, rng: Rng, mut body: Body) -> Body {
     let frames = async_stream::stream! {
         let mut pauses = 0;
         let mut data_frames = 0;
         loop {
             if pauses < PAUSES_MAX && rng.chance(600_000) {
                 pauses += 1;
-                pause(&world, &rng).await;
+                pause(&cluster, &rng).await;
             }
             let Some(frame) = body.frame().await else { return };
             data_frames += u32::from(frame.as_ref().is_ok_and(|frame| frame.is_data()));
             if data_frames == 2 {
-                world.probe.count("response taken in pieces");
+                cluster.probe.count("response taken in pieces");
             }
             yield frame;
         }
@@ -84,38 +84,38 @@ fn slowed<H: Host>(world: World<H>, rng: Rng, mut body: Body) -> Body {
 }
 
 /// Waits for a random time within the fault phase, but only until some member has removed rows.
-async fn pause<H: Host>(world: &World<H>, rng: &Rng) {
-    let span = rng.log_between(1_000, PAUSE_MAX).min(world.fault_phase_left());
+async fn pause<H: Host>(cluster: &SimCluster<H>, rng: &Rng) {
+    let span = rng.log_between(1_000, PAUSE_MAX).min(cluster.fault_phase_left());
     tokio::select! {
         biased;
-        _ = world.moments.next(Moment::Compacts, 0) => world.probe.count("slow reader outlasted a compaction"),
-        _ = world.moments.next(Moment::Installs, 0) => world.probe.count("slow reader outlasted a snapshot"),
-        () = world.host.sleep(span) => {}
+        _ = cluster.moments.next(Moment::Compacts, 0) => cluster.probe.count("slow reader outlasted a compaction"),
+        _ = cluster.moments.next(Moment::Installs, 0) => cluster.probe.count("slow reader outlasted a snapshot"),
+        () = cluster.host.sleep(span) => {}
     }
 }
 
 /// The workload that reads all keys slowly, reads before publications, and evicts cached values.
 #[derive(Clone)]
 pub(crate) struct SlowReaders<H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     rng: Rng,
     calm_from: Micros,
 }
 
 impl<H: Host> Workload<H> for SlowReaders<H> {
-    fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
-        if !world.has(ScenarioOption::SlowReaders) {
+    fn start(&Setup { cluster, plan, .. }: &Setup<'_, H>) -> Option<Self> {
+        if !cluster.has(ScenarioOption::SlowReaders) {
             return None;
         }
         let rng = Rng::of(plan.seed, "slow readers");
-        let readers = Self { world: world.clone(), rng, calm_from: plan.calm_from };
+        let readers = Self { cluster: cluster.clone(), rng, calm_from: plan.calm_from };
         let this = readers.clone();
         let work = async move {
             let lists = join_all((0..this.rng.between(1, 6)).map(|_| this.list_slowly()));
             let evictions = join_all((0..this.rng.log_between(1, 30)).map(|_| this.evict()));
             join(join(lists, evictions), this.follow_publications()).await;
         };
-        world.host.spawn(Process::WORLD, Box::pin(work));
+        cluster.host.spawn(Process::SIMULATOR, Box::pin(work));
         Some(readers)
     }
 }
@@ -126,13 +126,13 @@ fn all_keys(serializable: bool) -> pb::RangeRequest {
 
 impl<H: Host> SlowReaders<H> {
     fn client(&self, number: u32) -> Client<H> {
-        Client::new(self.world.clone(), number, TIMEOUT).certified(true).as_root()
+        Client::new(self.cluster.clone(), number, TIMEOUT).certified(true).as_root()
     }
 
     /// Waits for a random moment in the later part of the fault phase, when there are keys, and picks a member.
     async fn some_time_and_member(&self) -> Option<Address> {
-        self.world.until(self.rng.between(self.calm_from / 2, self.calm_from)).await;
-        self.world.anywhere(&self.rng)
+        self.cluster.until(self.rng.between(self.calm_from / 2, self.calm_from)).await;
+        self.cluster.anywhere(&self.rng)
     }
 
     async fn list_slowly(&self) {
@@ -143,15 +143,15 @@ impl<H: Host> SlowReaders<H> {
 
     async fn evict(&self) {
         if let Some(member) = self.some_time_and_member().await
-            && let Some(handle) = self.world.handle(member)
+            && let Some(handle) = self.cluster.handle(member)
         {
-            self.world.probe.count("cached values evicted");
+            self.cluster.probe.count("cached values evicted");
             internals::evict_values(&handle, self.rng.log_between(1, 2_000) as usize);
         }
     }
 
     async fn follow_publications(&self) {
-        let mut occasions = self.world.occasions.subscribe();
+        let mut occasions = self.cluster.occasions.subscribe();
         let mut batches = 0;
         while batches < BATCHES_MAX
             && let Some((member, occasion)) = occasions.recv().await
@@ -160,13 +160,13 @@ impl<H: Host> SlowReaders<H> {
                 batches += 1;
                 let this = self.clone();
                 let read = async move { this.read_unpublished(member).await };
-                self.world.host.spawn(Process::WORLD, Box::pin(read));
+                self.cluster.host.spawn(Process::SIMULATOR, Box::pin(read));
             }
         }
     }
 
     async fn read_unpublished(&self, member: Address) {
-        self.world.probe.count("read before a publication");
+        self.cluster.probe.count("read before a publication");
         let client = self.client(CLIENT + 2);
         let calls: [Call; _] = [
             all_keys(true).into(),
@@ -183,10 +183,10 @@ impl<H: Host> SlowReaders<H> {
             prev_kv: true,
             ..Default::default()
         };
-        let until = self.world.host.now() + 4 * self.world.knobs.write_time();
+        let until = self.cluster.host.now() + 4 * self.cluster.knobs.write_time();
         let reading = Reading { until, slow: 0, slow_until: 0, ask_progress: 0 };
         let watching = keep_watching(
-            self.world.clone(),
+            self.cluster.clone(),
             client.clone(),
             self.rng.clone(),
             member,

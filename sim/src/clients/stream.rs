@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 pub use super::wanted::Wanted;
 use super::{
-    client::{Client, asks_who},
+    client::{Client, is_token_error},
     wanted::Phase,
 };
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
         units::{Address, CLIENTS, Micros},
     },
     check::kv::types::Kv,
-    cluster::{probe::Event, world::World},
+    cluster::{probe::Event, simulated::SimCluster},
     drivers::host::{Host, Proof},
     history::{self, WatchLog},
 };
@@ -56,24 +56,24 @@ pub struct Reading {
 /// Runs the `wanted` watches on one stream, starting at `member`, until `reading.until` or until all are finished.
 /// Whenever the stream breaks, it resumes them on a random member.
 pub async fn keep_watching<H: Host>(
-    world: World<H>,
+    cluster: SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     mut member: Address,
     mut wanted: Vec<Wanted>,
     reading: Reading,
 ) {
-    let mut at = world.host.now();
+    let mut at = cluster.host.now();
     for watch in &mut wanted {
         at += watch.wait;
         watch.phase = Phase::Due(at);
     }
     // Stop when the clients are told to leave: a client whose logins keep timing out would keep the members busy
     // forever.
-    while world.host.now() < reading.until && !world.have_clients_left() {
-        let mut stream = Stream::new(&world, &client, member, &mut wanted);
+    while cluster.host.now() < reading.until && !cluster.have_clients_left() {
+        let mut stream = Stream::new(&cluster, &client, member, &mut wanted);
         let work = stream.run(reading);
-        tokio::select! { biased; () = work => {}, () = world.host.sleep_until(reading.until) => {} }
+        tokio::select! { biased; () = work => {}, () = cluster.host.sleep_until(reading.until) => {} }
         let needs_login = stream.needs_login;
         stream.end();
 
@@ -83,9 +83,9 @@ pub async fn keep_watching<H: Host>(
         if wanted.iter().all(|watch| watch.phase == Phase::Done) {
             return;
         }
-        let Some(other) = world.anywhere(&rng) else { return };
+        let Some(other) = cluster.anywhere(&rng) else { return };
         member = other;
-        world.host.sleep(rng.between(10_000, 500_000)).await;
+        cluster.host.sleep(rng.between(10_000, 500_000)).await;
     }
 }
 
@@ -98,7 +98,7 @@ struct InFlight {
 
 /// The client's state of one watch stream to one member, from its opening until it breaks or is closed.
 struct Stream<'a, H: Host> {
-    world: &'a World<H>,
+    cluster: &'a SimCluster<H>,
     client: &'a Client<H>,
     member: Address,
     wanted: &'a mut Vec<Wanted>,
@@ -126,16 +126,21 @@ struct Stream<'a, H: Host> {
 }
 
 impl<'a, H: Host> Stream<'a, H> {
-    fn new(world: &'a World<H>, client: &'a Client<H>, member: Address, wanted: &'a mut Vec<Wanted>) -> Self {
+    fn new(
+        cluster: &'a SimCluster<H>,
+        client: &'a Client<H>,
+        member: Address,
+        wanted: &'a mut Vec<Wanted>,
+    ) -> Self {
         let (proof, user) = client.shown();
 
         Self {
-            world,
+            cluster,
             client,
             member,
             wanted,
             number: None,
-            opened: world.time(),
+            opened: cluster.time(),
             proof,
             user,
             logs: Vec::new(),
@@ -150,16 +155,16 @@ impl<'a, H: Host> Stream<'a, H> {
     /// Opens the stream and exchanges requests and responses until it breaks, all watches are finished, or the client
     /// has to log in.
     async fn run(&mut self, reading: Reading) {
-        let world = self.world;
-        let Some(delay) = world.net.passage(CLIENTS, self.member) else {
-            world.host.sleep(BREAK_TIMEOUT).await;
+        let cluster = self.cluster;
+        let Some(delay) = cluster.net.passage(CLIENTS, self.member) else {
+            cluster.host.sleep(BREAK_TIMEOUT).await;
             return;
         };
-        world.net.travel(delay).await;
-        let Some((process, api)) = world.api(self.member) else { return };
+        cluster.net.travel(delay).await;
+        let Some((process, api)) = cluster.api(self.member) else { return };
         let (requests, requests_at_member) = mpsc::unbounded_channel();
         let (responses_at_member, mut responses) = mpsc::channel(RESPONSES_MAX);
-        world.host.watch(
+        cluster.host.watch(
             process,
             self.member,
             api,
@@ -170,23 +175,23 @@ impl<'a, H: Host> Stream<'a, H> {
 
         let mut in_flight: VecDeque<InFlight> = VecDeque::new();
         let mut ended = false;
-        let mut progress_at = world.host.now() + reading.ask_progress;
-        let mut ping_next = world.host.now() + BREAK_TIMEOUT;
+        let mut progress_at = cluster.host.now() + reading.ask_progress;
+        let mut ping_next = cluster.host.now() + BREAK_TIMEOUT;
         while !(ended && in_flight.is_empty()) {
-            let now = world.host.now();
+            let now = cluster.host.now();
             let wake = self.send_due_requests(&requests, now, reading.ask_progress, &mut progress_at);
-            let waiting = world.host.sleep_until(wake.unwrap_or(now));
+            let waiting = cluster.host.sleep_until(wake.unwrap_or(now));
             let next_arrival =
-                in_flight.front().map_or(now, |first| world.net.due(first.sent_at, first.arrives_at));
+                in_flight.front().map_or(now, |first| cluster.net.due(first.sent_at, first.arrives_at));
             // `Some` if the member has sent something or ended the stream, and `None` if a response has arrived.
             let sent = tokio::select! {
                 biased;
-                () = world.host.sleep_until(next_arrival), if !in_flight.is_empty() => None,
+                () = cluster.host.sleep_until(next_arrival), if !in_flight.is_empty() => None,
                 sent = responses.recv(), if !ended && in_flight.len() < IN_FLIGHT_MAX => Some(sent),
                 () = waiting, if wake.is_some() => continue,
                 // Like gRPC's keepalive pings, give up a connection whose link is cut.
-                () = world.host.sleep_until(ping_next) => {
-                    if world.net.link(CLIENTS, self.member).cut || world.net.link(self.member, CLIENTS).cut {
+                () = cluster.host.sleep_until(ping_next) => {
+                    if cluster.net.link(CLIENTS, self.member).cut || cluster.net.link(self.member, CLIENTS).cut {
                         return;
                     }
                     ping_next += BREAK_TIMEOUT;
@@ -201,7 +206,7 @@ impl<'a, H: Host> Stream<'a, H> {
                 };
                 // A stream never skips a response, so a lost message breaks the connection.
                 let Some(next) = self.transmit(response, in_flight.back()) else {
-                    world.host.sleep(BREAK_TIMEOUT).await;
+                    cluster.host.sleep(BREAK_TIMEOUT).await;
                     return;
                 };
                 in_flight.push_back(next);
@@ -214,19 +219,19 @@ impl<'a, H: Host> Stream<'a, H> {
             if are_all_done || self.needs_login {
                 return;
             }
-            if reading.slow > 0 && world.host.now() < reading.slow_until {
-                world.host.sleep(reading.slow).await;
+            if reading.slow > 0 && cluster.host.now() < reading.slow_until {
+                cluster.host.sleep(reading.slow).await;
             }
         }
     }
 
     /// Puts `response` on the network, behind the `last` one in flight. Returns `None` if the network loses it.
     fn transmit(&self, response: pb::WatchResponse, last: Option<&InFlight>) -> Option<InFlight> {
-        let world = self.world;
-        let delay = world.net.passage(self.member, CLIENTS)?;
+        let cluster = self.cluster;
+        let delay = cluster.net.passage(self.member, CLIENTS)?;
         // A response never arrives before an earlier one.
-        let earliest = last.map_or(0, |last| world.net.due(last.sent_at, last.arrives_at));
-        let sent_at = world.host.now();
+        let earliest = last.map_or(0, |last| cluster.net.due(last.sent_at, last.arrives_at));
+        let sent_at = cluster.host.now();
         Some(InFlight { sent_at, arrives_at: earliest.max(sent_at + delay), response })
     }
 
@@ -286,8 +291,8 @@ impl<'a, H: Host> Stream<'a, H> {
                 }
                 self.wanted.push(Wanted { successors, ..next });
             }
-            let at = self.world.time();
-            self.world.record(|history| {
+            let at = self.cluster.time();
+            self.cluster.record(|history| {
                 if let Some(log) = history.watches.get_mut(log as usize) {
                     log.cancel = Some(at);
                 }
@@ -318,15 +323,15 @@ impl<'a, H: Host> Stream<'a, H> {
 
     /// Adds the watch at `position` of `self.wanted` to the history, and returns its index there.
     fn note(&mut self, position: usize) -> u64 {
-        let world = self.world;
+        let cluster = self.cluster;
         let watch = &self.wanted[position];
-        let start = if self.number.is_none() { self.opened } else { world.time() };
+        let start = if self.number.is_none() { self.opened } else { cluster.time() };
         let client = self.client.number;
         let member = self.member;
         // A watch without a start revision that has received no response can't be resumed, so it counts as a separate
         // watch.
         let resumes = if watch.create.start_revision > 0 { watch.before } else { None };
-        let log = world.record(|history| {
+        let log = cluster.record(|history| {
             let id = history.watches.len() as u64;
             history.watches.push(WatchLog {
                 user: self.user.clone(),
@@ -336,7 +341,7 @@ impl<'a, H: Host> Stream<'a, H> {
             });
             id
         });
-        world
+        cluster
             .probe
             .event(|| Event::Watch { client, text: format!("#{log} at {member}: {:?}", watch.create) });
         self.number.get_or_insert(log);
@@ -347,9 +352,9 @@ impl<'a, H: Host> Stream<'a, H> {
     fn note_progress_request(&mut self) {
         self.progress_requests += 1;
         self.backlog = UNANSWERED_MAX.min(self.backlog + 1);
-        let at = self.world.time();
+        let at = self.cluster.time();
         let live: Vec<u64> = self.wanted.iter().filter_map(Wanted::log).collect();
-        self.world.record(|history| {
+        self.cluster.record(|history| {
             for log in live {
                 if let Some(log) = history.watches.get_mut(log as usize) {
                     log.asked.push(at);
@@ -359,9 +364,9 @@ impl<'a, H: Host> Stream<'a, H> {
     }
 
     fn receive(&mut self, response: pb::WatchResponse) {
-        let world = self.world;
-        world.probe.fold(&prost::Message::encode_to_vec(&response));
-        world.probe.watch(&response);
+        let cluster = self.cluster;
+        cluster.probe.fold(&prost::Message::encode_to_vec(&response));
+        cluster.probe.watch(&response);
         judge::judged!("watch/stray");
         let recipients: Vec<u64> = if response.created {
             self.created(&response)
@@ -370,7 +375,7 @@ impl<'a, H: Host> Stream<'a, H> {
             self.backlog = self.backlog.saturating_sub(1);
             match self.progress_requests.checked_sub(1) {
                 Some(remaining) => self.progress_requests = remaining,
-                None => world.fail(format!(
+                None => cluster.fail(format!(
                     "watch/stray: member {} sent the progress of a stream to client {}, which had not requested it",
                     self.member, self.client.number
                 )),
@@ -379,16 +384,18 @@ impl<'a, H: Host> Stream<'a, H> {
         } else if let Some(&log) = self.ids.get(&response.watch_id) {
             vec![log]
         } else {
-            world.fail(format!(
+            cluster.fail(format!(
                 "watch/stray: client {} received a response for unknown watch {} on a stream of member {}",
                 self.client.number, response.watch_id, self.member
             ));
             Vec::new()
         };
 
-        let at = world.time();
+        let at = cluster.time();
         let client = self.client.number;
-        world.probe.event(|| Event::Watch { client, text: format!("#{recipients:?} receives {response:?}") });
+        cluster
+            .probe
+            .event(|| Event::Watch { client, text: format!("#{recipients:?} receives {response:?}") });
         if response.canceled && !response.created {
             self.canceled(&response);
         }
@@ -399,7 +406,7 @@ impl<'a, H: Host> Stream<'a, H> {
                 watch.create.start_revision = watch.create.start_revision.max(next);
             }
         }
-        world.record(|history| {
+        cluster.record(|history| {
             for log in recipients {
                 if let Some(log) = history.watches.get_mut(log as usize) {
                     log.responses.push((at, response.clone()));
@@ -411,10 +418,10 @@ impl<'a, H: Host> Stream<'a, H> {
     /// Handles a `created` response, which confirms or rejects the outstanding create request. Returns the history
     /// index of that watch, or nothing if none was outstanding.
     fn created(&mut self, response: &pb::WatchResponse) -> Vec<u64> {
-        let now = self.world.host.now();
+        let now = self.cluster.host.now();
         let Some(watch) = self.wanted.iter_mut().find(|watch| matches!(watch.phase, Phase::Requested(_)))
         else {
-            self.world.fail(format!(
+            self.cluster.fail(format!(
                 "watch/stray: member {} created a watch for client {}, which had not requested one",
                 self.member, self.client.number
             ));
@@ -423,7 +430,7 @@ impl<'a, H: Host> Stream<'a, H> {
         let Phase::Requested(log) = watch.phase else { return Vec::new() };
         if response.canceled {
             watch.phase = Phase::Done;
-            if asks_who(&response.cancel_reason) && self.client.is_somebody() {
+            if is_token_error(&response.cancel_reason) && self.client.is_somebody() {
                 watch.phase = Phase::Due(now);
                 self.needs_login = true;
             }
@@ -438,7 +445,7 @@ impl<'a, H: Host> Stream<'a, H> {
     /// Handles a `canceled` response. The watch is finished, unless it was compacted and is set to restart at the
     /// compacted revision.
     fn canceled(&mut self, response: &pb::WatchResponse) {
-        let now = self.world.host.now();
+        let now = self.cluster.host.now();
         let Some(watch) = self.wanted.iter_mut().find(|watch| watch.watch_id() == Some(response.watch_id))
         else {
             return;
@@ -455,10 +462,10 @@ impl<'a, H: Host> Stream<'a, H> {
     /// Records the end of the stream in the history, and schedules its unfinished watches to be resumed on the next
     /// stream.
     fn end(self) {
-        let world = self.world;
-        let ended = self.world.time();
-        let now = world.host.now();
-        world.record(|history| {
+        let cluster = self.cluster;
+        let ended = self.cluster.time();
+        let now = cluster.host.now();
+        cluster.record(|history| {
             for log in &self.logs {
                 if let Some(log) = history.watches.get_mut(*log as usize) {
                     log.ended = Some(ended);
@@ -506,16 +513,16 @@ fn decoded(raw: &kontiki::wire::RawKeyValue) -> Kv {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{drivers::storm::Executor, plan::swarm::Swarm};
+    use crate::{drivers::event_loop::Executor, plan::swarm::Swarm};
 
     fn failures(act: impl FnOnce(&mut Stream<'_, Executor>)) -> Vec<String> {
         let knobs = Swarm::default().plan(1).knobs;
-        let world = World::new(Executor::new(), knobs, 1, false);
-        let client = Client::new(world.clone(), 5, 1);
+        let cluster = SimCluster::new(Executor::new(), knobs, 1, false);
+        let client = Client::new(cluster.clone(), 5, 1);
         let mut wanted = vec![Wanted::new(pb::WatchCreateRequest::default())];
-        let mut stream = Stream::new(&world, &client, 3, &mut wanted);
+        let mut stream = Stream::new(&cluster, &client, 3, &mut wanted);
         act(&mut stream);
-        world.failures()
+        cluster.failures()
     }
 
     fn about(watch_id: i64) -> pb::WatchResponse {

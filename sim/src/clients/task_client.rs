@@ -6,7 +6,7 @@ use kontiki::wire::etcdserverpb as pb;
 use super::client::Client;
 use crate::{
     base::units::Micros,
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::Host,
     history::{Call, Outcome},
 };
@@ -18,9 +18,9 @@ const RETRY_INTERVAL: Micros = 250_000;
 
 impl<H: Host> Client<H> {
     /// Returns a new root client. It has a certificate, because a token might expire while the task waits.
-    pub(super) fn for_task(world: &World<H>) -> Self {
-        let number = FIRST_CLIENT + world.probe.turn("client of a task");
-        Self::new(world.clone(), number, TIMEOUT).certified(true).as_root()
+    pub(super) fn for_task(cluster: &SimCluster<H>) -> Self {
+        let number = FIRST_CLIENT + cluster.probe.turn("client of a task");
+        Self::new(cluster.clone(), number, TIMEOUT).certified(true).as_root()
     }
 
     /// Sends `call` to the leader until its outcome is known, which may be after the faults. Returns whether it has
@@ -29,17 +29,17 @@ impl<H: Host> Client<H> {
         let call = call.into();
         let attempts = async {
             loop {
-                if let Some(leader) = self.world.leader() {
+                if let Some(leader) = self.cluster.leader() {
                     match self.call(leader, call.clone()).await {
                         Outcome::Ok(_) => return true,
                         Outcome::Refused { .. } => return false,
                         Outcome::Unknown(_) => {}
                     }
                 }
-                self.world.host.sleep(RETRY_INTERVAL).await;
+                self.cluster.host.sleep(RETRY_INTERVAL).await;
             }
         };
-        self.world.eventually(attempts).await.unwrap_or(false)
+        self.cluster.eventually(attempts).await.unwrap_or(false)
     }
 
     /// Revokes the lease `id`, if it exists. A run ends early only without leases.

@@ -25,7 +25,7 @@ use crate::{
     cluster::{
         clock::BEGAN_UNIX_MS,
         probe,
-        world::{SimHandle, World},
+        simulated::{SimCluster, SimHandle},
     },
     drivers::{
         host::{Host, Process},
@@ -57,72 +57,72 @@ const SPEEDUP: Micros = 12;
 const CHECKED_AFTER: Micros = 6_000_000;
 
 /// Returns whether the run of `seed` has v2 clients. Runs without them show that an unused v2 store stays idle.
-pub(crate) fn are_in<H: Host>(world: &World<H>, seed: u64) -> bool {
-    if world.has(ScenarioOption::V2) {
+pub(crate) fn are_in<H: Host>(cluster: &SimCluster<H>, seed: u64) -> bool {
+    if cluster.has(ScenarioOption::V2) {
         return true;
     }
-    if world.has(ScenarioOption::EarlyEnd) {
+    if cluster.has(ScenarioOption::EarlyEnd) {
         return false;
     }
-    seed % 7 == 3 || (world.has(ScenarioOption::EveryOption) && seed % 3 == 2)
+    seed % 7 == 3 || (cluster.has(ScenarioOption::EveryOption) && seed % 3 == 2)
 }
 
 /// The workload of the v2 API.
 pub(crate) struct V2Clients<H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     /// The time until which a run that ends early must wait for the v2 oracle's verdict.
     early_end: Micros,
 }
 
 impl<H: Host> Workload<H> for V2Clients<H> {
-    fn start(&Setup { world, plan, settled_at, .. }: &Setup<'_, H>) -> Option<Self> {
-        if !are_in(world, plan.seed) {
+    fn start(&Setup { cluster, plan, settled_at, .. }: &Setup<'_, H>) -> Option<Self> {
+        if !are_in(cluster, plan.seed) {
             return None;
         }
         let early_end = plan.calm_from + CHECKED_AFTER;
-        let end = if world.has(ScenarioOption::V2) { early_end } else { settled_at };
-        world.host.spawn(Process::WORLD, Box::pin(run(world.clone(), plan.clone(), end)));
-        Some(Self { world: world.clone(), early_end })
+        let end = if cluster.has(ScenarioOption::V2) { early_end } else { settled_at };
+        cluster.host.spawn(Process::SIMULATOR, Box::pin(run(cluster.clone(), plan.clone(), end)));
+        Some(Self { cluster: cluster.clone(), early_end })
     }
 
     async fn check(self) {
-        self.world.until(self.early_end).await;
+        self.cluster.until(self.early_end).await;
     }
 }
 
 /// Runs the v2 clients until `end`, and then fails the run for each violation that the v2 oracle finds in their
 /// history.
-async fn run<H: Host>(world: World<H>, plan: Plan, end: Micros) {
+async fn run<H: Host>(cluster: SimCluster<H>, plan: Plan, end: Micros) {
     let jumps = plan.faults.iter().map(|fault| match *fault.what.inner_fault() {
         Fault::WallJump { by_ms, .. } => by_ms.max(0),
         _ => 0,
     });
-    let speedup = if world.has(ScenarioOption::V2) { SPEEDUP } else { 1 };
-    let clients = Clients { world, plan: &plan, speedup, ahead_ms: jumps.sum(), ops: Arc::default() };
+    let speedup = if cluster.has(ScenarioOption::V2) { SPEEDUP } else { 1 };
+    let clients = Clients { cluster, plan: &plan, speedup, ahead_ms: jumps.sum(), ops: Arc::default() };
     let work = async {
         join_all((0..CLIENTS).map(|number| clients.work(number))).await;
-        if clients.world.has(ScenarioOption::V2) {
+        if clients.cluster.has(ScenarioOption::V2) {
             clients.wake_watchers().await;
         }
         clients.read_and_empty().await;
     };
     tokio::select! {
         biased;
-        () = clients.world.until(end) => {}
+        () = clients.cluster.until(end) => {}
         _ = futures_util::future::join3(work, clients.witness(), clients.read_stored_events()) => {}
     }
 
     let (violations, judged) = check::v2::check(&lock(&clients.ops));
     for violation in &violations {
-        clients.world.fail(violation.to_string());
+        clients.cluster.fail(violation.to_string());
     }
     for _ in 0..judged {
-        clients.world.probe.count("v2 response judged");
+        clients.cluster.probe.count("v2 response judged");
     }
 }
 
 struct Clients<'a, H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     plan: &'a Plan,
     /// The divisor for the clients' pauses: [`SPEEDUP`] in a run with `ScenarioOption::V2`, otherwise 1.
     speedup: Micros,
@@ -136,15 +136,15 @@ impl<H: Host> Clients<'_, H> {
         let rng = Rng::of(self.plan.seed, &format!("v2 client {number}"));
         let mut last = None;
         for step in 0.. {
-            self.world.host.sleep(rng.log_between(PAUSE.0, PAUSE.1) / self.speedup).await;
-            if self.world.host.now() >= self.plan.calm_from {
+            self.cluster.host.sleep(rng.log_between(PAUSE.0, PAUSE.1) / self.speedup).await;
+            if self.cluster.host.now() >= self.plan.calm_from {
                 return;
             }
             let mut request = self.draw(&rng, format!("{number}.{step}"), last.as_ref());
-            if self.world.has(ScenarioOption::EveryOption) && rng.chance(500_000) {
+            if self.cluster.has(ScenarioOption::EveryOption) && rng.chance(500_000) {
                 self.vary(&rng, &mut request, format!("{number}.{step}"));
             }
-            if self.world.has(ScenarioOption::Revisits) && rng.chance(50_000) {
+            if self.cluster.has(ScenarioOption::Revisits) && rng.chance(50_000) {
                 self.revisit(number, &rng).await;
             }
             if let Some(Ok(event)) = self.call(number, &rng, request).await {
@@ -264,34 +264,34 @@ impl<H: Host> Clients<'_, H> {
         request.prev_index = node.modified_index;
         request.refresh = true;
         request.quorum = rng.chance(500_000);
-        let members = self.world.addresses();
+        let members = self.cluster.addresses();
         join_all(members.into_iter().map(|member| self.call_at(number, member, request.clone()))).await;
     }
 
     /// Periodically copies the v2 events from the most advanced member's backend into the history, for the oracle.
     /// Watches alone would miss TTL refreshes and some changes of hidden keys.
     async fn read_stored_events(&self) {
-        let world = &self.world;
+        let cluster = &self.cluster;
         let mut since = 1;
-        while world.has(ScenarioOption::EveryOption) {
-            world.host.sleep(READ_EVERY).await;
-            let most_advanced = world
+        while cluster.has(ScenarioOption::EveryOption) {
+            cluster.host.sleep(READ_EVERY).await;
+            let most_advanced = cluster
                 .addresses()
                 .into_iter()
-                .filter_map(|member| Some((world.handle(member)?.v2_header().etcd_index, member)))
+                .filter_map(|member| Some((cluster.handle(member)?.v2_header().etcd_index, member)))
                 .max();
             let Some((newest, member)) = most_advanced else { continue };
             if newest < since {
                 continue;
             }
 
-            let Some(tables) = world.copy_of_tables(member) else { continue };
+            let Some(tables) = cluster.copy_of_tables(member) else { continue };
             let unread = since..=newest;
             for index in unread {
                 let key = [&b"kontiki_v2/event"[..], &index.to_be_bytes()].concat();
                 let Ok(Some(row)) = tables.get(Table::Meta, &key) else { continue };
                 let event = serde_json::from_slice(&row).expect("an event's row is JSON");
-                let event = V2Response::new(world.time(), self.wall(self.ahead_ms), Ok(event));
+                let event = V2Response::new(cluster.time(), self.wall(self.ahead_ms), Ok(event));
                 lock(&self.ops).push(V2Op::stored(since, event));
                 since = index + 1;
             }
@@ -313,7 +313,7 @@ impl<H: Host> Clients<'_, H> {
             {
                 request.since = node.modified_index + 1;
             } else {
-                self.world.host.sleep(READ_EVERY).await;
+                self.cluster.host.sleep(READ_EVERY).await;
             }
         }
     }
@@ -321,19 +321,19 @@ impl<H: Host> Clients<'_, H> {
     /// Checks that a write wakes all watchers of its key. The `witness` watch can't detect a lost wake-up, because
     /// after its timeout it finds the event in the store's event history.
     async fn wake_watchers(&self) {
-        let world = &self.world;
+        let cluster = &self.cluster;
         let path = format!("{TOP}/woken");
         // Use the leader, because installing a snapshot ends a follower's watches.
-        let Some(leader) = world.leader() else { return };
-        let term = world.term(leader);
+        let Some(leader) = cluster.leader() else { return };
+        let term = cluster.term(leader);
         let mut watch = Request::new(Method::Get, &path);
         let mut put = Request::new(Method::Put, &path);
         watch.wait = true;
         put.value = "woken".into();
         let write = async {
-            world.host.sleep(READ_EVERY).await;
+            cluster.host.sleep(READ_EVERY).await;
             let written = self.call_at(CLIENTS, leader, put).await;
-            world.host.sleep(READ_EVERY).await;
+            cluster.host.sleep(READ_EVERY).await;
             matches!(written, Some(Ok(_)))
         };
         let watches = join_all((0..CLIENTS).map(|number| self.call_at(number, leader, watch.clone())));
@@ -343,8 +343,8 @@ impl<H: Host> Clients<'_, H> {
             std::future::pending().await
         };
         let is_written = tokio::select! { biased; never = watching => never, written = write => written };
-        if is_written && !are_woken && world.term(leader) == term {
-            world.fail(format!("v2/watch: a write at member {leader} has not woken all its watchers"));
+        if is_written && !are_woken && cluster.term(leader) == term {
+            cluster.fail(format!("v2/watch: a write at member {leader} has not woken all its watchers"));
         }
     }
 
@@ -354,47 +354,47 @@ impl<H: Host> Clients<'_, H> {
         let rng = Rng::of(self.plan.seed, "v2 reader");
         let mut read = Request::new(Method::Get, TOP);
         read.recursive = true;
-        read.hidden = self.world.has(ScenarioOption::EveryOption);
-        while self.world.host.now() < self.plan.calm_from + READ_FOR / self.speedup {
+        read.hidden = self.cluster.has(ScenarioOption::EveryOption);
+        while self.cluster.host.now() < self.plan.calm_from + READ_FOR / self.speedup {
             for quorum in [true, false] {
                 read.quorum = quorum;
                 self.call(0, &rng, read.clone()).await;
             }
-            self.world.host.sleep(READ_EVERY).await;
+            self.cluster.host.sleep(READ_EVERY).await;
         }
         let mut delete = Request::new(Method::Delete, TOP);
         delete.recursive = true;
         while self.call(0, &rng, delete.clone()).await.is_none() {
-            self.world.host.sleep(READ_EVERY).await;
+            self.cluster.host.sleep(READ_EVERY).await;
         }
     }
 
     /// Sends a v2 request to a random member, and records it in the v2 history. Returns `None` if the v2 store did not
     /// respond.
     async fn call(&self, number: u32, rng: &Rng, request: Request) -> Option<Result<Event, Error>> {
-        self.call_at(number, self.world.anywhere(rng)?, request).await
+        self.call_at(number, self.cluster.anywhere(rng)?, request).await
     }
 
     async fn call_at(&self, number: u32, member: Address, request: Request) -> Option<Result<Event, Error>> {
-        let world = &self.world;
+        let cluster = &self.cluster;
         let client = FIRST_CLIENT + number;
         let position = {
             let mut ops = lock(&self.ops);
-            ops.push(V2Op::new(request.clone(), world.time()));
+            ops.push(V2Op::new(request.clone(), cluster.time()));
             ops.len() - 1
         };
-        let wall_min = if world.host.now() > self.plan.calm_from { self.slowest_wall() } else { None };
-        world.probe.event(|| probe::Event::Watch { client, text: format!("v2 at {member}: {request:?}") });
+        let wall_min = if cluster.host.now() > self.plan.calm_from { self.slowest_wall() } else { None };
+        cluster.probe.event(|| probe::Event::Watch { client, text: format!("v2 at {member}: {request:?}") });
 
-        let sender = Client::new(world.clone(), client, TIMEOUT);
+        let sender = Client::new(cluster.clone(), client, TIMEOUT);
         let rpc = Rpc::with_options(|| Options::of_v2(&request));
-        let served = sender.in_member(member, |handle| serve(world.host.clone(), handle, request));
+        let served = sender.in_member(member, |handle| serve(cluster.host.clone(), handle, request));
         let Served { result, start_index, further } = served.await.flatten()?;
         rpc.ended(result.is_ok());
-        world.probe.fold(format!("{result:?}").as_bytes());
-        world.probe.event(|| probe::Event::Watch { client, text: format!("v2 at {member}: {result:?}") });
+        cluster.probe.fold(format!("{result:?}").as_bytes());
+        cluster.probe.event(|| probe::Event::Watch { client, text: format!("v2 at {member}: {result:?}") });
 
-        let mut response = V2Response::new(world.time(), self.wall(self.ahead_ms), result.clone());
+        let mut response = V2Response::new(cluster.time(), self.wall(self.ahead_ms), result.clone());
         response.wall_min = wall_min;
         response.start_index = start_index;
         response.further = further;
@@ -404,11 +404,11 @@ impl<H: Host> Clients<'_, H> {
 
     /// Returns the true wall-clock time of the simulation, plus `ahead_ms` milliseconds.
     fn wall(&self, ahead_ms: i64) -> Timestamp {
-        Timestamp((BEGAN_UNIX_MS + ahead_ms) * 1_000_000 + self.world.host.now() as i64 * 1_000)
+        Timestamp((BEGAN_UNIX_MS + ahead_ms) * 1_000_000 + self.cluster.host.now() as i64 * 1_000)
     }
 
     fn slowest_wall(&self) -> Option<Timestamp> {
-        let clocks = self.world.living().into_iter().filter_map(|member| self.world.clock(member));
+        let clocks = self.cluster.living().into_iter().filter_map(|member| self.cluster.clock(member));
         clocks.map(|clock| Timestamp(clock.unix_millis() as i64 * 1_000_000)).min()
     }
 }

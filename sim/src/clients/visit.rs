@@ -17,11 +17,11 @@ use crate::{
     base::units::{Address, Micros},
     check::{
         Exemption,
-        api::answers::{Served, State, is_linearizable},
+        api::responses::{Served, State, is_linearizable},
     },
     cluster::{
         clock::SimClock,
-        world::{SimHandle, World},
+        simulated::{SimCluster, SimHandle},
     },
     drivers::host::{Host, Process},
     history::Call,
@@ -62,9 +62,14 @@ fn state<H: Host>(handle: &SimHandle<H>, call: Option<&Call>) -> State {
 impl<H: Host> Visit<H> {
     /// Captures the state of `member` as a request arrives. `call` is the equivalent unary call, if there is one.
     /// Returns `None` if the member is not running.
-    pub fn begin(world: &World<H>, member: Address, call: Option<&Call>, wants_leader: bool) -> Option<Self> {
-        let process = world.process(member)?;
-        let handle = world.handle(member)?;
+    pub fn begin(
+        cluster: &SimCluster<H>,
+        member: Address,
+        call: Option<&Call>,
+        wants_leader: bool,
+    ) -> Option<Self> {
+        let process = cluster.process(member)?;
+        let handle = cluster.handle(member)?;
         let mut leader = handle.leader().clone();
         leader.mark_unchanged();
         let mut served = Served::default();
@@ -73,13 +78,14 @@ impl<H: Host> Visit<H> {
         served.quota_bytes = handle.limits().quota_bytes_max;
         served.request_bytes_max = handle.limits().request_bytes_max;
         if call.is_some_and(is_linearizable) {
-            let headers = world.living().into_iter().filter_map(|other| Some(world.handle(other)?.header()));
+            let headers =
+                cluster.living().into_iter().filter_map(|other| Some(cluster.handle(other)?.header()));
             let peers = headers.filter(|header| header.cluster == served.before.header.cluster);
             served.committed = peers.map(|header| header.revision.0).max().unwrap_or(0);
         }
-        let clock = world.clock(member)?;
+        let clock = cluster.clock(member)?;
         let clock_at_arrival = clock.now();
-        Some(Self { member, process, arrived: world.host.now(), clock, clock_at_arrival, leader, served })
+        Some(Self { member, process, arrived: cluster.host.now(), clock, clock_at_arrival, leader, served })
     }
 
     /// Returns how long the request has been at the member, by the member's own clock.
@@ -89,24 +95,24 @@ impl<H: Host> Visit<H> {
 
     /// Returns the member's state at the request's arrival and now. Returns `None` if the process that received the
     /// request has exited.
-    pub fn so_far(&self, world: &World<H>, call: Option<&Call>) -> Option<Served> {
-        let handle = world.handle(self.member)?;
-        if world.process(self.member) != Some(self.process) {
+    pub fn so_far(&self, cluster: &SimCluster<H>, call: Option<&Call>) -> Option<Served> {
+        let handle = cluster.handle(self.member)?;
+        if cluster.process(self.member) != Some(self.process) {
             return None;
         }
 
         let mut served = self.served.clone();
         served.after = state(&handle, call);
-        served.may_be_relayed = world.net.has_relayed(self.member, self.arrived);
+        served.may_be_relayed = cluster.net.has_relayed(self.member, self.arrived);
         // A member that stops closes the channel.
         served.leader_changed = self.leader.has_changed().unwrap_or(true);
         let was_behind = served.committed > served.before.header.revision.0;
-        if Exemption::LostDisk.applies(world.may_fork() && was_behind) {
+        if Exemption::LostDisk.applies(cluster.may_fork() && was_behind) {
             served.committed = 0;
         }
         // A restored cluster may have compactions from before the restore, which this simulated cluster has not
         // recorded.
-        served.compacted = if world.knobs.members == 0 { i64::MAX } else { world.compacted() };
+        served.compacted = if cluster.knobs.members == 0 { i64::MAX } else { cluster.compacted() };
         Some(served)
     }
 }

@@ -27,7 +27,7 @@ use crate::{
         units::{Address, Micros},
     },
     clients::names::{bounds, key, role_name, user_name},
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::{Host, Process},
     history::{Call, Outcome, Reply},
     plan::{
@@ -47,7 +47,7 @@ const SHORT_CALLS: u32 = 50_000;
 
 /// The state of one client while it executes its steps of the plan.
 pub struct Worker<H: Host> {
-    pub(crate) world: World<H>,
+    pub(crate) cluster: SimCluster<H>,
     pub(crate) client: Client<H>,
     pub(crate) rng: Rng,
     /// The member to which this client currently sends its calls.
@@ -111,20 +111,20 @@ fn first_lease_id(slot: u8) -> i64 {
 
 impl<H: Host> Worker<H> {
     /// Creates the worker for one of the plan's clients, connected to a random member.
-    pub fn new(world: World<H>, client: Client<H>, plan: &Plan, shared: Arc<Shared>) -> Self {
+    pub fn new(cluster: SimCluster<H>, client: Client<H>, plan: &Plan, shared: Arc<Shared>) -> Self {
         let rng = Rng::of(plan.seed, &format!("client {}", client.number));
-        let member = world.anywhere(&rng).expect("a cluster has members when its clients begin");
+        let member = cluster.anywhere(&rng).expect("a cluster has members when its clients begin");
         let manners =
-            if world.has(ScenarioOption::Rude) { Manners::of(plan.seed) } else { Manners::default() };
-        let seen = world.first_revision();
-        Self { world, client, rng, member, seen, written: 0, shared, manners, until: plan.calm_from }
+            if cluster.has(ScenarioOption::Rude) { Manners::of(plan.seed) } else { Manners::default() };
+        let seen = cluster.first_revision();
+        Self { cluster, client, rng, member, seen, written: 0, shared, manners, until: plan.calm_from }
     }
 
     /// Executes `steps` in order, until they are done or the fault phase ends.
     pub async fn work(mut self, steps: Vec<Step>) {
         for step in steps {
-            self.world.host.sleep(step.wait).await;
-            if self.world.host.now() >= self.until {
+            self.cluster.host.sleep(step.wait).await;
+            if self.cluster.host.now() >= self.until {
                 return;
             }
             self.step(step.action).await;
@@ -226,7 +226,7 @@ impl<H: Host> Worker<H> {
             self.grant_again(request.id, None);
         }
 
-        let outcome = self.maybe_impatient(self.client.patience).call(self.member, call).await;
+        let outcome = self.maybe_with_short_timeout(self.client.patience).call(self.member, call).await;
         match &outcome {
             Outcome::Ok(reply) => {
                 let revision = reply.header().map_or(0, |header| header.revision);
@@ -239,7 +239,7 @@ impl<H: Host> Worker<H> {
             }
             Outcome::Refused { .. } => {}
             // Like a real client, switch to another member if this one does not respond.
-            Outcome::Unknown(_) => self.member = self.world.anywhere(&self.rng).unwrap_or(self.member),
+            Outcome::Unknown(_) => self.member = self.cluster.anywhere(&self.rng).unwrap_or(self.member),
         }
         outcome
     }
@@ -255,18 +255,18 @@ impl<H: Host> Worker<H> {
         F: Future<Output: Send> + Send + 'static,
     {
         for _ in 0..ABANDONED_MAX {
-            if !self.world.has(ScenarioOption::Retries) || !self.rng.chance(rate) {
+            if !self.cluster.has(ScenarioOption::Retries) || !self.rng.chance(rate) {
                 return;
             }
-            self.world.probe.count("call abandoned and repeated");
+            self.cluster.probe.count("call abandoned and repeated");
             let delay = if self.rng.chance(300_000) { self.random_delay() } else { 0 };
             let abandoned_after = self.random_delay();
             let noticed_after = 4 * self.random_delay();
-            let client = self.client.patient(abandoned_after + noticed_after);
+            let client = self.client.with_timeout(abandoned_after + noticed_after);
             self.spawn_after(delay, call(client, self.member));
-            self.world.host.sleep(abandoned_after).await;
+            self.cluster.host.sleep(abandoned_after).await;
 
-            let mut others = self.world.addresses();
+            let mut others = self.cluster.addresses();
             others.retain(|other| *other != self.member);
             if !others.is_empty() {
                 self.member = *self.rng.pick(&others);
@@ -363,15 +363,15 @@ impl<H: Host> Worker<H> {
             if self.rng.chance(self.manners.gives_up) { Some(self.random_delay()) } else { step.span_micros };
         let reading = Reading {
             // Without a duration, the stream stays open until the run ends.
-            until: span.map_or(Micros::MAX, |span| self.world.host.now() + span),
+            until: span.map_or(Micros::MAX, |span| self.cluster.host.now() + span),
             slow: step.slow,
             slow_until: self.until,
             ask_progress: step.ask_progress,
         };
-        let world = self.world.clone();
+        let cluster = self.cluster.clone();
         let client = self.client.clone();
-        let watching = keep_watching(world, client, self.rng.clone(), self.member, wanted, reading);
-        self.world.host.spawn(Process::WORLD, Box::pin(watching));
+        let watching = keep_watching(cluster, client, self.rng.clone(), self.member, wanted, reading);
+        self.cluster.host.spawn(Process::SIMULATOR, Box::pin(watching));
     }
 
     /// Sometimes makes a watch misbehave: it requests a watch id that may be in use, and may soon be canceled so that
@@ -395,7 +395,7 @@ impl<H: Host> Worker<H> {
     fn wanted(&self, step: &WatchStep) -> Wanted {
         let (key, range_end) = bounds(step.span);
         // A separate random generator, so that the random sequences of pinned plans stay the same.
-        let rng = Rng::of(self.world.host.now(), "odd watch");
+        let rng = Rng::of(self.cluster.host.now(), "odd watch");
         let oddity = rng.below(3);
         let is_odd = !range_end.is_empty() && rng.chance(self.manners.watch_ids / 4);
         let (key, range_end) = match oddity {
@@ -420,7 +420,7 @@ impl<H: Host> Worker<H> {
     /// Requests `HashKV` at the revision `rev` from each running member in turn.
     async fn hash_all(&mut self, rev: Rev) {
         let revision = self.rev(rev);
-        for member in self.world.living() {
+        for member in self.cluster.living() {
             self.client.call(member, pb::HashKvRequest { revision }).await;
         }
     }
@@ -442,7 +442,7 @@ impl<H: Host> Worker<H> {
             self.call(pb::AuthStatusRequest {}).await;
         }
         for call in restoring_calls {
-            if self.world.host.now() < self.until {
+            if self.cluster.host.now() < self.until {
                 self.call(call).await;
             }
         }

@@ -4,11 +4,11 @@
 use std::sync::Arc;
 
 use super::{client::Passwords, quotas::Quotas, worker::Shared};
-use crate::{base::units::Micros, cluster::world::World, drivers::host::Host, plan::Plan};
+use crate::{base::units::Micros, cluster::simulated::SimCluster, drivers::host::Host, plan::Plan};
 
 /// The parameters of a run that each [`Workload`] receives when it starts.
 pub(crate) struct Setup<'a, H: Host> {
-    pub world: &'a World<H>,
+    pub cluster: &'a SimCluster<H>,
     pub plan: &'a Plan,
     /// The registry of the users' passwords, which all workloads share.
     pub passwords: Passwords,
@@ -29,8 +29,8 @@ pub(crate) trait Workload<H: Host>: Sized + Send + 'static {
     /// not use the workload.
     fn start(setup: &Setup<'_, H>) -> Option<Self>;
 
-    /// Runs the workload's own checks, and reports violations with [`World::fail`]. It is called after the faults have
-    /// ended, but members may still be recovering.
+    /// Runs the workload's own checks, and reports violations with [`SimCluster::fail`]. It is called after the faults
+    /// have ended, but members may still be recovering.
     fn check(self) -> impl Future<Output = ()> + Send + 'static {
         async {}
     }

@@ -45,8 +45,8 @@ struct State {
 }
 
 impl State {
-    fn at(&self, world: Micros) -> Micros {
-        let passed = world.saturating_sub(self.since);
+    fn at(&self, virtual_time: Micros) -> Micros {
+        let passed = virtual_time.saturating_sub(self.since);
         // Fast path: most clocks do not drift, and the time is read very often.
         if self.rate == TRUE_RATE {
             return self.base + passed;
@@ -101,17 +101,17 @@ impl<H: Host> SimClock<H> {
     pub(crate) fn timer(&self, duration: Duration) -> impl Future<Output = ()> + Send + 'static {
         let own = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX / 2);
         let rate = self.lock().rate;
-        let world = match rate {
+        let virtual_time = match rate {
             TRUE_RATE => own,
             rate => (u128::from(own) * u128::from(TRUE_RATE) / u128::from(rate)) as u64,
         };
-        let at = self.host.now().saturating_add(world);
+        let at = self.host.now().saturating_add(virtual_time);
         self.host.sleep_until(at)
     }
 
-    /// Converts the virtual time `world` to a reading of this member's monotonic clock.
-    pub fn at(&self, world: Micros) -> Instant {
-        Instant(self.lock().at(world) / 1000)
+    /// Converts the virtual time `virtual_time` to a reading of this member's monotonic clock.
+    pub fn at(&self, virtual_time: Micros) -> Instant {
+        Instant(self.lock().at(virtual_time) / 1000)
     }
 }
 

@@ -11,7 +11,7 @@ use kontiki::{
 };
 use prost::Message;
 
-use crate::check::promises::Record;
+use crate::check::invariants::Record;
 
 /// The value of `walpb.Record.type` for a log entry. The constants below are etcd's other record types.
 const ENTRY: i64 = 2;

@@ -1,7 +1,7 @@
 //! The simulated cluster: members with their disks, backends and clocks, and the network between them.
 //!
-//! [`seams`] implements the I/O traits through which the production server uses the simulated machines. [`world`] is
-//! the interface through which the rest of the simulator starts, crashes and inspects members.
+//! [`seams`] implements the I/O traits through which the production server uses the simulated machines. [`simulated`]
+//! is the interface through which the rest of the simulator starts, crashes and inspects members.
 
 pub mod backend;
 pub(crate) mod bucket;
@@ -17,8 +17,10 @@ pub(crate) mod observer;
 pub mod pace;
 pub mod probe;
 pub mod seams;
+pub mod simulated;
 mod table_files;
 pub mod threads;
 pub(crate) mod truth;
 pub(crate) mod volume;
-pub mod world;
+
+pub use crate::renamed::cluster::*;

@@ -1,5 +1,5 @@
-//! Reports each action of a member to the invariant checker (`Promises`) at the moment when it happens. It also checks
-//! that a member could restart from what its disk would hold after a power loss.
+//! Reports each action of a member to the invariant checker (`Invariants`) at the moment when it happens. It also
+//! checks that a member could restart from what its disk would hold after a power loss.
 //!
 //! The observer takes no lock of the simulated cluster or the network, so both may call it while they hold theirs.
 
@@ -25,7 +25,7 @@ use crate::{
     base::{fiber::atomically, lock::lock, units::Micros},
     check::{
         Exemption,
-        promises::{Broken, DurableLog, Kept, Promises, Request, Started},
+        invariants::{Broken, DurableLog, Invariants, Kept, Request, Started},
     },
     history::{self, Call, Configuration, LogFact, Reply},
 };
@@ -36,7 +36,7 @@ use crate::{
 pub(crate) struct Observer(Arc<Mutex<State>>);
 
 struct State {
-    promises: Promises,
+    invariants: Invariants,
     /// The storage and clock of each running member, by member id.
     machines: BTreeMap<u64, Machine>,
     now: Box<dyn Fn() -> Micros + Send>,
@@ -123,7 +123,7 @@ impl Machine {
 
     fn changed(
         &mut self,
-        promises: &mut Promises,
+        invariants: &mut Invariants,
         now: history::Micros,
         node: u64,
         event: DiskEvent<'_>,
@@ -140,7 +140,9 @@ impl Machine {
                 let text = format!("{node:x} has given {} its name before it was synced", path.display());
                 return Err(Broken { rule: "disk/rename", text });
             }
-            DiskEvent::Renamed(_) | DiskEvent::Removed => return self.can_restart(node, promises.log(node)),
+            DiskEvent::Renamed(_) | DiskEvent::Removed => {
+                return self.can_restart(node, invariants.log(node));
+            }
         };
         // The member has just written this record, so no bit rot has reached it.
         if !was_stuck && let Some(why) = self.wal.undecodable() {
@@ -149,9 +151,9 @@ impl Machine {
         if records.is_empty() {
             return Ok(());
         }
-        let snapshot = promises.log(node).snapshot().last;
-        promises.synced(now, node, records)?;
-        let log = promises.log(node);
+        let snapshot = invariants.log(node).snapshot().last;
+        invariants.synced(now, node, records)?;
+        let log = invariants.log(node);
         if log.snapshot().last == snapshot {
             return Ok(());
         }
@@ -172,9 +174,9 @@ impl State {
 impl Observer {
     /// Creates an observer for a cluster whose clock rates differ by at most `drift_ppm` parts per million.
     pub fn new(now: impl Fn() -> Micros + Send + 'static, probe: Probe, drift_ppm: u64) -> Self {
-        let promises = Promises::new(drift_ppm);
+        let invariants = Invariants::new(drift_ppm);
         let machines = BTreeMap::new();
-        Self(Arc::new(Mutex::new(State { promises, machines, now: Box::new(now), probe, broken: None })))
+        Self(Arc::new(Mutex::new(State { invariants, machines, now: Box::new(now), probe, broken: None })))
     }
 
     /// Returns the first invariant violation, if there has been one.
@@ -190,15 +192,15 @@ impl Observer {
 
     /// Runs the invariant check `event` for the member `node`, and records its violation. It is skipped while the
     /// member is starting, because a start is checked as a whole when it completes.
-    fn judge(&self, node: u64, event: impl FnOnce(&mut Promises, &mut Machine, history::Micros) -> Kept) {
+    fn judge(&self, node: u64, event: impl FnOnce(&mut Invariants, &mut Machine, history::Micros) -> Kept) {
         let state = &mut *lock(&self.0);
-        let is_judged = state.broken.is_none() && state.promises.runs(node);
+        let is_judged = state.broken.is_none() && state.invariants.runs(node);
         if !is_judged {
             return;
         }
         let Some(machine) = state.machines.get_mut(&node) else { return };
         let now = history::Micros((state.now)());
-        let verdict = atomically(|| event(&mut state.promises, machine, now));
+        let verdict = atomically(|| event(&mut state.invariants, machine, now));
         state.note(now, verdict);
     }
 
@@ -210,9 +212,9 @@ impl Observer {
             return;
         }
         let now = history::Micros((state.now)());
-        let mut verdict = state.promises.started(now, node, started);
+        let mut verdict = state.invariants.started(now, node, started);
         if verdict.is_ok() {
-            verdict = machine.can_restart(node, state.promises.log(node));
+            verdict = machine.can_restart(node, state.invariants.log(node));
         }
         state.note(now, verdict);
         state.machines.insert(node, machine);
@@ -222,8 +224,8 @@ impl Observer {
     pub fn stopped(&self, node: u64) {
         let mut state = lock(&self.0);
         let Some(machine) = state.machines.remove(&node) else { return };
-        if state.promises.runs(node) {
-            state.promises.stopped(node);
+        if state.invariants.runs(node) {
+            state.invariants.stopped(node);
         }
         drop(state);
         machine.disk.unobserve();
@@ -233,29 +235,29 @@ impl Observer {
     /// invariant checks have stopped.
     pub fn with_log<T>(&self, node: u64, inspect: impl FnOnce(&DurableLog) -> T) -> Option<T> {
         let state = lock(&self.0);
-        if state.broken.is_some() || !state.promises.runs(node) {
+        if state.broken.is_some() || !state.invariants.runs(node) {
             return None;
         }
-        Some(inspect(state.promises.log(node)))
+        Some(inspect(state.invariants.log(node)))
     }
 
     pub fn disk_changed(&self, node: u64, event: DiskEvent<'_>) {
-        self.judge(node, |promises, machine, now| machine.changed(promises, now, node, event));
+        self.judge(node, |invariants, machine, now| machine.changed(invariants, now, node, event));
     }
 
     /// Checks the Raft messages that one member is about to pass to its transport.
     pub fn sent(&self, messages: &[Message]) {
         let Some(first) = messages.first() else { return };
-        self.judge(first.from.0, |promises, machine, now| {
+        self.judge(first.from.0, |invariants, machine, now| {
             let clock = (machine.clock)();
-            messages.iter().try_for_each(|message| promises.sent(now, message, clock))
+            messages.iter().try_for_each(|message| invariants.sent(now, message, clock))
         });
     }
 
     /// Records that the transport of `member` has reported the process of `peer` as gone.
     pub fn finds_gone(&self, member: NodeId, peer: NodeId) {
-        self.judge(member.0, |promises, _, _| {
-            promises.finds_gone(member.0, peer.0);
+        self.judge(member.0, |invariants, _, _| {
+            invariants.finds_gone(member.0, peer.0);
             Ok(())
         });
     }
@@ -274,20 +276,20 @@ impl Observer {
 
     /// Records that `message` has reached the member `to`.
     fn received(&self, to: NodeId, message: &Message) {
-        self.judge(to.0, |promises, machine, _| {
-            promises.received(to.0, message, (machine.clock)());
+        self.judge(to.0, |invariants, machine, _| {
+            invariants.received(to.0, message, (machine.clock)());
             Ok(())
         });
     }
 
     pub fn applied(&self, node: u64, last: LogFact, revision: Option<i64>, config: Option<Configuration>) {
-        self.judge(node, |promises, _, now| promises.applied(now, node, last, revision, config));
+        self.judge(node, |invariants, _, now| invariants.applied(now, node, last, revision, config));
     }
 
     /// Records that a member, while starting, has replayed the entries up to `index` that its flushed backend lacked.
     pub fn replayed(&self, node: u64, index: u64, config: Option<Configuration>) {
-        self.judge(node, |promises, _, _| {
-            promises.applied_during_start(node, index, config);
+        self.judge(node, |invariants, _, _| {
+            invariants.applied_during_start(node, index, config);
             Ok(())
         });
     }
@@ -295,8 +297,8 @@ impl Observer {
     /// Reports that the member `node` has replaced its backend with a snapshot, and checks the index that is durable
     /// there.
     pub fn installed(&self, node: u64) {
-        self.judge(node, |promises, machine, _| {
-            promises.installed(node, applied_index(&machine.tables.crash(0)))
+        self.judge(node, |invariants, machine, _| {
+            invariants.installed(node, applied_index(&machine.tables.crash(0)))
         });
     }
 
@@ -304,8 +306,8 @@ impl Observer {
     /// or `None` if the member is not being checked.
     pub fn request(&self, node: u64, call: &Call) -> Option<Request> {
         let mut request = None;
-        self.judge(node, |promises, _, now| {
-            request = Some(promises.request(now, node, call));
+        self.judge(node, |invariants, _, now| {
+            request = Some(invariants.request(now, node, call));
             Ok(())
         });
         request
@@ -314,6 +316,6 @@ impl Observer {
     /// Checks the successful response to `request` at the moment when it leaves the member.
     pub fn response(&self, request: Option<Request>, reply: &Reply) {
         let Some(request) = request else { return };
-        self.judge(request.node(), |promises, _, now| promises.response(now, &request, reply));
+        self.judge(request.node(), |invariants, _, now| invariants.response(now, &request, reply));
     }
 }

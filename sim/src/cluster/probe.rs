@@ -208,9 +208,9 @@ impl Probe {
         self.lock().counts.clone()
     }
 
-    /// Returns the event counts at the end of a run, together with how often each oracle exemption (`Exemption`) was used.
-    /// Resets this thread's exemption counts.
-    pub(crate) fn counts_with_excuses(&self) -> BTreeMap<&'static str, u64> {
+    /// Returns the event counts at the end of a run, together with how often each oracle exemption (`Exemption`) was
+    /// used. Resets this thread's exemption counts.
+    pub(crate) fn counts_with_exemptions(&self) -> BTreeMap<&'static str, u64> {
         let mut counts = self.counts();
         for (exemption, count) in Exemption::take_counts() {
             counts.insert(exemption.key(), count);

@@ -14,8 +14,8 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::{
+    event_loop::Executor,
     host::{Host, Process, Proof, Renewed, Work},
-    storm::Executor,
     streams::{Opening, Parts},
 };
 use crate::{
@@ -32,7 +32,7 @@ pub enum AnyHost {
     EventLoop(Executor),
     /// The madsim driver, which also runs the production listeners and HTTP clients.
     #[cfg(madsim)]
-    Madsim(super::whole::MadsimHost),
+    Madsim(super::madsim_driver::MadsimHost),
 }
 
 /// Evaluates `$call` with `$host` bound to the driver that the `AnyHost` `$any` wraps.

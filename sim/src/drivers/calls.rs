@@ -74,7 +74,7 @@ pub(super) async fn serve_watch<M: MemberApi>(
     let rpc = Rpc::of("Watch");
     let requests = rpc.sending(requests).map(Ok);
     match api.watch_over(with_proof(Box::pin(requests), proof.as_ref())).await {
-        Ok(served) => forward(served.into_inner().inspect(|result| rpc.answered(result)), responses).await,
+        Ok(served) => forward(served.into_inner().inspect(|result| rpc.responded(result)), responses).await,
         Err(status) => drop(responses.send(Err(status)).await),
     }
 }
@@ -130,7 +130,7 @@ macro_rules! dispatch {
             $(Call::$name(request) => {
                 let rpc = Rpc::with(stringify!($name), &request);
                 let result = $service::$method($api, $envelope.map(|()| request)).await;
-                rpc.answered(&result);
+                rpc.responded(&result);
                 result.map(|response| Reply::from(response.into_inner()))
             })*
             $($other => $other_body,)*
@@ -204,5 +204,5 @@ pub(super) async fn renew<M: MemberApi>(
     let rpc = Rpc::of("LeaseKeepAlive");
     let requests = rpc.sending(renewals(leases)).map(Ok).boxed();
     let responses = api.keep_alive_over(envelope.map(|()| requests)).await?.into_inner();
-    Ok(responses.take(count).inspect(|result| rpc.answered(result)).collect().await)
+    Ok(responses.take(count).inspect(|result| rpc.responded(result)).collect().await)
 }

@@ -313,8 +313,8 @@ mod tests {
     use crate::{
         base::lock::lock,
         drivers::{
+            event_loop::{Executor, Order},
             host::Process,
-            storm::{Executor, Order},
         },
     };
 
@@ -339,7 +339,7 @@ mod tests {
                 }
                 *lock(&done) += 1;
             };
-            executor.spawn(Process::WORLD, task(&executor, "counter", counting));
+            executor.spawn(Process::SIMULATOR, task(&executor, "counter", counting));
         }
         executor.run(&Rng::of(0, "order"), Order::Turn, executor.sleep(2_000_000));
         end();

@@ -27,7 +27,7 @@ pub struct Process(pub u32);
 
 impl Process {
     /// The process of the simulator's own tasks, such as clients and faults. It is never killed or paused.
-    pub const WORLD: Self = Self(0);
+    pub const SIMULATOR: Self = Self(0);
 }
 
 /// Wraps `message` in a gRPC request that carries the client's credentials `proof`, in the form in which a handler

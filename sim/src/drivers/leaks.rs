@@ -9,7 +9,7 @@
 //! | unbiased `select!` | every `select!` is `biased` (`tests/tidy/style.rs`) |
 //! | threads | the event-loop driver has one thread for each run; nothing in a run starts another |
 //! | memory addresses | nothing is ordered or hashed by them |
-//! | wake-up order of `tokio::sync::watch`, which uses thread-local randomness | the event-loop driver sorts the ready tasks before it picks one ([`super::storm::Executor`]); each madsim run has its own process |
+//! | wake-up order of `tokio::sync::watch`, which uses thread-local randomness | the event-loop driver sorts the ready tasks before it picks one ([`super::event_loop::Executor`]); each madsim run has its own process |
 //! | statics | members share no mutable statics; runs share only the empty stacks of finished fibers |
 //! | thread-locals of a task that is paused in the middle of a poll | a pause saves and restores the only one, that of `async_stream` |
 //!

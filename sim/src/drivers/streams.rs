@@ -87,7 +87,7 @@ pub(super) async fn pump<T>(
             Some(message) => message.map(part),
             None => Ok(Part::End),
         };
-        rpc.answered(&next);
+        rpc.responded(&next);
         let is_last = matches!(next, Ok(Part::End) | Err(_));
         permit.send(next);
         if is_last {

@@ -17,7 +17,7 @@ use crate::{
         units::{Address, Micros, address_of},
     },
     check::Exemption,
-    cluster::world::End,
+    cluster::simulated::End,
     drivers::host::{Host, Process},
 };
 
@@ -41,8 +41,8 @@ struct Operator {
 /// convergence, member identity and write availability. Stops at the first violation.
 pub(super) async fn run(pods: Pods, plan: Plan) {
     let client = Client::new(pods.clone());
-    pods.host.spawn(Process::WORLD, Box::pin(pods.clone().kubelet()));
-    pods.host.spawn(Process::WORLD, Box::pin(client.clone().write(Rng::of(plan.seed, "managed writes"))));
+    pods.host.spawn(Process::SIMULATOR, Box::pin(pods.clone().kubelet()));
+    pods.host.spawn(Process::SIMULATOR, Box::pin(client.clone().write(Rng::of(plan.seed, "managed writes"))));
     let mut replicas = 0;
     let mut ids = Vec::new();
     for (number, episode) in plan.episodes().iter().enumerate() {

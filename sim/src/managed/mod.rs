@@ -30,7 +30,7 @@ use crate::{
     cluster::knobs,
     drivers::{
         AnyHost,
-        storm::{Executor, Order},
+        event_loop::{Executor, Order},
     },
 };
 

@@ -15,7 +15,7 @@ use kontiki::{
         Member,
         managed::{List, Probe as Request, Report, Urls},
     },
-    runtime::Question,
+    runtime::LeaderRequest,
     server::{
         Exit,
         api::MemberApi as _,
@@ -40,12 +40,12 @@ use crate::{
         backend::SimBackend,
         clock::{SimClock, TRUE_RATE},
         moments::Moments,
-        net::{Answering, Net, Served},
+        net::{Net, ResponseFuture, Served},
         pace::Pace,
         probe::Probe,
         seams::SimRuntime,
+        simulated::{DATA, End, SimHandle, name},
         threads::Stops,
-        world::{DATA, End, SimHandle, name},
     },
     drivers::{
         AnyHost,
@@ -145,9 +145,9 @@ impl Transport for Probes {
 struct PeerPort(Handle);
 
 impl Served for PeerPort {
-    fn answer(&self, question: Question) -> Answering {
+    fn answer(&self, request: LeaderRequest) -> ResponseFuture {
         let handle = self.0.clone();
-        Box::pin(async move { handle.answer_as_leader(&question).await })
+        Box::pin(async move { handle.serve_as_leader(&request).await })
     }
 
     fn cluster(&self) -> (ClusterId, Vec<Member>) {
@@ -481,7 +481,7 @@ impl Pods {
             Ok(()) = signalled => {}
         }
         manager.leave().await;
-        handle.hand_over().await;
+        handle.transfer_leadership().await;
         running.stop().await;
         handle.close().await;
         Ok(None)
@@ -529,6 +529,6 @@ impl Pods {
             self.kill(address, End::Kill, 0);
         }
         let State { violations, log, .. } = std::mem::take(&mut *self.state());
-        Outcome { violations, log, counts: self.probe.counts_with_excuses(), hash: self.probe.hash() }
+        Outcome { violations, log, counts: self.probe.counts_with_exemptions(), hash: self.probe.hash() }
     }
 }

@@ -21,10 +21,10 @@ impl<H: Host> Nemesis<H> {
     /// logs. All of them matter, because a member that has not learned of a removal still asks the removed member for
     /// its vote.
     fn views_without(&self, member: Address) -> Vec<Vec<Address>> {
-        let world = &self.world;
-        let mut views = vec![self.world.voters()];
-        for other in world.living().into_iter().filter(|other| *other != member && self.is_sound(*other)) {
-            let own = [world.voters_known_to(other), world.voters_after_replay(other)];
+        let cluster = &self.cluster;
+        let mut views = vec![self.cluster.voters()];
+        for other in cluster.living().into_iter().filter(|other| *other != member && self.is_sound(*other)) {
+            let own = [cluster.voters_known_to(other), cluster.voters_after_replay(other)];
             views.extend(own.into_iter().filter(|voters| voters.contains(&other)));
         }
         views
@@ -35,8 +35,9 @@ impl<H: Host> Nemesis<H> {
         // A learner that may be promoted at any time raises the quorum, but may not be able to contribute to it.
         let promoting = lock(&self.promoting).clone();
         let mut voters_max = voters.len();
-        for address in self.world.living() {
-            if !voters.contains(&address) && self.world.id(address).is_some_and(|id| promoting.contains(&id))
+        for address in self.cluster.living() {
+            if !voters.contains(&address)
+                && self.cluster.id(address).is_some_and(|id| promoting.contains(&id))
             {
                 voters_max += 1;
             }
@@ -61,10 +62,10 @@ impl<H: Host> Nemesis<H> {
     /// disk, and nobody has requested its removal.
     fn is_sound(&self, member: Address) -> bool {
         let leaving = lock(&self.leaving).clone();
-        self.world.runs(member)
-            && !self.world.waits(member)
-            && self.world.living().contains(&member)
-            && !self.world.excused().contains(&member)
-            && self.world.id(member).is_some_and(|id| !leaving.contains(&id))
+        self.cluster.runs(member)
+            && !self.cluster.waits(member)
+            && self.cluster.living().contains(&member)
+            && !self.cluster.exempt_members().contains(&member)
+            && self.cluster.id(member).is_some_and(|id| !leaving.contains(&id))
     }
 }

@@ -23,8 +23,8 @@ use crate::{
         client::{Client, ROOT},
     },
     cluster::{
+        simulated::SimCluster,
         truth::{QuotaLimits, quota_rows},
-        world::World,
     },
     drivers::host::{Host, Process},
     history::{self, Call, Op, Outcome, Reply},
@@ -41,17 +41,17 @@ fn everything() -> pb::RangeRequest {
     pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() }
 }
 
-/// Adds a read to the history of `world` that began at `start`, and has returned the `state` of a backup just now.
+/// Adds a read to the history of `cluster` that began at `start`, and has returned the `state` of a backup just now.
 fn record_backup_read<H: Host>(
-    world: &World<H>,
+    cluster: &SimCluster<H>,
     start: history::Micros,
     range: pb::RangeRequest,
     state: pb::RangeResponse,
 ) {
     // The backup was read from the member's handle: with root's rights, and without any client's token.
     let user = Some(ROOT.to_owned());
-    let end = Some(world.time());
-    world.record(|history| {
+    let end = Some(cluster.time());
+    cluster.record(|history| {
         let id = history.ops.len() as u64;
         let call = range.into();
         let outcome = Outcome::Ok(state.into());
@@ -60,8 +60,8 @@ fn record_backup_read<H: Host>(
 }
 
 /// Returns the quotas in the backend of `member`, by their prefixes. There are none if the backend can't be read.
-fn stored_quotas<H: Host>(world: &World<H>, member: Address) -> BTreeMap<Bytes, QuotaLimits> {
-    let Some(tables) = world.copy_of_tables(member) else { return BTreeMap::new() };
+fn stored_quotas<H: Host>(cluster: &SimCluster<H>, member: Address) -> BTreeMap<Bytes, QuotaLimits> {
+    let Some(tables) = cluster.copy_of_tables(member) else { return BTreeMap::new() };
     quota_rows(&tables).unwrap_or_default()
 }
 
@@ -69,13 +69,13 @@ impl<H: Host> Nemesis<H> {
     /// Takes a backup from `member`, sleeping `pause` after each chunk, restores it into a separate cluster, and checks
     /// the result. The backup must contain everything that the member had shown to clients before.
     pub(super) async fn back_up(&self, member: Address, pause: Micros) {
-        let world = &self.world;
-        let Some(process) = world.process(member) else { return };
-        let quotas_before = stored_quotas(world, member);
+        let cluster = &self.cluster;
+        let Some(process) = cluster.process(member) else { return };
+        let quotas_before = stored_quotas(cluster, member);
         let count = pb::RangeRequest { count_only: true, ..everything() };
         let Outcome::Ok(Reply::Range(before)) = self.operator.call(member, count).await else { return };
         let seen = before.header.unwrap_or_default();
-        let start = world.time();
+        let start = cluster.time();
         let Some(file) = self.save(member, process, pause).await else {
             Exemption::BackupInterrupted.count();
             return;
@@ -83,14 +83,14 @@ impl<H: Host> Nemesis<H> {
 
         let restored = self.restored.fetch_add(1, Relaxed);
         let address = RESTORED_AT.start + restored % RESTORED_AT.len() as Address;
-        let new = world.beside();
+        let new = cluster.beside();
         if let Err(fault) = restore(&new, address, &file) {
-            world.fail(format!("backup/whole: it can't be restored: {fault}"));
+            cluster.fail(format!("backup/whole: it can't be restored: {fault}"));
             return;
         }
         // Copy this count, because the restored cluster's counters are dropped with it.
         if new.probe.counts().contains_key("power lost in a restore") {
-            world.probe.count("restore with each power loss");
+            cluster.probe.count("restore with each power loss");
         }
         self.check_quotas(member, process, &quotas_before, &stored_quotas(&new, address));
 
@@ -112,9 +112,9 @@ impl<H: Host> Nemesis<H> {
                 Exemption::BackupLeaseEnded.count();
             }
             (Some(Reply::LeaseLeases(leases)), Some(Reply::Range(mut state)), Some(_)) => {
-                world.probe.count("backup restored");
-                world.fail_if(backup::stale(&seen, &state));
-                world.fail_if(backup::leaseless(&leases, &state));
+                cluster.probe.count("backup restored");
+                cluster.fail_if(backup::stale(&seen, &state));
+                cluster.fail_if(backup::leaseless(&leases, &state));
                 // Present the restored state to the oracles as a read of the original cluster, made while the backup
                 // was taken.
                 state.header = Some(pb::ResponseHeader {
@@ -122,13 +122,13 @@ impl<H: Host> Nemesis<H> {
                     member_id: Op::NOBODY.into(),
                     ..seen
                 });
-                record_backup_read(world, start, range, state);
+                record_backup_read(cluster, start, range, state);
             }
-            _ => world
+            _ => cluster
                 .fail(format!("backup/serves: the cluster restored at {address} does not serve requests")),
         }
         for failure in new.failures() {
-            world.fail(failure);
+            cluster.fail(failure);
         }
         new.end();
     }
@@ -141,9 +141,9 @@ impl<H: Host> Nemesis<H> {
         before: &BTreeMap<Bytes, QuotaLimits>,
         restored: &BTreeMap<Bytes, QuotaLimits>,
     ) {
-        let world = &self.world;
-        let after = stored_quotas(world, member);
-        if world.process(member) != Some(process) {
+        let cluster = &self.cluster;
+        let after = stored_quotas(cluster, member);
+        if cluster.process(member) != Some(process) {
             return;
         }
         for (prefix, limits) in &after {
@@ -151,9 +151,9 @@ impl<H: Host> Nemesis<H> {
                 continue;
             }
             judge::judged!("quota/kept");
-            world.probe.count("quota: restored from a backup");
+            cluster.probe.count("quota: restored from a backup");
             if restored.get(prefix) != Some(limits) {
-                world.fail(format!("quota/kept: a restored backup lacks {limits:?} for {prefix:?}"));
+                cluster.fail(format!("quota/kept: a restored backup lacks {limits:?} for {prefix:?}"));
             }
         }
     }
@@ -161,28 +161,28 @@ impl<H: Host> Nemesis<H> {
     /// Downloads a backup from `member` chunk by chunk, sleeping `pause` after each. Returns `None` if the download
     /// fails or is incomplete, or if `process` has been replaced.
     async fn save(&self, member: Address, process: Process, pause: Micros) -> Option<Vec<u8>> {
-        let world = &self.world;
-        let handle = world.handle(member)?;
+        let cluster = &self.cluster;
+        let handle = cluster.handle(member)?;
         // A restarted member may not know yet that what it had shown is committed.
-        if world.process(member)? != process {
+        if cluster.process(member)? != process {
             return None;
         }
         // Go through the gRPC endpoint: only that knows what the member has shown through a relay target.
-        if world.net.has_relayed(member, 0) {
+        if cluster.net.has_relayed(member, 0) {
             let file = fetch_backup(&self.operator, member, pause).await?;
-            if world.process(member) != Some(process) {
+            if cluster.process(member) != Some(process) {
                 return None;
             }
             return Some(file);
         }
 
         let (reply, begun) = oneshot::channel();
-        world.host.spawn(process, Box::pin(async move { drop(reply.send(handle.snapshot().await)) }));
+        cluster.host.spawn(process, Box::pin(async move { drop(reply.send(handle.snapshot().await)) }));
         let mut body = begun.await.ok()?.ok()?;
         let mut file = Vec::new();
         while let Some(chunk) = body.pieces.recv().await {
             file.extend_from_slice(&chunk);
-            world.host.sleep(pause).await;
+            cluster.host.sleep(pause).await;
         }
         if file.len() as u64 != body.bytes {
             return None;
@@ -193,17 +193,17 @@ impl<H: Host> Nemesis<H> {
 
 /// Disarms the CORRUPT alarms of a restored member, as an operator would. As in etcd, a restore keeps the alarms of its
 /// backup.
-async fn disarm_corrupt<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
-    let Some(Ok(alarms)) = world.copy_of_tables(member).map(|tables| Alarms::load(&tables)) else { return };
+async fn disarm_corrupt<H: Host>(cluster: &SimCluster<H>, client: &Client<H>, member: Address) {
+    let Some(Ok(alarms)) = cluster.copy_of_tables(member).map(|tables| Alarms::load(&tables)) else { return };
     for alarm in alarms.get(AlarmKind::Corrupt) {
-        call_until_ok(world, client, member, disarm_request(alarm.member.0, pb::AlarmType::Corrupt)).await;
+        call_until_ok(cluster, client, member, disarm_request(alarm.member.0, pb::AlarmType::Corrupt)).await;
     }
 }
 
 /// Retries `call` on `member`, the only member of a restored cluster, until it succeeds. Returns `None` after
 /// `TRIES_MAX` attempts.
 async fn call_until_ok<H: Host>(
-    world: &World<H>,
+    cluster: &SimCluster<H>,
     client: &Client<H>,
     member: Address,
     call: impl Into<Call>,
@@ -213,13 +213,13 @@ async fn call_until_ok<H: Host>(
         if let Outcome::Ok(reply) = client.call(member, call.clone()).await {
             return Some(reply);
         }
-        world.host.sleep(RETRY_INTERVAL).await;
+        cluster.host.sleep(RETRY_INTERVAL).await;
     }
     None
 }
 
 /// Restores the backup `file` at `address`, as the only member of the cluster `new`.
-fn restore<H: Host>(new: &World<H>, address: Address, file: &[u8]) -> Result<(), Fault> {
+fn restore<H: Host>(new: &SimCluster<H>, address: Address, file: &[u8]) -> Result<(), Fault> {
     judge::judged!("backup/whole");
     let disk = MemDisk::new();
     let path = "/backup";

@@ -7,7 +7,7 @@ use super::{Nemesis, rot};
 use crate::{
     base::units::{Address, Micros},
     check::Exemption,
-    cluster::{flaw::Flaw, world::End},
+    cluster::{flaw::Flaw, simulated::End},
     drivers::host::Host,
     plan::ScenarioOption,
 };
@@ -16,8 +16,8 @@ impl<H: Host> Nemesis<H> {
     /// Injects `Fault::Rot` into `member`. The upper bits of `offset` choose between bit rot while the member is down,
     /// corruption while it runs, and the loss of its state hash.
     pub(super) async fn rot(&self, member: Address, (file, offset, mask): (u64, u64, u8), down: Micros) {
-        let world = &self.world;
-        let options = self.world.integrity();
+        let cluster = &self.cluster;
+        let options = self.cluster.integrity();
         // With the default interval between consistency checks, the repair would fall into the liveness phase.
         let is_checked = options.repair && options.check_interval != Duration::ZERO;
         let damage = rot::rot(file, offset, mask);
@@ -27,7 +27,7 @@ impl<H: Host> Nemesis<H> {
                 return;
             }
             4 | 5 if is_checked => {
-                let bits = if world.has(ScenarioOption::VariedFaults) { self.rng.bits() } else { 0 };
+                let bits = if cluster.has(ScenarioOption::VariedFaults) { self.rng.bits() } else { 0 };
                 Some(Flaw::WrongRow(bits))
             }
             6 if is_checked => Some(Flaw::BadBlock),
@@ -40,33 +40,33 @@ impl<H: Host> Nemesis<H> {
             }
         };
 
-        if Exemption::AlreadyDamaged.applies(world.excused().contains(&member))
-            || world.handle(member).is_none()
+        if Exemption::AlreadyDamaged.applies(cluster.exempt_members().contains(&member))
+            || cluster.handle(member).is_none()
             || !self.may_lose(member)
         {
             return;
         }
         match flaw {
             Some(flaw) => {
-                world.probe.count(if flaw == Flaw::BadBlock { "unreadable tables" } else { "wrong row" });
-                world.set_flaw(member, Some(flaw));
+                cluster.probe.count(if flaw == Flaw::BadBlock { "unreadable tables" } else { "wrong row" });
+                cluster.set_flaw(member, Some(flaw));
             }
-            None if self.hit(member, damage) => world.probe.count("damage while its member runs"),
+            None if self.hit(member, damage) => cluster.probe.count("damage while its member runs"),
             None => return,
         }
-        world.excuse_from_starting(member);
+        cluster.exempt_from_starting(member);
         self.supervise(member).await;
     }
 
     async fn lose_state_hash(&self, member: Address, down: Micros) {
-        let world = &self.world;
-        if world.handle(member).is_none() {
+        let cluster = &self.cluster;
+        if cluster.handle(member).is_none() {
             return;
         }
-        world.crash(member, End::Kill);
-        world.probe.count("state hash lost");
-        world.lose_state_hash(member);
+        cluster.crash(member, End::Kill);
+        cluster.probe.count("state hash lost");
+        cluster.lose_state_hash(member);
         self.wait(down).await;
-        world.start(member);
+        cluster.start(member);
     }
 }

@@ -14,13 +14,13 @@ impl<H: Host> Nemesis<H> {
         let nemesis = self.clone();
         let rng = Rng::of(plan.seed, "lost responses");
         self.spawn(async move {
-            let world = &nemesis.world;
-            world.until(rng.below(nemesis.calm_from)).await;
-            let Some(member) = world.anywhere(&rng) else { return };
-            world.probe.count("responses lost");
-            world.net.set_link(member, CLIENTS, |link| link.cut = true);
+            let cluster = &nemesis.cluster;
+            cluster.until(rng.below(nemesis.calm_from)).await;
+            let Some(member) = cluster.anywhere(&rng) else { return };
+            cluster.probe.count("responses lost");
+            cluster.net.set_link(member, CLIENTS, |link| link.cut = true);
             nemesis.wait(rng.log_between(1_000, 2_000_000)).await;
-            world.net.set_link(member, CLIENTS, |link| link.cut = false);
+            cluster.net.set_link(member, CLIENTS, |link| link.cut = false);
         });
     }
 }

@@ -38,13 +38,13 @@ use crate::{
         units::{Address, CLIENTS, Micros},
     },
     clients::{
+        burst::{self, Burst},
         client::Client,
-        rush::{self, Rush},
     },
     cluster::{
         clock::TRUE_RATE,
         probe::Event,
-        world::{End, World},
+        simulated::{End, SimCluster},
     },
     drivers::host::{Host, Process},
     history::Op,
@@ -66,7 +66,7 @@ struct PickedFollower {
 /// Injects the faults of a plan into a simulated cluster, and performs operator actions such as membership changes.
 #[derive(Clone)]
 pub struct Nemesis<H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     operator: Client<H>,
     rng: Rng,
     /// The end of the fault phase. No fault lasts beyond this time.
@@ -93,14 +93,14 @@ pub struct Nemesis<H: Host> {
 
 impl<H: Host> Nemesis<H> {
     /// Creates the nemesis for one run of `plan`. It injects nothing until [`Self::unleash`] is called.
-    pub fn new(world: World<H>, plan: &Plan) -> Self {
-        let operator = Client::new(world.clone(), Op::OPERATOR, CALL_TIMEOUT).as_root();
+    pub fn new(cluster: SimCluster<H>, plan: &Plan) -> Self {
+        let operator = Client::new(cluster.clone(), Op::OPERATOR, CALL_TIMEOUT).as_root();
         let rng = Rng::of(plan.seed, "nemesis");
         Self {
             operator,
             rng,
             calm_from: plan.calm_from,
-            world,
+            cluster,
             changing: Arc::default(),
             leaving: Arc::default(),
             promoting: Arc::default(),
@@ -114,25 +114,25 @@ impl<H: Host> Nemesis<H> {
 
     /// Schedules all faults of `plan`, and those of the run's scenario options, as background tasks.
     pub fn unleash(&self, plan: &Plan) {
-        if self.world.has(ScenarioOption::Aftershocks) {
-            self.world.begin_aftershocks(Rng::of(plan.seed, "aftershocks"), plan.calm_from);
+        if self.cluster.has(ScenarioOption::Aftershocks) {
+            self.cluster.begin_aftershocks(Rng::of(plan.seed, "aftershocks"), plan.calm_from);
         }
-        if self.world.has(ScenarioOption::Takeovers) {
+        if self.cluster.has(ScenarioOption::Takeovers) {
             self.plan_takeovers(plan);
         }
-        if self.world.has(ScenarioOption::LostResponses) {
+        if self.cluster.has(ScenarioOption::LostResponses) {
             self.plan_lost_responses(plan);
         }
-        if self.world.has(ScenarioOption::NameServerFaults) {
+        if self.cluster.has(ScenarioOption::NameServerFaults) {
             self.plan_name_server_faults(plan);
         }
-        if self.world.has(ScenarioOption::EtcdSnapshots) && !self.world.has(ScenarioOption::Transport) {
-            self.world.net.send_etcd_snapshots(true);
+        if self.cluster.has(ScenarioOption::EtcdSnapshots) && !self.cluster.has(ScenarioOption::Transport) {
+            self.cluster.net.send_etcd_snapshots(true);
         }
         for fault in &plan.faults {
             let nemesis = self.clone();
             let fault = fault.clone();
-            let host = self.world.host.clone();
+            let host = self.cluster.host.clone();
             let work = async move {
                 host.sleep_until(fault.at).await;
                 if host.now() < nemesis.calm_from {
@@ -151,7 +151,7 @@ impl<H: Host> Nemesis<H> {
         let in_flight = self.in_flight.clone();
         in_flight.fetch_add(1, Relaxed);
         let counted = work.map(move |()| _ = in_flight.fetch_sub(1, Relaxed));
-        self.world.host.spawn(Process::WORLD, Box::pin(counted));
+        self.cluster.host.spawn(Process::SIMULATOR, Box::pin(counted));
     }
 
     /// Returns whether all faults and operator actions have finished. Operators may still be busy in the liveness
@@ -162,8 +162,8 @@ impl<H: Host> Nemesis<H> {
 
     /// Returns the member that `who` names at this moment, or `None` if no such member is expected to serve.
     fn resolve_target(&self, who: Who) -> Option<Address> {
-        let living = self.world.living();
-        let leader = self.world.leader();
+        let living = self.cluster.living();
+        let leader = self.cluster.leader();
         match who {
             Who::At(address) if living.contains(&address) => Some(address),
             Who::At(_) => None,
@@ -177,7 +177,7 @@ impl<H: Host> Nemesis<H> {
             Who::Follower => {
                 let followers: Vec<Address> = living.into_iter().filter(|a| Some(*a) != leader).collect();
                 let mut picked = lock(&self.picked);
-                let now = self.world.host.now();
+                let now = self.cluster.host.now();
                 if followers.is_empty() {
                     return None;
                 }
@@ -191,33 +191,33 @@ impl<H: Host> Nemesis<H> {
 
     /// Returns the time at which a fault ends that begins now, and lasts for `span` or to the end of the fault phase.
     fn end_after(&self, span: Micros) -> Micros {
-        (self.world.host.now() + span).min(self.calm_from)
+        (self.cluster.host.now() + span).min(self.calm_from)
     }
 
     async fn wait(&self, span: Micros) {
-        self.world.host.sleep_until(self.end_after(span)).await;
+        self.cluster.host.sleep_until(self.end_after(span)).await;
     }
 
     fn note(&self, member: Address, fault: &Fault) {
-        self.world.probe.count(fault.name());
-        self.world.probe.hit(fault.name(), self.state_of(member));
-        self.world.probe.event(|| Event::Fault { member, text: format!("{fault:?}") });
+        self.cluster.probe.count(fault.name());
+        self.cluster.probe.hit(fault.name(), self.state_of(member));
+        self.cluster.probe.event(|| Event::Fault { member, text: format!("{fault:?}") });
     }
 
     /// Returns the state of `member` for the coverage report, such as "leader" or "down". Address 0 gives "all".
     fn state_of(&self, member: Address) -> &'static str {
-        match self.world.handle(member) {
+        match self.cluster.handle(member) {
             _ if member == 0 => "all",
-            None if self.world.runs(member) => "starting",
+            None if self.cluster.runs(member) => "starting",
             None => "down",
-            Some(_) if self.world.learns(member) => "learner",
-            Some(_) if self.world.leader() == Some(member) => "leader",
+            Some(_) if self.cluster.learns(member) => "learner",
+            Some(_) if self.cluster.leader() == Some(member) => "leader",
             Some(_) => "follower",
         }
     }
 
     fn note_end(&self, member: Address, fault: &Fault) {
-        self.world.probe.event(|| Event::Fault { member, text: format!("end of {}", fault.name()) });
+        self.cluster.probe.event(|| Event::Fault { member, text: format!("end of {}", fault.name()) });
     }
 
     /// Returns a boxed future that injects `fault`. Boxing allows the recursion when one fault contains another.
@@ -248,7 +248,7 @@ impl<H: Host> Nemesis<H> {
             Fault::Split { side, span } => self.split(fault, side, *span).await,
             Fault::Seesaw { rounds, span, back } => {
                 for _ in 0..*rounds {
-                    let old_leader = self.world.leader();
+                    let old_leader = self.cluster.leader();
                     self.split(fault, &self.minority_of_the_leader(), *span).await;
                     if *back {
                         self.transfer_back(old_leader);
@@ -258,9 +258,9 @@ impl<H: Host> Nemesis<H> {
             }
             Fault::CutLink { from, to, span } => {
                 self.note(0, fault);
-                self.world.net.set_link(*from, *to, |link| link.cut = true);
+                self.cluster.net.set_link(*from, *to, |link| link.cut = true);
                 self.wait(*span).await;
-                self.world.net.set_link(*from, *to, |link| link.cut = false);
+                self.cluster.net.set_link(*from, *to, |link| link.cut = false);
             }
             Fault::Trap { on, skip, after, what } => {
                 self.wait_for(*on, *skip, *after, (**what).clone()).await
@@ -268,7 +268,7 @@ impl<H: Host> Nemesis<H> {
             Fault::Weather { link, span } => self.weather(fault, *link, *span).await,
             Fault::MoveLeader { to } => self.move_leader(fault, *to).await,
             Fault::Join { learner, promote } => {
-                let address = self.world.free_address();
+                let address = self.cluster.free_address();
                 self.exclusively(address, self.join(fault, address, *learner, *promote)).await;
             }
             one => unreachable!("{one:?} is one member's"),
@@ -277,28 +277,28 @@ impl<H: Host> Nemesis<H> {
 
     /// Injects a fault that targets `member`, and returns when the fault has ended.
     async fn member_fault(&self, fault: &Fault, member: Address) {
-        let world = &self.world;
+        let cluster = &self.cluster;
         match fault {
             Fault::Crash { power, down, .. } => {
                 // Lose power in the middle of a disk write, if there is one.
                 if *power && self.rng.chance(400_000) {
-                    if let Some(disk) = world.disk(member) {
+                    if let Some(disk) = cluster.disk(member) {
                         disk.crash_at(disk.operations() + self.rng.below(3));
                     }
                     self.wait(self.rng.log_between(100, 20_000)).await;
                 }
-                world.crash(member, if *power { End::Power } else { End::Kill });
+                cluster.crash(member, if *power { End::Power } else { End::Kill });
                 self.wait(*down).await;
                 // Another operator must not replace the member meanwhile.
                 self.exclusively(member, self.start_without_disk(member)).await;
-                world.start(member);
+                cluster.start(member);
             }
             Fault::CrashLoop { rounds, up, .. } => self.crash_loop(member, *rounds, *up).await,
             Fault::Pause { span, .. } => {
-                if let Some(process) = world.process(member) {
-                    world.host.pause(process, true);
+                if let Some(process) = cluster.process(member) {
+                    cluster.host.pause(process, true);
                     self.wait(*span).await;
-                    world.resume(process);
+                    cluster.resume(process);
                 }
             }
             Fault::Isolate { inbound, outbound, span, .. } => {
@@ -307,14 +307,14 @@ impl<H: Host> Nemesis<H> {
                 self.isolate(member, *inbound, *outbound, false);
             }
             Fault::ClockRate { rate, span, .. } => {
-                if let Some(clock) = world.clock(member) {
+                if let Some(clock) = cluster.clock(member) {
                     clock.set_rate(*rate);
                     self.wait(*span).await;
                     clock.set_rate(TRUE_RATE);
                 }
             }
             Fault::WallJump { by_ms, .. } => {
-                if let Some(clock) = world.clock(member) {
+                if let Some(clock) = cluster.clock(member) {
                     clock.jump_wall(*by_ms);
                 }
             }
@@ -340,8 +340,8 @@ impl<H: Host> Nemesis<H> {
             }
             Fault::Rush { pause, span, looks, leases, .. } => {
                 let until = self.end_after(*span);
-                let burst = Rush { hit: member, looks: *looks, leases: *leases, pause: *pause, until };
-                rush::rush(world.clone(), self.rng.clone(), burst).await;
+                let burst = Burst { hit: member, looks: *looks, leases: *leases, pause: *pause, until };
+                burst::burst(cluster.clone(), self.rng.clone(), burst).await;
             }
             other => self.disk_fault(other, member).await,
         }
@@ -350,27 +350,27 @@ impl<H: Host> Nemesis<H> {
     /// Injects a fault into the disk of `member`. A fault that could destroy data is skipped unless the other members
     /// hold that data.
     async fn disk_fault(&self, fault: &Fault, member: Address) {
-        let world = &self.world;
-        let Some(disk) = world.disk(member) else { return };
-        let Some(pace) = world.pace(member) else { return };
+        let cluster = &self.cluster;
+        let Some(disk) = cluster.disk(member) else { return };
+        let Some(pace) = cluster.pace(member) else { return };
         match fault {
             Fault::CrashInDisk { operation, down, .. } => {
                 disk.crash_at(disk.operations() + operation);
                 self.wait(*down).await;
-                world.crash(member, End::Power);
-                world.start(member);
+                cluster.crash(member, End::Power);
+                cluster.start(member);
             }
             Fault::Stall { span, .. } => pace.stall(self.end_after(*span)),
             Fault::SlowDisk { sync, span, .. } => {
                 pace.set_sync(*sync);
                 self.wait(*span).await;
-                pace.set_sync(world.knobs.sync);
+                pace.set_sync(cluster.knobs.sync);
             }
             Fault::DiskError { operation, errno, down, .. } if self.may_lose(member) => {
                 // The member may exit, but all that it has acknowledged is on the disk; only the failed write is not.
-                let was_sound = !world.excused().contains(&member);
-                world.excuse_from_starting(member);
-                world.set_faulty_disk(member, true);
+                let was_sound = !cluster.exempt_members().contains(&member);
+                cluster.exempt_from_starting(member);
+                cluster.set_faulty_disk(member, true);
                 if self.rng.chance(300_000) {
                     pace.set_full(true);
                 } else {
@@ -378,15 +378,15 @@ impl<H: Host> Nemesis<H> {
                 }
                 self.wait(*down).await;
                 // A power loss discards what the page cache keeps of the failed write.
-                world.crash(member, End::Power);
+                cluster.crash(member, End::Power);
                 disk.heal();
                 pace.set_full(false);
-                world.set_faulty_disk(member, false);
+                cluster.set_faulty_disk(member, false);
                 if was_sound {
                     // The failed write was never acknowledged, so the member is intact and must not exit again.
-                    world.forgive(member);
+                    cluster.forgive(member);
                 }
-                world.start(member);
+                cluster.start(member);
             }
             Fault::Rot { file, offset, mask, down, .. } => {
                 self.rot(member, (*file, *offset, *mask), *down).await;
@@ -395,7 +395,7 @@ impl<H: Host> Nemesis<H> {
                 self.damage(member, rot::misdirect(*from, *to), *down).await;
             }
             Fault::LoseTables { down, .. } => {
-                self.damage(member, rot::lose_tables(world.clone(), member), *down).await
+                self.damage(member, rot::lose_tables(cluster.clone(), member), *down).await
             }
             // Skip the fault if the other members can't do without this member's data.
             Fault::DiskError { .. } => {}
@@ -404,34 +404,34 @@ impl<H: Host> Nemesis<H> {
     }
 
     async fn crash_loop(&self, member: Address, rounds: u8, up: Micros) {
-        let world = &self.world;
-        let Some(clock) = world.clock(member) else { return };
+        let cluster = &self.cluster;
+        let Some(clock) = cluster.clock(member) else { return };
         let began = clock.unix_millis();
         for _ in 0..rounds {
-            if world.host.now() >= self.calm_from || !world.living().contains(&member) {
+            if cluster.host.now() >= self.calm_from || !cluster.living().contains(&member) {
                 return;
             }
-            let loses_power = world.has(ScenarioOption::VariedFaults) && self.rng.chance(400_000);
-            world.crash(member, if loses_power { End::Power } else { End::Kill });
+            let loses_power = cluster.has(ScenarioOption::VariedFaults) && self.rng.chance(400_000);
+            cluster.crash(member, if loses_power { End::Power } else { End::Kill });
             clock.jump_wall(began as i64 - clock.unix_millis() as i64);
-            world.start(member);
+            cluster.start(member);
             self.wait(up).await;
         }
     }
 
     async fn crash_all(&self, fault: &Fault, power: bool, down: Micros) {
         self.note(0, fault);
-        for member in self.world.living() {
-            self.world.crash(member, if power { End::Power } else { End::Kill });
+        for member in self.cluster.living() {
+            self.cluster.crash(member, if power { End::Power } else { End::Kill });
         }
         self.wait(down).await;
-        for member in self.world.living() {
-            self.world.start(member);
+        for member in self.cluster.living() {
+            self.cluster.start(member);
         }
     }
 
     fn isolate(&self, member: Address, inbound: bool, outbound: bool, cut: bool) {
-        let others = self.world.addresses().into_iter().filter(|other| *other != member);
+        let others = self.cluster.addresses().into_iter().filter(|other| *other != member);
         for other in others.chain([CLIENTS]) {
             // A member that is cut off from its peers often remains reachable for clients.
             if other == CLIENTS {
@@ -443,10 +443,10 @@ impl<H: Host> Nemesis<H> {
                 }
             }
             if inbound {
-                self.world.net.set_link(other, member, |link| link.cut = cut);
+                self.cluster.net.set_link(other, member, |link| link.cut = cut);
             }
             if outbound {
-                self.world.net.set_link(member, other, |link| link.cut = cut);
+                self.cluster.net.set_link(member, other, |link| link.cut = cut);
             }
         }
     }
@@ -454,12 +454,12 @@ impl<H: Host> Nemesis<H> {
     /// Applies `change` to the links from all other members to `member` if `inbound` is set, and to the reverse links
     /// if `outbound` is set.
     fn set_links(&self, member: Address, (inbound, outbound): (bool, bool), change: impl Fn(&mut Link)) {
-        for other in self.world.addresses().into_iter().filter(|other| *other != member) {
+        for other in self.cluster.addresses().into_iter().filter(|other| *other != member) {
             if inbound {
-                self.world.net.set_link(other, member, &change);
+                self.cluster.net.set_link(other, member, &change);
             }
             if outbound {
-                self.world.net.set_link(member, other, &change);
+                self.cluster.net.set_link(member, other, &change);
             }
         }
     }
@@ -467,24 +467,24 @@ impl<H: Host> Nemesis<H> {
     async fn lag(&self, member: Address, ways: (bool, bool), worse: Link, span: Micros) {
         self.set_links(member, ways, |link| *link = Link { cut: link.cut, ..worse });
         self.wait(span).await;
-        let usual = self.world.net.usual();
+        let usual = self.cluster.net.usual();
         self.set_links(member, ways, |link| *link = Link { cut: link.cut, ..usual });
     }
 
     /// Waits for the trigger event `on`, ignoring the first `skip` occurrences, and injects the fault `what` after a
     /// further `after` microseconds. Does nothing if the fault phase ends first.
     async fn wait_for(&self, on: Moment, skip: u64, after: Micros, what: Fault) {
-        let trigger = self.world.moments.next(on, skip);
+        let trigger = self.cluster.moments.next(on, skip);
         let triggered_in = tokio::select! {
             biased;
             member = trigger => member.ok(),
-            () = self.world.host.sleep_until(self.calm_from) => None,
+            () = self.cluster.host.sleep_until(self.calm_from) => None,
         };
         let Some(member) = triggered_in else { return };
 
         self.wait(after).await;
-        if self.world.host.now() < self.calm_from {
-            self.world.probe.count("fault at a moment");
+        if self.cluster.host.now() < self.calm_from {
+            self.cluster.probe.count("fault at a moment");
             let triggered = Self { triggered_in: Some(member), ..self.clone() };
             triggered.boxed(what).await;
         }
@@ -500,11 +500,11 @@ impl<H: Host> Nemesis<H> {
 
     /// Cuts or restores all links between the members in `side` and the other members.
     fn set_partition(&self, side: &[Address], cut: bool) {
-        let all = self.world.addresses();
+        let all = self.cluster.addresses();
         for &a in all.iter().filter(|a| side.contains(a)) {
             for &b in all.iter().filter(|b| !side.contains(b)) {
-                self.world.net.set_link(a, b, |link| link.cut = cut);
-                self.world.net.set_link(b, a, |link| link.cut = cut);
+                self.cluster.net.set_link(a, b, |link| link.cut = cut);
+                self.cluster.net.set_link(b, a, |link| link.cut = cut);
             }
         }
     }
@@ -512,10 +512,10 @@ impl<H: Host> Nemesis<H> {
     /// Picks one side of a partition: the leader and a random set of other members, as long as they stay a minority.
     /// Empty if there is no leader.
     fn minority_of_the_leader(&self) -> Vec<Address> {
-        let Some(leader) = self.world.leader() else { return Vec::new() };
+        let Some(leader) = self.cluster.leader() else { return Vec::new() };
         let mut side = vec![leader];
-        for member in self.world.living().into_iter().filter(|member| *member != leader) {
-            if (side.len() + 1) * 2 < self.world.living().len() && self.rng.chance(500_000) {
+        for member in self.cluster.living().into_iter().filter(|member| *member != leader) {
+            if (side.len() + 1) * 2 < self.cluster.living().len() && self.rng.chance(500_000) {
                 side.push(member);
             }
         }
@@ -524,25 +524,25 @@ impl<H: Host> Nemesis<H> {
 
     /// Asks the current leader to transfer leadership back to `old_leader`, without waiting for the response.
     fn transfer_back(&self, old_leader: Option<Address>) {
-        let Some(leader) = self.world.leader() else { return };
+        let Some(leader) = self.cluster.leader() else { return };
         let Some(old_leader) = old_leader else { return };
-        let Some(NodeId(target_id)) = self.world.id(old_leader) else { return };
+        let Some(NodeId(target_id)) = self.cluster.id(old_leader) else { return };
         if old_leader == leader {
             return;
         }
 
         let operator = self.operator.clone();
         let transfer = async move { drop(operator.call(leader, pb::MoveLeaderRequest { target_id }).await) };
-        self.world.host.spawn(Process::WORLD, Box::pin(transfer));
+        self.cluster.host.spawn(Process::SIMULATOR, Box::pin(transfer));
     }
 
     async fn weather(&self, fault: &Fault, worse: Link, span: Micros) {
         self.note(0, fault);
-        let ends: Vec<Address> = self.world.addresses().into_iter().chain([CLIENTS]).collect();
+        let ends: Vec<Address> = self.cluster.addresses().into_iter().chain([CLIENTS]).collect();
         self.set_link_quality(&ends, worse);
         self.wait(span).await;
         // Read the default again: if the liveness phase has begun meanwhile, it is better than before.
-        self.set_link_quality(&ends, self.world.net.usual());
+        self.set_link_quality(&ends, self.cluster.net.usual());
         self.note_end(0, fault);
     }
 
@@ -550,17 +550,18 @@ impl<H: Host> Nemesis<H> {
     fn set_link_quality(&self, ends: &[Address], quality: Link) {
         for &from in ends {
             for &to in ends.iter().filter(|to| **to != from) {
-                self.world.net.set_link(from, to, |link| *link = Link { cut: link.cut, ..quality });
+                self.cluster.net.set_link(from, to, |link| *link = Link { cut: link.cut, ..quality });
             }
         }
     }
 
     async fn move_leader(&self, fault: &Fault, to: Address) {
-        let Some(leader) = self.world.leader() else { return };
+        let Some(leader) = self.cluster.leader() else { return };
         // Don't ask the leader to transfer leadership to itself.
-        let others: Vec<Address> = self.world.living().into_iter().filter(|other| *other != leader).collect();
+        let others: Vec<Address> =
+            self.cluster.living().into_iter().filter(|other| *other != leader).collect();
         let to = if to == leader && !others.is_empty() { *self.rng.pick(&others) } else { to };
-        if let Some(NodeId(target_id)) = self.world.id(to) {
+        if let Some(NodeId(target_id)) = self.cluster.id(to) {
             self.note(leader, fault);
             self.operator.call(leader, pb::MoveLeaderRequest { target_id }).await;
         }

@@ -17,7 +17,7 @@ use crate::{
     check::Exemption,
     cluster::{
         probe::Event,
-        world::{End, name},
+        simulated::{End, name},
     },
     drivers::host::Host,
     history::{Call, Outcome, Reply},
@@ -78,7 +78,7 @@ impl<H: Host> Nemesis<H> {
     pub(super) async fn exclusively(&self, member: Address, change: impl Future<Output = ()>) {
         {
             let mut changing = self.changing();
-            let is_operator_busy = self.world.knobs.one_operator && !changing.is_empty();
+            let is_operator_busy = self.cluster.knobs.one_operator && !changing.is_empty();
             if is_operator_busy || !changing.insert(member) {
                 Exemption::OneOperator.count();
                 return;
@@ -90,14 +90,15 @@ impl<H: Host> Nemesis<H> {
 
     /// Sends a `MemberUpdate` that sets the peer URLs of `member` to its current URL.
     pub(super) async fn update(&self, member: Address) {
-        if let Some(NodeId(id)) = self.world.id(member) {
-            self.request(pb::MemberUpdateRequest { id, peer_ur_ls: vec![self.world.peer_url(member)] }).await;
+        if let Some(NodeId(id)) = self.cluster.id(member) {
+            self.request(pb::MemberUpdateRequest { id, peer_ur_ls: vec![self.cluster.peer_url(member)] })
+                .await;
         }
     }
 
     /// Returns the address of a random member that is expected to serve, or address 1 if there is none.
     pub(super) fn any_member(&self) -> Address {
-        let living = self.world.living();
+        let living = self.cluster.living();
         if living.is_empty() { 1 } else { *self.rng.pick(&living) }
     }
 
@@ -107,11 +108,11 @@ impl<H: Host> Nemesis<H> {
         let call = call.into();
         let mut may_have_taken_effect = false;
         for _ in 0..TRIES_MAX {
-            if self.world.host.now() > self.calm_from + OPERATOR_MAX {
+            if self.cluster.host.now() > self.calm_from + OPERATOR_MAX {
                 break;
             }
             // Any member can forward the request to the leader.
-            let member = match self.world.leader() {
+            let member = match self.cluster.leader() {
                 Some(leader) if self.rng.chance(750_000) => leader,
                 _ => self.any_member(),
             };
@@ -129,7 +130,7 @@ impl<H: Host> Nemesis<H> {
                 }
                 return Some(outcome);
             }
-            self.world.host.sleep(500_000).await;
+            self.cluster.host.sleep(500_000).await;
         }
         None
     }
@@ -137,7 +138,7 @@ impl<H: Host> Nemesis<H> {
     /// Requests the removal of the member `id` from the cluster. Returns `true` only if it is certainly removed.
     async fn remove(&self, member: Address, id: NodeId) -> bool {
         lock(&self.leaving).insert(id);
-        self.world.moments.come(Moment::Asked, member);
+        self.cluster.moments.come(Moment::Asked, member);
         match self.request(pb::MemberRemoveRequest { id: id.0 }).await {
             Some(Outcome::Ok(_)) => true,
             Some(Outcome::Refused { message, .. }) => message.contains("not found"),
@@ -161,13 +162,13 @@ impl<H: Host> Nemesis<H> {
         };
 
         for attempt in 0..JOIN_TRIES_MAX {
-            if self.world.host.now() > self.calm_from + 2 * OPERATOR_MAX {
+            if self.cluster.host.now() > self.calm_from + 2 * OPERATOR_MAX {
                 break;
             }
             // Fetch the current list: a change that got no response may have taken effect since.
             let mut list = self.members().await;
             // The member may have come up meanwhile, started by another task. Then its disk must not be wiped.
-            if let Some(id) = self.world.id(address) {
+            if let Some(id) = self.cluster.id(address) {
                 return Some(id);
             }
             let is_odd_attempt = attempt % 2 == 1;
@@ -182,23 +183,23 @@ impl<H: Host> Nemesis<H> {
 
             let joining = list.members.iter().find(|member| member.peer_ur_ls.contains(&url));
             if let Some(joining) = joining
-                && !self.world.runs(address)
+                && !self.cluster.runs(address)
             {
                 // A joining member queries its peers in the order of their names, and trusts the first response. Vary
                 // the order, so that a peer which lags until there is a quorum is not always first.
-                let mut cluster = BTreeMap::new();
+                let mut initial_cluster = BTreeMap::new();
                 for member in &list.members {
                     let name = match member.id {
                         own if own == joining.id => name(address),
                         first if first == list.responder && is_odd_attempt => format!("a{first:x}"),
                         other => format!("x{other:x}"),
                     };
-                    cluster.insert(name, member.peer_ur_ls.clone());
+                    initial_cluster.insert(name, member.peer_ur_ls.clone());
                 }
-                self.world.wipe(address, cluster);
-                self.world.start(address);
+                self.cluster.wipe(address, initial_cluster);
+                self.cluster.start(address);
             }
-            self.world.host.sleep(1_000_000).await;
+            self.cluster.host.sleep(1_000_000).await;
         }
         None
     }
@@ -206,16 +207,16 @@ impl<H: Host> Nemesis<H> {
     /// Guesses the member list for when no member reports it, assuming that the member at `address` was added. With
     /// `all`, it includes the members that have never started.
     fn assumed_members(&self, address: Address, all: bool) -> Vec<pb::Member> {
-        let mut addresses = self.world.living();
-        addresses.retain(|other| *other != address && (all || self.world.id(*other).is_some()));
+        let mut addresses = self.cluster.living();
+        addresses.retain(|other| *other != address && (all || self.cluster.id(*other).is_some()));
         addresses.push(address);
 
         let mut members = Vec::with_capacity(addresses.len());
         for at in addresses {
             members.push(pb::Member {
                 // Any number will do for a member whose id is unknown.
-                id: self.world.id(at).map_or(at.into(), |id| id.0),
-                peer_ur_ls: vec![self.world.peer_url(at)],
+                id: self.cluster.id(at).map_or(at.into(), |id| id.0),
+                peer_ur_ls: vec![self.cluster.peer_url(at)],
                 ..Default::default()
             });
         }
@@ -224,9 +225,9 @@ impl<H: Host> Nemesis<H> {
 
     /// Requests the member list from the leader, or else from any member. Returns an empty list on failure.
     async fn members(&self) -> MemberList {
-        let member = self.world.leader().unwrap_or_else(|| self.any_member());
+        let member = self.cluster.leader().unwrap_or_else(|| self.any_member());
         // A member that does not know its cluster yet has not opened its client port.
-        if self.world.handle(member).is_some_and(|handle| handle.members().is_empty()) {
+        if self.cluster.handle(member).is_some_and(|handle| handle.members().is_empty()) {
             return MemberList::default();
         }
         match self.operator.call(member, pb::MemberListRequest { linearizable: false }).await {
@@ -239,12 +240,13 @@ impl<H: Host> Nemesis<H> {
     /// restores the disk. Fails the run if the member rejoins, since it would have forgotten its votes and acknowledged
     /// entries.
     pub(super) async fn start_without_disk(&self, member: Address) {
-        let is_known = self.world.id(member).is_some_and(|id| self.is_known_to_all(id));
-        let is_damaged_or_running = self.world.excused().contains(&member) || self.world.runs(member);
+        let is_known = self.cluster.id(member).is_some_and(|id| self.is_known_to_all(id));
+        let is_damaged_or_running =
+            self.cluster.exempt_members().contains(&member) || self.cluster.runs(member);
         // A member that began alone would bootstrap another cluster: its flags name no peer that could object.
-        let has_peers = self.world.is_told_of_others(member);
+        let has_peers = self.cluster.is_told_of_others(member);
         // Two members without disks at once may be a majority, and then nobody is left to object.
-        let is_a_disk_missing = self.world.lacks_a_disk();
+        let is_a_disk_missing = self.cluster.lacks_a_disk();
         if is_damaged_or_running
             || Exemption::UnknownToPeers.applies(!is_known || !has_peers)
             || Exemption::KeepMajority.applies(is_a_disk_missing)
@@ -253,34 +255,34 @@ impl<H: Host> Nemesis<H> {
             return;
         }
         // This could not be distinguished from a fresh cluster whose other members start later.
-        if self.world.could_found_anew(member) {
+        if self.cluster.could_found_anew(member) {
             Exemption::UnknownToPeers.count();
             return;
         }
 
-        self.world.probe.count("founder started without its disk");
-        self.world.probe.event(|| Event::Fault { member, text: "started without its disk".into() });
-        self.world.give_up(member);
-        let Some(disk) = self.world.unmount(member) else { return };
-        self.world.start(member);
+        self.cluster.probe.count("founder started without its disk");
+        self.cluster.probe.event(|| Event::Fault { member, text: "started without its disk".into() });
+        self.cluster.give_up(member);
+        let Some(disk) = self.cluster.unmount(member) else { return };
+        self.cluster.start(member);
         self.wait(self.rng.between(10_000, 3_000_000)).await;
         judge::judged!("members/forgetful");
-        if let Some(handle) = self.world.handle(member)
+        if let Some(handle) = self.cluster.handle(member)
             && !handle.members().is_empty()
         {
-            self.world
+            self.cluster
                 .fail(format!("members/forgetful: {member} rejoined under its old id after losing its disk"));
         }
-        self.world.crash(member, End::Kill);
-        self.world.mount(member, disk);
-        self.world.take_back(member);
+        self.cluster.crash(member, End::Kill);
+        self.cluster.mount(member, disk);
+        self.cluster.take_back(member);
     }
 
     /// Returns whether at least one member is serving, and all serving members list the member `id` as started.
     pub(super) fn is_known_to_all(&self, id: NodeId) -> bool {
         let mut is_any_serving = false;
-        for other in self.world.living() {
-            let Some(handle) = self.world.handle(other) else { continue };
+        for other in self.cluster.living() {
+            let Some(handle) = self.cluster.handle(other) else { continue };
             if !handle.members().iter().any(|member| member.id == id && member.has_published()) {
                 return false;
             }
@@ -290,12 +292,12 @@ impl<H: Host> Nemesis<H> {
     }
 
     async fn promote(&self, member: Address, id: NodeId) {
-        if self.world.excused().contains(&member) {
+        if self.cluster.exempt_members().contains(&member) {
             // The learner's disk is damaged, which may not have shown yet.
             Exemption::AlreadyDamaged.count();
             return;
         }
-        self.world.moments.come(Moment::Asked, member);
+        self.cluster.moments.come(Moment::Asked, member);
         lock(&self.promoting).insert(id);
         let outcome = self.request(pb::MemberPromoteRequest { id: id.0 }).await;
         if matches!(outcome, Some(Outcome::Refused { .. })) {
@@ -304,38 +306,38 @@ impl<H: Host> Nemesis<H> {
     }
 
     pub(super) async fn replace(&self, member: Address, learner: bool, down: Micros) {
-        let Some(id) = self.world.id(member) else { return };
-        if !self.may_lose(member) || Exemption::KeepMajority.applies(self.world.living().len() < 3) {
+        let Some(id) = self.cluster.id(member) else { return };
+        if !self.may_lose(member) || Exemption::KeepMajority.applies(self.cluster.living().len() < 3) {
             return;
         }
-        self.world.crash(member, End::Power);
-        self.world.give_up(member);
+        self.cluster.crash(member, End::Power);
+        self.cluster.give_up(member);
         if !self.remove(member, id).await {
             // The removal may or may not have happened. The member still has its disk, so it can restart and find out.
-            self.world.take_back(member);
-            self.world.start(member);
+            self.cluster.take_back(member);
+            self.cluster.start(member);
             return;
         }
         self.wait(down).await;
         // The end of another fault may have restarted the removed member. From here on, this address belongs to its
         // replacement.
-        self.world.crash(member, End::Kill);
-        self.world.wipe(member, BTreeMap::new());
-        self.world.give_up(member);
+        self.cluster.crash(member, End::Kill);
+        self.cluster.wipe(member, BTreeMap::new());
+        self.cluster.give_up(member);
         match self.add(member, learner).await {
             Some(id) if learner => self.promote(member, id).await,
             Some(_) => {}
-            None => self.world.give_up(member),
+            None => self.cluster.give_up(member),
         }
     }
 
     pub(super) async fn join(&self, fault: &Fault, address: Address, learner: bool, promote: bool) {
-        if self.world.living().len() >= MEMBERS_MAX {
+        if self.cluster.living().len() >= MEMBERS_MAX {
             return;
         }
         self.note(0, fault);
-        self.world.add_slot(address, BTreeMap::new(), true);
-        self.world.give_up(address);
+        self.cluster.add_slot(address, BTreeMap::new(), true);
+        self.cluster.give_up(address);
         let Some(id) = self.add(address, learner).await else { return };
         if self.rng.chance(300_000) {
             self.update(address).await;
@@ -349,16 +351,16 @@ impl<H: Host> Nemesis<H> {
         // The others count on the member until they learn of its removal. If they can't do without it, it must exit by
         // itself.
         let is_spare = self.may_lose(member);
-        let Some(id) = self.world.id(member) else { return };
-        if self.world.living().len() <= 1 || !self.may_remove(member) {
+        let Some(id) = self.cluster.id(member) else { return };
+        if self.cluster.living().len() <= 1 || !self.may_remove(member) {
             return;
         }
 
         let is_removed = self.remove(member, id).await;
         if is_removed && is_spare {
-            self.world.give_up(member);
+            self.cluster.give_up(member);
             self.wait(linger).await;
-            self.world.crash(member, End::Kill);
+            self.cluster.crash(member, End::Kill);
         }
     }
 }

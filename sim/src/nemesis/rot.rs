@@ -28,7 +28,7 @@ use super::{Nemesis, OPERATOR_MAX};
 use crate::{
     base::units::{Address, Micros},
     check::Exemption,
-    cluster::world::{End, World},
+    cluster::simulated::{End, SimCluster},
     drivers::host::Host,
 };
 
@@ -235,11 +235,11 @@ pub(super) fn misdirect(from: u64, to: u64) -> Damage {
 
 /// Returns a fault that removes the backend of `member`, as an operator does when the error for a corrupt backend
 /// advises it.
-pub(super) fn lose_tables<H: Host>(world: World<H>, member: Address) -> Damage {
+pub(super) fn lose_tables<H: Host>(cluster: SimCluster<H>, member: Address) -> Damage {
     Box::new(move |_, _| {
         // A member that has never started has no backend.
-        world.id(member)?;
-        world.lose_tables(member);
+        cluster.id(member)?;
+        cluster.lose_tables(member);
         Some(Part::Tables)
     })
 }
@@ -248,18 +248,20 @@ impl<H: Host> Nemesis<H> {
     /// Powers `member` off, applies `damage` to its disk, restarts it after `down` microseconds, and supervises its
     /// recovery. Skipped if the member is already damaged, or the cluster can't do without its data.
     pub(super) async fn damage(&self, member: Address, damage: Damage, down: Micros) {
-        let world = &self.world;
-        if Exemption::AlreadyDamaged.applies(world.excused().contains(&member)) || !self.may_lose(member) {
+        let cluster = &self.cluster;
+        if Exemption::AlreadyDamaged.applies(cluster.exempt_members().contains(&member))
+            || !self.may_lose(member)
+        {
             return;
         }
         // Lose power first, so that no unsynced data remains which a later power loss could revert.
-        world.crash(member, End::Power);
+        cluster.crash(member, End::Power);
         let is_needed = self.hit(member, damage);
         if is_needed {
-            world.excuse_from_starting(member);
+            cluster.exempt_from_starting(member);
         }
         self.wait(down).await;
-        world.start(member);
+        cluster.start(member);
         if is_needed {
             self.supervise(member).await;
         }
@@ -267,11 +269,11 @@ impl<H: Host> Nemesis<H> {
 
     /// Applies `damage` to the disk of `member` now. Returns whether it hit data that the member may need.
     pub(super) fn hit(&self, member: Address, damage: Damage) -> bool {
-        let world = &self.world;
-        let Some(disk) = world.disk(member) else { return false };
-        let regions = damageable(&disk, &world.files(member));
+        let cluster = &self.cluster;
+        let Some(disk) = cluster.disk(member) else { return false };
+        let regions = damageable(&disk, &cluster.files(member));
         let Some(part) = damage(&disk, &regions) else { return false };
-        world.probe.count(part.name());
+        cluster.probe.count(part.name());
         part.is_needed()
     }
 
@@ -279,8 +281,8 @@ impl<H: Host> Nemesis<H> {
     /// member that starts normally may detect the damage only later, so the wait continues until a deadline, after
     /// which it is expected to serve.
     pub(super) async fn supervise(&self, member: Address) {
-        let world = &self.world;
-        let repairs = world.integrity().repair;
+        let cluster = &self.cluster;
+        let repairs = cluster.integrity().repair;
         let until = self.calm_from + OPERATOR_MAX;
         let deadline = if repairs { self.calm_from + REPAIRED_WITHIN } else { until };
         if repairs {
@@ -288,12 +290,12 @@ impl<H: Host> Nemesis<H> {
         }
 
         let exit_message = loop {
-            if !world.excused().contains(&member) || world.is_unmounted(member) {
+            if !cluster.exempt_members().contains(&member) || cluster.is_unmounted(member) {
                 // The member has repaired itself, or was replaced. Only an undamaged member has its disk unmounted.
                 return;
             }
-            if let Some(exit_message) = world.last_words(member)
-                && !world.runs(member)
+            if let Some(exit_message) = cluster.last_words(member)
+                && !cluster.runs(member)
             {
                 let has_given_up = !repairs || BEYOND_REPAIR.iter().any(|part| exit_message.contains(part));
                 if has_given_up {
@@ -303,38 +305,41 @@ impl<H: Host> Nemesis<H> {
                     // With two voters, the other one is no majority. An initial member that was never admitted requests
                     // no repair.
                     if Exemption::ExitUnrepaired
-                        .applies(world.voters().len() < 3 || world.is_unadmitted(member))
+                        .applies(cluster.voters().len() < 3 || cluster.is_unadmitted(member))
                     {
                         break exit_message;
                     }
-                    world.fail(format!(
+                    cluster.fail(format!(
                         "repair/stopped: member {member} does not repair itself: {exit_message}"
                     ));
                     return;
                 }
             }
-            if world.host.now() >= deadline {
-                if world.handle(member).is_some() {
-                    world.probe.count("damage that cost nothing");
+            if cluster.host.now() >= deadline {
+                if cluster.handle(member).is_some() {
+                    cluster.probe.count("damage that cost nothing");
                 }
-                if world.handle(member).is_some() || repairs {
-                    world.forgive(member);
+                if cluster.handle(member).is_some() || repairs {
+                    cluster.forgive(member);
                 }
                 return;
             }
-            world.host.sleep(POLL_INTERVAL).await;
+            cluster.host.sleep(POLL_INTERVAL).await;
         };
 
-        world.probe.count("member stopped by damage");
+        cluster.probe.count("member stopped by damage");
         if !exit_message.contains(STOPPED_BEFORE_REPAIR) {
-            world.fail_if(check_exit_message(member, &exit_message));
+            cluster.fail_if(check_exit_message(member, &exit_message));
         }
-        while world.host.now() < until && world.excused().contains(&member) && !world.runs(member) {
+        while cluster.host.now() < until
+            && cluster.exempt_members().contains(&member)
+            && !cluster.runs(member)
+        {
             self.exclusively(member, self.replace(member, true, 0)).await;
-            world.host.sleep(REPLACE_EVERY).await;
+            cluster.host.sleep(REPLACE_EVERY).await;
         }
-        if !world.excused().contains(&member) {
-            world.probe.count("damaged member replaced");
+        if !cluster.exempt_members().contains(&member) {
+            cluster.probe.count("damaged member replaced");
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::{
     cluster::{
         contents::{Contents, demand, same},
         probe::Event,
-        world::{DATA, End},
+        simulated::{DATA, End},
     },
     drivers::host::Host,
     plan::{Plan, ScenarioOption},
@@ -55,14 +55,14 @@ impl<H: Host> Nemesis<H> {
             let down = rng.log_between(1_000, 500_000);
             let nemesis = Self { rng: Rng::of(rng.bits(), "takeover"), ..self.clone() };
             // etcd keeps the v2 keys only in its snapshot files, so a run with v2 clients takes over only an export.
-            let in_place = !v2::are_in(&self.world, plan.seed);
+            let in_place = !v2::are_in(&self.cluster, plan.seed);
             let work = async move {
-                nemesis.world.until(at).await;
+                nemesis.cluster.until(at).await;
                 let member = nemesis.any_member();
                 if nemesis.take_over(member, in_place) {
                     nemesis.wait(down).await;
-                    if nemesis.world.living().contains(&member) {
-                        nemesis.world.start(member);
+                    if nemesis.cluster.living().contains(&member) {
+                        nemesis.cluster.start(member);
                     }
                 }
             };
@@ -73,16 +73,16 @@ impl<H: Host> Nemesis<H> {
     /// Crashes `member` and checks a takeover of its export; with `in_place`, also converts its own directory to etcd's
     /// and takes that over. Returns whether the caller must restart the member.
     fn take_over(&self, member: Address, in_place: bool) -> bool {
-        let world = &self.world;
-        if world.handle(member).is_none()
-            || !world.has_sound_data(member)
-            || world.host.now() >= self.calm_from
+        let cluster = &self.cluster;
+        if cluster.handle(member).is_none()
+            || !cluster.has_sound_data(member)
+            || cluster.host.now() >= self.calm_from
         {
             return false;
         }
-        world.crash(member, *self.rng.pick(&[End::Kill, End::Power]));
-        let Some(disk) = world.disk(member) else { return false };
-        let Some(tables) = world.copy_of_tables(member) else { return false };
+        cluster.crash(member, *self.rng.pick(&[End::Kill, End::Power]));
+        let Some(disk) = cluster.disk(member) else { return false };
+        let Some(tables) = cluster.copy_of_tables(member) else { return false };
         disk.heal();
         if in_place {
             // What a kill left in the page cache has been written back by now, unless a failed sync dropped it.
@@ -90,9 +90,9 @@ impl<H: Host> Nemesis<H> {
         }
 
         let fail =
-            |rule: &str, fault: Fault| world.fail(format!("takeover/{rule}: member {member}: {fault}"));
+            |rule: &str, fault: Fault| cluster.fail(format!("takeover/{rule}: member {member}: {fault}"));
         let stopped = match Stopped::read(disk, tables) {
-            Ok(Some(stopped)) if world.has_sound_data(member) => stopped,
+            Ok(Some(stopped)) if cluster.has_sound_data(member) => stopped,
             Ok(_) => {
                 Exemption::NoTakeover.count();
                 return true;
@@ -102,7 +102,7 @@ impl<H: Host> Nemesis<H> {
                 return true;
             }
         };
-        world.probe.count("takeover of an export");
+        cluster.probe.count("takeover of an export");
         judge::judged!("takeover/export");
         if let Err(fault) = stopped.export_and_take_back() {
             fail("export", fault);
@@ -113,12 +113,12 @@ impl<H: Host> Nemesis<H> {
         if Exemption::NoTakeover.applies(!in_place || stopped.has_lease_checkpoints()) {
             return true;
         }
-        world.probe.count("takeover");
+        cluster.probe.count("takeover");
         judge::judged!("takeover/kept");
-        world.probe.event(|| Event::Fault { member, text: "its directory is taken over from etcd".into() });
-        let enumerates = world.has(ScenarioOption::EveryPowerLoss);
-        match stopped.take_over(&self.rng, enumerates, &|what| world.probe.count(what)) {
-            Ok(tables) => world.set_tables(member, tables),
+        cluster.probe.event(|| Event::Fault { member, text: "its directory is taken over from etcd".into() });
+        let enumerates = cluster.has(ScenarioOption::EveryPowerLoss);
+        match stopped.take_over(&self.rng, enumerates, &|what| cluster.probe.count(what)) {
+            Ok(tables) => cluster.set_tables(member, tables),
             Err(fault) => fail("kept", fault),
         }
         true

@@ -19,7 +19,7 @@ impl<H: Host> Nemesis<H> {
     /// Schedules `tasks`, and the task of [`ScenarioOption::UnsafeRequests`], beside the faults of `plan`.
     pub(crate) fn schedule_tasks(&self, plan: &Plan, tasks: &[Timed<Task>]) {
         let mut tasks = tasks.to_vec();
-        if self.world.has(ScenarioOption::UnsafeRequests) {
+        if self.cluster.has(ScenarioOption::UnsafeRequests) {
             tasks.push(Timed {
                 at: self.rng.between(plan.calm_from / 2, plan.calm_from),
                 what: Task::RequestInvalidChanges,
@@ -29,9 +29,9 @@ impl<H: Host> Nemesis<H> {
         for Timed { at, what: task } in tasks {
             let nemesis = self.clone();
             self.spawn(async move {
-                nemesis.world.until(at).await;
+                nemesis.cluster.until(at).await;
                 if at < nemesis.calm_from {
-                    nemesis.world.probe.event(|| Event::Fault { member: 0, text: format!("{task:?}") });
+                    nemesis.cluster.probe.event(|| Event::Fault { member: 0, text: format!("{task:?}") });
                     nemesis.run_task(task, changes_members).await;
                 }
             });
@@ -40,13 +40,13 @@ impl<H: Host> Nemesis<H> {
 
     /// Returns `None` if the task's member has left the cluster, or the task could not get going.
     async fn run_task(&self, task: Task, changes_members: bool) -> Option<()> {
-        let world = &self.world;
+        let cluster = &self.cluster;
         match task {
             Task::FailLinks { who, to, holds, span } => {
                 self.fail_links(self.resolve_target(who)?, to, holds, span).await
             }
             Task::ResetRelayConnections { who, span } => {
-                world.net.reset_relay_connections(self.resolve_target(who)?, self.end_after(span))
+                cluster.net.reset_relay_connections(self.resolve_target(who)?, self.end_after(span))
             }
             Task::ListSparePeerUrl { who, down } => {
                 let member = self.resolve_target(who)?;
@@ -55,23 +55,26 @@ impl<H: Host> Nemesis<H> {
             Task::StayAtEndpoint { who, span, is_go_client } => {
                 let until = self.end_after(span);
                 let member = self.resolve_target(who)?;
-                endpoint::stay_at(world.clone(), self.rng.clone(), member, until, is_go_client).await;
+                endpoint::stay_at(cluster.clone(), self.rng.clone(), member, until, is_go_client).await;
             }
-            Task::CloseWatch { who } => closed_watch::close_watch(world, self.resolve_target(who)?).await?,
+            Task::CloseWatch { who } => closed_watch::close_watch(cluster, self.resolve_target(who)?).await?,
             Task::AbandonLock { who, timeout } => {
-                lock_waiter::abandon_lock(world, self.resolve_target(who)?, timeout).await
+                lock_waiter::abandon_lock(cluster, self.resolve_target(who)?, timeout).await
             }
             Task::AwaitLock { who, held_for, is_election } => {
-                lock_waiter::await_lock(world, self.resolve_target(who)?, held_for, is_election).await
+                lock_waiter::await_lock(cluster, self.resolve_target(who)?, held_for, is_election).await
             }
             Task::UseToken { who, span } => {
-                lifetimes::use_token(world, &self.rng, self.resolve_target(who)?, self.end_after(span)).await
+                lifetimes::use_token(cluster, &self.rng, self.resolve_target(who)?, self.end_after(span))
+                    .await
             }
             // A leader owes checkpoints only in the liveness phase, so this task may outlast the faults.
-            Task::AgeLease { span } => lifetimes::age_lease(world, &self.rng, world.host.now() + span).await,
+            Task::AgeLease { span } => {
+                lifetimes::age_lease(cluster, &self.rng, cluster.host.now() + span).await
+            }
             Task::PauseAll { span } => {
-                lifetimes::grant_short_lease(world, world.leader()?).await;
-                world.pause_all_until(self.end_after(span)).await;
+                lifetimes::grant_short_lease(cluster, cluster.leader()?).await;
+                cluster.pause_all_until(self.end_after(span)).await;
             }
             Task::RequestInvalidChanges => self.request_invalid_changes(changes_members).await,
             Task::EndangerQuorum { who } => self.endanger_quorum(self.resolve_target(who)?).await?,
@@ -80,26 +83,26 @@ impl<H: Host> Nemesis<H> {
         Some(())
     }
 
-    /// Hands the leader a follower's proposal that it can't apply, and fails the run if that gets into its log. There it
-    /// would stop all members.
+    /// Hands the leader a follower's proposal that it can't apply, and fails the run if that gets into its log. There
+    /// it would stop all members.
     async fn forward_unknown_operation(&self) -> Option<()> {
         const OPERATION: &[u8] = b"\x08\x07\xc2\xb2\x04\x04what";
-        let world = &self.world;
-        let leader = world.leader()?;
-        let follower = world.voters().into_iter().find(|voter| *voter != leader)?;
-        let from = world.id(follower)?;
-        let to = world.id(leader)?;
+        let cluster = &self.cluster;
+        let leader = cluster.leader()?;
+        let follower = cluster.voters().into_iter().find(|voter| *voter != leader)?;
+        let from = cluster.id(follower)?;
+        let to = cluster.id(leader)?;
         let payloads = vec![Payload::Command(Bytes::from_static(OPERATION))];
-        world.probe.count("entry of a newer version");
-        world.net.bring(leader, Message { from, to, term: Term(0), body: Body::Propose { payloads } });
-        self.wait(world.knobs.write_time()).await;
+        cluster.probe.count("entry of a newer version");
+        cluster.net.bring(leader, Message { from, to, term: Term(0), body: Body::Propose { payloads } });
+        self.wait(cluster.knobs.write_time()).await;
 
         judge::judged!("state/unknown-operation");
-        let disk = world.disk(leader)?;
+        let disk = cluster.disk(leader)?;
         // Search for the raw bytes, because the oracles decode entries in the same way as the members.
-        let mut files = world.files(leader).into_iter().filter_map(|path| disk.contents(&path).ok());
+        let mut files = cluster.files(leader).into_iter().filter_map(|path| disk.contents(&path).ok());
         if files.any(|bytes| bytes.windows(OPERATION.len()).any(|part| part == OPERATION)) {
-            world.fail(format!(
+            cluster.fail(format!(
                 "state/unknown-operation: member {leader} has logged an operation that it does not know"
             ));
         }
@@ -107,9 +110,9 @@ impl<H: Host> Nemesis<H> {
     }
 
     async fn fail_links(&self, member: Address, to: Peers, holds: bool, span: Micros) {
-        let world = &self.world;
-        let leader = world.leader();
-        let mut peers = world.addresses();
+        let cluster = &self.cluster;
+        let leader = cluster.leader();
+        let mut peers = cluster.addresses();
         peers.retain(|peer| *peer != member);
         peers.retain(|peer| match to {
             // The leader has no link to itself, so it loses all.
@@ -121,11 +124,11 @@ impl<H: Host> Nemesis<H> {
         let set_failed = |has_failed: bool| {
             let change = |link: &mut Link| if holds { link.held = has_failed } else { link.cut = has_failed };
             for peer in &peers {
-                world.net.set_link(member, *peer, change);
-                world.net.set_link(*peer, member, change);
+                cluster.net.set_link(member, *peer, change);
+                cluster.net.set_link(*peer, member, change);
             }
         };
-        world.probe.count("some links of a member fail");
+        cluster.probe.count("some links of a member fail");
         set_failed(true);
         self.wait(span).await;
         set_failed(false);

@@ -23,8 +23,8 @@ impl<H: Host> Nemesis<H> {
     /// Sends each call once, a leadership transfer to the leader, and any other call to a random member.
     async fn send_unsafe(&self, calls: impl IntoIterator<Item = Call>) {
         for call in calls {
-            let leader = self.world.leader();
-            if self.world.host.now() >= self.calm_from {
+            let leader = self.cluster.leader();
+            if self.cluster.host.now() >= self.calm_from {
                 continue;
             }
             let member = match leader {
@@ -38,7 +38,7 @@ impl<H: Host> Nemesis<H> {
     /// Sends requests that stay invalid whenever they arrive. Which those are depends on whether other operators change
     /// the members in this run.
     pub(super) async fn request_invalid_changes(&self, changes_members: bool) {
-        let world = &self.world;
+        let cluster = &self.cluster;
         let mut calls: Vec<Call> = vec![
             pb::MemberPromoteRequest { id: STRANGER }.into(),
             pb::MemberRemoveRequest { id: STRANGER }.into(),
@@ -50,7 +50,7 @@ impl<H: Host> Nemesis<H> {
             return;
         }
         let voter = self.any_member();
-        if let Some(NodeId(id)) = world.id(voter) {
+        if let Some(NodeId(id)) = cluster.id(voter) {
             calls.push(pb::MemberPromoteRequest { id }.into());
         }
         self.send_unsafe(calls).await;
@@ -74,15 +74,15 @@ impl<H: Host> Nemesis<H> {
     /// Asks `member` to add a voter, and to remove itself, if the voters that have not long been down would then be no
     /// quorum. Returns `None` if the member is not serving.
     pub(super) async fn endanger_quorum(&self, member: Address) -> Option<()> {
-        let world = &self.world;
+        let cluster = &self.cluster;
         // A change that is still in flight could make these requests safe.
         self.operator.call(member, pb::MemberListRequest { linearizable: true }).await.reply()?;
-        let id = world.handle(member)?.header().member.0;
-        let voters = world.voters_known_to(member);
-        let noticed = world.host.now().checked_sub(world.knobs.absence_noticed_within());
+        let id = cluster.handle(member)?.header().member.0;
+        let voters = cluster.voters_known_to(member);
+        let noticed = cluster.host.now().checked_sub(cluster.knobs.absence_noticed_within());
         let down = voters
             .iter()
-            .filter(|voter| world.down_since(**voter).is_some_and(|since| Some(since) <= noticed))
+            .filter(|voter| cluster.down_since(**voter).is_some_and(|since| Some(since) <= noticed))
             .count();
         let remaining = voters.len().checked_sub(1)?;
         let enlarged = voters.len() + 1;

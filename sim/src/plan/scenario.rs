@@ -1,6 +1,6 @@
-//! Scenarios: a plan together with its scenario options ([`ScenarioOption`]), which switch on further workloads, faults and
-//! checks. A scenario is all that a file must contain to replay a run. This module also has the chances with which a
-//! seed draws each option.
+//! Scenarios: a plan together with its scenario options ([`ScenarioOption`]), which switch on further workloads, faults
+//! and checks. A scenario is all that a file must contain to replay a run. This module also has the chances with which
+//! a seed draws each option.
 
 use std::collections::BTreeSet;
 

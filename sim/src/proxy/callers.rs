@@ -11,7 +11,7 @@ use super::{
     site::{MS, SECOND, Site},
 };
 use crate::{
-    clients::client::asks_who,
+    clients::client::is_token_error,
     drivers::host::Host,
     history::{Call, Outcome},
     plan::ScenarioOption,
@@ -27,7 +27,7 @@ pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
         tokio::select! {
             biased;
             () = caller.step(proxies) => {}
-            () = site.world.host.sleep(timeout) => {}
+            () = site.cluster.host.sleep(timeout) => {}
         }
     }
 }
@@ -64,20 +64,20 @@ impl<H: Host> Caller<'_, H> {
 
     /// Sends `call` through the proxy, and returns whether its outcome is known.
     async fn call(&self, call: impl Into<Call>) -> bool {
-        let Site { world, logins, rng, requests, .. } = self.site;
+        let Site { cluster, logins, rng, requests, .. } = self.site;
         let mut call = call.into();
         let mut metadata = logins.metadata(self.identity);
         // Most reads stay as they are, so that they hit the cache.
         let rate = if matches!(call, Call::Range(_)) { 150_000 } else { 500_000 };
-        if world.has(ScenarioOption::EveryOption) && rng.chance(rate) {
+        if cluster.has(ScenarioOption::EveryOption) && rng.chance(rate) {
             requests.vary(&mut call);
         }
-        if world.has(ScenarioOption::Revisits) && rng.chance(100_000) {
+        if cluster.has(ScenarioOption::Revisits) && rng.chance(100_000) {
             metadata = logins.old_metadata(rng).unwrap_or(metadata);
         }
         let Some((outcome, _)) = self.instance.call(metadata, call).await else { return false };
         if let Outcome::Refused { message, .. } | Outcome::Unknown(message) = &outcome
-            && asks_who(message)
+            && is_token_error(message)
         {
             logins.log_in(self.identity, &self.site.rng).await;
         }
@@ -99,18 +99,18 @@ impl<H: Host> Caller<'_, H> {
 
         let during = async {
             if site.rng.chance(600_000) {
-                site.world.host.sleep(site.rng.log_between(1, 20 * MS)).await;
+                site.cluster.host.sleep(site.rng.log_between(1, 20 * MS)).await;
                 self.call(read.clone()).await;
             }
         };
-        let varies = site.world.has(ScenarioOption::VariedFaults);
+        let varies = site.cluster.has(ScenarioOption::VariedFaults);
         let timeout =
             if varies && site.rng.chance(200_000) { site.rng.log_between(100, 20 * MS) } else { 8 * SECOND };
         let write = async {
             tokio::select! {
                 biased;
                 is_known = writer.call(call) => is_known,
-                () = site.world.host.sleep(timeout) => false,
+                () = site.cluster.host.sleep(timeout) => false,
             }
         };
         let (is_known, ()) = join(write, during).await;
@@ -118,7 +118,7 @@ impl<H: Host> Caller<'_, H> {
         self.call(read.clone()).await;
         if varies && !is_known {
             // The write may take effect after the last read has put the old value into a cache.
-            site.world.host.sleep(site.rng.log_between(MS, 200 * MS)).await;
+            site.cluster.host.sleep(site.rng.log_between(MS, 200 * MS)).await;
         }
         self.call(read).await;
     }
@@ -149,7 +149,7 @@ impl<H: Host> Caller<'_, H> {
             _ if site.has_leasing() => return,
             _ => [namespace, &site.requests.key()[..]].concat(),
         };
-        if let Some(member) = site.world.anywhere(rng) {
+        if let Some(member) = site.cluster.anywhere(rng) {
             site.logins.direct.call(member, pb::PutRequest { lease, ..site.requests.put(key.into()) }).await;
         }
     }

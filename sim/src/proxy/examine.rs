@@ -40,23 +40,23 @@ pub(super) async fn serves<H: Host>(proxies: &Proxies<H>) {
     let site = &proxies.site;
     let rounds = async {
         while round(proxies).await.is_none() {
-            site.world.host.sleep(RETRY_PAUSE).await;
+            site.cluster.host.sleep(RETRY_PAUSE).await;
         }
-        site.world.probe.count("proxy: examined");
+        site.cluster.probe.count("proxy: examined");
     };
     tokio::select! {
         biased;
         () = rounds => {}
-        () = site.world.until(site.calm_from + TRIED_FOR) => Exemption::UnfinishedCheck.count(),
+        () = site.cluster.until(site.calm_from + TRIED_FOR) => Exemption::UnfinishedCheck.count(),
     }
 }
 
 /// Checks that the proxies have closed all their upstream watches. Call this after all their clients have left.
 pub(super) async fn closes_watches<H: Host>(proxies: &Proxies<H>) {
-    proxies.site.world.host.sleep(RETRY_PAUSE).await;
+    proxies.site.cluster.host.sleep(RETRY_PAUSE).await;
     for instance in proxies.ready() {
         let wrong = instance.upstream.observer().unshared(0, 0);
-        proxies.site.world.fail_if(wrong);
+        proxies.site.cluster.fail_if(wrong);
     }
 }
 
@@ -64,7 +64,7 @@ pub(super) async fn closes_watches<H: Host>(proxies: &Proxies<H>) {
 /// leader or failed a request.
 async fn round<H: Host>(proxies: &Proxies<H>) -> Option<()> {
     let site = &proxies.site;
-    let leader = site.world.leader()?;
+    let leader = site.cluster.leader()?;
     site.traffic().pinned = Some(leader);
     watches(proxies, leader).await?;
     watches(proxies, leader).await?;
@@ -93,13 +93,13 @@ async fn demand<H: Host>(
             return None;
         }
         if idle > IDLE_MAX || now.calls > before.calls + CALLS_MAX {
-            site.world.fail(wrong);
+            site.cluster.fail(wrong);
             return std::future::pending().await;
         }
         if now.in_flight == 0 && !is_owed() {
             idle += POLL_INTERVAL;
         }
-        site.world.host.sleep(POLL_INTERVAL).await;
+        site.cluster.host.sleep(POLL_INTERVAL).await;
     }
     Some(())
 }
@@ -141,7 +141,7 @@ async fn watches<H: Host>(proxies: &Proxies<H>, leader: Address) -> Option<()> {
     let delete_revision = write_all(site, leader, delete_op).await?;
 
     let progress =
-        !Exemption::ProxyRareProgress.applies(site.world.knobs.watch_progress_ms > PROGRESS_MS_MAX);
+        !Exemption::ProxyRareProgress.applies(site.cluster.knobs.watch_progress_ms > PROGRESS_MS_MAX);
     for (Instance { upstream, .. }, before) in instances.iter().zip(before) {
         let wrong = || {
             let observer = upstream.observer();
@@ -183,7 +183,7 @@ async fn calls<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
     }
     // With authentication, a proxy has no user with which to release its held keys. With slow reads, a member takes
     // long to notify it.
-    let may_keep_keys = site.has_leasing() && (site.world.knobs.auth || site.world.knobs.read > 0);
+    let may_keep_keys = site.has_leasing() && (site.cluster.knobs.auth || site.cluster.knobs.read > 0);
     if !Exemption::ProxyHeldKey.applies(may_keep_keys) {
         for key in &site.requests.keys {
             let put = pb::PutRequest { lease: 0, ..site.requests.put(key.clone()) };
@@ -208,12 +208,12 @@ async fn read<H: Host>(
 }
 
 async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
-    let world = &site.world;
+    let cluster = &site.cluster;
     let keys = &site.requests.keys;
     for key in keys {
         let Some((first, _)) = read(instance, key, false).await else {
             // A user may not be permitted to read.
-            if Exemption::UnfinishedCheck.applies(world.knobs.auth) {
+            if Exemption::UnfinishedCheck.applies(cluster.knobs.auth) {
                 return Some(());
             }
             return None;
@@ -223,17 +223,17 @@ async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
         if served != Served::Cached
             && !Exemption::ProxyOutdatedCache.applies(first.header != second.header || site.setup.ordering)
         {
-            world.fail(format!("proxy/cache: the response for {key:?} was not kept"));
+            cluster.fail(format!("proxy/cache: the response for {key:?} was not kept"));
         }
     }
 
     // A linearizable read that takes no virtual time was served from a key that the proxy holds by leasing.
-    let now = world.host.now();
+    let now = cluster.host.now();
     let mut count = 0;
     let mut bytes = 0;
     for key in keys.iter().rev() {
         let (reply, _) = read(instance, key, false).await?;
-        if world.host.now() > now {
+        if cluster.host.now() > now {
             break;
         }
         count += 1;
@@ -244,7 +244,7 @@ async fn caches<H: Host>(site: &Site<H>, instance: &Instance<H>) -> Option<()> {
         judge::judged!("proxy/limit");
     }
     if count > site.limits.held_keys_max || bytes > site.limits.held_bytes_max {
-        world
+        cluster
             .fail(format!("proxy/limit: it holds {count} keys with {bytes} bytes, beyond {:?}", site.limits));
     }
     Some(())

@@ -22,9 +22,9 @@ use crate::{
     base::{lock::lock, units::Address},
     check::proxy::{Observer, Served, Who},
     drivers::{
+        event_loop::run_in,
         host::{Host, renewals},
         reach::{Options, Rpc},
-        storm::run_in,
     },
     history::{Call, Outcome, Reply},
 };
@@ -49,7 +49,7 @@ impl<H: Host> Instance<H> {
     /// Starts a process for the proxy with the index `position`. `floor` is the newest revision in any response of that
     /// proxy's previous process; with ordering, the new one must not respond with an older revision.
     fn start(site: &Arc<Site<H>>, position: usize, floor: i64) -> Self {
-        let host = &site.world.host;
+        let host = &site.cluster.host;
         let setup = &site.setup;
         let observer = Observer::new(setup.clone(), floor);
         let upstream = Upstream::new(site.clone(), host.start(ADDRESS + position as Address), observer);
@@ -86,10 +86,10 @@ impl<H: Host> Instance<H> {
                 polled
             });
             let result = attributed.await;
-            rpc.answered(&result);
+            rpc.responded(&result);
             Ok(this.end(number, result))
         };
-        run_in(&self.upstream.site.world.host, self.upstream.process, handler).await.ok()?
+        run_in(&self.upstream.site.cluster.host, self.upstream.process, handler).await.ok()?
     }
 
     /// Renews `leases` through the proxy on one keep-alive stream. Returns when each renewal has a response or the
@@ -106,7 +106,7 @@ impl<H: Host> Instance<H> {
             let rpc = Rpc::of("LeaseKeepAlive");
             let renewals = rpc.sending_to_proxy(renewals(leases)).map(Ok);
             let renewed = this.services.lease.keep_alive_over(request(&metadata, renewals));
-            let mut renewed = renewed.inspect(|result| rpc.answered(result));
+            let mut renewed = renewed.inspect(|result| rpc.responded(result));
             while !waiting.is_empty() {
                 let result =
                     renewed.next().await.unwrap_or_else(|| Err(Status::internal("the stream has ended")));
@@ -121,7 +121,7 @@ impl<H: Host> Instance<H> {
             }
             Ok(())
         };
-        drop(run_in(&self.upstream.site.world.host, self.upstream.process, handler).await);
+        drop(run_in(&self.upstream.site.cluster.host, self.upstream.process, handler).await);
     }
 
     async fn dispatch(&self, metadata: &MetadataMap, call: Call) -> Result<Reply, Status> {
@@ -144,7 +144,7 @@ impl<H: Host> Instance<H> {
 
     fn begin(&self, metadata: &MetadataMap, call: &Call) -> u64 {
         let who = Who::of(metadata);
-        let start = self.upstream.site.world.time();
+        let start = self.upstream.site.cluster.time();
         let number = self.upstream.observer().begin(who, call, start);
         self.upstream.trace(|| format!("call {number} of {:?} is {call:?}", Who::of(metadata)));
         number
@@ -158,7 +158,7 @@ impl<H: Host> Instance<H> {
         };
         self.upstream.trace(|| format!("call {number} gets {outcome:?}"));
         if let Some(reply) = outcome.reply() {
-            site.world.probe.fold(&reply.encode());
+            site.cluster.probe.fold(&reply.encode());
             site.requests.saw(reply.header().map_or(0, |header| header.revision));
         }
 
@@ -166,11 +166,11 @@ impl<H: Host> Instance<H> {
         let served = match verdict {
             Ok(served) => served,
             Err(wrong) => {
-                site.world.fail(wrong);
+                site.cluster.fail(wrong);
                 return None;
             }
         };
-        site.world.probe.count(match served {
+        site.cluster.probe.count(match served {
             Served::Cached => "proxy: response from the cache",
             Served::Held => "proxy: response from held keys",
             _ => "proxy: response relayed",
@@ -201,7 +201,7 @@ impl<H: Host> Proxies<H> {
     /// Waits until a client's next step is due and some proxy is ready, and returns a random ready proxy.
     pub async fn next(&self) -> Instance<H> {
         loop {
-            self.site.world.until(self.site.next_step()).await;
+            self.site.cluster.until(self.site.next_step()).await;
             let ready = self.ready();
             if !ready.is_empty() {
                 return self.site.rng.pick(&ready).clone();
@@ -212,7 +212,7 @@ impl<H: Host> Proxies<H> {
     /// Injects up to three faults at random times. Each restarts a proxy, pauses it, or cuts it off from the cluster.
     pub async fn inject_faults(&self) {
         let site = &self.site;
-        let host = &self.site.world.host;
+        let host = &self.site.cluster.host;
         let rng = &self.site.rng;
         for _ in 0..rng.below(4) {
             host.sleep(rng.log_between(site.calm_from / 16, site.calm_from / 2)).await;
@@ -223,10 +223,10 @@ impl<H: Host> Proxies<H> {
                 + rng.below(2) * 2 * site.limits.session_ttl.unsigned_abs() * SECOND;
             match rng.below(3) {
                 0 => {
-                    site.world.probe.count("proxy: restart");
+                    site.cluster.probe.count("proxy: restart");
                     host.kill(upstream.process);
                     // With authentication, the new process has no user with which to read the current revision.
-                    let floor = if site.world.knobs.auth { 0 } else { upstream.observer().newest() };
+                    let floor = if site.cluster.knobs.auth { 0 } else { upstream.observer().newest() };
                     let restarted = Instance::start(site, position, floor);
                     lock(&self.instances)[position] = restarted;
                 }
@@ -251,13 +251,13 @@ impl<H: Host> Proxies<H> {
     pub fn heal(&self) {
         for upstream in self.upstreams() {
             upstream.cut_until.store(0, Relaxed);
-            self.site.world.host.pause(upstream.process, false);
+            self.site.cluster.host.pause(upstream.process, false);
         }
     }
 
     pub fn stop(&self) {
         for upstream in &self.upstreams() {
-            self.site.world.host.kill(upstream.process);
+            self.site.cluster.host.kill(upstream.process);
         }
     }
 }

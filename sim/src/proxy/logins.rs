@@ -13,7 +13,7 @@ use crate::{
         client::{Client, Passwords},
         names::user_name,
     },
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::{Host, Proof},
 };
 
@@ -50,7 +50,7 @@ struct State<H: Host> {
 }
 
 pub(super) struct Logins<H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     passwords: Passwords,
     /// A client that acts as root and calls the members directly, bypassing the proxies.
     pub direct: Client<H>,
@@ -58,21 +58,21 @@ pub(super) struct Logins<H: Host> {
 }
 
 impl<H: Host> Logins<H> {
-    pub fn draw(world: World<H>, passwords: Passwords, rng: &Rng) -> Self {
+    pub fn draw(cluster: SimCluster<H>, passwords: Passwords, rng: &Rng) -> Self {
         let mut identities = Vec::new();
         for number in 0..rng.log_between(1, 3) as u8 {
             identities.push(Identity {
-                user: world.knobs.auth.then(|| user_name(number)),
+                user: cluster.knobs.auth.then(|| user_name(number)),
                 // Some clients send a token even if the cluster has no authentication.
-                token: if !world.knobs.auth && number > 0 { Some(format!("token{number}")) } else { None },
+                token: if !cluster.knobs.auth && number > 0 { Some(format!("token{number}")) } else { None },
                 header: if rng.chance(800_000) { "token" } else { "authorization" },
                 wants_leader: rng.chance(200_000),
                 next_login: 0,
             });
         }
         let state = Mutex::new(State { identities, clients: BTreeMap::new(), next: PROXIES.start });
-        let direct = Client::new(world.clone(), DIRECT, CALL_TIMEOUT).as_root();
-        Self { world, passwords, direct, state }
+        let direct = Client::new(cluster.clone(), DIRECT, CALL_TIMEOUT).as_root();
+        Self { cluster, passwords, direct, state }
     }
 
     /// Returns the number of identities that the proxies' clients can use.
@@ -115,7 +115,7 @@ impl<H: Host> Logins<H> {
     pub fn new_client(&self) -> Client<H> {
         let mut state = lock(&self.state);
         state.next += 1;
-        Client::new(self.world.clone(), state.next - 1, CALL_TIMEOUT).knowing(self.passwords.clone())
+        Client::new(self.cluster.clone(), state.next - 1, CALL_TIMEOUT).knowing(self.passwords.clone())
     }
 
     /// Returns the simulated client that obtained the token in `who`, or `None` if there is no token or it came from no
@@ -127,7 +127,7 @@ impl<H: Host> Logins<H> {
     /// Logs the identity with this index in again and stores its new token, unless it tried within `LOG_IN_PAUSE`. The
     /// call goes directly to a member, since a proxy would only forward it.
     pub async fn log_in(&self, identity: usize, rng: &Rng) {
-        let now = self.world.host.now();
+        let now = self.cluster.host.now();
         let user = {
             let identity = &mut lock(&self.state).identities[identity];
             if now < identity.next_login {
@@ -137,7 +137,7 @@ impl<H: Host> Logins<H> {
             identity.user.clone()
         };
         let client = self.new_client();
-        let Some(member) = self.world.anywhere(rng) else { return };
+        let Some(member) = self.cluster.anywhere(rng) else { return };
         client.become_user(user);
         client.log_in(member).await;
         if let (Some(Proof::Token(token)), _) = client.shown() {

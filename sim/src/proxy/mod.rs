@@ -1,6 +1,6 @@
-//! Simulates the gRPC proxy in front of the cluster, in runs with [`ScenarioOption::Proxy`]. The production proxy services run
-//! in simulated processes and have clients of their own. An `Observer` checks each proxy's responses against what the
-//! cluster sent to it.
+//! Simulates the gRPC proxy in front of the cluster, in runs with [`ScenarioOption::Proxy`]. The production proxy
+//! services run in simulated processes and have clients of their own. An `Observer` checks each proxy's responses
+//! against what the cluster sent to it.
 //!
 //! ```text
 //!   callers, watchers ──▶ instance: the proxy's services ──▶ upstream ──▶ members
@@ -29,26 +29,26 @@ use crate::{
     base::{lock::lock, rng::Rng},
     check::timeline_with_ledger,
     clients::workload::{Setup, Workload},
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::{Host, Process},
     history::History,
     plan::ScenarioOption,
 };
 
-/// The workload that runs the gRPC proxies and their clients, in a run with [`ScenarioOption::Proxy`]. Its channel closes when
-/// the proxies' liveness checks have finished.
+/// The workload that runs the gRPC proxies and their clients, in a run with [`ScenarioOption::Proxy`]. Its channel
+/// closes when the proxies' liveness checks have finished.
 pub(crate) struct ProxyClients {
     examined: oneshot::Receiver<()>,
 }
 
 impl<H: Host> Workload<H> for ProxyClients {
-    fn start(&Setup { world, plan, ref passwords, .. }: &Setup<'_, H>) -> Option<Self> {
-        if !world.has(ScenarioOption::Proxy) {
+    fn start(&Setup { cluster, plan, ref passwords, .. }: &Setup<'_, H>) -> Option<Self> {
+        if !cluster.has(ScenarioOption::Proxy) {
             return None;
         }
         let (running, examined) = oneshot::channel();
-        let site = Site::draw(world.clone(), plan, passwords.clone(), Rng::of(plan.seed, "proxy"));
-        world.host.spawn(Process::WORLD, Box::pin(run(Arc::new(site), running)));
+        let site = Site::draw(cluster.clone(), plan, passwords.clone(), Rng::of(plan.seed, "proxy"));
+        cluster.host.spawn(Process::SIMULATOR, Box::pin(run(Arc::new(site), running)));
         Some(Self { examined })
     }
 
@@ -58,7 +58,7 @@ impl<H: Host> Workload<H> for ProxyClients {
 }
 
 async fn run<H: Host>(site: Arc<Site<H>>, running: oneshot::Sender<()>) {
-    let world = &site.world;
+    let cluster = &site.cluster;
     let rng = &site.rng;
     let proxies = Proxies::start(&site);
     let watchers = join_all((0..rng.between(1, 4)).map(|_| watchers::work(&proxies)));
@@ -66,7 +66,7 @@ async fn run<H: Host>(site: Arc<Site<H>>, running: oneshot::Sender<()>) {
         let callers = join_all((0..rng.between(2, 4)).map(|_| callers::work(&proxies)));
         tokio::select! {
             biased;
-            () = world.until(site.calm_from) => {}
+            () = cluster.until(site.calm_from) => {}
             _ = join(callers, proxies.inject_faults()) => {}
         }
         proxies.heal();
@@ -80,17 +80,17 @@ async fn run<H: Host>(site: Arc<Site<H>>, running: oneshot::Sender<()>) {
     examine::closes_watches(&proxies).await;
     proxies.stop();
     drop(running);
-    if let Some(leader) = world.leader() {
+    if let Some(leader) = cluster.leader() {
         examine::revoke_lost_sessions(&site, &[], leader).await;
     }
 }
 
 /// Checks what the run's proxies told their clients against the cluster's recorded history, and returns the violations.
-pub(crate) fn check<H: Host>(world: &World<H>, history: &History) -> Vec<String> {
-    let observers = lock(&world.proxies);
+pub(crate) fn check<H: Host>(cluster: &SimCluster<H>, history: &History) -> Vec<String> {
+    let observers = lock(&cluster.proxies);
     if observers.is_empty() {
         return Vec::new();
     }
-    let timeline = timeline_with_ledger(history, &world.ledger());
+    let timeline = timeline_with_ledger(history, &cluster.ledger());
     observers.iter().flat_map(|observer| lock(observer).check(history, &timeline, logins::is_proxy)).collect()
 }

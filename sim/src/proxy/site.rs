@@ -18,7 +18,7 @@ use crate::{
     },
     check::proxy::Setup,
     clients::client::Passwords,
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::Host,
     plan::Plan,
 };
@@ -27,7 +27,7 @@ pub(super) const MS: Micros = 1_000;
 pub(super) const SECOND: Micros = 1_000_000;
 
 pub(super) struct Site<H: Host> {
-    pub world: World<H>,
+    pub cluster: SimCluster<H>,
     pub rng: Rng,
     pub calm_from: Micros,
     pub setup: Setup,
@@ -80,7 +80,7 @@ fn limits(rng: &Rng) -> Limits {
 }
 
 impl<H: Host> Site<H> {
-    pub fn draw(world: World<H>, plan: &Plan, passwords: Passwords, rng: Rng) -> Self {
+    pub fn draw(cluster: SimCluster<H>, plan: &Plan, passwords: Passwords, rng: Rng) -> Self {
         let limits = limits(&rng);
         let leasing = rng.chance(if plan.knobs.auth { 200_000 } else { 500_000 });
         // With leasing, the keys must differ from those of the plan's clients, which bypass the proxies. Otherwise they
@@ -97,14 +97,14 @@ impl<H: Host> Site<H> {
         setup.ordering = rng.chance(400_000);
         setup.unread_max = limits.unread_max;
         Self {
-            logins: Logins::draw(world.clone(), passwords, &rng),
+            logins: Logins::draw(cluster.clone(), passwords, &rng),
             requests: Requests::draw(rng.clone(), stem, leasing),
             holds: *rng.pick(&[0, 30_000, 100_000, 300_000]),
             breaks: *rng.pick(&[0, 10_000, 30_000, 100_000]),
             burst_period: (plan.calm_from / rng.between(4, 12)).max(MS),
             traffic: Mutex::default(),
             calm_from: plan.calm_from,
-            world,
+            cluster,
             rng,
             setup,
             limits,
@@ -119,20 +119,20 @@ impl<H: Host> Site<H> {
         !self.setup.leasing_prefix.is_empty()
     }
 
-    pub fn is_calm(&self) -> bool {
-        self.world.host.now() >= self.calm_from
+    pub fn is_liveness_phase(&self) -> bool {
+        self.cluster.host.now() >= self.calm_from
     }
 
     /// Decides whether to inject a fault now: with a chance of `per_million` in a million during the fault phase, and
     /// never after it.
     pub fn draws_fault(&self, per_million: u32) -> bool {
-        !self.is_calm() && self.rng.chance(per_million)
+        !self.is_liveness_phase() && self.rng.chance(per_million)
     }
 
     /// Draws the virtual time of a client's next step: soon after now, or sometimes soon after the start of the next
     /// burst.
     pub fn next_step(&self) -> Micros {
-        let now = self.world.host.now();
+        let now = self.cluster.host.now();
         let from =
             if self.rng.chance(200_000) { (now / self.burst_period + 1) * self.burst_period } else { now };
         from + self.rng.log_between(20, self.burst_period / 8)
@@ -140,7 +140,7 @@ impl<H: Host> Site<H> {
 
     /// Sleeps for a random time of at most `max`, but not beyond the end of the fault phase.
     pub async fn hold(&self, max: Micros) {
-        let until = self.world.host.now() + self.rng.log_between(MS, max.max(MS));
-        self.world.until(until.min(self.calm_from)).await;
+        let until = self.cluster.host.now() + self.rng.log_between(MS, max.max(MS));
+        self.cluster.until(until.min(self.calm_from)).await;
     }
 }

@@ -15,7 +15,7 @@ use std::{
 use futures_util::{StreamExt as _, future::BoxFuture, stream};
 use kontiki::{
     runtime::Clock as _,
-    server::proxy::runtime::{self, Answer, Answers, Caller, Cluster, Metric},
+    server::proxy::runtime::{self, Caller, Cluster, Metric, Responses, UnaryResult},
     types::Instant,
     wire::etcdserverpb::{self as pb, watch_request::RequestUnion},
 };
@@ -35,9 +35,9 @@ use crate::{
         probe::Event,
     },
     drivers::{
+        event_loop::forward,
         holds,
         host::{Host, Process, connection_reset, with_proof},
-        storm::forward,
     },
     history::{Call, Outcome, Reply},
 };
@@ -74,11 +74,11 @@ fn who(caller: &Caller) -> Who {
 impl<H: Host> Upstream<H> {
     pub fn new(site: Arc<Site<H>>, process: Process, observer: Observer) -> Self {
         // Leasing relies on the proxy's clock being hardly slower than the leader's.
-        let rate = TRUE_RATE + site.world.knobs.drift_ppm / 2;
-        let clock = SimClock::new(site.world.host.clone(), site.rng.below(1_000 * SECOND), rate);
+        let rate = TRUE_RATE + site.cluster.knobs.drift_ppm / 2;
+        let clock = SimClock::new(site.cluster.host.clone(), site.rng.below(1_000 * SECOND), rate);
         let observer = Arc::new(Mutex::new(observer));
         let client = site.logins.new_client();
-        lock(&site.world.proxies).push(observer.clone());
+        lock(&site.cluster.proxies).push(observer.clone());
         Self {
             site,
             process,
@@ -97,13 +97,13 @@ impl<H: Host> Upstream<H> {
 
     pub fn trace(&self, text: impl FnOnce() -> String) {
         let client = self.client.number;
-        self.site.world.probe.event(|| Event::Watch { client, text: format!("proxy: {}", text()) });
+        self.site.cluster.probe.event(|| Event::Watch { client, text: format!("proxy: {}", text()) });
     }
 
     fn reaches(&self, member: Address) -> bool {
-        let world = &self.site.world;
-        let is_cut = world.net.link(CLIENTS, member).cut || world.net.link(member, CLIENTS).cut;
-        !is_cut && world.host.now() >= self.cut_until.load(Relaxed) && world.handle(member).is_some()
+        let cluster = &self.site.cluster;
+        let is_cut = cluster.net.link(CLIENTS, member).cut || cluster.net.link(member, CLIENTS).cut;
+        !is_cut && cluster.host.now() >= self.cut_until.load(Relaxed) && cluster.handle(member).is_some()
     }
 
     /// Picks the member for the proxy's next upstream call, round-robin among those that it can reach. Fails with
@@ -112,12 +112,12 @@ impl<H: Host> Upstream<H> {
         let pinned = self.site.traffic().pinned;
         let mut members = match pinned {
             Some(member) => vec![member],
-            None => self.site.world.addresses(),
+            None => self.site.cluster.addresses(),
         };
         members.retain(|member| self.reaches(*member));
         if members.is_empty() {
             self.site.traffic().failures += 1;
-            self.site.world.host.sleep(PING_EVERY).await;
+            self.site.cluster.host.sleep(PING_EVERY).await;
             return Err(Status::unavailable("no member is connected"));
         }
         Ok(members[self.turn.fetch_add(1, Relaxed) as usize % members.len()])
@@ -162,14 +162,14 @@ impl<H: Host> Upstream<H> {
                 drop(reply.send(outcome));
             }
         };
-        self.site.world.host.spawn(Process::WORLD, Box::pin(travel));
+        self.site.cluster.host.spawn(Process::SIMULATOR, Box::pin(travel));
         outcome
     }
 
     async fn call(&self, who: Who, member: Option<Address>, call: Call) -> Result<Reply, Status> {
         let current_call = *lock(&self.current_call);
         let outside = self.observer().sends(&call);
-        self.site.world.fail_if(outside);
+        self.site.cluster.fail_if(outside);
 
         let exchange = async {
             let member = if let Some(member) = member { member } else { self.pick().await? };
@@ -204,7 +204,7 @@ impl<H: Host> Upstream<H> {
             site.hold(HOLD_MAX).await;
         }
         let member = self.pick().await?;
-        let (process, api) = site.world.api(member).ok_or_else(connection_reset)?;
+        let (process, api) = site.cluster.api(member).ok_or_else(connection_reset)?;
         let (to_member, passed) = mpsc::unbounded_channel();
         let passed = stream::unfold(passed, |mut passed| async { Some((Ok(passed.recv().await?), passed)) });
         let (proof, _) = self.client_of(&who).shown();
@@ -223,7 +223,7 @@ impl<H: Host> Upstream<H> {
                 Err(status) => drop(sent.send(Err(status)).await),
             }
         };
-        site.world.host.spawn(process, holds::task(&site.world.host, "Watch", serve));
+        site.cluster.host.spawn(process, holds::task(&site.cluster.host, "Watch", serve));
 
         Ok(Watch {
             upstream: self.clone(),
@@ -266,7 +266,7 @@ impl<H: Host> Watch<H> {
                 // With an empty range, the proxy only asks for the member's revision.
                 let is_empty = create.key == create.range_end && create.range_end != [0][..];
                 let number = if is_empty { Ok(0) } else { upstream.observer().watches(&self.who, create) };
-                upstream.site.world.fail_if(number.clone().err());
+                upstream.site.cluster.fail_if(number.clone().err());
                 self.creating.push_back(number.unwrap_or_default());
                 upstream.site.traffic().in_flight += 1;
             }
@@ -328,16 +328,16 @@ impl<H: Host> Watch<H> {
                     continue;
                 }
                 count = self.responses.recv_many(&mut self.arrived, RESPONSES_MAX) => count,
-                () = site.world.host.sleep(PING_EVERY) => continue,
+                () = site.cluster.host.sleep(PING_EVERY) => continue,
             };
             self.arrived.reverse();
-            let delay = site.world.net.passage(member, CLIENTS).ok_or_else(connection_reset)?;
+            let delay = site.cluster.net.passage(member, CLIENTS).ok_or_else(connection_reset)?;
             if count == 0 {
                 // The member has closed the stream.
                 return Err(connection_reset());
             }
-            if !site.is_calm() {
-                site.world.net.travel(delay).await;
+            if !site.is_liveness_phase() {
+                site.cluster.net.travel(delay).await;
             }
             if site.draws_fault(site.holds) {
                 site.hold(HOLD_MAX).await;
@@ -360,10 +360,10 @@ macro_rules! cluster {
         #[tonic::async_trait]
         impl<H: Host> Cluster for Upstream<H> {
             fn endpoints(&self) -> usize {
-                self.site.world.addresses().len()
+                self.site.cluster.addresses().len()
             }
 
-            $(async fn $method(&self, caller: &Caller, request: $request) -> Answer<$response> {
+            $(async fn $method(&self, caller: &Caller, request: $request) -> UnaryResult<$response> {
                 match self.call(who(caller), None, request.into()).await? {
                     Reply::$name(response) => Ok(Response::new(response)),
                     other => unreachable!("a member has responded with {other:?}"),
@@ -374,7 +374,7 @@ macro_rules! cluster {
                 &self,
                 caller: &Caller,
                 requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
-            ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status> {
+            ) -> Result<Responses<pb::LeaseKeepAliveResponse>, Status> {
                 self.renewals(who(caller), requests).await
             }
 
@@ -382,7 +382,7 @@ macro_rules! cluster {
                 &self,
                 caller: &Caller,
                 create: pb::WatchCreateRequest,
-            ) -> Result<Answers<pb::WatchResponse>, Status> {
+            ) -> Result<Responses<pb::WatchResponse>, Status> {
                 let (sender, requests) = mpsc::unbounded_channel();
                 drop(sender.send(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }));
                 self.watches(caller, requests).await
@@ -392,7 +392,7 @@ macro_rules! cluster {
                 &self,
                 caller: &Caller,
                 requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
-            ) -> Result<Answers<pb::WatchResponse>, Status> {
+            ) -> Result<Responses<pb::WatchResponse>, Status> {
                 let watch = self.open(caller, requests).await.inspect_err(|status| self.note_failure(&who(caller), status))?;
                 Ok(stream::unfold(watch, |mut watch| async { Some((watch.next().await, watch)) }).boxed())
             }
@@ -426,7 +426,7 @@ impl<H: Host> Upstream<H> {
         &self,
         who: Who,
         requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
-    ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status> {
+    ) -> Result<Responses<pb::LeaseKeepAliveResponse>, Status> {
         let member = self.pick().await.inspect_err(|status| self.note_failure(&who, status))?;
         let upstream = self.clone();
         let requests =
@@ -448,7 +448,7 @@ impl<H: Host> Upstream<H> {
 
 impl<H: Host> runtime::Process for Upstream<H> {
     fn spawn(&self, task: BoxFuture<'static, ()>) {
-        let host = &self.site.world.host;
+        let host = &self.site.cluster.host;
         host.spawn(self.process, holds::task(host, "proxy", task));
     }
 
@@ -462,13 +462,13 @@ impl<H: Host> runtime::Process for Upstream<H> {
     }
 
     fn measure(&self, metric: Metric) {
-        let world = &self.site.world;
+        let cluster = &self.site.cluster;
         let max = self.site.limits.cached_max;
         match metric {
             Metric::CacheKeys(count) if count > max => {
-                world.fail(format!("proxy/limit: the cache has {count} responses, and may have {max}"));
+                cluster.fail(format!("proxy/limit: the cache has {count} responses, and may have {max}"));
             }
-            Metric::EventsCoalescing(1..) => world.probe.count("proxy: response shared by watches"),
+            Metric::EventsCoalescing(1..) => cluster.probe.count("proxy: response shared by watches"),
             _ => {}
         }
     }

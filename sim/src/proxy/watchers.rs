@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     check::proxy::Who,
-    drivers::{host::Host, reach::Rpc, storm::run_in},
+    drivers::{event_loop::run_in, host::Host, reach::Rpc},
     plan::ScenarioOption,
 };
 
@@ -24,13 +24,13 @@ const WATCHES_MAX: usize = 5;
 /// faults end stays open for the liveness checks.
 pub(super) async fn work<H: Host>(proxies: &Proxies<H>) {
     let site = &proxies.site;
-    while !site.is_calm() {
+    while !site.is_liveness_phase() {
         let instance = proxies.next().await;
         let identity = site.logins.any(&site.rng);
         let process = instance.upstream.process;
         let metadata = site.logins.metadata(identity);
         // The client runs in the proxy's process, so that it can read all queued responses at one instant.
-        drop(run_in(&site.world.host, process, watch(instance, metadata).map(Ok)).await);
+        drop(run_in(&site.cluster.host, process, watch(instance, metadata).map(Ok)).await);
     }
 }
 
@@ -46,11 +46,11 @@ async fn watch<H: Host>(instance: Instance<H>, metadata: MetadataMap) {
     let number = instance.upstream.observer().open(Who::of(&metadata));
     let stream = Stream { upstream: instance.upstream, number, requests };
     let slow = *site.rng.pick(&[0, 0, 50_000, 500_000]);
-    let mut next_step = site.world.host.now();
+    let mut next_step = site.cluster.host.now();
     loop {
         let first = tokio::select! {
             biased;
-            () = site.world.until(next_step), if next_step < site.calm_from => {
+            () = site.cluster.until(next_step), if next_step < site.calm_from => {
                 if site.rng.chance(40_000) {
                     return;
                 }
@@ -100,7 +100,7 @@ impl<H: Host> Stream<H> {
         let site = &self.upstream.site;
         let mut observer = self.upstream.observer();
         let ids = observer.ids(self.number);
-        let now = site.world.time();
+        let now = site.cluster.time();
         let request = if site.rng.chance(150_000) {
             observer.request_progress(self.number);
             RequestUnion::ProgressRequest(pb::WatchProgressRequest {})
@@ -109,7 +109,7 @@ impl<H: Host> Stream<H> {
             observer.cancel(self.number, watch_id, now);
             RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })
         } else {
-            let fragment = site.world.has(ScenarioOption::EveryOption) && site.rng.chance(300_000);
+            let fragment = site.cluster.has(ScenarioOption::EveryOption) && site.rng.chance(300_000);
             let create = pb::WatchCreateRequest { fragment, ..site.requests.watch() };
             observer.create(self.number, self.upstream.client.number, &create, now);
             RequestUnion::CreateRequest(create)
@@ -119,21 +119,21 @@ impl<H: Host> Stream<H> {
     }
 
     fn read(&self, responses: Vec<pb::WatchResponse>) {
-        let world = &self.upstream.site.world;
+        let cluster = &self.upstream.site.cluster;
         for response in &responses {
-            world.probe.fold(&prost::Message::encode_to_vec(response));
+            cluster.probe.fold(&prost::Message::encode_to_vec(response));
             self.upstream.trace(|| format!("stream {} gets {response:?}", self.number));
         }
-        let wrong = self.upstream.observer().read(self.number, responses, world.time());
-        world.fail_if(wrong);
+        let wrong = self.upstream.observer().read(self.number, responses, cluster.time());
+        cluster.fail_if(wrong);
     }
 
     fn cut(&self, status: Option<Status>) {
-        let world = &self.upstream.site.world;
-        world.probe.count("proxy: stream ended");
+        let cluster = &self.upstream.site.cluster;
+        cluster.probe.count("proxy: stream ended");
         self.upstream.trace(|| format!("stream {} ends with {status:?}", self.number));
         let wrong = self.upstream.observer().cut(self.number, status.as_ref());
-        world.fail_if(wrong);
+        cluster.fail_if(wrong);
     }
 }
 

@@ -11,11 +11,11 @@ use kontiki::{
 
 use super::liveness::live_voters;
 use crate::{
-    base::units::{Address, Micros, place_of},
+    base::units::{Address, Micros, parse_peer_url},
     check::Exemption,
     cluster::{
         observer::finished_compaction,
-        world::{DATA, SimHandle, World},
+        simulated::{DATA, SimCluster, SimHandle},
     },
     drivers::host::Host,
 };
@@ -32,28 +32,28 @@ const COMPACTION_PAUSE_MAX_MS: u64 = 10;
 
 /// Waits until each live voter has finished its background work, and fails the run if that takes longer than
 /// `DONE_WITHIN`.
-pub(super) async fn are_done<H: Host>(world: &World<H>) {
-    let members = live_voters(world);
-    let revisions = members.iter().filter_map(|member| Some(world.handle(*member)?.header().revision));
+pub(super) async fn are_done<H: Host>(cluster: &SimCluster<H>) {
+    let members = live_voters(cluster);
+    let revisions = members.iter().filter_map(|member| Some(cluster.handle(*member)?.header().revision));
     let Some(written) = revisions.min() else { return };
-    let until = world.host.now() + DONE_WITHIN;
+    let until = cluster.host.now() + DONE_WITHIN;
     for member in members {
         judge::judged!("liveness/duty");
-        while let Some(pending) = pending_work(world, member, written) {
-            if world.host.now() >= until {
-                world.fail(format!("liveness/duty: member {member} {pending}"));
+        while let Some(pending) = pending_work(cluster, member, written) {
+            if cluster.host.now() >= until {
+                cluster.fail(format!("liveness/duty: member {member} {pending}"));
                 return;
             }
-            world.host.sleep(POLL_INTERVAL).await;
+            cluster.host.sleep(POLL_INTERVAL).await;
         }
     }
 }
 
 /// Whether all live voters have already finished their background work. Does not wait.
-pub(super) fn are_done_now<H: Host>(world: &World<H>) -> bool {
-    for member in live_voters(world) {
-        let Some(handle) = world.handle(member) else { return false };
-        if pending_work(world, member, handle.header().revision).is_some() {
+pub(super) fn are_done_now<H: Host>(cluster: &SimCluster<H>) -> bool {
+    for member in live_voters(cluster) {
+        let Some(handle) = cluster.handle(member) else { return false };
+        if pending_work(cluster, member, handle.header().revision).is_some() {
             return false;
         }
     }
@@ -62,13 +62,13 @@ pub(super) fn are_done_now<H: Host>(world: &World<H>) -> bool {
 
 /// Describes background work that `member` has not finished yet, or returns `None` if there is none. `written` is the
 /// revision up to which automatic compaction has to proceed.
-fn pending_work<H: Host>(world: &World<H>, member: Address, written: Revision) -> Option<String> {
-    let handle = world.handle(member)?;
-    unpublished(&handle, world.started_with(member)?)
-        .or_else(|| outdated_peer_url(world, member, &handle))
-        .or_else(|| uncompacted(world, member, &handle, written))
-        .or_else(|| unpurged(world, member, &handle))
-        .or_else(|| world.unrepaired_damage(member, handle.members().len() > 1))
+fn pending_work<H: Host>(cluster: &SimCluster<H>, member: Address, written: Revision) -> Option<String> {
+    let handle = cluster.handle(member)?;
+    unpublished(&handle, cluster.started_with(member)?)
+        .or_else(|| outdated_peer_url(cluster, member, &handle))
+        .or_else(|| uncompacted(cluster, member, &handle, written))
+        .or_else(|| unpurged(cluster, member, &handle))
+        .or_else(|| cluster.unrepaired_damage(member, handle.members().len() > 1))
 }
 
 fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option<String> {
@@ -86,10 +86,14 @@ fn unpublished<H: Host>(handle: &SimHandle<H>, options: MemberOptions) -> Option
 
 /// Describes a peer that `member` dials elsewhere than its own member list says. The peer's own connections hide that
 /// until it needs a snapshot, or becomes the leader.
-fn outdated_peer_url<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
+fn outdated_peer_url<H: Host>(
+    cluster: &SimCluster<H>,
+    member: Address,
+    handle: &SimHandle<H>,
+) -> Option<String> {
     for peer in handle.members() {
-        let listed = peer.peer_urls.iter().find_map(|url| place_of(url));
-        let dialled = world.net.place_of_peer(member, peer.id);
+        let listed = peer.peer_urls.iter().find_map(|url| parse_peer_url(url));
+        let dialled = cluster.net.location_of_peer(member, peer.id);
         if peer.id != handle.header().member && dialled != listed {
             return Some(format!("dials {} at {dialled:?}, and lists it at {listed:?}", peer.id));
         }
@@ -98,19 +102,19 @@ fn outdated_peer_url<H: Host>(world: &World<H>, member: Address, handle: &SimHan
 }
 
 fn uncompacted<H: Host>(
-    world: &World<H>,
+    cluster: &SimCluster<H>,
     member: Address,
     handle: &SimHandle<H>,
     written: Revision,
 ) -> Option<String> {
-    let compacted = Revision(world.compacted());
-    if world.knobs.retention_ms > 0 && compacted < written {
+    let compacted = Revision(cluster.compacted());
+    if cluster.knobs.retention_ms > 0 && compacted < written {
         return Some(format!("keeps revisions {compacted} to {written} longer than its retention"));
     }
     let finished = handle.compaction_finished(compacted).now_or_never().is_some()
-        && !has_unfinished_compaction(world, member);
+        && !has_unfinished_compaction(cluster, member);
     if finished
-        || Exemption::SlowCompaction.applies(world.knobs.compaction_pause_ms > COMPACTION_PAUSE_MAX_MS)
+        || Exemption::SlowCompaction.applies(cluster.knobs.compaction_pause_ms > COMPACTION_PAUSE_MAX_MS)
     {
         return None;
     }
@@ -119,27 +123,30 @@ fn uncompacted<H: Host>(
 
 /// Whether a member's backend records an unfinished compaction, regardless of what the member reports. For a finished
 /// compaction, the audits check the remaining rows.
-fn has_unfinished_compaction<H: Host>(world: &World<H>, member: Address) -> bool {
-    let Some(tables) = world.copy_of_tables(member) else { return false };
-    world.has_sound_data(member) && finished_compaction(&tables).is_none()
+fn has_unfinished_compaction<H: Host>(cluster: &SimCluster<H>, member: Address) -> bool {
+    let Some(tables) = cluster.copy_of_tables(member) else { return false };
+    cluster.has_sound_data(member) && finished_compaction(&tables).is_none()
 }
 
 /// Describes what would eventually fill the disk of `member`: an overdue checkpoint, or a file of a snapshot that its
 /// peer no longer needs. Returns `None` if there is neither.
-fn unpurged<H: Host>(world: &World<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
-    let disk = world.disk(member)?;
+fn unpurged<H: Host>(cluster: &SimCluster<H>, member: Address, handle: &SimHandle<H>) -> Option<String> {
+    let disk = cluster.disk(member)?;
     let Paths { snap: dir, backend, .. } = Paths::new(DATA.as_ref(), None);
     let (Ok(snapshots), Ok(files)) = (list_snapshots(&disk, &dir), disk.list(&dir)) else {
         return Some(format!("has no readable {}", dir.display()));
     };
     let newest = snapshots.first().map_or(0, |last| last.index.0);
     let applied = handle.status().applied.0;
-    if applied >= newest + world.started_with(member)?.snapshot_entries {
+    if applied >= newest + cluster.started_with(member)?.snapshot_entries {
         return Some(format!("has applied {applied} entries, and its last checkpoint is at {newest}"));
     }
 
-    let peer_ids: Vec<String> =
-        live_voters(world).into_iter().filter_map(|peer| world.id(peer)).map(|id| id.to_string()).collect();
+    let peer_ids: Vec<String> = live_voters(cluster)
+        .into_iter()
+        .filter_map(|peer| cluster.id(peer))
+        .map(|id| id.to_string())
+        .collect();
     let body = files
         .into_iter()
         .chain(disk.list(&backend).unwrap_or_default())

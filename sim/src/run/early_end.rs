@@ -1,5 +1,5 @@
-//! Ends a run with `ScenarioOption::EarlyEnd` as soon as its cluster has settled after the faults. That saves CPU time, because
-//! most of a full liveness phase is idle ticks.
+//! Ends a run with `ScenarioOption::EarlyEnd` as soon as its cluster has settled after the faults. That saves CPU time,
+//! because most of a full liveness phase is idle ticks.
 //!
 //! No check is weakened by this. A run ends early only if it has already done all that the liveness oracles would
 //! require later. Any other run gets the full phase.
@@ -16,7 +16,7 @@ use crate::{
     base::units::{Address, Micros},
     check::{self, Exemption},
     clients::client::Client,
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::Host,
     history::{Micros as Time, Reply, Settings},
     plan::Plan,
@@ -34,28 +34,28 @@ const CATCH_UP: Micros = 500_000;
 
 /// Waits until the cluster is idle, and returns whether the oracles already accept the history under strict time
 /// limits. If so, the history's settings are final, and the rest of the liveness phase can be skipped.
-pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> bool {
-    let client = Client::new(world.clone(), 912, CATCH_UP).as_root();
-    while !is_idle(world, &client).await {
-        if world.host.now() > plan.calm_from + WITHIN {
+pub(super) async fn comes_to_rest<H: Host>(cluster: &SimCluster<H>, plan: &Plan) -> bool {
+    let client = Client::new(cluster.clone(), 912, CATCH_UP).as_root();
+    while !is_idle(cluster, &client).await {
+        if cluster.host.now() > plan.calm_from + WITHIN {
             return false;
         }
-        world.host.sleep(POLL_INTERVAL).await;
+        cluster.host.sleep(POLL_INTERVAL).await;
     }
 
-    let settled = world.host.now();
+    let settled = cluster.host.now();
     let all = pb::RangeRequest { key: vec![0].into(), range_end: vec![0].into(), ..Default::default() };
-    join_all(live_voters(world).into_iter().map(|member| client.call(member, all.clone()))).await;
-    query_final_state(world).await;
-    world.until(settled + CATCH_UP + 1).await;
+    join_all(live_voters(cluster).into_iter().map(|member| client.call(member, all.clone()))).await;
+    query_final_state(cluster).await;
+    cluster.until(settled + CATCH_UP + 1).await;
 
     let strict = Settings {
         calm_op_max: Time(CATCH_UP),
         progress_max: None,
-        ..settings::for_run(world, plan, settled - plan.calm_from, world.host.now())
+        ..settings::for_run(cluster, plan, settled - plan.calm_from, cluster.host.now())
     };
-    let ledger = world.ledger();
-    let rests = world.record(|history| {
+    let ledger = cluster.ledger();
+    let rests = cluster.record(|history| {
         history.settings = strict;
         Exemption::uncounted(|| check::with_ledger(history, &ledger)).is_clean()
     });
@@ -63,27 +63,27 @@ pub(super) async fn comes_to_rest<H: Host>(world: &World<H>, plan: &Plan) -> boo
         // Each voter has accepted a write, and sooner than the full phase would demand.
         judge::judged!("liveness/soon");
     }
-    world.probe.count(if rests { "run ended early" } else { "run went on, with something left to do" });
+    cluster.probe.count(if rests { "run ended early" } else { "run went on, with something left to do" });
     rests
 }
 
 /// Whether no client waits for a cleanup, no lease is left, and each live voter has streams to the others, has finished
 /// its background work, and accepts a write.
-async fn is_idle<H: Host>(world: &World<H>, client: &Client<H>) -> bool {
-    if world.owes_something() {
+async fn is_idle<H: Host>(cluster: &SimCluster<H>, client: &Client<H>) -> bool {
+    if cluster.owes_something() {
         return false;
     }
-    let members = live_voters(world);
+    let members = live_voters(cluster);
     let Some(first) = members.first() else { return false };
     // Messages also get through without a stream, and the transport oracle demands one only after seconds.
-    if world.net.missing_stream(&members).is_some() {
+    if cluster.net.missing_stream(&members).is_some() {
         return false;
     }
     let leases = client.call(*first, pb::LeaseLeasesRequest {}).await;
     if !matches!(leases.reply(), Some(Reply::LeaseLeases(response)) if response.leases.is_empty()) {
         return false;
     }
-    if !convergence::are_done_now(world) {
+    if !convergence::are_done_now(cluster) {
         return false;
     }
     let accepted = join_all(members.iter().map(|member| accepts_write(client, *member))).await;

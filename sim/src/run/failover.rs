@@ -15,7 +15,7 @@ use crate::{
     },
     check::{Exemption, liveness::gets_snapshot},
     clients::client::Client,
-    cluster::world::{End, World},
+    cluster::simulated::{End, SimCluster},
     drivers::host::Host,
     history::Call,
     plan::{ClusterSettings, Plan},
@@ -39,24 +39,24 @@ pub(super) enum Cause {
 
 /// Kills the leader or raises a follower's leader priority, while clients write and read at all followers. Fails the
 /// run if a request fails or the leader changes too slowly. This must be the run's last step.
-pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, cause: Cause) {
+pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan, cause: Cause) {
     let knobs = &plan.knobs;
     let rng = Rng::of(plan.seed, "failover");
-    let mut followers = world.voters();
+    let mut followers = cluster.voters();
     if followers.len() < 3 || !knobs.pre_vote {
         return;
     }
-    let Some((leader, _)) = leader_without_relays(world).await else { return };
-    if world.net.missing_stream(&followers).is_some() {
+    let Some((leader, _)) = leader_without_relays(cluster).await else { return };
+    if cluster.net.missing_stream(&followers).is_some() {
         Exemption::StreamsDown.count();
         return;
     }
 
     followers.retain(|voter| *voter != leader);
-    let client = Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root();
+    let client = Client::new(cluster.clone(), CLIENT, CALL_TIMEOUT).as_root();
     let is_over = AtomicBool::new(false);
     let preferred = *rng.pick(&followers);
-    join_all(followers.iter().map(|member| write_and_read(world, &client, *member))).await;
+    join_all(followers.iter().map(|member| write_and_read(cluster, &client, *member))).await;
 
     let pause_max = match cause {
         Cause::Priority => knobs.election(),
@@ -64,15 +64,15 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, cause: Cause
     };
     let load = followers.iter().map(|member| async {
         while !is_over.load(Relaxed) {
-            write_and_read(world, &client, *member).await;
-            world.host.sleep(rng.below(pause_max)).await;
+            write_and_read(cluster, &client, *member).await;
+            cluster.host.sleep(rng.below(pause_max)).await;
         }
     });
     let change = async {
-        world.host.sleep(rng.below(2 * round_trip(knobs))).await;
+        cluster.host.sleep(rng.below(2 * round_trip(knobs))).await;
         match cause {
-            Cause::Priority => prefer(world, preferred).await,
-            Cause::Kill => kill(world, leader, followers.len()).await,
+            Cause::Priority => prefer(cluster, preferred).await,
+            Cause::Kill => kill(cluster, leader, followers.len()).await,
         }
         is_over.store(true, Relaxed);
     };
@@ -85,20 +85,20 @@ const fn round_trip(knobs: &ClusterSettings) -> Micros {
     2 * knobs.link.delay.1 + knobs.sync.1
 }
 
-async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: Address) {
-    let value = format!("{member} {}", world.host.now());
+async fn write_and_read<H: Host>(cluster: &SimCluster<H>, client: &Client<H>, member: Address) {
+    let value = format!("{member} {}", cluster.host.now());
     let put = pb::PutRequest { key: "failover".into(), value: value.clone().into(), ..Default::default() };
     let get = pb::RangeRequest { key: "failover".into(), ..Default::default() };
     for call in [Call::from(put), get.into()] {
-        let began = world.time();
+        let began = cluster.time();
         let is_put = matches!(call, Call::Put(_));
         let outcome = client.call(member, call).await;
-        let ended = world.time();
+        let ended = cluster.time();
         if outcome.is_unknown()
-            && !world.record(|history| gets_snapshot(history, member, began, ended))
-            && !Exemption::FullQueue.applies(is_put && world.net.has_dropped(member, value.as_bytes()))
+            && !cluster.record(|history| gets_snapshot(history, member, began, ended))
+            && !Exemption::FullQueue.applies(is_put && cluster.net.has_dropped(member, value.as_bytes()))
         {
-            world.fail(format!(
+            cluster.fail(format!(
                 "liveness/failover: member {member} responds {outcome:?} after {}",
                 ended.since(began)
             ));
@@ -106,38 +106,38 @@ async fn write_and_read<H: Host>(world: &World<H>, client: &Client<H>, member: A
     }
 }
 
-async fn kill<H: Host>(world: &World<H>, leader: Address, followers: usize) {
-    let knobs = &world.knobs;
-    let before = world.term(leader);
+async fn kill<H: Host>(cluster: &SimCluster<H>, leader: Address, followers: usize) {
+    let knobs = &cluster.knobs;
+    let before = cluster.term(leader);
     judge::judged!("liveness/failover");
-    world.crash(leader, End::Kill);
-    if !world.net.refuses(leader) {
-        world.probe.count("failover: the leader's machine vanished");
+    cluster.crash(leader, End::Kill);
+    if !cluster.net.refuses(leader) {
+        cluster.probe.count("failover: the leader's machine vanished");
         return;
     }
-    world.probe.count("failover: the leader's port refused");
+    cluster.probe.count("failover: the leader's port refused");
     // Two followers need one round of votes, and wait for no tick. More may split the vote.
     let repeats = if followers == 2 { 0 } else { 2 };
     let bound = 50_000 + 10 * round_trip(knobs) + repeats * (5_000 * knobs.tick_ms + 3 * round_trip(knobs));
-    world.host.sleep(bound).await;
-    if leads(world).map(|(_, term)| term) <= before {
-        world.fail(format!(
+    cluster.host.sleep(bound).await;
+    if leads(cluster).map(|(_, term)| term) <= before {
+        cluster.fail(format!(
             "liveness/failover: nobody leads {} ms after member {leader} was killed",
             bound / 1_000
         ));
     }
 }
 
-async fn prefer<H: Host>(world: &World<H>, member: Address) {
-    let Some((_, term)) = leads(world) else { return };
-    let Some(id) = world.id(member) else { return };
-    world.probe.count("failover: a follower got a higher priority");
+async fn prefer<H: Host>(cluster: &SimCluster<H>, member: Address) {
+    let Some((_, term)) = leads(cluster) else { return };
+    let Some(id) = cluster.id(member) else { return };
+    cluster.probe.count("failover: a follower got a higher priority");
     judge::judged!("liveness/priority");
-    world.net.set_leader_priority(id, 1);
-    world.host.sleep(MOVES_WITHIN * world.knobs.election()).await;
-    let now = leads(world);
+    cluster.net.set_leader_priority(id, 1);
+    cluster.host.sleep(MOVES_WITHIN * cluster.knobs.election()).await;
+    let now = leads(cluster);
     if now != Some((member, term + 1)) {
-        world.fail(format!(
+        cluster.fail(format!(
             "liveness/priority: member {member} was preferred in term {term}, and now it is {now:?}"
         ));
     }

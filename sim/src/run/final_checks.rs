@@ -7,41 +7,41 @@ use super::{
 };
 use crate::{
     clients::queues,
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::Host,
     plan::{FinalCheck, Plan, ScenarioOption},
 };
 
 /// Runs `checks` in order, for as long as the run is clean and its members are healthy.
-pub(super) async fn run<H: Host>(world: &World<H>, plan: &Plan, checks: &[FinalCheck]) {
+pub(super) async fn run<H: Host>(cluster: &SimCluster<H>, plan: &Plan, checks: &[FinalCheck]) {
     for check in checks {
-        if !world.failures().is_empty() {
+        if !cluster.failures().is_empty() {
             return;
         }
-        if world.has(ScenarioOption::Relay) && !relays_end(world).await {
+        if cluster.has(ScenarioOption::Relay) && !relays_end(cluster).await {
             return;
         }
-        if !voters_catch_up(world).await {
+        if !voters_catch_up(cluster).await {
             return;
         }
-        run_one(world, plan, *check).await;
+        run_one(cluster, plan, *check).await;
     }
 }
 
-async fn run_one<H: Host>(world: &World<H>, plan: &Plan, check: FinalCheck) {
+async fn run_one<H: Host>(cluster: &SimCluster<H>, plan: &Plan, check: FinalCheck) {
     match check {
-        FinalCheck::Services => services::examine(world, plan).await,
-        FinalCheck::Turns => queues::examine(world, plan.seed, &liveness::live_voters(world)).await,
-        FinalCheck::ReadLoad => availability::lead_under_load(world, plan).await,
-        FinalCheck::HandOver => availability::stop_the_leader(world, plan).await,
-        FinalCheck::Failover => failover::examine(world, plan, failover::Cause::Kill).await,
-        FinalCheck::Priority => failover::examine(world, plan, failover::Cause::Priority).await,
-        FinalCheck::SlowDisks => slow_disks::examine(world, plan).await,
-        FinalCheck::DamagedLeader => damaged_leader::examine(world, plan).await,
-        FinalCheck::RoutineRequests => routine_requests::examine(world, plan).await,
-        FinalCheck::Divergence => divergence::one_member_diverges(world, plan).await,
-        FinalCheck::Split => divergence::no_majority_agrees(world, plan).await,
-        FinalCheck::QuietApi => quiet::examine(world, plan).await,
-        FinalCheck::Endpoint(check) => endpoint::examine(world, plan, check).await,
+        FinalCheck::Services => services::examine(cluster, plan).await,
+        FinalCheck::Turns => queues::examine(cluster, plan.seed, &liveness::live_voters(cluster)).await,
+        FinalCheck::ReadLoad => availability::lead_under_load(cluster, plan).await,
+        FinalCheck::HandOver => availability::stop_the_leader(cluster, plan).await,
+        FinalCheck::Failover => failover::examine(cluster, plan, failover::Cause::Kill).await,
+        FinalCheck::Priority => failover::examine(cluster, plan, failover::Cause::Priority).await,
+        FinalCheck::SlowDisks => slow_disks::examine(cluster, plan).await,
+        FinalCheck::DamagedLeader => damaged_leader::examine(cluster, plan).await,
+        FinalCheck::RoutineRequests => routine_requests::examine(cluster, plan).await,
+        FinalCheck::Divergence => divergence::one_member_diverges(cluster, plan).await,
+        FinalCheck::Split => divergence::no_majority_agrees(cluster, plan).await,
+        FinalCheck::QuietApi => quiet::examine(cluster, plan).await,
+        FinalCheck::Endpoint(check) => endpoint::examine(cluster, plan, check).await,
     }
 }

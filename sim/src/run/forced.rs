@@ -36,7 +36,7 @@ use crate::{
     cluster::{
         contents::{Contents, demand, same},
         probe::Event,
-        world::{DATA, End, World, name},
+        simulated::{DATA, End, SimCluster, name},
     },
     drivers::host::Host,
     history::{Call, Op, Outcome, Reply},
@@ -70,16 +70,16 @@ const MOMENTS: [Moment; 8] = [
 /// In a run with `ScenarioOption::ForceNewCluster`, copies a member, starts the copy with `--force-new-cluster`, and
 /// checks the result. If the fault phase is not over yet, it first waits for a random point in it, so it can run during
 /// or after the main run.
-pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
+pub(super) async fn force_new_cluster<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "force-new-cluster");
-    if !world.has(ScenarioOption::ForceNewCluster) {
+    if !cluster.has(ScenarioOption::ForceNewCluster) {
         return;
     }
-    let Some(member) = choose(world, plan, &rng).await else { return };
-    let Some(applied) = world.copy_of_tables(member) else { return };
-    let new = world.beside();
-    world.copy_member(member, *rng.pick(&[End::Kill, End::Power]), &new, COPY);
-    world
+    let Some(member) = choose(cluster, plan, &rng).await else { return };
+    let Some(applied) = cluster.copy_of_tables(member) else { return };
+    let new = cluster.beside();
+    cluster.copy_member(member, *rng.pick(&[End::Kill, End::Power]), &new, COPY);
+    cluster
         .probe
         .event(|| Event::Fault { member, text: "a copy of it is started with --force-new-cluster".into() });
     let client = Client::new(new.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();
@@ -87,15 +87,15 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
         new: new.clone(),
         client,
         rng,
-        may_inherit_alarms: world.has_had_flaw(),
-        count: &|what| world.probe.count(what),
+        may_inherit_alarms: cluster.has_had_flaw(),
+        count: &|what| cluster.probe.count(what),
     };
 
     judge::judged!("force-new-cluster");
     let judged = tokio::select! {
         biased;
         judged = forced.judge(applied) => judged,
-        () = world.host.sleep_until(world.host.now().max(plan.calm_from) + DONE_WITHIN) => {
+        () = cluster.host.sleep_until(cluster.host.now().max(plan.calm_from) + DONE_WITHIN) => {
             let last = new.record(|history| history.ops.last().map(|op| (op.call.name(), op.outcome.clone())));
             Err(Fault::Refused(format!("it does not serve; the last call was {last:?}")))
         }
@@ -106,27 +106,27 @@ pub(super) async fn force_new_cluster<H: Host>(world: &World<H>, plan: &Plan) {
         violations.push(fault.to_string());
     }
     for wrong in violations {
-        world.fail(format!("force-new-cluster: a copy of member {member}: {wrong}"));
+        cluster.fail(format!("force-new-cluster: a copy of member {member}: {wrong}"));
     }
     new.end();
 }
 
 /// Waits for a random time or member event in the fault phase, and returns a member to copy. Returns `None` if no
 /// member has undamaged data at that point.
-async fn choose<H: Host>(world: &World<H>, plan: &Plan, rng: &Rng) -> Option<Address> {
+async fn choose<H: Host>(cluster: &SimCluster<H>, plan: &Plan, rng: &Rng) -> Option<Address> {
     let latest = rng.between(plan.calm_from / 2, plan.calm_from);
-    world.until(rng.between(plan.calm_from / 8, latest)).await;
-    let is_any = world.has(ScenarioOption::VariedFaults) && rng.chance(400_000);
+    cluster.until(rng.between(plan.calm_from / 8, latest)).await;
+    let is_any = cluster.has(ScenarioOption::VariedFaults) && rng.chance(400_000);
     let moments: &[Moment] = if is_any { &Moment::ALL } else { &MOMENTS };
     let struck = tokio::select! {
         biased;
-        () = world.until(latest) => None,
-        struck = world.moments.next(*rng.pick(moments), 0) => struck.ok(),
+        () = cluster.until(latest) => None,
+        struck = cluster.moments.next(*rng.pick(moments), 0) => struck.ok(),
     };
-    world.host.sleep(rng.log_between(1, 20_000)).await;
+    cluster.host.sleep(rng.log_between(1, 20_000)).await;
 
-    let mut sound = world.addresses();
-    sound.retain(|member| world.has_sound_data(*member));
+    let mut sound = cluster.addresses();
+    sound.retain(|member| cluster.has_sound_data(*member));
     if sound.is_empty() {
         return None;
     }
@@ -139,7 +139,7 @@ async fn choose<H: Host>(world: &World<H>, plan: &Plan, rng: &Rng) -> Option<Add
 /// The state of the `--force-new-cluster` check: the separate simulated cluster `new` that holds the copied member, and
 /// a client for it.
 struct Forced<'a, H: Host> {
-    new: World<H>,
+    new: SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     /// Whether the copy may have CORRUPT alarms from the old cluster. As in etcd, they stay until the operator disarms
@@ -262,7 +262,7 @@ impl<H: Host> Forced<'_, H> {
     }
 
     async fn is_refused(&self, before: &Recovered) -> Result<(), Fault> {
-        self.new.excuse_from_starting(COPY);
+        self.new.exempt_from_starting(COPY);
         self.new.start(COPY);
         while self.new.runs(COPY) {
             demand(self.new.handle(COPY).is_none(), || "it is no member, and starts".into())?;
@@ -324,7 +324,7 @@ impl<H: Host> Forced<'_, H> {
         if !grows || rng.chance(500_000) {
             let add =
                 pb::MemberAddRequest { peer_ur_ls: vec![peer_url(ABSENT)], is_learner: rng.chance(300_000) };
-            self.client.patient(rng.log_between(500, 50_000)).call(COPY, add).await;
+            self.client.with_timeout(rng.log_between(500, 50_000)).call(COPY, add).await;
             new.crash(COPY, *rng.pick(&[End::Kill, End::Power]));
             self.start().await;
             self.is_alone(me, before).await?;
@@ -352,8 +352,9 @@ impl<H: Host> Forced<'_, H> {
                 .await;
             self.new.host.sleep(POLL_INTERVAL).await;
         }
-        let cluster = BTreeMap::from([COPY, JOINER].map(|member| (name(member), vec![peer_url(member)])));
-        self.new.add_slot(JOINER, cluster, true);
+        let initial_cluster =
+            BTreeMap::from([COPY, JOINER].map(|member| (name(member), vec![peer_url(member)])));
+        self.new.add_slot(JOINER, initial_cluster, true);
         let written = self.new.handle(COPY).map(|handle| handle.status().applied);
         while self.new.handle(JOINER).map(|handle| handle.status().applied) < written {
             // The joiner exits if the copy does not respond in time, so keep restarting it.

@@ -8,7 +8,7 @@ use crate::{
         rule_list::{Need, Rule},
     },
     clients::v2,
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::Host,
     plan::{Plan, ScenarioOption},
 };
@@ -54,13 +54,13 @@ pub(super) fn take(needs: &[Need]) -> Vec<(String, u64)> {
     entries
 }
 
-/// Returns the needs that the scenario of `world` meets. Nothing here may depend on what has happened in the run.
-pub(super) fn needs_met<H: Host>(world: &World<H>, plan: &Plan) -> Vec<Need> {
+/// Returns the needs that the scenario of `cluster` meets. Nothing here may depend on what has happened in the run.
+pub(super) fn needs_met<H: Host>(cluster: &SimCluster<H>, plan: &Plan) -> Vec<Need> {
     let settings = &plan.knobs;
-    let is_backup_scenario = world.has(ScenarioOption::ArchiveLife);
-    let has_history = !is_backup_scenario && !world.has(ScenarioOption::Disaster);
+    let is_backup_scenario = cluster.has(ScenarioOption::ArchiveLife);
+    let has_history = !is_backup_scenario && !cluster.has(ScenarioOption::Disaster);
     // The other kinds of runs replace the plan's clients and faults, and ignore the options that add to them.
-    let follows_plan = has_history && !world.has(ScenarioOption::FillingDisks);
+    let follows_plan = has_history && !cluster.has(ScenarioOption::FillingDisks);
     let all = [
         (Need::History, has_history),
         (Need::Peers, settings.members >= 2),
@@ -68,33 +68,33 @@ pub(super) fn needs_met<H: Host>(world: &World<H>, plan: &Plan) -> Vec<Need> {
         (Need::Auth, settings.auth),
         (Need::StrictReconfig, settings.strict_reconfig_check),
         (Need::PreVote, settings.pre_vote),
-        (Need::Repair, world.integrity().repair),
+        (Need::Repair, cluster.integrity().repair),
         (Need::ExpiringTokens, settings.token_ttl > 0),
         (Need::Retention, settings.retention_ms > 0),
         (Need::LeaseCheckpoints, settings.has_frequent_lease_checkpoints()),
         (Need::SlowReads, settings.read > 0),
-        (Need::ShippedLimits, !world.has(ScenarioOption::Knobs)),
-        (Need::Relay, world.has(ScenarioOption::Relay)),
-        (Need::Transport, world.has(ScenarioOption::Transport)),
-        (Need::Audits, world.has(ScenarioOption::Audits)),
-        (Need::GoClients, follows_plan && world.has(ScenarioOption::GoClients)),
-        (Need::WholeApi, follows_plan && world.has(ScenarioOption::WholeApi)),
-        (Need::Proxy, follows_plan && world.has(ScenarioOption::Proxy)),
-        (Need::V2, follows_plan && v2::are_in(world, plan.seed)),
-        (Need::Quotas, follows_plan && world.has(ScenarioOption::Quotas)),
-        (Need::Bank, follows_plan && world.has(ScenarioOption::Bank)),
-        (Need::Takeovers, follows_plan && world.has(ScenarioOption::Takeovers)),
-        (Need::ForceNewCluster, follows_plan && world.has(ScenarioOption::ForceNewCluster)),
-        (Need::PowerLossOnCopies, !world.has(ScenarioOption::Dense)),
-        (Need::EveryPowerLoss, world.has(ScenarioOption::EveryPowerLoss)),
-        (Need::Archive, is_backup_scenario || world.bucket().is_some()),
-        (Need::EncryptedArchive, world.bucket().is_some_and(|bucket| bucket.is_encrypted)),
+        (Need::ShippedLimits, !cluster.has(ScenarioOption::Knobs)),
+        (Need::Relay, cluster.has(ScenarioOption::Relay)),
+        (Need::Transport, cluster.has(ScenarioOption::Transport)),
+        (Need::Audits, cluster.has(ScenarioOption::Audits)),
+        (Need::GoClients, follows_plan && cluster.has(ScenarioOption::GoClients)),
+        (Need::WholeApi, follows_plan && cluster.has(ScenarioOption::WholeApi)),
+        (Need::Proxy, follows_plan && cluster.has(ScenarioOption::Proxy)),
+        (Need::V2, follows_plan && v2::are_in(cluster, plan.seed)),
+        (Need::Quotas, follows_plan && cluster.has(ScenarioOption::Quotas)),
+        (Need::Bank, follows_plan && cluster.has(ScenarioOption::Bank)),
+        (Need::Takeovers, follows_plan && cluster.has(ScenarioOption::Takeovers)),
+        (Need::ForceNewCluster, follows_plan && cluster.has(ScenarioOption::ForceNewCluster)),
+        (Need::PowerLossOnCopies, !cluster.has(ScenarioOption::Dense)),
+        (Need::EveryPowerLoss, cluster.has(ScenarioOption::EveryPowerLoss)),
+        (Need::Archive, is_backup_scenario || cluster.bucket().is_some()),
+        (Need::EncryptedArchive, cluster.bucket().is_some_and(|bucket| bucket.is_encrypted)),
         (Need::BackupScenario, is_backup_scenario),
-        (Need::Disaster, world.has(ScenarioOption::Disaster)),
-        (Need::Overwrites, world.has(ScenarioOption::Overwrites)),
-        (Need::FillingDisks, world.has(ScenarioOption::FillingDisks)),
-        (Need::EventLoop, !world.host.has_wire()),
-        (Need::Madsim, world.host.has_wire()),
+        (Need::Disaster, cluster.has(ScenarioOption::Disaster)),
+        (Need::Overwrites, cluster.has(ScenarioOption::Overwrites)),
+        (Need::FillingDisks, cluster.has(ScenarioOption::FillingDisks)),
+        (Need::EventLoop, !cluster.host.has_wire()),
+        (Need::Madsim, cluster.host.has_wire()),
     ];
     all.into_iter().filter(|(_, is_met)| *is_met).map(|(need, _)| need).collect()
 }

@@ -21,7 +21,7 @@ use crate::{
     },
     check::{
         Exemption,
-        api::{answers::NO_LEADER, refusals, streams},
+        api::{refusals, responses::NO_LEADER, streams},
     },
     clients::{
         api::Incoming,
@@ -29,7 +29,7 @@ use crate::{
     },
     cluster::{
         knobs::is_memory_scarce,
-        world::{SimHandle, World},
+        simulated::{SimCluster, SimHandle},
     },
     drivers::{host::Host, streams::Opening},
     history::{Call, Micros as Time, Outcome},
@@ -53,14 +53,14 @@ const RELAY_LOOKBACK: Micros = 10_000_000;
 /// Cuts `member` off from its peers once or twice, and checks how it treats streams and calls without a leader. Returns
 /// `None` if the check could not finish, as when the member had no leader to begin with.
 pub(super) async fn cut_off<H: Host>(
-    world: &World<H>,
+    cluster: &SimCluster<H>,
     client: &Client<H>,
     rng: &Rng,
     member: Address,
 ) -> Option<()> {
-    let handle = world.handle(member)?;
-    let voters = world.voters();
-    let began = world.host.now();
+    let handle = cluster.handle(member)?;
+    let voters = cluster.voters();
+    let began = cluster.host.now();
     let range = pb::RangeRequest { key: "alone".into(), ..Default::default() };
     // This also gets a token, if one is needed.
     client.call(member, range.clone()).await.reply()?;
@@ -68,10 +68,10 @@ pub(super) async fn cut_off<H: Host>(
         return None;
     }
 
-    world.probe.count("member cut off from its peers alone");
-    let slack = SLACK + 2 * (world.knobs.stops.1 + world.knobs.lag.1);
+    cluster.probe.count("member cut off from its peers alone");
+    let slack = SLACK + 2 * (cluster.knobs.stops.1 + cluster.knobs.lag.1);
     let leaderless_max = handle.limits().leaderless_max.as_micros() as Micros;
-    let cut = Cut { world, handle, member, began, outages: Mutex::default() };
+    let cut = Cut { cluster, handle, member, began, outages: Mutex::default() };
     let observe = Opening::Observe(electionpb::LeaderRequest { name: "alone".into() });
     let clients = [client.sending(WANTS_LEADER), client.clone()];
     let mut ends = Vec::new();
@@ -86,15 +86,15 @@ pub(super) async fn cut_off<H: Host>(
         *end = Some((stream.leaving().await, Time(cut.handle.micros())));
     }));
     let script = async {
-        world.host.sleep(slack).await;
+        cluster.host.sleep(slack).await;
         if rng.chance(500_000) {
             cut.lose_leader().await?;
             cut.find_leader().await?;
-            world.host.sleep(slack + rng.below(leaderless_max)).await;
+            cluster.host.sleep(slack + rng.below(leaderless_max)).await;
         }
         cut.lose_leader().await?;
         cut.call(&clients, range).await;
-        world.host.sleep(2 * (leaderless_max + 2 * slack)).await;
+        cluster.host.sleep(2 * (leaderless_max + 2 * slack)).await;
         Some(())
     };
     tokio::select! {
@@ -118,7 +118,7 @@ pub(super) async fn cut_off<H: Host>(
         // A stream may stay open longer while its member has a relay target. But relaying never justifies ending it
         // early.
         let may_be_late =
-            !streams::is_early(&outages, ended, max, slack) && world.net.has_relayed(member, began);
+            !streams::is_early(&outages, ended, max, slack) && cluster.net.has_relayed(member, began);
         let violation = streams::cut(&outages, ended, max, slack);
         if violation.is_some() && !Exemption::RelayedCall.applies(may_be_late) {
             stream.fail_if("api/has-leader", violation);
@@ -128,7 +128,7 @@ pub(super) async fn cut_off<H: Host>(
 }
 
 struct Cut<'a, H: Host> {
-    world: &'a World<H>,
+    cluster: &'a SimCluster<H>,
     handle: SimHandle<H>,
     member: Address,
     began: Micros,
@@ -161,17 +161,17 @@ impl<H: Host> Cut<'_, H> {
 
     fn set_links(&self, peers: &[Address], cut: bool) {
         for other in peers.iter().copied().filter(|other| *other != self.member) {
-            self.world.net.set_link(self.member, other, |link| link.cut = cut);
-            self.world.net.set_link(other, self.member, |link| link.cut = cut);
+            self.cluster.net.set_link(self.member, other, |link| link.cut = cut);
+            self.cluster.net.set_link(other, self.member, |link| link.cut = cut);
         }
     }
 
     /// Waits until the member knows a leader (if `has_leader`) or knows none (if not). Returns `false` if that takes
     /// longer than `elections` election timeouts plus a second.
     async fn await_leader_state(&self, has_leader: bool, elections: Micros) -> bool {
-        let knobs = &self.world.knobs;
+        let knobs = &self.cluster.knobs;
         let mut leader = self.handle.leader().clone();
-        let timeout = self.world.host.sleep(elections * knobs.election() + 1_000_000);
+        let timeout = self.cluster.host.sleep(elections * knobs.election() + 1_000_000);
         tokio::select! {
             biased;
             _ = leader.wait_for(|leader| leader.is_some() == has_leader) => true,
@@ -180,10 +180,10 @@ impl<H: Host> Cut<'_, H> {
     }
 
     async fn lose_leader(&self) -> Option<()> {
-        self.set_links(&self.world.addresses(), true);
+        self.set_links(&self.cluster.addresses(), true);
         if !self.await_leader_state(false, NOTICES_WITHIN).await {
             let member = self.member;
-            self.world
+            self.cluster
                 .fail(format!("api/has-leader: member {member} hears no peer, and still names a leader"));
             return None;
         }
@@ -191,7 +191,7 @@ impl<H: Host> Cut<'_, H> {
     }
 
     async fn find_leader(&self) -> Option<()> {
-        self.set_links(&self.world.living(), false);
+        self.set_links(&self.cluster.living(), false);
         if !self.await_leader_state(true, FINDS_WITHIN).await {
             return None;
         }
@@ -220,9 +220,10 @@ impl<H: Host> Cut<'_, H> {
     async fn check_call(&self, clients: &[Client<H>; 2], call: Call, is_local: bool) {
         let [wants_leader, plain] = clients;
         wants_leader.call_once(self.member, call.clone()).await;
-        let outcome = plain.patient(2_000_000).call_once(self.member, call.clone()).await;
+        let outcome = plain.with_timeout(2_000_000).call_once(self.member, call.clone()).await;
 
-        let has_relayed = self.world.net.has_relayed(self.member, self.began.saturating_sub(RELAY_LOOKBACK));
+        let has_relayed =
+            self.cluster.net.has_relayed(self.member, self.began.saturating_sub(RELAY_LOOKBACK));
         if !is_local || !has_relayed {
             judge::judged!("api/leaderless");
         }
@@ -234,7 +235,7 @@ impl<H: Host> Cut<'_, H> {
             matches!(outcome, Outcome::Ok(_))
         };
         if is_violation {
-            self.world.fail(format!(
+            self.cluster.fail(format!(
                 "api/leaderless: member {} has no peers, and {call:?} ends with {outcome:?}",
                 self.member
             ));

@@ -6,7 +6,7 @@ use crate::{
         units::{Address, Micros},
     },
     check::Exemption,
-    cluster::world::{Loss, World},
+    cluster::simulated::{Loss, SimCluster},
     drivers::host::Host,
     plan::Plan,
 };
@@ -41,14 +41,14 @@ impl Lost {
 
     /// If this run loses members, takes some of the `voters` out permanently, but leaves a healthy majority. Returns
     /// the lost members.
-    pub fn inject<H: Host>(&self, world: &World<H>, voters: &[Address]) -> Vec<Address> {
-        let exempt = world.excused();
-        let mut sound = world.living();
+    pub fn inject<H: Host>(&self, cluster: &SimCluster<H>, voters: &[Address]) -> Vec<Address> {
+        let exempt = cluster.exempt_members();
+        let mut sound = cluster.living();
         sound.retain(|member| {
             voters.contains(member)
                 && !exempt.contains(member)
-                && world.process(*member).is_some()
-                && !world.waits(*member)
+                && cluster.process(*member).is_some()
+                && !cluster.waits(*member)
         });
         let spare = sound.len().saturating_sub(voters.len() / 2 + 1);
         let mut gone = Vec::new();
@@ -58,13 +58,13 @@ impl Lost {
 
         for _ in 0..self.rng.between(1, spare as u64) {
             let leader_position =
-                world.leader().and_then(|leader| sound.iter().position(|member| *member == leader));
+                cluster.leader().and_then(|leader| sound.iter().position(|member| *member == leader));
             let position = match leader_position {
                 Some(position) if self.rng.chance(500_000) => position,
                 _ => self.rng.below(sound.len() as u64) as usize,
             };
             let member = sound.remove(position);
-            world.lose_by(member, self.how);
+            cluster.lose_by(member, self.how);
             gone.push(member);
         }
         gone

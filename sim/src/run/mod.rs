@@ -31,7 +31,7 @@ mod routine_requests;
 mod services;
 mod settings;
 mod slow_disks;
-pub(crate) mod stuck;
+pub(crate) mod watchdog;
 mod workloads;
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
@@ -62,12 +62,13 @@ use crate::{
     cluster::{
         knobs,
         probe::{Event, Traced},
-        world::{End, PlannedLoss, World},
+        simulated::{End, PlannedLoss, SimCluster},
     },
     drivers::{
-        AnyHost, holds,
+        AnyHost,
+        event_loop::{Executor, Order},
+        holds,
         host::{Host, Process, Work},
-        storm::{Executor, Order},
     },
     history::History,
     managed,
@@ -76,11 +77,13 @@ use crate::{
     proxy,
 };
 
+pub use crate::renamed::run::*;
+
 /// The grace period between the end of the faults and the liveness checks.
 pub const SETTLE: Micros = 30_000_000;
 
 /// The minimum time for which a run continues after the grace period [`SETTLE`], while liveness is checked.
-pub const CALM: Micros = 5_000_000;
+pub const LIVENESS_PHASE_MIN: Micros = 5_000_000;
 
 /// How long after the end of the faults the run grants short leases, to check that they expire.
 const LEASES_AFTER: Micros = 16_000_000;
@@ -143,22 +146,22 @@ impl Verdict {
 
 /// Runs a plan on the event-loop driver, with the scenario options that its seed draws. With `keep_trace`, the verdict
 /// includes the trace and the history.
-pub fn storm(plan: &Plan, keep_trace: bool) -> Verdict {
-    storm_scenario(&Scenario::drawn(plan.clone()), keep_trace)
+pub fn on_event_loop(plan: &Plan, keep_trace: bool) -> Verdict {
+    scenario_on_event_loop(&Scenario::drawn(plan.clone()), keep_trace)
 }
 
 /// Runs a scenario on the event-loop driver. A panic in a member counts as a violation. With `keep_trace`, the verdict
 /// includes the trace and the history.
-pub fn storm_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
-    on_event_loop(scenario, keep_trace, keep_trace)
+pub fn scenario_on_event_loop(scenario: &Scenario, keep_trace: bool) -> Verdict {
+    run_event_loop(scenario, keep_trace, keep_trace)
 }
 
 /// Runs a scenario on the event-loop driver, and returns a verdict that includes the history but no trace.
-pub(crate) fn storm_with_history(scenario: &Scenario) -> Verdict {
-    on_event_loop(scenario, false, true)
+pub(crate) fn on_event_loop_with_history(scenario: &Scenario) -> Verdict {
+    run_event_loop(scenario, false, true)
 }
 
-fn on_event_loop(scenario: &Scenario, keep_trace: bool, keep_history: bool) -> Verdict {
+fn run_event_loop(scenario: &Scenario, keep_trace: bool, keep_history: bool) -> Verdict {
     if scenario.extras.contains(&ScenarioOption::Managed) {
         run_managed(scenario.plan.seed)
     } else if scenario.extras.contains(&ScenarioOption::EveryPowerLoss) {
@@ -182,17 +185,18 @@ fn once_on_event_loop(
     let Scenario { plan, extras, .. } = scenario;
     let executor = Executor::new();
     let host = AnyHost::EventLoop(executor.clone());
-    let mut world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
-    world.planned_loss = loss;
+    let mut cluster =
+        SimCluster::with_scenario_options(host, plan.knobs.clone(), plan.seed, extras.clone(), keep_trace);
+    cluster.planned_loss = loss;
 
     let order = if plan.knobs.drawn_order { Order::Drawn } else { Order::Turn };
     let rng = Rng::of(plan.seed, "order");
-    let running = world.clone();
+    let running = cluster.clone();
     let scenario = scenario.clone();
     let run = || {
         let main = async move {
             if running.has(ScenarioOption::ArchiveLife) {
-                archive::life::run(&running, &scenario.plan).await;
+                archive::scenario::run(&running, &scenario.plan).await;
                 return;
             }
             tokio::select! {
@@ -201,22 +205,22 @@ fn once_on_event_loop(
                 () = limit_messages(&running) => {}
             }
         };
-        let done = if world.has(ScenarioOption::Priorities) {
+        let done = if cluster.has(ScenarioOption::Priorities) {
             executor.run_by_priority(&rng, main)
         } else {
             executor.run(&rng, order, main)
         };
         if done.is_none() {
-            world.fail("nothing was left that could ever happen".into());
+            cluster.fail("nothing was left that could ever happen".into());
         }
     };
-    let panicked = stuck::with_watchdog(plan.seed, || executor.now(), || crate::base::panics::caught(run));
+    let panicked = watchdog::with_watchdog(plan.seed, || executor.now(), || crate::base::panics::caught(run));
     if let Some(panic) = panicked {
-        world.fail(panic);
+        cluster.fail(panic);
     }
 
-    let verdict = judge(&world, plan, began, keep_history);
-    world.end();
+    let verdict = judge(&cluster, plan, began, keep_history);
+    cluster.end();
     executor.clear();
     verdict
 }
@@ -244,13 +248,13 @@ fn run_managed(seed: u64) -> Verdict {
 /// Runs a plan on the madsim driver, with the scenario options that its seed draws. With `keep_trace`, the verdict
 /// includes the trace and the history.
 #[cfg(madsim)]
-pub fn whole(plan: &Plan, keep_trace: bool) -> Verdict {
-    whole_scenario(&Scenario::drawn(plan.clone()), keep_trace)
+pub fn on_madsim(plan: &Plan, keep_trace: bool) -> Verdict {
+    scenario_on_madsim(&Scenario::drawn(plan.clone()), keep_trace)
 }
 
 /// Runs a scenario on the madsim driver. With `keep_trace`, the verdict includes the trace and the history.
 #[cfg(madsim)]
-pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
+pub fn scenario_on_madsim(scenario: &Scenario, keep_trace: bool) -> Verdict {
     let began = cpu_time();
     Exemption::take_counts();
     judged::begin();
@@ -258,27 +262,28 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     let verdict = std::sync::Mutex::new(Verdict::default());
     let panicked = crate::base::panics::caught(|| {
         let run = async {
-            let host = AnyHost::Madsim(crate::drivers::whole::MadsimHost::new());
-            let world = World::with_extras(host, plan.knobs.clone(), plan.seed, extras, keep_trace);
+            let host = AnyHost::Madsim(crate::drivers::madsim_driver::MadsimHost::new());
+            let cluster =
+                SimCluster::with_scenario_options(host, plan.knobs.clone(), plan.seed, extras, keep_trace);
             // Run on the clients' node, because the runtime's own node has no address to call from.
             let (done, ended) = tokio::sync::oneshot::channel();
-            let driven = world.clone();
+            let driven = cluster.clone();
             let scenario = scenario.clone();
-            world.host.spawn(
-                Process::WORLD,
+            cluster.host.spawn(
+                Process::SIMULATOR,
                 Box::pin(async move {
                     drive_scenario(&driven, &scenario).await;
                     let _ = done.send(());
                 }),
             );
             if ended.await.is_err() {
-                world.fail("the run's own task was dropped".into());
+                cluster.fail("the run's own task was dropped".into());
             }
-            let judged = judge(&world, &plan, began, keep_trace);
-            world.end();
+            let judged = judge(&cluster, &plan, began, keep_trace);
+            cluster.end();
             judged
         };
-        let judged = crate::drivers::whole::run(plan.seed, run);
+        let judged = crate::drivers::madsim_driver::run(plan.seed, run);
         *crate::base::lock::lock(&verdict) = judged;
     });
     let mut verdict = crate::base::lock::unlock(verdict);
@@ -286,104 +291,104 @@ pub fn whole_scenario(scenario: &Scenario, keep_trace: bool) -> Verdict {
     verdict
 }
 
-/// Takes the simulated cluster `world` through the fault and liveness phases of `plan`, on either driver. Violations
-/// are recorded in `world`; the caller runs the oracles on the history afterwards.
-pub async fn drive<H: Host>(world: &World<H>, plan: &Plan) {
-    let scenario = Scenario::new(plan.clone(), world.scenario_options());
-    drive_scenario(world, &scenario.with_drawn_checks()).await;
+/// Takes the simulated cluster `cluster` through the fault and liveness phases of `plan`, on either driver. Violations
+/// are recorded in `cluster`; the caller runs the oracles on the history afterwards.
+pub async fn drive<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
+    let scenario = Scenario::new(plan.clone(), cluster.scenario_options());
+    drive_scenario(cluster, &scenario.with_drawn_checks()).await;
 }
 
 /// Does the work of [`drive`] for a plan that may have a prologue, tasks and final checks. The scenario options are
-/// those of `world`.
-async fn drive_scenario<H: Host>(world: &World<H>, scenario: &Scenario) {
+/// those of `cluster`.
+async fn drive_scenario<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario) {
     let plan = &scenario.plan;
-    if let Err(fault) = world.set_age(scenario.prologue.age) {
-        world.fail(format!("oracle/blind: the cluster's age can't be set: {fault}"));
+    if let Err(fault) = cluster.set_age(scenario.prologue.age) {
+        cluster.fail(format!("oracle/blind: the cluster's age can't be set: {fault}"));
         return;
     }
-    if world.has(ScenarioOption::ArchiveLife) {
-        world.fail("oracle/blind: an archive's clusters share addresses; use --driver storm".into());
+    if cluster.has(ScenarioOption::ArchiveLife) {
+        cluster.fail("oracle/blind: an archive's clusters share addresses; use --driver storm".into());
         return;
     }
-    if world.has(ScenarioOption::Knobs) {
-        knobs::begin(plan.seed, world.probe.clone());
+    if cluster.has(ScenarioOption::Knobs) {
+        knobs::begin(plan.seed, cluster.probe.clone());
     }
-    if world.has(ScenarioOption::Disaster) {
-        disaster::run(world, plan).await;
+    if cluster.has(ScenarioOption::Disaster) {
+        disaster::run(cluster, plan).await;
         return;
     }
-    if world.has(ScenarioOption::FillingDisks) {
-        filling_disks::run(world, plan).await;
+    if cluster.has(ScenarioOption::FillingDisks) {
+        filling_disks::run(cluster, plan).await;
     } else {
-        futures_util::future::join(phases(world, scenario), forced::force_new_cluster(world, plan)).await;
+        futures_util::future::join(phases(cluster, scenario), forced::force_new_cluster(cluster, plan)).await;
     }
-    resources::examine(world).await;
+    resources::examine(cluster).await;
 }
 
 /// Starts the members, and all that happens to them in the fault phase. Returns the workloads' final checks.
-fn begin_faults<H: Host>(world: &World<H>, scenario: &Scenario, nemesis: &Nemesis<H>) -> Vec<Work> {
+fn begin_faults<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario, nemesis: &Nemesis<H>) -> Vec<Work> {
     let plan = &scenario.plan;
-    world.begin_fault_phase(plan.calm_from);
-    if world.has(ScenarioOption::Holds) {
-        let probe = world.probe.clone();
-        holds::begin(world.host.clone(), plan.seed, plan.calm_from, move |hold| probe.held(&hold));
+    cluster.begin_fault_phase(plan.calm_from);
+    if cluster.has(ScenarioOption::Holds) {
+        let probe = cluster.probe.clone();
+        holds::begin(cluster.host.clone(), plan.seed, plan.calm_from, move |hold| probe.held(&hold));
     }
-    if !world.has(ScenarioOption::EarlyEnd) {
-        archive::begin(world, plan);
+    if !cluster.has(ScenarioOption::EarlyEnd) {
+        archive::begin(cluster, plan);
     }
-    for address in world.addresses() {
-        world.start(address);
+    for address in cluster.addresses() {
+        cluster.start(address);
     }
     nemesis.unleash(plan);
     nemesis.schedule_tasks(plan, &scenario.tasks);
 
     let steps = &scenario.prologue.steps;
-    let has_quotas = world.has(ScenarioOption::Quotas) || steps.contains(&PrologueStep::ChangeQuota);
+    let has_quotas = cluster.has(ScenarioOption::Quotas) || steps.contains(&PrologueStep::ChangeQuota);
     let setup = Setup {
-        world,
+        cluster,
         plan,
         passwords: Passwords::default(),
         shared: Arc::default(),
-        quotas: has_quotas.then(|| Arc::new(Quotas::new(world, plan))),
+        quotas: has_quotas.then(|| Arc::new(Quotas::new(cluster, plan))),
         settled_at: plan.calm_from + SETTLE,
-        ends_at: plan.calm_from + SETTLE + CALM,
+        ends_at: plan.calm_from + SETTLE + LIVENESS_PHASE_MIN,
     };
     prologue::start(&setup, nemesis, steps);
     workloads::start(&setup)
 }
 
 /// Records in the trace that the phase `name` begins.
-fn trace_phase<H: Host>(world: &World<H>, name: &str) {
-    world.probe.event(|| Event::Phase { name: name.to_owned() });
+fn trace_phase<H: Host>(cluster: &SimCluster<H>, name: &str) {
+    cluster.probe.event(|| Event::Phase { name: name.to_owned() });
 }
 
 /// Runs the fault phase, the grace period, and then the checks of the liveness phase.
-async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
+async fn phases<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario) {
     let plan = &scenario.plan;
-    trace_phase(world, "storm");
-    let end = plan.calm_from + SETTLE + CALM;
-    let nemesis = Nemesis::new(world.clone(), plan);
-    let mut checks = begin_faults(world, scenario, &nemesis);
-    let lost = Lost::draw(plan, !world.has(ScenarioOption::EarlyEnd));
+    trace_phase(cluster, "storm");
+    let end = plan.calm_from + SETTLE + LIVENESS_PHASE_MIN;
+    let nemesis = Nemesis::new(cluster.clone(), plan);
+    let mut checks = begin_faults(cluster, scenario, &nemesis);
+    let lost = Lost::draw(plan, !cluster.has(ScenarioOption::EarlyEnd));
     let all: Vec<Address> = (1..=plan.knobs.members).collect();
-    world.until(lost.from).await;
-    let gone = if lost.from < plan.calm_from { lost.inject(world, &all) } else { Vec::new() };
-    world.until(plan.calm_from).await;
+    cluster.until(lost.from).await;
+    let gone = if lost.from < plan.calm_from { lost.inject(cluster, &all) } else { Vec::new() };
+    cluster.until(plan.calm_from).await;
 
-    trace_phase(world, "calm");
-    world.net.heal(Link { late: 0, twice: 0, echoes: 0, ..plan.knobs.link });
+    trace_phase(cluster, "calm");
+    cluster.net.heal(Link { late: 0, twice: 0, echoes: 0, ..plan.knobs.link });
     // Let the faults that have just ended finish their cleanup first.
-    world.until(plan.calm_from + 1_000).await;
+    cluster.until(plan.calm_from + 1_000).await;
     for member in &gone {
-        world.lose_by(*member, lost.how);
+        cluster.lose_by(*member, lost.how);
     }
     // The voters are known for sure only if the membership never changes, or else after its last change.
     if !plan.changes_members() && gone.is_empty() {
-        lost.inject(world, &all);
+        lost.inject(cluster, &all);
     }
-    heal(world);
+    heal(cluster);
 
-    if world.has(ScenarioOption::EarlyEnd) {
+    if cluster.has(ScenarioOption::EarlyEnd) {
         for check in checks.drain(..) {
             check.await;
         }
@@ -391,106 +396,108 @@ async fn phases<H: Host>(world: &World<H>, scenario: &Scenario) {
     let ending = |is_early| Ending {
         is_early,
         can_elect: !lost.disturbs_elections(plan),
-        has_archive: world.bucket().is_some(),
+        has_archive: cluster.bucket().is_some(),
     };
-    if world.has(ScenarioOption::EarlyEnd) && early_end::comes_to_rest(world, plan).await {
+    if cluster.has(ScenarioOption::EarlyEnd) && early_end::comes_to_rest(cluster, plan).await {
         if nemesis.is_done() {
-            check_removed_are_rejected(world);
-            final_checks::run(world, plan, &scenario.final_checks(ending(true))).await;
+            check_removed_are_rejected(cluster);
+            final_checks::run(cluster, plan, &scenario.final_checks(ending(true))).await;
         }
         return;
     }
 
-    let disarming = disarm_orphaned_alarms(world.clone(), plan.calm_from + SETTLE - CHECK_TIMEOUT);
-    world.host.spawn(Process::WORLD, Box::pin(disarming));
+    let disarming = disarm_orphaned_alarms(cluster.clone(), plan.calm_from + SETTLE - CHECK_TIMEOUT);
+    cluster.host.spawn(Process::SIMULATOR, Box::pin(disarming));
     if plan.changes_members() {
-        world.until(plan.calm_from + 2 * OPERATOR_MAX).await;
-        lost.inject(world, &world.voters());
+        cluster.until(plan.calm_from + 2 * OPERATOR_MAX).await;
+        lost.inject(cluster, &cluster.voters());
     } else if plan.knobs.quota_bytes == 0 {
         // A cluster with membership changes, lost disks or a full backend may need an operator, so it is not held to
         // this bound.
-        world.host.spawn(Process::WORLD, Box::pin(availability::writes_soon(world.clone(), plan.clone())));
+        cluster
+            .host
+            .spawn(Process::SIMULATOR, Box::pin(availability::writes_soon(cluster.clone(), plan.clone())));
     }
-    world.until(plan.calm_from + LEASES_AFTER).await;
-    grant_expiring_leases(world, plan);
-    world.until(plan.calm_from + SETTLE - CHECK_TIMEOUT).await;
-    stop_removed_members(world);
-    send_puts(world);
+    cluster.until(plan.calm_from + LEASES_AFTER).await;
+    grant_expiring_leases(cluster, plan);
+    cluster.until(plan.calm_from + SETTLE - CHECK_TIMEOUT).await;
+    stop_removed_members(cluster);
+    send_puts(cluster);
     for check in checks {
         check.await;
     }
-    world.until(plan.calm_from + SETTLE).await;
+    cluster.until(plan.calm_from + SETTLE).await;
 
-    trace_phase(world, "judged");
-    examine(world, scenario, ending(false), end).await;
+    trace_phase(cluster, "judged");
+    examine(cluster, scenario, ending(false), end).await;
 }
 
 /// Runs the liveness checks after the grace period, until at least the time `end`, and the final checks.
-async fn examine<H: Host>(world: &World<H>, scenario: &Scenario, ending: Ending, end: Micros) {
+async fn examine<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario, ending: Ending, end: Micros) {
     let plan = &scenario.plan;
     let (disturbing_calls, leaving_calls_alone): (Vec<FinalCheck>, Vec<FinalCheck>) =
         scenario.final_checks(ending).into_iter().partition(|check| check.disturbs_calls());
-    let doomed = has_lost_quorum(world, plan);
-    if let Some(member) = live_voters(world).pop() {
-        let client = Client::new(world.clone(), 901, CHECK_TIMEOUT).as_root();
+    let doomed = has_lost_quorum(cluster, plan);
+    if let Some(member) = live_voters(cluster).pop() {
+        let client = Client::new(cluster.clone(), 901, CHECK_TIMEOUT).as_root();
         client.call(member, pb::LeaseLeasesRequest {}).await;
     }
     if !doomed {
-        prove_alive(world, plan).await;
-        convergence::are_done(world).await;
-        archive::examine(world, plan).await;
-        check_removed_are_rejected(world);
-        final_checks::run(world, plan, &leaving_calls_alone).await;
+        prove_alive(cluster, plan).await;
+        convergence::are_done(cluster).await;
+        archive::examine(cluster, plan).await;
+        check_removed_are_rejected(cluster);
+        final_checks::run(cluster, plan, &leaving_calls_alone).await;
         if ending.can_elect {
-            transfer_to_lost_member(world, plan).await;
-            lead_in_turn(world, plan).await;
+            transfer_to_lost_member(cluster, plan).await;
+            lead_in_turn(cluster, plan).await;
         }
     }
 
-    let end = end.max(world.host.now() + CALM);
-    query_final_state(world).await;
-    world.until(end).await;
-    let mut settings = settings::for_run(world, plan, SETTLE, end);
+    let end = end.max(cluster.host.now() + LIVENESS_PHASE_MIN);
+    query_final_state(cluster).await;
+    cluster.until(end).await;
+    let mut settings = settings::for_run(cluster, plan, SETTLE, end);
     if doomed {
         settings.calm_from = None;
     }
-    world.record(|history| history.settings = settings);
+    cluster.record(|history| history.settings = settings);
     if doomed {
         return;
     }
     if ending.has_archive && disturbing_calls.is_empty() {
-        archive::lose_all_disks(world, plan).await;
+        archive::lose_all_disks(cluster, plan).await;
     } else {
-        final_checks::run(world, plan, &disturbing_calls).await;
+        final_checks::run(cluster, plan, &disturbing_calls).await;
     }
 }
 
 /// Ends the faults of all members' disks and processes: heals the disks, resumes paused processes, and starts the
 /// members that are down.
-fn heal<H: Host>(world: &World<H>) {
-    for address in world.living() {
-        if let Some(disk) = world.disk(address) {
+fn heal<H: Host>(cluster: &SimCluster<H>) {
+    for address in cluster.living() {
+        if let Some(disk) = cluster.disk(address) {
             disk.heal();
             // A process may not have noticed that its machine has no power.
             if disk.is_off() {
-                world.crash(address, End::Power);
+                cluster.crash(address, End::Power);
             }
         }
-        if let Some(process) = world.process(address) {
-            world.resume(process);
+        if let Some(process) = cluster.process(address) {
+            cluster.resume(process);
         }
-        world.start(address);
+        cluster.start(address);
     }
 }
 
 /// Fails the run and returns once the members have sent more messages than a cluster that settles ever would. Otherwise
 /// it never returns.
-async fn limit_messages<H: Host>(world: &World<H>) {
+async fn limit_messages<H: Host>(cluster: &SimCluster<H>) {
     loop {
-        world.host.sleep(COUNT_MESSAGES_EVERY).await;
-        let messages = world.record(|history| history.messages.len());
+        cluster.host.sleep(COUNT_MESSAGES_EVERY).await;
+        let messages = cluster.record(|history| history.messages.len());
         if let Some(violation) = check::liveness::rest(messages) {
-            world.fail(violation);
+            cluster.fail(violation);
             return;
         }
     }
@@ -503,13 +510,13 @@ fn cpu_time() -> Duration {
     Duration::new(now.tv_sec.unsigned_abs(), now.tv_nsec.unsigned_abs() as u32)
 }
 
-fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: bool) -> Verdict {
+fn judge<H: Host>(cluster: &SimCluster<H>, plan: &Plan, began: Duration, keep_history: bool) -> Verdict {
     holds::end();
     knobs::end();
     let ran = cpu_time().saturating_sub(began);
-    let simulated = Duration::from_micros(world.host.now());
-    let history = world.take_history();
-    let mut violations = world.failures();
+    let simulated = Duration::from_micros(cluster.host.now());
+    let history = cluster.take_history();
+    let mut violations = cluster.failures();
     let mut undecided = Vec::new();
     let mut judged = (0, 0);
 
@@ -518,9 +525,9 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
         .iter()
         .any(|violation| violation.starts_with("panic") || violation.starts_with("liveness/rest"));
     if !was_aborted {
-        let report = check::with_ledger(&history, &world.ledger());
+        let report = check::with_ledger(&history, &cluster.ledger());
         violations.extend(report.violations.iter().map(ToString::to_string));
-        violations.extend(proxy::check(world, &history));
+        violations.extend(proxy::check(cluster, &history));
         undecided = report.undecided;
         judged = report.judged;
     }
@@ -529,24 +536,24 @@ fn judge<H: Host>(world: &World<H>, plan: &Plan, began: Duration, keep_history: 
         violations,
         judged,
         undecided,
-        hash: world.probe.hash(),
+        hash: cluster.probe.hash(),
         simulated,
         took: (ran, cpu_time().saturating_sub(began + ran)),
-        counts: world
+        counts: cluster
             .probe
-            .counts_with_excuses()
+            .counts_with_exemptions()
             .into_iter()
             .map(|(what, count)| (what.to_owned(), count))
-            .chain(judged::take(&judged::needs_met(world, plan)))
+            .chain(judged::take(&judged::needs_met(cluster, plan)))
             .collect(),
-        outcomes: world
+        outcomes: cluster
             .probe
             .outcomes()
             .into_iter()
             .map(|((call, how), count)| (format!("{call} {how}"), count))
             .collect(),
-        coverage: Coverage::of(plan, &history, &world.probe.hits()),
-        trace: world.probe.take_trace(),
+        coverage: Coverage::of(plan, &history, &cluster.probe.hits()),
+        trace: cluster.probe.take_trace(),
         history: if keep_history { history } else { History::default() },
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::Verdict;
 use crate::{
-    cluster::world::PlannedLoss,
+    cluster::simulated::PlannedLoss,
     plan::{Scenario, ScenarioOption},
 };
 

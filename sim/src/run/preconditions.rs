@@ -3,7 +3,7 @@
 use kontiki::server::api::MemberApi as _;
 
 use super::liveness;
-use crate::{base::units::Micros, check::Exemption, cluster::world::World, drivers::host::Host};
+use crate::{base::units::Micros, check::Exemption, cluster::simulated::SimCluster, drivers::host::Host};
 
 /// How long the cluster gets to meet each precondition of a final check.
 const READY_WITHIN: Micros = 10_000_000;
@@ -12,40 +12,44 @@ const POLL_INTERVAL: Micros = 250_000;
 
 /// Waits until no member relays its clients' requests. A member keeps relaying for a while after it has recovered, and
 /// the final checks need healthy members.
-pub(super) async fn relays_end<H: Host>(world: &World<H>) -> bool {
-    wait_while(world, "relay: outlasted the faults", || {
-        world.living().into_iter().any(|member| world.net.has_relayed(member, world.host.now()))
+pub(super) async fn relays_end<H: Host>(cluster: &SimCluster<H>) -> bool {
+    wait_while(cluster, "relay: outlasted the faults", || {
+        cluster.living().into_iter().any(|member| cluster.net.has_relayed(member, cluster.host.now()))
     })
     .await
 }
 
 /// Waits until each running voter has applied what any of them has applied now. A check may leave a member behind, and
 /// the next one must not meet it while it installs a snapshot.
-pub(super) async fn voters_catch_up<H: Host>(world: &World<H>) -> bool {
-    let Some(newest) = applied_indices(world).max() else { return true };
-    wait_while(world, "final check: waits for a member that is behind", || {
-        applied_indices(world).any(|applied| applied < newest)
+pub(super) async fn voters_catch_up<H: Host>(cluster: &SimCluster<H>) -> bool {
+    let Some(newest) = applied_indices(cluster).max() else { return true };
+    wait_while(cluster, "final check: waits for a member that is behind", || {
+        applied_indices(cluster).any(|applied| applied < newest)
     })
     .await
 }
 
 /// Polls until `condition` is false, and counts each wait under the name `counter`. Returns `false` if that takes
 /// longer than `READY_WITHIN`.
-async fn wait_while<H: Host>(world: &World<H>, counter: &'static str, condition: impl Fn() -> bool) -> bool {
-    let until = world.host.now() + READY_WITHIN;
+async fn wait_while<H: Host>(
+    cluster: &SimCluster<H>,
+    counter: &'static str,
+    condition: impl Fn() -> bool,
+) -> bool {
+    let until = cluster.host.now() + READY_WITHIN;
     while condition() {
-        if Exemption::UnfinishedCheck.applies(world.host.now() >= until) {
+        if Exemption::UnfinishedCheck.applies(cluster.host.now() >= until) {
             return false;
         }
-        world.probe.count(counter);
-        world.host.sleep(POLL_INTERVAL).await;
+        cluster.probe.count(counter);
+        cluster.host.sleep(POLL_INTERVAL).await;
     }
     true
 }
 
-fn applied_indices<H: Host>(world: &World<H>) -> impl Iterator<Item = u64> {
-    liveness::live_voters(world)
+fn applied_indices<H: Host>(cluster: &SimCluster<H>) -> impl Iterator<Item = u64> {
+    liveness::live_voters(cluster)
         .into_iter()
-        .filter_map(|member| world.handle(member))
+        .filter_map(|member| cluster.handle(member))
         .map(|handle| handle.status().applied.0)
 }

@@ -16,7 +16,7 @@ use crate::{
         worker::Worker,
         workload::Setup,
     },
-    cluster::{probe::Event, world::World},
+    cluster::{probe::Event, simulated::SimCluster},
     drivers::host::Host,
     nemesis::Nemesis,
     plan::PrologueStep,
@@ -30,7 +30,7 @@ const MISSED_KEYS: u32 = 4;
 const BURST: u32 = 8;
 
 struct Runner<H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     nemesis: Nemesis<H>,
     quotas: Option<Arc<Quotas<H>>>,
     /// The client of each user that makes a request, by the user's number.
@@ -44,19 +44,20 @@ pub(super) fn start<H: Host>(setup: &Setup<'_, H>, nemesis: &Nemesis<H>, steps: 
     if steps.is_empty() {
         return;
     }
-    let world = setup.world;
+    let cluster = setup.cluster;
     let mut workers = BTreeMap::new();
     for step in steps {
         if let PrologueStep::Request { user, .. } = *step {
             workers.entry(user).or_insert_with(|| {
-                Worker::new(world.clone(), client_of_user(setup, user), setup.plan, setup.shared.clone())
+                Worker::new(cluster.clone(), client_of_user(setup, user), setup.plan, setup.shared.clone())
             });
         }
     }
-    let writer =
-        Client::new(world.clone(), PROLOGUE_CLIENTS + 99, world.knobs.election()).certified(true).as_root();
+    let writer = Client::new(cluster.clone(), PROLOGUE_CLIENTS + 99, cluster.knobs.election())
+        .certified(true)
+        .as_root();
     let runner = Runner {
-        world: world.clone(),
+        cluster: cluster.clone(),
         nemesis: nemesis.clone(),
         quotas: setup.quotas.clone(),
         workers,
@@ -67,8 +68,8 @@ pub(super) fn start<H: Host>(setup: &Setup<'_, H>, nemesis: &Nemesis<H>, steps: 
 
 /// Creates the client that sends the prologue's requests of the user with the number `user`.
 fn client_of_user<H: Host>(setup: &Setup<'_, H>, user: u8) -> Client<H> {
-    let timeout = 2 * setup.world.knobs.election();
-    let client = Client::new(setup.world.clone(), PROLOGUE_CLIENTS + u32::from(user), timeout)
+    let timeout = 2 * setup.cluster.knobs.election();
+    let client = Client::new(setup.cluster.clone(), PROLOGUE_CLIENTS + u32::from(user), timeout)
         .knowing(setup.passwords.clone());
     client.become_user(Some(user_name(user)));
     client
@@ -76,15 +77,15 @@ fn client_of_user<H: Host>(setup: &Setup<'_, H>, user: u8) -> Client<H> {
 
 impl<H: Host> Runner<H> {
     async fn run(mut self, steps: Vec<PrologueStep>) {
-        self.wait_until_settled(self.world.fault_phase_left()).await;
+        self.wait_until_settled(self.cluster.fault_phase_left()).await;
         for step in steps {
-            if self.world.fault_phase_left() == 0 {
+            if self.cluster.fault_phase_left() == 0 {
                 return;
             }
             self.take(step).await;
         }
-        self.world.probe.count("prologue finished");
-        self.world.probe.event(|| Event::Fault { member: 0, text: "the prologue ends".into() });
+        self.cluster.probe.count("prologue finished");
+        self.cluster.probe.event(|| Event::Fault { member: 0, text: "the prologue ends".into() });
     }
 
     async fn take(&mut self, step: PrologueStep) {
@@ -103,7 +104,7 @@ impl<H: Host> Runner<H> {
             PrologueStep::Fault { fault, writes } => {
                 // The first burst goes to the old leader, which can't commit it if the fault has cut it off.
                 join(self.nemesis.carry_out(fault), self.write(writes)).await;
-                self.wait_until_settled(2 * self.world.knobs.election()).await;
+                self.wait_until_settled(2 * self.cluster.knobs.election()).await;
             }
             PrologueStep::RollBack { writes } => {
                 self.nemesis.roll_back_after(self.write(writes)).await;
@@ -113,19 +114,19 @@ impl<H: Host> Runner<H> {
 
     /// Sends `count` puts in bursts, each burst to the leader of its moment.
     async fn write(&self, count: u32) {
-        let world = &self.world;
+        let cluster = &self.cluster;
         for first in (0..count).step_by(BURST as usize) {
-            let leader = match world.leader() {
-                Some(leader) if world.fault_phase_left() > 0 => leader,
+            let leader = match cluster.leader() {
+                Some(leader) if cluster.fault_phase_left() > 0 => leader,
                 _ => {
-                    world.host.sleep(world.knobs.election()).await;
+                    cluster.host.sleep(cluster.knobs.election()).await;
                     continue;
                 }
             };
             let mut puts = Vec::new();
             for number in first..count.min(first + BURST) {
                 let key = key(FIRST_MISSED_KEY + (number % MISSED_KEYS) as u8);
-                let value = format!("missed {}", world.probe.turn("write of the prologue")).into();
+                let value = format!("missed {}", cluster.probe.turn("write of the prologue")).into();
                 puts.push(self.writer.call(leader, pb::PutRequest { key, value, ..Default::default() }));
             }
             join_all(puts).await;
@@ -134,27 +135,27 @@ impl<H: Host> Runner<H> {
 
     /// Waits for up to `timeout` until each member knows a leader, and has applied what that leader had applied.
     async fn wait_until_settled(&self, timeout: Micros) {
-        let world = &self.world;
-        let until = world.host.now() + timeout.min(world.fault_phase_left());
+        let cluster = &self.cluster;
+        let until = cluster.host.now() + timeout.min(cluster.fault_phase_left());
         let mut target = None;
-        while world.host.now() < until {
+        while cluster.host.now() < until {
             if target.is_none()
-                && let Some(leader) = world.leader()
+                && let Some(leader) = cluster.leader()
             {
                 target = self.applied_index(leader);
             }
             if target.is_some()
-                && world.living().into_iter().all(|member| self.applied_index(member) >= target)
+                && cluster.living().into_iter().all(|member| self.applied_index(member) >= target)
             {
                 return;
             }
-            world.host.sleep(world.knobs.election() / 16).await;
+            cluster.host.sleep(cluster.knobs.election() / 16).await;
         }
     }
 
     /// Returns the applied index of `member`, or `None` if it is down or knows no leader.
     fn applied_index(&self, member: Address) -> Option<Index> {
-        let handle = self.world.handle(member).filter(|handle| handle.leader().borrow().is_some())?;
+        let handle = self.cluster.handle(member).filter(|handle| handle.leader().borrow().is_some())?;
         Some(handle.status().applied)
     }
 }

@@ -30,7 +30,7 @@ use crate::{
         api::{Incoming, back_up},
         client::Client,
     },
-    cluster::world::{End, World},
+    cluster::simulated::{End, SimCluster},
     drivers::{
         host::Host,
         streams::{Opening, Part},
@@ -49,26 +49,26 @@ const ALARM_STEPS: u64 = 16;
 
 /// Checks hashes, backups and election observers on the otherwise idle cluster, and then either alarms or a member
 /// without a leader. A part is abandoned if one of its calls has an unknown outcome. This must be the run's last step.
-pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
-    let mut members = live_voters(world);
-    members.retain(|member| world.handle(*member).is_some() && !world.excused().contains(member));
+pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
+    let mut members = live_voters(cluster);
+    members.retain(|member| cluster.handle(*member).is_some() && !cluster.exempt_members().contains(member));
     if members.is_empty() {
         return;
     }
-    let client = Client::new(world.clone(), CLIENT, CHECK_TIMEOUT).as_root();
-    let quiet = Quiet { world, client, rng: Rng::of(plan.seed, "quiet calls"), members };
+    let client = Client::new(cluster.clone(), CLIENT, CHECK_TIMEOUT).as_root();
+    let quiet = Quiet { cluster, client, rng: Rng::of(plan.seed, "quiet calls"), members };
     Exemption::UnfinishedCheck.applies(quiet.compare_members().await.is_none());
     Exemption::UnfinishedCheck.applies(quiet.observe().await.is_none());
     let finished = if quiet.rng.chance(500_000) {
         quiet.raise_alarms().await
     } else {
-        leaderless::cut_off(world, &quiet.client, &quiet.rng, quiet.member()).await
+        leaderless::cut_off(cluster, &quiet.client, &quiet.rng, quiet.member()).await
     };
     Exemption::UnfinishedCheck.applies(finished.is_none());
 }
 
 struct Quiet<'a, H: Host> {
-    world: &'a World<H>,
+    cluster: &'a SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     members: Vec<Address>,
@@ -103,11 +103,11 @@ impl<H: Host> Quiet<'_, H> {
     /// Returns the applied index of `member`, if it has finished compacting and that index is the last one that the
     /// history records for it.
     fn index_at_rest(&self, member: Address) -> Option<u64> {
-        let handle = self.world.handle(member)?;
-        handle.compaction_finished(Revision(self.world.compacted())).now_or_never()?.ok()?;
+        let handle = self.cluster.handle(member)?;
+        handle.compaction_finished(Revision(self.cluster.compacted())).now_or_never()?.ok()?;
         let applied = handle.status().applied.0;
         let id = handle.header().member.0;
-        let recorded = self.world.record(|history| {
+        let recorded = self.cluster.record(|history| {
             history.applied.iter().rfind(|entry| entry.node == id).map(|entry| entry.index)
         });
         if recorded != Some(applied) {
@@ -137,9 +137,9 @@ impl<H: Host> Quiet<'_, H> {
             && index == other_index
         {
             judge::judged!("api/hash");
-            self.world.probe.count("hashes of backends compared");
+            self.cluster.probe.count("hashes of backends compared");
             if before != beside {
-                self.world.fail(format!(
+                self.cluster.fail(format!(
 "api/hash: members {one} and {other} have the indices and hashes {before:?} and {beside:?}"
 ));
             }
@@ -154,7 +154,7 @@ impl<H: Host> Quiet<'_, H> {
             _ => false,
         };
         if keys_before.hash == keys_after.hash || is_hash_unchanged {
-            self.world
+            self.cluster
                 .fail(format!("api/hash: a put has not changed the Hash or the HashKV of member {one}"));
         }
 
@@ -163,7 +163,7 @@ impl<H: Host> Quiet<'_, H> {
             && !back_up(&self.client, one, 0).await
             && !back_up(&self.client, one, 0).await
         {
-            self.world.fail(format!("api/snapshot: member {one} is healthy, and gives no backup"));
+            self.cluster.fail(format!("api/snapshot: member {one} is healthy, and gives no backup"));
         }
         Some(())
     }
@@ -192,7 +192,8 @@ impl<H: Host> Quiet<'_, H> {
                 Some(Ok(_)) | None => None,
             };
             // After a compaction the stream may restart, and repeat a value that it has sent before.
-            if seen.as_ref().is_none_or(|seen| seen.value != expected && self.world.knobs.retention_ms == 0) {
+            if seen.as_ref().is_none_or(|seen| seen.value != expected && self.cluster.knobs.retention_ms == 0)
+            {
                 stream.fail_if(
                     "api/observe",
                     Some(format!("the leader's value is {expected:?}, and {seen:?} came")),
@@ -214,16 +215,16 @@ impl<H: Host> Quiet<'_, H> {
         if !found.alarms.is_empty() {
             return None;
         }
-        self.world.probe.count("alarms raised by an operator");
+        self.cluster.probe.count("alarms raised by an operator");
         let mut alarms = Alarms::default();
         let restart_at = self.rng.below(3 * ALARM_STEPS);
         for step in 0..ALARM_STEPS {
             let member = self.member();
             if step == restart_at {
                 let end = if self.rng.chance(500_000) { End::Power } else { End::Kill };
-                self.world.crash(member, end);
-                self.world.start(member);
-                self.world.host.sleep(RESTART_MAX).await;
+                self.cluster.crash(member, end);
+                self.cluster.start(member);
+                self.cluster.host.sleep(RESTART_MAX).await;
             }
             self.call_and_check(&mut alarms, member, self.alarm_step()).await?;
         }
@@ -238,11 +239,11 @@ impl<H: Host> Quiet<'_, H> {
         if outcome.is_unknown() {
             return None;
         }
-        self.world.fail_if(alarms.step(&call, &outcome));
+        self.cluster.fail_if(alarms.step(&call, &outcome));
 
         if let Outcome::Ok(Reply::Alarm(_)) = outcome {
             let status = self.client.call(member, pb::StatusRequest {}).await;
-            self.world.fail_if(alarms.step(&pb::StatusRequest {}.into(), &status));
+            self.cluster.fail_if(alarms.step(&pb::StatusRequest {}.into(), &status));
         }
         Some(())
     }
@@ -279,9 +280,8 @@ impl<H: Host> Quiet<'_, H> {
             }
             12 => self.in_txn(Request::RequestDeleteRange(delete)).into(),
             13 => pb::LeaseGrantRequest { ttl: 600, id: 0 }.into(),
-            14 => {
-                pb::CompactionRequest { revision: self.world.compacted().max(0) + 1, physical: false }.into()
-            }
+            14 => pb::CompactionRequest { revision: self.cluster.compacted().max(0) + 1, physical: false }
+                .into(),
             _ => pb::RangeRequest { key: "alarmed".into(), ..Default::default() }.into(),
         }
     }

@@ -21,7 +21,7 @@ use crate::{
     },
     check::{Exemption, liveness::gets_snapshot},
     clients::client::Client,
-    cluster::world::{World, name},
+    cluster::simulated::{SimCluster, name},
     drivers::host::Host,
     history::{Call, Op, Outcome},
     plan::Plan,
@@ -40,16 +40,16 @@ const BURST: usize = 8;
 
 /// On a healthy cluster, adds a learner, promotes it and removes the leader, and fails the run if any of these requests
 /// fails. This must be the run's last step.
-pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
-    if world.knobs.strict_reconfig_check {
+pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
+    if cluster.knobs.strict_reconfig_check {
         // A peer stream that a fault has broken silently is reopened only after its read timeout. Its peer then counts
         // as newly connected.
-        world.host.sleep(world.knobs.absence_noticed_within()).await;
+        cluster.host.sleep(cluster.knobs.absence_noticed_within()).await;
     }
-    let Some((leader, _)) = leader_without_relays(world).await else { return };
-    let client = Client::new(world.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();
+    let Some((leader, _)) = leader_without_relays(cluster).await else { return };
+    let client = Client::new(cluster.clone(), Op::OPERATOR, CHECK_TIMEOUT).as_root();
     let mut operator =
-        Operator { world, client, rng: Rng::of(plan.seed, "routine requests"), voters: world.voters() };
+        Operator { cluster, client, rng: Rng::of(plan.seed, "routine requests"), voters: cluster.voters() };
     let finished = operator.replace(leader).await;
     Exemption::UnfinishedCheck.applies(finished.is_none());
 }
@@ -57,7 +57,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
 /// The simulated operator who replaces the leader. Each of its steps returns `None` if a call failed, which ends the
 /// check.
 struct Operator<'a, H: Host> {
-    world: &'a World<H>,
+    cluster: &'a SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     voters: Vec<Address>,
@@ -71,16 +71,17 @@ impl<H: Host> Operator<'_, H> {
         self.voters.push(learner);
         self.settle().await?;
         // The burst may have made a slow member relay to the leader, and a relayed write fails with its target.
-        if !relays_end(self.world).await {
+        if !relays_end(self.cluster).await {
             return None;
         }
         self.voters.retain(|voter| *voter != leader);
-        self.demand(self.voter(), pb::MemberRemoveRequest { id: self.world.id(leader)?.0 }).await?;
+        self.demand(self.voter(), pb::MemberRemoveRequest { id: self.cluster.id(leader)?.0 }).await?;
         // The leader transfers its leadership first, so that the cluster waits for no election timeout.
-        if leads(self.world).is_none_or(|(current, _)| current == leader) {
-            self.world.fail(format!("liveness/routine: member {leader} was removed before another one led"));
+        if leads(self.cluster).is_none_or(|(current, _)| current == leader) {
+            self.cluster
+                .fail(format!("liveness/routine: member {leader} was removed before another one led"));
         }
-        self.world.probe.count("leader replaced by routine requests");
+        self.cluster.probe.count("leader replaced by routine requests");
         self.demand(self.voter(), pb::PutRequest { key: "routine".into(), ..Default::default() }).await
     }
 
@@ -96,10 +97,10 @@ impl<H: Host> Operator<'_, H> {
     /// Sends `call` to `member`. Returns `Some(true)` on success, and `Some(false)` for the error response `allowed`.
     /// Any other outcome returns `None` and fails the run, unless a snapshot explains a missing response.
     async fn attempt(&self, member: Address, call: Call, allowed: Option<Refusal>) -> Option<bool> {
-        let world = self.world;
-        let began = self.world.time();
+        let cluster = self.cluster;
+        let began = self.cluster.time();
         let outcome = self.client.call(member, call.clone()).await;
-        let ended = world.time();
+        let ended = cluster.time();
         judge::judged!("liveness/routine");
         match &outcome {
             Outcome::Ok(_) => return Some(true),
@@ -109,8 +110,8 @@ impl<H: Host> Operator<'_, H> {
                 return Some(false);
             }
             _ if outcome.is_unknown()
-                && world.record(|history| gets_snapshot(history, member, began, ended)) => {}
-            _ => world.fail(format!("liveness/routine: member {member} responds {outcome:?} to {call:?}")),
+                && cluster.record(|history| gets_snapshot(history, member, began, ended)) => {}
+            _ => cluster.fail(format!("liveness/routine: member {member} responds {outcome:?} to {call:?}")),
         }
         None
     }
@@ -118,8 +119,8 @@ impl<H: Host> Operator<'_, H> {
     /// Waits until `--strict-reconfig-check` would count the voters as healthy. Then checks that they accept a burst of
     /// writes, and that each serves a linearizable member list and so knows all committed changes.
     async fn settle(&self) -> Option<()> {
-        if self.world.knobs.strict_reconfig_check {
-            self.world.host.sleep(HEALTHY_AFTER).await;
+        if self.cluster.knobs.strict_reconfig_check {
+            self.cluster.host.sleep(HEALTHY_AFTER).await;
         }
 
         let mut puts = Vec::with_capacity(BURST);
@@ -143,40 +144,40 @@ impl<H: Host> Operator<'_, H> {
 
     /// Adds a learner at an unused address, starts it, and returns that address. Returns `None` if a request fails.
     async fn add_learner(&self) -> Option<Address> {
-        let world = self.world;
-        let address = self.world.free_address();
+        let cluster = self.cluster;
+        let address = self.cluster.free_address();
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(address)], is_learner: true };
         self.demand(self.voter(), add).await?;
         self.settle().await?;
 
         // As `etcdctl member add` prints them. A member may be listed with more URLs than it listens on.
-        let listed = world.handle(world.leader()?)?.members();
+        let listed = cluster.handle(cluster.leader()?)?.members();
         let mut initial_cluster = BTreeMap::new();
         for voter in &self.voters {
-            let member = listed.iter().find(|member| Some(member.id) == world.id(*voter));
+            let member = listed.iter().find(|member| Some(member.id) == cluster.id(*voter));
             let urls = member.map(|member| member.peer_urls.clone()).unwrap_or_default();
             initial_cluster.insert(name(*voter), urls);
         }
         initial_cluster.insert(name(address), vec![peer_url(address)]);
-        world.add_slot(address, initial_cluster, true);
-        world.start(address);
+        cluster.add_slot(address, initial_cluster, true);
+        cluster.start(address);
         Some(address)
     }
 
     /// Promotes `learner` through random voters, and waits until it has applied its promotion. The request is repeated
     /// while it is rejected because the learner has not caught up.
     async fn promote(&self, learner: Address) -> Option<()> {
-        let world = self.world;
-        let until = self.world.host.now() + CATCHES_UP_WITHIN;
+        let cluster = self.cluster;
+        let until = self.cluster.host.now() + CATCHES_UP_WITHIN;
         let mut is_promoted = false;
         // A member that still awaits its first snapshot does not know yet that it is a learner.
-        while !is_promoted || !world.voters_known_to(learner).contains(&learner) {
-            if world.host.now() >= until {
-                world.fail(format!("liveness/routine: the new learner {learner} has not become a voter"));
+        while !is_promoted || !cluster.voters_known_to(learner).contains(&learner) {
+            if cluster.host.now() >= until {
+                cluster.fail(format!("liveness/routine: the new learner {learner} has not become a voter"));
                 return None;
             }
-            world.host.sleep(world.knobs.election() / 2).await;
-            let Some(id) = world.id(learner) else { continue };
+            cluster.host.sleep(cluster.knobs.election() / 2).await;
+            let Some(id) = cluster.id(learner) else { continue };
             if is_promoted {
                 continue;
             }

@@ -9,7 +9,7 @@ use super::{availability::leader_of_healthy, liveness::CHECK_TIMEOUT};
 use crate::{
     base::rng::Rng,
     clients::client::{Client, ROOT},
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::Host,
     history::Call,
     plan::Plan,
@@ -26,13 +26,13 @@ const ATTEMPTS: usize = 3;
 
 /// If the cluster is healthy, sends requests of the KV, Lease, Maintenance, Cluster and Auth
 /// services to random voters, and checks that each gets a response. The other oracles check the contents.
-pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "services");
-    let voters = world.voters();
-    if leader_of_healthy(world).is_none() {
+    let voters = cluster.voters();
+    if leader_of_healthy(cluster).is_none() {
         return;
     }
-    let client = Client::new(world.clone(), CLIENT, CHECK_TIMEOUT).as_root();
+    let client = Client::new(cluster.clone(), CLIENT, CHECK_TIMEOUT).as_root();
     let calls: [Call; _] = [
         pb::LeaseGrantRequest { ttl: 60, id: LEASE }.into(),
         pb::PutRequest { key: "served".into(), lease: LEASE, ..Default::default() }.into(),
@@ -59,12 +59,12 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
                 break;
             }
             if attempt == ATTEMPTS {
-                world.fail(format!(
+                cluster.fail(format!(
                     "liveness/served: member {member} keeps responding {outcome:?} to {call:?}"
                 ));
                 return;
             }
         }
     }
-    world.probe.count("each service called");
+    cluster.probe.count("each service called");
 }

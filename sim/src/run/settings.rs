@@ -3,7 +3,7 @@
 
 use crate::{
     base::units::Micros,
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::Host,
     history::{Call, Micros as Time, Settings},
     plan::Plan,
@@ -18,18 +18,23 @@ const REVOKED_EVERY: Micros = 500_000;
 
 /// Returns the oracles' settings for a run that ends at the time `end`, and whose cluster had the grace period `settle`
 /// to recover from the faults.
-pub(super) fn for_run<H: Host>(world: &World<H>, plan: &Plan, settle: Micros, end: Micros) -> Settings {
-    let exempt = world.excused();
-    let mut calm_members = world.living();
-    calm_members.retain(|member| world.id(*member).is_some() && !exempt.contains(member));
-    let calm_nodes = calm_members.iter().filter_map(|member| world.id(*member)).map(|id| id.0).collect();
+pub(super) fn for_run<H: Host>(
+    cluster: &SimCluster<H>,
+    plan: &Plan,
+    settle: Micros,
+    end: Micros,
+) -> Settings {
+    let exempt = cluster.exempt_members();
+    let mut calm_members = cluster.living();
+    calm_members.retain(|member| cluster.id(*member).is_some() && !exempt.contains(member));
+    let calm_nodes = calm_members.iter().filter_map(|member| cluster.id(*member)).map(|id| id.0).collect();
     let election = plan.knobs.election();
     // At worst, all leases that were ever granted expire at once, and are revoked batch by batch.
-    let granted = world
+    let granted = cluster
         .record(|history| history.ops.iter().filter(|op| matches!(op.call, Call::LeaseGrant(_))).count());
     let revoke_batches = granted / plan.knobs.tuning.revokes_max;
     Settings {
-        first_revision: world.first_revision(),
+        first_revision: cluster.first_revision(),
         clock_drift_ppm: 2 * plan.knobs.drift_ppm,
         lease_late_max: Time(LEASE_LATE_MAX + 4 * election + revoke_batches as Micros * REVOKED_EVERY),
         lease_checkpoint: Some(Time(plan.knobs.lease_checkpoint_ms * 1_000)),

@@ -16,7 +16,7 @@ use crate::{
     },
     check::Exemption,
     clients::client::Client,
-    cluster::world::{End, World},
+    cluster::simulated::{End, SimCluster},
     drivers::host::Host,
     plan::Plan,
 };
@@ -43,7 +43,7 @@ const ROUND_BYTES: usize = 512;
 
 /// Slows down the disks of some or all members. Checks that the cluster keeps its leader and serves, and that it serves
 /// again after the leader is killed. This must be the run's last step.
-pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
+pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "slow disks");
     let election = plan.knobs.election();
     // Without pre-vote, a member that times out aborts the election whose votes are still being synced.
@@ -52,25 +52,25 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan) {
     let range = (sync - sync * rng.pick(&[0, 10, 30]) / 100, sync);
     let share = *rng.pick(&[400_000, 700_000, 1_000_000, 1_000_000]);
     let mut slow = Vec::new();
-    for member in world.living() {
+    for member in cluster.living() {
         if rng.chance(share) {
             slow.push(member);
         }
     }
 
-    world.probe.count("lasting slow disks");
+    cluster.probe.count("lasting slow disks");
     for member in &slow {
-        if let Some(pace) = world.pace(*member) {
+        if let Some(pace) = cluster.pace(*member) {
             pace.set_sync(range);
         }
     }
 
-    let client = Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root();
-    let cluster = SlowCluster { world, client, rng, slow, sync, round: election + sync };
-    if let Err(Violation { rule, what }) = cluster.examine().await {
+    let client = Client::new(cluster.clone(), CLIENT, CALL_TIMEOUT).as_root();
+    let scenario = SlowCluster { cluster, client, rng, slow, sync, round: election + sync };
+    if let Err(Violation { rule, what }) = scenario.examine().await {
         let ms = sync / 1_000;
-        let slow = &cluster.slow;
-        world.fail(format!("{rule}: an fsync takes up to {ms} ms on the members {slow:?}, and {what}"));
+        let slow = &scenario.slow;
+        cluster.fail(format!("{rule}: an fsync takes up to {ms} ms on the members {slow:?}, and {what}"));
     }
 }
 
@@ -85,7 +85,7 @@ struct Violation {
 }
 
 struct SlowCluster<'a, H: Host> {
-    world: &'a World<H>,
+    cluster: &'a SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     slow: Vec<Address>,
@@ -105,13 +105,13 @@ impl<H: Host> SlowCluster<'_, H> {
     /// Checks that the leader and term don't change under load. One change is allowed if the leader has a slow disk and
     /// some voter does not; the new leader must then stay.
     async fn keeps_its_leader(&self) -> Checked {
-        let world = self.world;
-        let all_slow = live_voters(world).iter().all(|voter| self.slow.contains(voter));
+        let cluster = self.cluster;
+        let all_slow = live_voters(cluster).iter().all(|voter| self.slow.contains(voter));
         for _ in 0..2 {
-            let before = leads(world);
+            let before = leads(cluster);
             self.load().await;
             let Some((leader, term)) = before else { break };
-            if !is_steady(&world.knobs) {
+            if !is_steady(&cluster.knobs) {
                 break;
             }
 
@@ -119,7 +119,7 @@ impl<H: Host> SlowCluster<'_, H> {
             if must_stay {
                 judge::judged!("liveness/needless-election");
             }
-            let now = leads(world);
+            let now = leads(cluster);
             if now == before {
                 break;
             }
@@ -134,14 +134,14 @@ impl<H: Host> SlowCluster<'_, H> {
     }
 
     async fn load(&self) {
-        let until = self.world.host.now() + LOAD_ROUNDS * self.round;
-        let members = live_voters(self.world);
+        let until = self.cluster.host.now() + LOAD_ROUNDS * self.round;
+        let members = live_voters(self.cluster);
         join_all((0..3).map(|_| self.load_member(*self.rng.pick(&members), until))).await;
     }
 
     /// Keeps writing and reading at `member` until the time `until`.
     async fn load_member(&self, member: Address, until: Micros) {
-        while self.world.host.now() < until {
+        while self.cluster.host.now() < until {
             self.write_and_read(member).await;
         }
     }
@@ -150,17 +150,17 @@ impl<H: Host> SlowCluster<'_, H> {
     /// `RECOVERY_ROUNDS` rounds plus the call timeout.
     async fn serves(&self) -> Checked {
         judge::judged!("liveness/slow-disks");
-        let began = self.world.host.now();
+        let began = self.cluster.host.now();
         let mut limit = RECOVERY_ROUNDS * self.round + CALL_TIMEOUT;
-        while self.world.host.now() < began + limit {
-            let calls = live_voters(self.world).into_iter().map(|member| self.write_and_read(member));
+        while self.cluster.host.now() < began + limit {
+            let calls = live_voters(self.cluster).into_iter().map(|member| self.write_and_read(member));
             let served = join_all(calls).await;
             if served.contains(&true) {
                 return Ok(());
             }
-            if Exemption::TinyAppends.applies(self.world.knobs.tuning.append_bytes_max < ROUND_BYTES) {
+            if Exemption::TinyAppends.applies(self.cluster.knobs.tuning.append_bytes_max < ROUND_BYTES) {
                 let pause = served.len() as Micros * self.sync;
-                self.world.host.sleep(pause).await;
+                self.cluster.host.sleep(pause).await;
                 limit += pause;
             }
         }
@@ -169,7 +169,7 @@ impl<H: Host> SlowCluster<'_, H> {
     }
 
     async fn write_and_read(&self, member: Address) -> bool {
-        self.world.host.sleep(self.rng.below(self.sync)).await;
+        self.cluster.host.sleep(self.rng.below(self.sync)).await;
         let value = format!("{:x}", self.rng.bits()).into();
         let put = pb::PutRequest { key: "slow".into(), value, ..Default::default() };
         let get = pb::RangeRequest { key: "slow".into(), ..Default::default() };
@@ -180,19 +180,19 @@ impl<H: Host> SlowCluster<'_, H> {
     /// Kills the leader or all members, and restarts them. If only the leader was killed and the others form a quorum,
     /// it stays down.
     fn lose_the_leader(&self) {
-        let world = self.world;
-        let Some(leader) = world.leader() else { return };
+        let cluster = self.cluster;
+        let Some(leader) = cluster.leader() else { return };
         // A damaged member may not start again.
-        if Exemption::KeepMajority.applies(!world.excused().is_empty()) {
+        if Exemption::KeepMajority.applies(!cluster.exempt_members().is_empty()) {
             return;
         }
 
-        let has_spare_voter = live_voters(world).len() > world.voters().len() / 2 + 1;
+        let has_spare_voter = live_voters(cluster).len() > cluster.voters().len() / 2 + 1;
         let kills_all = self.rng.chance(400_000);
-        for member in world.living().into_iter().filter(|member| kills_all || *member == leader) {
-            world.crash(member, End::Kill);
+        for member in cluster.living().into_iter().filter(|member| kills_all || *member == leader) {
+            cluster.crash(member, End::Kill);
             if kills_all || !has_spare_voter {
-                world.start(member);
+                cluster.start(member);
             }
         }
     }

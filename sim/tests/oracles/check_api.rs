@@ -9,7 +9,7 @@ use kontiki::{
 };
 use sim::{
     check::{
-        api::{alarms::Alarms, answers::Served, observe, refusals, streams},
+        api::{alarms::Alarms, observe, refusals, responses::Served, streams},
         kv::linear,
     },
     history::{Call, Micros, Outcome, Reply},

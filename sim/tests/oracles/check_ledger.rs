@@ -349,7 +349,8 @@ fn lagging_member_checks_a_renewal_against_its_own_lease_keys() {
     run.ok(100, add, pb::AuthUserAddResponse::default(), &user("guest", "#2", &[], 4)).by("root");
     run.grant(120, (7, 10), 1).by("root");
     run.ok(140, leased("a", "", 7), done_put(2), &[row("a", 2, Some(7))]).by("root").wrote(155, &[]);
-    // Only member 0 writes batches here. Any other member has acknowledged the put through a relay, and has not applied it.
+    // Only member 0 writes batches here. Any other member has acknowledged the put through a relay, and has not applied
+    // it.
     for (member, rules) in [(0, &["authz/permitted"][..]), (1, &[])] {
         run.breaks(rules, |run| {
             run.renew(160, 10).by("guest").builder.history.ops.iter_mut().for_each(|op| op.member = member);

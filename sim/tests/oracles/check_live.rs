@@ -6,8 +6,8 @@ use sim::{
     base::rng::Rng,
     check::{liveness, members, state_hash},
     clients::client::Client,
-    cluster::world::World,
-    drivers::storm::{Executor, Order},
+    cluster::simulated::SimCluster,
+    drivers::event_loop::{Executor, Order},
     history::{Call, History, Micros, Op, Outcome, Reply},
     plan::swarm::Swarm,
 };
@@ -72,29 +72,29 @@ fn executor_returns_the_result_or_none_on_deadlock() {
     }
 }
 
-/// Runs a single-member cluster whose disk fails during a put, and returns the run's violations. With `excuse`, the
+/// Runs a single-member cluster whose disk fails during a put, and returns the run's violations. With `exempt`, the
 /// member is marked as allowed to exit.
-fn with_a_failed_disk(excuse: bool) -> Vec<String> {
+fn with_a_failed_disk(exempt: bool) -> Vec<String> {
     let mut knobs = Swarm::default().plan(1).knobs;
     knobs.members = 1;
     let executor = Executor::new();
-    let world = World::new(executor.clone(), knobs, 1, false);
-    let running = world.clone();
+    let cluster = SimCluster::new(executor.clone(), knobs, 1, false);
+    let running = cluster.clone();
     let run = async move {
         running.start(1);
         running.until(30_000_000).await;
         let disk = running.disk(1).expect("it has one");
-        if excuse {
-            running.excuse(1);
+        if exempt {
+            running.exempt(1);
         }
         disk.fail_at(disk.operations() + 1, 5);
         let client = Client::new(running.clone(), 1, 1_000_000);
         client.call(1, put("a", "")).await;
     };
     assert_eq!(executor.run(&Rng::of(1, "order"), Order::Turn, run), Some(()));
-    assert!(!world.runs(1));
-    let failures = world.failures();
-    world.end();
+    assert!(!cluster.runs(1));
+    let failures = cluster.failures();
+    cluster.end();
     executor.clear();
     failures
 }

@@ -1,4 +1,4 @@
-//! Tests the invariant oracle, `Promises`, which checks each Raft message, disk sync and response as it happens. The
+//! Tests the invariant oracle, `Invariants`, which checks each Raft message, disk sync and response as it happens. The
 //! tests feed it scripted events of a cluster with three voters and a learner.
 
 use bytes::Bytes;
@@ -10,7 +10,7 @@ use kontiki::{
     wire::{self, etcdserverpb as pb},
 };
 use sim::{
-    check::promises::{DurableLog, Kept, Promises, Record, Started},
+    check::invariants::{DurableLog, Invariants, Kept, Record, Started},
     history::{Configuration, LogFact, Micros},
 };
 
@@ -19,7 +19,7 @@ const LEARNER: u64 = 4;
 const TERM: u64 = 2;
 
 struct Cluster {
-    promises: Promises,
+    invariants: Invariants,
     /// The current time of all members' clocks, in milliseconds.
     clock: u64,
 }
@@ -60,7 +60,7 @@ fn breaks(kept: Kept, rule: &str) {
 
 impl Cluster {
     fn started() -> Self {
-        let mut cluster = Self { promises: Promises::new(0), clock: 0 };
+        let mut cluster = Self { invariants: Invariants::new(0), clock: 0 };
         let mut options = MemberOptions { pre_vote: false, ..MemberOptions::new("m", "data".into()) };
         options.tuning.inflight_max = 2;
         for node in 1..=LEARNER {
@@ -73,7 +73,7 @@ impl Cluster {
             let options = &options;
             let started =
                 Started { log, applied: 1, config, revision: 1, founds, forgets, options, clock: 0 };
-            cluster.promises.started(Micros(0), node, started).expect("a start");
+            cluster.invariants.started(Micros(0), node, started).expect("a start");
         }
         cluster
     }
@@ -117,13 +117,13 @@ impl Cluster {
     }
 
     fn sync(&mut self, node: u64, record: Record) -> Kept {
-        self.promises.synced(self.now(), node, vec![record])
+        self.invariants.synced(self.now(), node, vec![record])
     }
 
     fn send(&mut self, from: u64, to: u64, term: u64, body: Body) -> Kept {
         let message = Message { from: NodeId(from), to: NodeId(to), term: Term(term), body };
-        self.promises.sent(self.now(), &message, self.clock)?;
-        self.promises.received(to, &message, self.clock);
+        self.invariants.sent(self.now(), &message, self.clock)?;
+        self.invariants.received(to, &message, self.clock);
         Ok(())
     }
 
@@ -137,7 +137,7 @@ impl Cluster {
         let last = LogFact { term: TERM, index: entry.index.0 };
         self.sync(LEADER, Record::Entry(entry.clone()))?;
         self.acknowledge(2, entry)?;
-        self.promises.applied(self.now(), LEADER, last, None, None)
+        self.invariants.applied(self.now(), LEADER, last, None, None)
     }
 
     fn commit_command(&mut self, index: u64, auth_revision: u64, command: Command) -> Kept {
@@ -156,10 +156,11 @@ impl Cluster {
     /// Makes the leader renew lease 7 for ten seconds, after confirming its leadership by a heartbeat with this
     /// `context`.
     fn renew(&mut self, context: &'static str) -> Kept {
-        let request = self.promises.request(self.now(), LEADER, &pb::LeaseKeepAliveRequest { id: 7 }.into());
+        let request =
+            self.invariants.request(self.now(), LEADER, &pb::LeaseKeepAliveRequest { id: 7 }.into());
         self.confirm(2, context)?;
         let renewed = pb::LeaseKeepAliveResponse { header: None, id: 7, ttl: 10 };
-        self.promises.response(self.now(), &request, &renewed.into())
+        self.invariants.response(self.now(), &request, &renewed.into())
     }
 }
 
@@ -229,7 +230,7 @@ fn a_new_leader_has_all_committed_entries() {
     // Once a later leader may have replaced the entries of member 2, its vote is no violation by itself.
     let mut cluster = Cluster::serving();
     let later = Message { from: NodeId(3), to: NodeId(2), term: Term(TERM + 1), body: heartbeat(0, "") };
-    cluster.promises.received(2, &later, cluster.clock);
+    cluster.invariants.received(2, &later, cluster.clock);
     breaks(cluster.succeed(3, id(1, 1)), "raft/leader-completeness");
 }
 
@@ -283,14 +284,14 @@ fn a_follower_does_not_use_a_read_index_of_a_term_that_it_has_left() {
         let mut cluster = Cluster::serving();
         let question = Bytes::from("question");
         cluster.send(LEADER, 2, TERM, heartbeat(2, ""))?;
-        cluster.promises.applied(cluster.now(), 2, LogFact { term: TERM, index: 2 }, None, None)?;
+        cluster.invariants.applied(cluster.now(), 2, LogFact { term: TERM, index: 2 }, None, None)?;
         if is_deposed {
             cluster.succeed(2, id(TERM, 2))?;
         }
-        let get = cluster.promises.request(cluster.now(), 2, &pb::RangeRequest::default().into());
+        let get = cluster.invariants.request(cluster.now(), 2, &pb::RangeRequest::default().into());
         cluster.send(2, LEADER, 0, Body::ReadIndex { context: question.clone() })?;
         cluster.send(LEADER, 2, TERM, Body::ReadIndexReply { index: Index(2), context: question })?;
-        cluster.promises.response(cluster.now(), &get, &pb::RangeResponse::default().into())
+        cluster.invariants.response(cluster.now(), &get, &pb::RangeResponse::default().into())
     };
     assert_eq!(reads(false), Ok(()));
     breaks(reads(true), "read/confirmed");
@@ -299,14 +300,14 @@ fn a_follower_does_not_use_a_read_index_of_a_term_that_it_has_left() {
 #[test]
 fn a_response_needs_its_entry_or_its_read_index() {
     let mut cluster = Cluster::serving();
-    let put = cluster.promises.request(cluster.now(), LEADER, &pb::PutRequest::default().into());
+    let put = cluster.invariants.request(cluster.now(), LEADER, &pb::PutRequest::default().into());
     breaks(
-        cluster.promises.response(cluster.now(), &put, &pb::PutResponse::default().into()),
+        cluster.invariants.response(cluster.now(), &put, &pb::PutResponse::default().into()),
         "response/committed",
     );
     for (node, rule) in [(LEADER, "read/confirmed"), (3, "read/applied")] {
-        let get = cluster.promises.request(cluster.now(), node, &pb::RangeRequest::default().into());
-        breaks(cluster.promises.response(cluster.now(), &get, &pb::RangeResponse::default().into()), rule);
+        let get = cluster.invariants.request(cluster.now(), node, &pb::RangeRequest::default().into());
+        breaks(cluster.invariants.response(cluster.now(), &get, &pb::RangeResponse::default().into()), rule);
     }
 }
 
@@ -345,20 +346,20 @@ fn a_learner_is_promoted_only_when_it_has_caught_up() {
     let promotes = |catches_up| {
         let mut cluster = Cluster::serving();
         let call = pb::MemberPromoteRequest { id: LEARNER }.into();
-        let request = cluster.promises.request(cluster.now(), LEADER, &call);
+        let request = cluster.invariants.request(cluster.now(), LEADER, &call);
         if catches_up {
             cluster.acknowledge(LEARNER, entry(TERM, 2))?;
         }
         cluster.commit(entry(TERM, 3))?;
         let config = Configuration { voters: vec![1, 2, 3, LEARNER], ..Configuration::default() };
-        cluster.promises.applied(
+        cluster.invariants.applied(
             cluster.now(),
             LEADER,
             LogFact { term: TERM, index: 3 },
             None,
             Some(config),
         )?;
-        cluster.promises.response(cluster.now(), &request, &pb::MemberPromoteResponse::default().into())
+        cluster.invariants.response(cluster.now(), &request, &pb::MemberPromoteResponse::default().into())
     };
     assert_eq!(promotes(true), Ok(()));
     breaks(promotes(false), "members/promoted");

@@ -69,9 +69,9 @@ fn clients_must_leave_room_for_a_flush() {
 fn quorum_with_room_must_admit_writes_and_have_the_leader() {
     assert_eq!(space::quorum_admits(1, &Outcome::from_refusal(Refusal::LeaderChanged)), None);
     assert_eq!(rule_of(space::quorum_admits(1, &Outcome::from_refusal(Refusal::NoSpace))), "space/quorum");
-    assert_eq!(space::leader_has_room(Some(2), &[2, 3]), None);
-    assert_eq!(rule_of(space::leader_has_room(Some(1), &[2, 3])), "space/leader");
-    assert_eq!(rule_of(space::leader_has_room(None, &[2, 3])), "space/leader");
+    assert_eq!(space::leader_has_space(Some(2), &[2, 3]), None);
+    assert_eq!(rule_of(space::leader_has_space(Some(1), &[2, 3])), "space/leader");
+    assert_eq!(rule_of(space::leader_has_space(None, &[2, 3])), "space/leader");
 }
 
 #[test]

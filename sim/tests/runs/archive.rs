@@ -23,7 +23,7 @@ fn total(members: u32, seeds: &[u64], fault: &Fault) -> BTreeMap<String, u64> {
 }
 
 fn backup_scenarios(seeds: impl IntoIterator<Item = u64>) -> BTreeMap<String, u64> {
-    run_all(seeds.into_iter().map(|seed| Swarm::default().archive_life(seed)))
+    run_all(seeds.into_iter().map(|seed| Swarm::default().backup_scenario(seed)))
 }
 
 /// Runs the scenarios, asserts that none has a violation, and returns the sum of their event counts.
@@ -31,7 +31,7 @@ fn run_all(scenarios: impl IntoIterator<Item = Scenario>) -> BTreeMap<String, u6
     let mut all: BTreeMap<String, u64> = BTreeMap::new();
     for scenario in scenarios {
         let seed = scenario.plan.seed;
-        let verdict = run::storm_scenario(&scenario, false);
+        let verdict = run::scenario_on_event_loop(&scenario, false);
         // Print the details here, because the simulator's panic hook captures the message of a failed assertion.
         println!("seed {seed}: {:?} {:?}", verdict.violations, verdict.counts);
         assert!(verdict.is_clean(), "seed {seed}");

@@ -11,7 +11,7 @@ use sim::{
 };
 
 fn on_event_loop(scenario: &Scenario) -> Verdict {
-    run::storm_scenario(scenario, false)
+    run::scenario_on_event_loop(scenario, false)
 }
 
 /// Runs a scenario on the madsim driver in a child process, because such a run is deterministic only in a fresh
@@ -71,7 +71,7 @@ fn each_final_check_passes_on_both_drivers() {
 fn health_checks_leave_with_heartbeats() {
     const SECOND: u64 = 1_000_000;
     let scenario = healthy_with(&json!({ "calm_from": 20 * SECOND }));
-    let verdict = run::storm_scenario(&scenario, true);
+    let verdict = run::scenario_on_event_loop(&scenario, true);
     assert!(verdict.is_clean(), "{:?}", verdict.violations);
 
     // The times and senders of the messages of one kind, in ten idle seconds.

@@ -4,17 +4,17 @@ use kontiki::wire::etcdserverpb as pb;
 use sim::{
     base::units::{Address, Micros, peer_url},
     clients::client::Client,
-    cluster::world::{End, World, name},
+    cluster::simulated::{End, SimCluster, name},
     drivers::{
         AnyHost,
         host::{Host as _, Process},
-        whole::{self, MadsimHost},
+        madsim_driver::{self, MadsimHost},
     },
     plan::{ClusterSettings, ScenarioOption, USUAL_DISK, link::Link, swarm::Swarm},
     run,
 };
 
-type Cluster = World<AnyHost>;
+type Cluster = SimCluster<AnyHost>;
 
 const SECOND: Micros = 1_000_000;
 
@@ -38,95 +38,95 @@ where
         strict_reconfig_check: false,
         ..usual
     };
-    whole::run(0, async {
-        let world = World::new(AnyHost::Madsim(MadsimHost::new()), settings, 0, false);
-        world.net.use_names();
+    madsim_driver::run(0, async {
+        let cluster = SimCluster::new(AnyHost::Madsim(MadsimHost::new()), settings, 0, false);
+        cluster.net.use_names();
         let (done, ended) = tokio::sync::oneshot::channel();
-        let cluster = world.clone();
+        let running = cluster.clone();
         let script = async move {
-            cluster.addresses().into_iter().for_each(|member| cluster.start(member));
-            for member in cluster.addresses() {
-                assert!(serves_writes(&cluster, member).await, "member {member} has not started");
+            running.addresses().into_iter().for_each(|member| running.start(member));
+            for member in running.addresses() {
+                assert!(serves_writes(&running, member).await, "member {member} has not started");
             }
-            scene(cluster).await;
+            scene(running).await;
             done.send(()).expect("the test waits");
         };
         // Only the clients' node has an address to call from.
-        world.host.spawn(Process::WORLD, Box::pin(script));
+        cluster.host.spawn(Process::SIMULATOR, Box::pin(script));
         ended.await.expect("the scene ends");
-        let failures = world.failures();
-        world.end();
+        let failures = cluster.failures();
+        cluster.end();
         assert_eq!(failures, Vec::<String>::new());
     });
 }
 
 /// Returns whether `member` acknowledges a write within [`RECOVERY_MAX`].
-async fn serves_writes(world: &Cluster, member: Address) -> bool {
-    let client = Client::new(world.clone(), 1, SECOND);
-    let deadline = world.host.now() + RECOVERY_MAX;
-    while world.host.now() < deadline {
+async fn serves_writes(cluster: &Cluster, member: Address) -> bool {
+    let client = Client::new(cluster.clone(), 1, SECOND);
+    let deadline = cluster.host.now() + RECOVERY_MAX;
+    while cluster.host.now() < deadline {
         let put = pb::PutRequest { key: "k".into(), ..Default::default() };
         if client.call(member, put).await.reply().is_some() {
             return true;
         }
-        world.host.sleep(SECOND / 10).await;
+        cluster.host.sleep(SECOND / 10).await;
     }
     false
 }
 
 /// Cuts all links between members until their connections have timed out, so that each member has to dial again.
-async fn break_connections(world: &Cluster) {
-    set_links_cut(world, true);
-    world.host.sleep(20 * SECOND).await;
-    set_links_cut(world, false);
+async fn break_connections(cluster: &Cluster) {
+    set_links_cut(cluster, true);
+    cluster.host.sleep(20 * SECOND).await;
+    set_links_cut(cluster, false);
 }
 
-fn set_links_cut(world: &Cluster, is_cut: bool) {
-    for from in world.addresses() {
-        for to in world.addresses() {
-            world.net.set_link(from, to, |link| link.cut = is_cut);
+fn set_links_cut(cluster: &Cluster, is_cut: bool) {
+    for from in cluster.addresses() {
+        for to in cluster.addresses() {
+            cluster.net.set_link(from, to, |link| link.cut = is_cut);
         }
     }
 }
 
-fn count(world: &Cluster, event: &str) -> u64 {
-    world.probe.counts().get(event).copied().unwrap_or(0)
+fn count(cluster: &Cluster, event: &str) -> u64 {
+    cluster.probe.counts().get(event).copied().unwrap_or(0)
 }
 
 #[test]
 fn members_restart_while_lookups_are_slower_than_dials() {
-    play(|world| async move {
-        world.net.delay_lookups(RESOLVER_TIMEOUT);
+    play(|cluster| async move {
+        cluster.net.delay_lookups(RESOLVER_TIMEOUT);
         // No member has a last good answer after this.
-        world.addresses().into_iter().for_each(|member| world.crash(member, End::Kill));
-        world.addresses().into_iter().for_each(|member| world.start(member));
-        for member in world.addresses() {
-            assert!(serves_writes(&world, member).await, "member {member}");
+        cluster.addresses().into_iter().for_each(|member| cluster.crash(member, End::Kill));
+        cluster.addresses().into_iter().for_each(|member| cluster.start(member));
+        for member in cluster.addresses() {
+            assert!(serves_writes(&cluster, member).await, "member {member}");
         }
     });
 }
 
 #[test]
 fn member_joins_while_lookups_are_slower_than_its_requests() {
-    play(|world| async move {
-        let client = Client::new(world.clone(), 1, 5 * SECOND);
+    play(|cluster| async move {
+        let client = Client::new(cluster.clone(), 1, 5 * SECOND);
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(4)], is_learner: false };
         assert!(client.call(1, add).await.reply().is_some());
-        world.net.delay_lookups(RESOLVER_TIMEOUT);
-        world.add_slot(4, (1..=4).map(|member| (name(member), vec![peer_url(member)])).collect(), true);
-        world.start(4);
-        assert!(serves_writes(&world, 4).await);
+        cluster.net.delay_lookups(RESOLVER_TIMEOUT);
+        cluster.add_slot(4, (1..=4).map(|member| (name(member), vec![peer_url(member)])).collect(), true);
+        cluster.start(4);
+        assert!(serves_writes(&cluster, 4).await);
     });
 }
 
 #[test]
 fn dials_of_a_dead_peer_share_their_lookups() {
-    play(|world| async move {
-        world.net.delay_lookups(RESOLVER_TIMEOUT);
-        world.crash(3, End::Kill);
-        let before = count(&world, "names: lookup");
-        world.host.sleep(10 * RESOLVER_TIMEOUT).await;
-        let lookups = count(&world, "names: lookup") - before;
+    play(|cluster| async move {
+        cluster.net.delay_lookups(RESOLVER_TIMEOUT);
+        cluster.crash(3, End::Kill);
+        let before = count(&cluster, "names: lookup");
+        cluster.host.sleep(10 * RESOLVER_TIMEOUT).await;
+        let lookups = count(&cluster, "names: lookup") - before;
         // Two members, with two peers each, can run ten lookups of a name one after another.
         assert!((1..=40).contains(&lookups), "{lookups} lookups");
     });
@@ -135,41 +135,41 @@ fn dials_of_a_dead_peer_share_their_lookups() {
 #[test]
 fn members_reconnect_while_all_name_servers_are_down() {
     for delay in [0, 4 * RESOLVER_TIMEOUT] {
-        play(move |world| async move {
-            world.net.delay_lookups(delay);
-            world.net.fail_lookups();
-            break_connections(&world).await;
-            for member in world.addresses() {
-                assert!(serves_writes(&world, member).await, "member {member}");
+        play(move |cluster| async move {
+            cluster.net.delay_lookups(delay);
+            cluster.net.fail_lookups();
+            break_connections(&cluster).await;
+            for member in cluster.addresses() {
+                assert!(serves_writes(&cluster, member).await, "member {member}");
             }
-            assert!(count(&world, "names: dial while lookups fail") > 0);
+            assert!(count(&cluster, "names: dial while lookups fail") > 0);
         });
     }
 }
 
 #[test]
 fn members_follow_names_that_move_while_lookups_are_slow() {
-    play(|world| async move {
-        world.net.delay_lookups(RESOLVER_TIMEOUT);
-        world.addresses().into_iter().for_each(|member| world.net.move_machine(member));
-        break_connections(&world).await;
-        for member in world.addresses() {
-            assert!(serves_writes(&world, member).await, "member {member}");
+    play(|cluster| async move {
+        cluster.net.delay_lookups(RESOLVER_TIMEOUT);
+        cluster.addresses().into_iter().for_each(|member| cluster.net.move_machine(member));
+        break_connections(&cluster).await;
+        for member in cluster.addresses() {
+            assert!(serves_writes(&cluster, member).await, "member {member}");
         }
-        assert!(count(&world, "names: dial of an old address") > 0);
+        assert!(count(&cluster, "names: dial of an old address") > 0);
     });
 }
 
 #[test]
 fn removed_names_are_not_dialled_when_the_name_servers_fail_later() {
-    play(|world| async move {
-        world.addresses().into_iter().for_each(|member| world.net.remove_name(member));
-        break_connections(&world).await;
-        world.net.fail_lookups();
-        assert!(!serves_writes(&world, 1).await);
+    play(|cluster| async move {
+        cluster.addresses().into_iter().for_each(|member| cluster.net.remove_name(member));
+        break_connections(&cluster).await;
+        cluster.net.fail_lookups();
+        assert!(!serves_writes(&cluster, 1).await);
 
-        world.net.restore_name_servers();
-        assert!(serves_writes(&world, 1).await);
+        cluster.net.restore_name_servers();
+        assert!(serves_writes(&cluster, 1).await);
     });
 }
 
@@ -178,7 +178,7 @@ fn seeded_runs_dial_through_name_server_faults_without_violations() {
     for seed in 0..30 {
         let mut scenario = Swarm { members: 3, ..Swarm::default() }.tiny(seed);
         scenario.extras.insert(ScenarioOption::NameServerFaults);
-        let verdict = run::whole_scenario(&scenario, false);
+        let verdict = run::scenario_on_madsim(&scenario, false);
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
         if verdict.counts.contains_key("names: dial while lookups fail") {
             return;

@@ -83,19 +83,19 @@ fn stay_clean(folder: &str, run: fn(&Scenario, bool) -> Verdict) {
 
 #[test]
 fn pinned_plans_reach_their_situations_and_stay_clean() {
-    stay_clean("pinned", run::storm_scenario);
+    stay_clean("pinned", run::scenario_on_event_loop);
 }
 
 #[test]
 fn pinned_plans_on_madsim_reach_their_situations_and_stay_clean() {
-    stay_clean("pinned/whole", run::whole_scenario);
+    stay_clean("pinned/whole", run::scenario_on_madsim);
 }
 
 /// A disaster simulation generates its faults while it runs, so its pinned file holds little more than a seed and the
 /// events to reach.
 #[test]
 fn pinned_disasters_reach_their_situations_and_stay_clean() {
-    stay_clean("pinned/disasters", run::storm_scenario);
+    stay_clean("pinned/disasters", run::scenario_on_event_loop);
 }
 
 #[test]
@@ -105,7 +105,7 @@ fn a_damaged_leader_lets_a_lagging_follower_catch_up() {
         [(5, "damaged leader: followers lag"), (6, "damaged leader: it has the highest priority")]
     {
         scenario.plan.seed = seed;
-        let verdict = run::storm_scenario(&scenario, false);
+        let verdict = run::scenario_on_event_loop(&scenario, false);
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
         assert!(verdict.counts.contains_key(situation), "seed {seed} lacks the situation: {situation}");
     }

@@ -12,7 +12,7 @@ const SEEDS_MAX: u64 = 8;
 #[track_caller]
 fn enumerate(turn: u64, losses: &str, event: &str) {
     let is_reached = (0..SEEDS_MAX).any(|seed| {
-        let verdict = run::storm_scenario(&Swarm::default().power_losses(seed, turn), false);
+        let verdict = run::scenario_on_event_loop(&Swarm::default().power_losses(seed, turn), false);
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
         verdict.counts.get(losses) > Some(&10) && verdict.reaches(event)
     });

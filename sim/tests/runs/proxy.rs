@@ -17,7 +17,7 @@ fn scenario(seed: u64) -> Scenario {
 fn clients_are_served_from_caches_and_shared_watches() {
     let mut reached = BTreeSet::new();
     for seed in 0..12 {
-        let verdict = run::storm_scenario(&scenario(seed), false);
+        let verdict = run::scenario_on_event_loop(&scenario(seed), false);
         // Print the details here, because the simulator's panic hook captures the message of a failed assertion.
         println!("seed {seed}: {:?} {:?}", verdict.violations, verdict.counts);
         assert!(verdict.is_clean(), "seed {seed}");
@@ -37,6 +37,6 @@ fn clients_are_served_from_caches_and_shared_watches() {
 
 #[test]
 fn a_run_with_proxies_repeats() {
-    let hash = || run::storm_scenario(&scenario(1), false).hash;
+    let hash = || run::scenario_on_event_loop(&scenario(1), false).hash;
     assert_eq!(hash(), hash());
 }

@@ -88,7 +88,7 @@ fn streams_alarms_and_the_loss_of_a_leader_are_checked() {
     for seed in 0..SEEDS_MAX {
         let mut plan = swarm.plan(seed);
         plan.knobs.tuning.chunk_keys_max = 1;
-        let verdict = run::storm_scenario(&Scenario::new(plan, [ScenarioOption::WholeApi]), false);
+        let verdict = run::scenario_on_event_loop(&Scenario::new(plan, [ScenarioOption::WholeApi]), false);
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
         missing.retain(|event| !verdict.counts.contains_key(*event));
         if missing.is_empty() {

@@ -8,11 +8,11 @@ use kontiki::{server::api::MemberApi as _, storage::EIO, wire::etcdserverpb as p
 use sim::{
     base::{rng::Rng, units::peer_url},
     clients::client::Client,
-    cluster::world::{End, World, name},
+    cluster::simulated::{End, SimCluster, name},
     drivers::{
         AnyHost,
+        event_loop::{Executor, Order},
         host::Host as _,
-        storm::{Executor, Order},
     },
     history::{Outcome, Reply},
     plan::{
@@ -25,7 +25,7 @@ const SECOND: u64 = 1_000_000;
 
 /// Runs the scripted `scene` on a simulated cluster whose members have not been started yet. Asserts that it records no
 /// failure, such as a member's unexpected exit.
-fn play<F>(members: u32, scene: impl FnOnce(World<AnyHost>) -> F)
+fn play<F>(members: u32, scene: impl FnOnce(SimCluster<AnyHost>) -> F)
 where
     F: Future<Output = ()> + Send + 'static,
 {
@@ -38,32 +38,32 @@ where
         ..usual
     };
     let executor = Executor::new();
-    let world = World::new(AnyHost::EventLoop(executor.clone()), knobs, 0, false);
-    executor.run(&Rng::of(0, "order"), Order::Turn, scene(world.clone())).expect("the scene ends");
-    let failures = world.failures();
-    world.end();
+    let cluster = SimCluster::new(AnyHost::EventLoop(executor.clone()), knobs, 0, false);
+    executor.run(&Rng::of(0, "order"), Order::Turn, scene(cluster.clone())).expect("the scene ends");
+    let failures = cluster.failures();
+    cluster.end();
     executor.clear();
     assert_eq!(failures, Vec::<String>::new());
 }
 
 #[test]
 fn a_member_that_lags_and_removes_itself_lists_the_members_that_are_left() {
-    play(3, |world| async move {
-        world.addresses().into_iter().for_each(|member| world.start(member));
-        world.until(3 * SECOND).await;
-        let leader = world.leader().expect("a leader");
+    play(3, |cluster| async move {
+        cluster.addresses().into_iter().for_each(|member| cluster.start(member));
+        cluster.until(3 * SECOND).await;
+        let leader = cluster.leader().expect("a leader");
         let behind = leader % 3 + 1;
-        world.pace(behind).expect("its disk").stall(60 * SECOND);
-        let client = Client::new(world.clone(), 1, 5 * SECOND);
+        cluster.pace(behind).expect("its disk").stall(60 * SECOND);
+        let client = Client::new(cluster.clone(), 1, 5 * SECOND);
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(9)], is_learner: true };
         assert!(client.call(leader, add).await.reply().is_some());
-        let id = world.id(behind).expect("it is up").0;
+        let id = cluster.id(behind).expect("it is up").0;
         let Outcome::Ok(Reply::MemberRemove(reply)) =
             client.call(behind, pb::MemberRemoveRequest { id }).await
         else {
             panic!("the removal is not acknowledged");
         };
-        let left = world.handle(leader).expect("it is up").members();
+        let left = cluster.handle(leader).expect("it is up").members();
         assert_eq!(left.len(), 3);
         assert!(
             reply.members.iter().map(|member| member.id).eq(left.iter().map(|member| member.id.0)),
@@ -74,22 +74,22 @@ fn a_member_that_lags_and_removes_itself_lists_the_members_that_are_left() {
 
 #[test]
 fn new_leader_waits_for_a_learner_before_deciding_its_promotion() {
-    play(3, |world| async move {
-        world.addresses().into_iter().for_each(|member| world.start(member));
-        world.until(3 * SECOND).await;
-        let leader = world.leader().expect("a leader");
-        let client = Client::new(world.clone(), 1, 5 * SECOND);
+    play(3, |cluster| async move {
+        cluster.addresses().into_iter().for_each(|member| cluster.start(member));
+        cluster.until(3 * SECOND).await;
+        let leader = cluster.leader().expect("a leader");
+        let client = Client::new(cluster.clone(), 1, 5 * SECOND);
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(4)], is_learner: true };
         assert!(client.call(leader, add).await.reply().is_some());
         for _ in 0..30 {
             client.call(leader, pb::PutRequest { key: "k".into(), ..Default::default() }).await;
         }
-        world.add_slot(4, (1..=4).map(|member| (name(member), vec![peer_url(member)])).collect(), true);
-        world.start(4);
-        world.until(8 * SECOND).await;
-        world.pace(4).expect("its disk").stall(8 * SECOND + SECOND / 2);
+        cluster.add_slot(4, (1..=4).map(|member| (name(member), vec![peer_url(member)])).collect(), true);
+        cluster.start(4);
+        cluster.until(8 * SECOND).await;
+        cluster.pace(4).expect("its disk").stall(8 * SECOND + SECOND / 2);
         let next = leader % 3 + 1;
-        let [target_id, id] = [next, 4].map(|member| world.id(member).expect("it is up").0);
+        let [target_id, id] = [next, 4].map(|member| cluster.id(member).expect("it is up").0);
         assert!(client.call(leader, pb::MoveLeaderRequest { target_id }).await.reply().is_some());
         let promoted = client.call(next, pb::MemberPromoteRequest { id }).await;
         assert!(promoted.reply().is_some(), "{promoted:?}");
@@ -101,46 +101,46 @@ fn new_leader_waits_for_a_learner_before_deciding_its_promotion() {
 #[test]
 fn power_loss_undoes_nothing_that_a_start_relied_on() {
     for operation in 0..32 {
-        play(2, |world| async move {
-            let disk = world.disk(1).expect("its disk");
+        play(2, |cluster| async move {
+            let disk = cluster.disk(1).expect("its disk");
             disk.fail_at(operation, EIO);
-            world.excuse_from_starting(1);
-            world.addresses().into_iter().for_each(|member| world.start(member));
-            world.until(SECOND / 2).await;
-            world.crash(1, End::Kill);
+            cluster.exempt_from_starting(1);
+            cluster.addresses().into_iter().for_each(|member| cluster.start(member));
+            cluster.until(SECOND / 2).await;
+            cluster.crash(1, End::Kill);
             disk.heal();
-            world.forgive(1);
-            world.start(1);
-            world.until(3 * SECOND).await;
-            world.crash(1, End::Kill);
+            cluster.forgive(1);
+            cluster.start(1);
+            cluster.until(3 * SECOND).await;
+            cluster.crash(1, End::Kill);
             disk.crash(|_| 0);
-            world.start(1);
-            world.until(4 * SECOND).await;
-            assert!(world.runs(1), "operation {operation}: {:?}", world.last_words(1));
+            cluster.start(1);
+            cluster.until(4 * SECOND).await;
+            assert!(cluster.runs(1), "operation {operation}: {:?}", cluster.last_words(1));
         });
     }
 }
 
 #[test]
 fn unnamed_new_member_repairs_itself_after_its_wal_loses_its_id() {
-    play(3, |world| async move {
-        world.addresses().into_iter().for_each(|member| world.start(member));
-        world.until(3 * SECOND).await;
+    play(3, |cluster| async move {
+        cluster.addresses().into_iter().for_each(|member| cluster.start(member));
+        cluster.until(3 * SECOND).await;
         let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(4)], is_learner: true };
-        let client = Client::new(world.clone(), 1, 5 * SECOND);
-        assert!(client.call(world.leader().expect("a leader"), add).await.reply().is_some());
-        world.until(4 * SECOND).await;
-        world.add_slot(4, (1..=4).map(|member| (name(member), vec![peer_url(member)])).collect(), true);
-        world.start(4);
-        while world.id(4).is_none() {
-            world.host.sleep(10).await;
+        let client = Client::new(cluster.clone(), 1, 5 * SECOND);
+        assert!(client.call(cluster.leader().expect("a leader"), add).await.reply().is_some());
+        cluster.until(4 * SECOND).await;
+        cluster.add_slot(4, (1..=4).map(|member| (name(member), vec![peer_url(member)])).collect(), true);
+        cluster.start(4);
+        while cluster.id(4).is_none() {
+            cluster.host.sleep(10).await;
         }
-        world.crash(4, End::Power);
-        world.disk(4).expect("its disk").rot(&world.files(4)[0], 12, 0xff).expect("its WAL has a head");
-        world.excuse_from_starting(4);
-        world.start(4);
-        world.until(10 * SECOND).await;
-        assert!(world.learns(4) && world.probe.counts().contains_key("member repaired"));
+        cluster.crash(4, End::Power);
+        cluster.disk(4).expect("its disk").rot(&cluster.files(4)[0], 12, 0xff).expect("its WAL has a head");
+        cluster.exempt_from_starting(4);
+        cluster.start(4);
+        cluster.until(10 * SECOND).await;
+        assert!(cluster.learns(4) && cluster.probe.counts().contains_key("member repaired"));
     });
 }
 
@@ -163,8 +163,10 @@ fn counts_with(extras: &[ScenarioOption], seeds: u64) -> BTreeMap<String, u64> {
             Timed { at: 2 * SECOND, what: rush },
             Timed { at: 5 * SECOND, what: crash(Who::Leader, 1_000) },
         ];
-        let verdict =
-            run::storm_scenario(&Scenario::new(plan, [extras, &[ScenarioOption::EarlyEnd]].concat()), false);
+        let verdict = run::scenario_on_event_loop(
+            &Scenario::new(plan, [extras, &[ScenarioOption::EarlyEnd]].concat()),
+            false,
+        );
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
         verdict.counts.into_iter().for_each(|(what, count)| *all.entry(what).or_default() += count);
     }
@@ -228,9 +230,9 @@ fn tiny_runs_have_scenario_options_with_and_without_faults() {
         ScenarioOption::Revisits,
         ScenarioOption::EveryOption,
     ] {
-        let mut with = worlds.iter().filter(|world| world.extras.contains(&extra));
-        assert!(with.clone().any(|world| world.plan.faults.is_empty()), "{extra:?}");
-        assert!(with.any(|world| !world.plan.faults.is_empty()), "{extra:?}");
+        let mut with = worlds.iter().filter(|cluster| cluster.extras.contains(&extra));
+        assert!(with.clone().any(|cluster| cluster.plan.faults.is_empty()), "{extra:?}");
+        assert!(with.any(|cluster| !cluster.plan.faults.is_empty()), "{extra:?}");
     }
 }
 

@@ -55,7 +55,7 @@ fn plan() -> Plan {
 /// Runs the test plan with tracing and without scenario options, whose faults and calls would push the crash out of the
 /// report's list of latest events.
 fn verdict() -> run::Verdict {
-    run::storm_scenario(&Scenario::new(plan(), []), true)
+    run::scenario_on_event_loop(&Scenario::new(plan(), []), true)
 }
 
 /// Returns the HTML report of the test plan, with a made-up liveness violation whose text contains `</script>`.

@@ -17,7 +17,7 @@ fn damaged(seed: u64, fault: impl Fn(u64) -> Fault) -> BTreeMap<String, u64> {
     plan.knobs.segment_bytes = 8 << 10;
     plan.knobs.snapshot_entries = 50;
     plan.faults = (0..4).map(|n| Timed { at: 3_000_000 + n * 6_000_000, what: fault(seed + n) }).collect();
-    let verdict = run::storm_scenario(&Scenario::new(plan, []), false);
+    let verdict = run::scenario_on_event_loop(&Scenario::new(plan, []), false);
     assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
     verdict.counts
 }

@@ -74,7 +74,8 @@ fn prologues_build_pasts_that_sweeps_and_slow_readers_use() {
 
 #[test]
 fn v2_clients_are_served_and_checked() {
-    let verdict = run::storm(&Swarm { members: 3, fair_weather: true, ..Swarm::default() }.plan(3), false);
+    let verdict =
+        run::on_event_loop(&Swarm { members: 3, fair_weather: true, ..Swarm::default() }.plan(3), false);
     assert!(verdict.is_clean(), "{:?}", verdict.violations);
     assert!(verdict.counts["v2 response judged"] > 100, "{:?}", verdict.counts);
 }
@@ -84,8 +85,9 @@ fn a_seed_is_the_same_run_every_time() {
     for seed in 0..TWICE {
         let plan = Swarm::default().plan(seed);
         // Run another seed concurrently, to expose any state that threads share.
-        let beside = std::thread::spawn(move || run::storm(&Swarm::default().plan(seed + 1), false).hash);
-        let hashes = [run::storm(&plan, false).hash, run::storm(&plan, true).hash];
+        let beside =
+            std::thread::spawn(move || run::on_event_loop(&Swarm::default().plan(seed + 1), false).hash);
+        let hashes = [run::on_event_loop(&plan, false).hash, run::on_event_loop(&plan, true).hash];
         assert_eq!(hashes[0], hashes[1], "seed {seed}");
         assert_ne!(beside.join().expect("it ends"), hashes[0]);
     }

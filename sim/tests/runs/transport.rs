@@ -28,11 +28,15 @@ fn scenario(seed: u64) -> Scenario {
 fn transport_runs_reach_each_fault_without_violations() {
     let mut missing = BTreeSet::from(REACHED);
     for seed in 0..SEEDS_MAX {
-        let verdict = run::storm_scenario(&scenario(seed), false);
+        let verdict = run::scenario_on_event_loop(&scenario(seed), false);
         assert!(verdict.is_clean(), "seed {seed}: {:?}", verdict.violations);
         missing.retain(|what| !verdict.counts.contains_key(*what));
         if missing.is_empty() {
-            return assert_eq!(run::storm_scenario(&scenario(seed), true).hash, verdict.hash, "seed {seed}");
+            return assert_eq!(
+                run::scenario_on_event_loop(&scenario(seed), true).hash,
+                verdict.hash,
+                "seed {seed}"
+            );
         }
     }
     panic!("never reached: {missing:?}");

@@ -57,7 +57,7 @@ fn the_oracle_reports_a_read_that_shows_half_of_a_transfer() {
     let mut scenario = Swarm { members: 1, fair_weather: true, ..Swarm::default() }.dense(0);
     scenario.extras = [ScenarioOption::Bank, ScenarioOption::EarlyEnd].into();
     scenario.plan.clients.clear();
-    let mut history = run::storm_scenario(&scenario, true).history;
+    let mut history = run::scenario_on_event_loop(&scenario, true).history;
     assert_eq!(bank::check(&history), []);
     let has_money = |kv: &Kv| kv.key.starts_with(b"bank/") && !kv.value.starts_with(b"0 ");
     let reads = history.ops.iter_mut().filter_map(|op| match &mut op.outcome {

@@ -308,7 +308,7 @@ impl Client {
         timeout: Option<Duration>,
         retry: Retry,
         message: M,
-    ) -> Result<M::Answer, CallError> {
+    ) -> Result<M::Response, CallError> {
         let response = self.call_encoded(timeout, retry, M::PATH, message.encode_to_vec().into()).await?;
         decoded(response)
     }
@@ -366,12 +366,12 @@ impl Client {
 
     /// Sends a unary request to one endpoint after another until one responds (see [`Self::hedged`]). The request may
     /// be applied more than once, even after this method has returned.
-    pub async fn call_hedged<M: Unary>(&self, message: M) -> Result<M::Answer, CallError> {
+    pub async fn call_hedged<M: Unary>(&self, message: M) -> Result<M::Response, CallError> {
         self.hedged(async |picked| self.call_at(picked, &message).await).await
     }
 
     /// Makes one attempt of a call at `picked`, without a timeout.
-    pub async fn call_at<M: Unary>(&self, picked: Picked, message: &M) -> Result<M::Answer, CallError> {
+    pub async fn call_at<M: Unary>(&self, picked: Picked, message: &M) -> Result<M::Response, CallError> {
         match self.attempt(None, M::PATH, message.encode_to_vec().into(), Some(picked)).await {
             Ok(response) => decoded(response),
             Err(FailedAttempt { error, .. }) => {

@@ -7,11 +7,11 @@ use tonic::Code;
 
 use super::{
     Context, Session,
-    ask::{self, endpoints, status_of},
     client::{Client, Retry},
     fail::{Exit, Failure, Outcome},
     log::Logger,
     output::{Health, Reply, alarm_text},
+    requests::{self, endpoints, status_of},
 };
 use crate::wire::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 
@@ -93,7 +93,7 @@ async fn check(session: &Session, endpoint: String) -> Health {
 /// Lists the alarms through `client`. Returns the error to report if an alarm is active, or if the request fails.
 async fn alarm_error(session: &Session, client: &Client) -> Option<String> {
     let any = pb::AlarmMember::default();
-    let Ok(response) = ask::alarm(session, client, AlarmAction::Get, any).await else {
+    let Ok(response) = requests::alarm(session, client, AlarmAction::Get, any).await else {
         return Some("Unable to fetch the alarm list".into());
     };
     if response.alarms.is_empty() {

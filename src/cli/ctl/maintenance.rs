@@ -3,10 +3,10 @@
 
 use super::{
     Context,
-    ask::{self, alarm},
     client::Retry,
     fail::{Exit, Failure, Outcome},
     output::Reply,
+    requests::{self, alarm},
 };
 use crate::{
     go,
@@ -51,7 +51,7 @@ pub async fn defrag(context: Context) -> Outcome {
     let cluster = context.flags.on("cluster");
     let session = context.connect().await?;
     let mut failed = false;
-    for endpoint in ask::endpoints(&session, cluster).await? {
+    for endpoint in requests::endpoints(&session, cluster).await? {
         let client = session.client.only(&endpoint);
         let timeout = Some(session.settings.command_timeout);
         match client.call(timeout, Retry::Once, pb::DefragmentRequest {}).await {
@@ -75,7 +75,7 @@ pub async fn move_leader(context: Context) -> Outcome {
     let session = context.connect().await?;
     for endpoint in &session.settings.endpoints {
         let client = session.client.only(endpoint);
-        let status = ask::status_of(&session, &client).await?;
+        let status = requests::status_of(&session, &client).await?;
         let id = status.header.as_ref().map_or(0, |header| header.member_id);
         if id != status.leader {
             continue;

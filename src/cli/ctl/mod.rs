@@ -16,7 +16,6 @@
 //! quotes in `txn` keep the whole word.
 
 mod archive;
-mod ask;
 mod auth;
 mod check;
 mod client;
@@ -33,6 +32,7 @@ mod member;
 mod mirror;
 mod progress;
 mod quota;
+mod requests;
 mod role;
 mod snapshot;
 mod status;
@@ -72,7 +72,7 @@ pub use crate::go::parse_duration;
 /// Runs `kontiki ctl` with the command-line arguments after the program name, and returns the process exit code.
 pub fn main(line: &[String]) -> i32 {
     let outcome = match std::env::var("ETCDCTL_API").unwrap_or_default().as_str() {
-        "" | "3" => completion::answer(&tree::PROGRAM, line).unwrap_or_else(|| run(line)),
+        "" | "3" => completion::respond(&tree::PROGRAM, line).unwrap_or_else(|| run(line)),
         "2" => ctl2::run(line),
         other => {
             diag!("unsupported API version: {other}");
@@ -245,7 +245,7 @@ impl Session {
     }
 
     /// Sends a unary request, with `--command-timeout` as the deadline for all attempts.
-    async fn call<M: Unary>(&self, retry: Retry, message: M) -> Result<M::Answer, CallError> {
+    async fn call<M: Unary>(&self, retry: Retry, message: M) -> Result<M::Response, CallError> {
         self.client.call(Some(self.settings.command_timeout), retry, message).await
     }
 

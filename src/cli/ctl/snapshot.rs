@@ -1,6 +1,6 @@
-//! Implements `ctl snapshot save`, which downloads a backup from one member to a file or to standard output. `snapshot status` and
-//! `snapshot restore` work only on files, so, as in etcdctl, they print a deprecation notice and run the `utl`
-//! (etcdutl) commands.
+//! Implements `ctl snapshot save`, which downloads a backup from one member to a file or to standard output.
+//! `snapshot status` and `snapshot restore` work only on files, so, as in etcdctl, they print a deprecation notice and
+//! run the `utl` (etcdutl) commands.
 
 use std::{
     io::{IsTerminal as _, Write as _},
@@ -181,8 +181,8 @@ impl SnapshotWriter {
         self.flush().map_err(|error| go::io_text(&error))
     }
 
-    /// Verifies the snapshot's trailing checksum, and syncs the file. After an error, an encrypted output lacks its end,
-    /// so that nobody can take it for whole.
+    /// Verifies the snapshot's trailing checksum, and syncs the file. After an error, an encrypted output lacks its
+    /// end, so that nobody can take it for whole.
     fn finish(mut self) -> Result<(), String> {
         let hash = std::mem::replace(&mut self.hash, TrailingHash::new());
         hash.finish().map_err(|error| match error {
@@ -224,8 +224,8 @@ mod tests {
         let saved = |body: &[u8], hash: &[u8]| {
             let file = OsDisk.open(&dir.path().join("part"), OpenMode::Truncate).expect("a file");
             let mut writer = SnapshotWriter::new(Output::File { file, offset: 0 }, None)?;
-            for piece in body.chunks(999).chain([hash]) {
-                writer.write(Bytes::copy_from_slice(piece))?;
+            for chunk in body.chunks(999).chain([hash]) {
+                writer.write(Bytes::copy_from_slice(chunk))?;
             }
             writer.finish()
         };

@@ -29,12 +29,14 @@ use crate::{
     storage::{OsDisk, Paths},
 };
 
+pub use crate::deprecated::check_takeover::*;
+
 fn is_the_flag(arg: &str) -> bool {
     matches!(arg.strip_suffix("=true").unwrap_or(arg), "--check-takeover" | "-check-takeover")
 }
 
 /// Returns whether the server's arguments include `--check-takeover`.
-pub fn is_asked(args: &[String]) -> bool {
+pub fn is_requested(args: &[String]) -> bool {
     args.iter().any(|arg| is_the_flag(arg))
 }
 

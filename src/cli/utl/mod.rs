@@ -42,7 +42,7 @@ use crate::{
 
 /// Runs a `utl` command line, and returns the exit code. `line` does not include the program name.
 pub fn main(line: &[String]) -> i32 {
-    if let Some(outcome) = completion::answer(&PROGRAM, line) {
+    if let Some(outcome) = completion::respond(&PROGRAM, line) {
         return fail::code(outcome);
     }
     fail::code(run(line))

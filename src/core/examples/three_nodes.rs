@@ -4,8 +4,8 @@
 //! cargo run -p kontiki-core --example three_nodes
 //! ```
 //!
-//! The network is a queue, the clock is a counter, and nothing is written to a disk. A server does the same with sockets, a
-//! timer and a write-ahead log.
+//! The network is a queue, the clock is a counter, and nothing is written to a disk. A server does the same with
+//! sockets, a timer and a write-ahead log.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -120,7 +120,8 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Passes `event` to the member `id`, and delivers messages until there are none. Those to a missing member are lost.
+    /// Passes `event` to the member `id`, and delivers messages until there are none. Those to a missing member are
+    /// lost.
     fn send(&mut self, id: NodeId, event: Event<&'static str>) {
         let mut network = VecDeque::new();
         self.members.get_mut(&id).expect("the member runs").handle(event, &mut network);

@@ -5,16 +5,21 @@
 
 use std::time::Duration;
 
+use bytes::Bytes;
+
 use crate::{
+    auth::Need,
     membership::Configuration,
-    node::{Node, Retention},
+    mvcc::{Cut, Overtaken, Store},
+    node::{Compactor, Node, Retention},
     raft::{Input, Raft, StateHash},
     state::Machine,
     table::Tables,
-    types::Index,
+    types::{Index, Instant, Revision},
 };
 
-/// Declares a deprecated type alias for each `Old = module::New;`. The path is relative to the root of the calling crate.
+/// Declares a deprecated type alias for each `Old = module::New;`. The path is relative to the root of the calling
+/// crate.
 #[doc(hidden)]
 #[macro_export]
 #[allow(clippy::crate_in_macro_def, reason = "the caller's crate is meant")]
@@ -79,6 +84,8 @@ pub mod mvcc {
 }
 
 pub mod node {
+    pub use crate::node::Response as Answer;
+
     aliases! { Config = node::NodeOptions; }
 }
 
@@ -125,6 +132,30 @@ impl<T: Tables> Machine<T> {
     #[deprecated = "use `state_hash`"]
     pub fn mark(&self) -> Option<StateHash> {
         self.state_hash()
+    }
+}
+
+impl Compactor {
+    /// An old name of [`Compactor::sample`].
+    #[deprecated = "use `sample`"]
+    pub fn look(&mut self, now: Instant, revision: Revision, leads: bool) -> Option<Revision> {
+        self.sample(now, revision, leads)
+    }
+}
+
+impl Cut {
+    /// An old name of [`Cut::next_chunk`].
+    #[deprecated = "use `next_chunk`"]
+    pub fn piece<T: Tables>(&mut self, store: &Store<T>) -> Result<Option<Bytes>, Overtaken> {
+        self.next_chunk(store)
+    }
+}
+
+impl Need {
+    /// An old name of [`Need::needs_lease_lookup`].
+    #[deprecated = "use `needs_lease_lookup`"]
+    pub const fn asks_leases(&self) -> bool {
+        self.needs_lease_lookup()
     }
 }
 

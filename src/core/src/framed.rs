@@ -142,8 +142,8 @@ mod tests {
     fn read(bytes: &[u8], step: usize) -> Result<(Vec<Bytes>, u32), Broken> {
         let mut frames = Frames::new(MAGIC);
         let mut payloads = Vec::new();
-        for piece in bytes.chunks(step) {
-            frames.push(piece);
+        for chunk in bytes.chunks(step) {
+            frames.push(chunk);
             while let Some(payload) = frames.next_frame()? {
                 payloads.push(payload);
             }

@@ -3,8 +3,8 @@
 //! Nothing here does I/O, reads a clock or starts a thread. Time and messages come in as arguments, and what must be
 //! written or sent goes out as values. So the same input gives the same output, in a server and in a simulator.
 //!
-//! Start at [`node::Node`] for a whole member, or at [`raft::Raft`] for consensus alone. `examples/three_nodes.rs` drives
-//! a cluster by hand. The crate `kontiki` re-exports each module.
+//! Start at [`node::Node`] for a whole member, or at [`raft::Raft`] for consensus alone. `examples/three_nodes.rs`
+//! drives a cluster by hand. The crate `kontiki` re-exports each module.
 //!
 //! Items that this documentation hides are for Kontiki's server, and change without notice. So do the crate's features.
 #![cfg_attr(not(test), forbid(clippy::disallowed_methods, clippy::disallowed_types))]

@@ -23,7 +23,8 @@ use crate::{
     membership::{Member, urls::Url},
     raft::{Body, Message},
     runtime::{
-        Absence, Headroom, Local, PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, Runtime,
+        Absence, Headroom, LeaderRequest, LeaderResponse, Local, PeerCapabilities, PeerEvent, PeerNet,
+        Runtime,
     },
     server::{
         Handle,
@@ -56,7 +57,7 @@ enum Request {
     Cluster,
     Absence(ClusterId, NodeId),
     LinearizableRead,
-    Forwarded(Question),
+    Forwarded(LeaderRequest),
     Call(Bytes),
     HashKv(Revision),
     Snapshot(Message, Vec<u8>),
@@ -248,11 +249,11 @@ async fn handle<R: Runtime<PeerNet = Peers>>(member: Handle<R>, packet: Packet, 
             port.send(from, tag, is_served).await;
         }
         Packet::Request(tag, Request::Forwarded(request)) => {
-            let response = member.answer_as_leader(&request).await;
+            let response = member.serve_as_leader(&request).await;
             port.send(from, tag, response).await;
         }
         Packet::Request(tag, Request::Call(call)) => {
-            let response = member.answer_member(&call).await;
+            let response = member.respond_to_member(&call).await;
             port.send(from, tag, response).await;
         }
         Packet::Request(tag, Request::HashKv(at)) => {
@@ -339,7 +340,7 @@ impl PeerNet for Peers {
         BTreeMap::new()
     }
 
-    async fn ask(&self, id: NodeId, request: Question) -> Option<Result<PeerAnswer, Refusal>> {
+    async fn ask(&self, id: NodeId, request: LeaderRequest) -> Option<Result<LeaderResponse, Refusal>> {
         self.port.call(self.address_of(id)?, Request::Forwarded(request)).await
     }
 
@@ -352,9 +353,9 @@ impl PeerNet for Peers {
     async fn ask_with_token(
         &self,
         id: NodeId,
-        request: Question,
+        request: LeaderRequest,
         _: Option<&str>,
-    ) -> Option<Result<PeerAnswer, Refusal>> {
+    ) -> Option<Result<LeaderResponse, Refusal>> {
         self.ask(id, request).await
     }
 

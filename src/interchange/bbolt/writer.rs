@@ -8,7 +8,8 @@
 //! last        the leaf of the root bucket: bucket names to their roots
 //! ```
 //!
-//! The file has no free pages, and each branch has at least two children. `tests/go/bbolt` checks it with the real bbolt.
+//! The file has no free pages, and each branch has at least two children. `tests/go/bbolt` checks it with the real
+//! bbolt.
 
 use std::io;
 

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use tonic::Status;
 
 use super::{
-    Asker, Stage,
+    Requester, Stage,
     client::{Client, OnLearner},
     convert, error,
 };
@@ -44,27 +44,28 @@ async fn change(client: &Client, action: Action) -> Result<Option<ResponseHeader
 }
 
 /// Hashes a password with bcrypt, because the Raft log must never contain it as plain text.
-async fn hashed(client: &Client, password: &str, asker: Asker) -> Result<Password, Refusal> {
+async fn hashed(client: &Client, password: &str, requester: Requester) -> Result<Password, Refusal> {
     if password.len() > PASSWORD_BYTES_MAX {
         return Err(Refusal::PasswordTooLong);
     }
-    let hashing = client.member().hash_password(password.to_owned(), asker);
+    let hashing = client.member().hash_password(password.to_owned(), requester);
     let hash = client.during(Stage::Authorize, hashing).await?;
     Ok(Password::hashed(&hash))
 }
 
-/// Verifies the password of `asker.user`. Returns the auth revision at which the password was valid.
-async fn check_password(client: &Client, password: &str, asker: Asker) -> Result<u64, Refusal> {
+/// Verifies the password of `requester.user`. Returns the auth revision at which the password was valid.
+async fn check_password(client: &Client, password: &str, requester: Requester) -> Result<u64, Refusal> {
     let users = client.member().users().await;
     if !users.enabled() {
         return Err(Refusal::AuthNotEnabled);
     }
-    let user = users.user(&asker.user).ok_or(Refusal::AuthFailed)?;
+    let user = users.user(&requester.user).ok_or(Refusal::AuthFailed)?;
     if user.no_password == Some(true) {
         return Err(Refusal::NoPasswordUser);
     }
 
-    let matches = client.member().compare_password(password.to_owned(), user.password.clone(), asker).await?;
+    let matches =
+        client.member().compare_password(password.to_owned(), user.password.clone(), requester).await?;
     if !matches {
         return Err(Refusal::AuthFailed);
     }
@@ -128,9 +129,9 @@ pub(super) async fn authenticate(
     client.read_barrier().await?;
 
     loop {
-        let asker = Asker { user: name.clone(), connection: client.connection().clone() };
+        let requester = Requester { user: name.clone(), connection: client.connection().clone() };
         let checked_revision = client
-            .during(Stage::Authorize, check_password(&client, &password, asker))
+            .during(Stage::Authorize, check_password(&client, &password, requester))
             .await
             .map_err(|refusal| refuse_login(&client, &name, refusal))?;
 
@@ -159,12 +160,12 @@ pub(super) async fn user_add(
     // Check permissions first, because hashing is expensive.
     client.admit(OnLearner::Refuse)?;
     client.need(&[Need::Root]).await?;
-    let asker = client.connection().clone().into();
+    let requester = client.connection().clone().into();
 
     let no_password = request.options.as_ref().map(|options| options.no_password);
     let password = match no_password {
         Some(true) => Password::default(),
-        Some(false) | None => hashed(&client, &request.password, asker).await?,
+        Some(false) | None => hashed(&client, &request.password, requester).await?,
     };
     let action = Action::UserAdd { user: request.name, password, no_password };
     let header = change(&client, action).await?;
@@ -206,12 +207,12 @@ pub(super) async fn user_change_password(
 ) -> Result<pb::AuthUserChangePasswordResponse, Status> {
     client.admit(OnLearner::Refuse)?;
     client.need(&[Need::Root]).await?;
-    let asker = client.connection().clone().into();
+    let requester = client.connection().clone().into();
 
     // Without a plain-text password, the client supplies a hash. If that is empty too, no password will match.
     let password = match &*request.password {
         "" => Password { plain: String::new(), hashed: request.hashed_password },
-        password => hashed(&client, password, asker).await?,
+        password => hashed(&client, password, requester).await?,
     };
     let action = Action::UserChangePassword { user: request.name, password };
     let header = change(&client, action).await?;

@@ -279,8 +279,8 @@ mod tests {
 
     async fn sent(bytes: u64, pieces: Vec<Vec<u8>>) -> Vec<Result<pb::SnapshotResponse, Status>> {
         let (sender, receiver) = mpsc::channel(pieces.len().max(1));
-        for piece in pieces {
-            sender.send(piece.into()).await.expect("the receiver is held");
+        for chunk in pieces {
+            sender.send(chunk.into()).await.expect("the receiver is held");
         }
         drop(sender);
         blobs(SnapshotBody { bytes, pieces: receiver }).collect().await

@@ -8,7 +8,7 @@ use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::{mpsc, watch};
 
 use super::{
-    Asker, Connection, Header, LeaseInfo, RequestContext, Reservation, Status, WatchClient, WatchStream,
+    Connection, Header, LeaseInfo, RequestContext, Requester, Reservation, Status, WatchClient, WatchStream,
 };
 use crate::{
     auth::{AuthStore, Need, Who},
@@ -193,12 +193,17 @@ pub(crate) trait LocalMember: Send + Sync + 'static {
     /// not.
     async fn permits(&self, who: &Who, needs: &[Need]) -> Result<(), Refusal>;
 
-    /// Hashes a password with bcrypt and a fresh salt. `asker` identifies the client, so that hashing capacity is
+    /// Hashes a password with bcrypt and a fresh salt. `requester` identifies the client, so that hashing capacity is
     /// shared fairly.
-    async fn hash_password(&self, password: String, asker: Asker) -> Result<String, Refusal>;
+    async fn hash_password(&self, password: String, requester: Requester) -> Result<String, Refusal>;
 
     /// Returns whether `password` matches the bcrypt `hash`.
-    async fn compare_password(&self, password: String, hash: Bytes, asker: Asker) -> Result<bool, Refusal>;
+    async fn compare_password(
+        &self,
+        password: String,
+        hash: Bytes,
+        requester: Requester,
+    ) -> Result<bool, Refusal>;
 
     /// Generates the random prefix of a simple auth token. Returns an empty string if the member issues signed (JWT)
     /// tokens.

@@ -283,7 +283,7 @@ impl Slot {
         let slot = match self {
             Self::Settled => return Poll::Ready(()),
             Self::Wanted => {
-                let slots = request.connection.places();
+                let slots = request.connection.slots();
                 match slots.clone().try_acquire_owned() {
                     Ok(slot) => Ok(slot),
                     Err(_) => {

@@ -26,7 +26,6 @@
 //!
 //! Listeners are in `ports`, and TLS is in `net`.
 
-mod asker;
 mod auth;
 mod budget;
 pub(crate) mod call;
@@ -51,6 +50,7 @@ mod queue_keys;
 pub(crate) mod quota;
 mod receive;
 pub(crate) mod redirect;
+mod requester;
 mod router;
 mod services;
 mod stall;
@@ -67,7 +67,6 @@ mod watch_stream;
 mod watch_table;
 mod when_woken;
 
-pub use asker::*;
 pub use budget::Reservation;
 pub(crate) use budget::{Budget, DeferredValues, Pace, Permit, Pool, Reserved, Source, StallTimer};
 pub use context::CommonName;
@@ -81,7 +80,8 @@ pub(crate) use observe::timer::RequestTimer;
 pub use observe::{spans::Spans, stages::*};
 pub(crate) use queue_keys::key_of;
 pub(crate) use receive::{Messages, encoded_messages, response_messages};
-pub use router::Answer;
+pub use requester::*;
+pub use router::ResponseFuture;
 pub(crate) use router::{BodyMemory, GrpcRouter, Interceptor};
 pub(crate) use services::Services;
 pub(crate) use stall::watch_for_stall;
@@ -94,4 +94,4 @@ pub use watch_stream::*;
 pub(crate) use watch_table::{WatchTable, is_bookmark, revision_of};
 pub(crate) use when_woken::WhenWoken;
 
-pub use crate::deprecated::api::*;
+pub use crate::{api_adapters::*, deprecated::api::*};

@@ -112,7 +112,7 @@ impl GrpcRouter {
         request: http::Request<Body>,
         memory: BodyMemory,
         trace: Option<Arc<super::Trace>>,
-    ) -> Answer {
+    ) -> ResponseFuture {
         let (head, body) = request.into_parts();
         let micros = self.services.member.micros();
         let uri = head.uri.clone();
@@ -149,7 +149,7 @@ impl GrpcRouter {
             method.is_some_and(|method| method.admission_mode == AdmissionMode::Queued && !method.is_own());
         let expected = if is_timed { self.services.member.limits().slow_request } else { Duration::MAX };
         let stopwatch = Stopwatch { uri, started: self.services.instant(micros), expected };
-        Answer { inner, client, recorder, traced, stopwatch }
+        ResponseFuture { inner, client, recorder, traced, stopwatch }
     }
 
     fn dispatch(
@@ -204,20 +204,20 @@ impl<B: HttpBody<Data = Bytes, Error: Into<StdError>> + Send + 'static> Service<
 {
     type Response = http::Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         Poll::Ready(Ok(()))
     }
 
-    fn call(&mut self, request: http::Request<B>) -> Answer {
+    fn call(&mut self, request: http::Request<B>) -> ResponseFuture {
         self.serve(request.map(Body::new), BodyMemory::Unreserved, None)
     }
 }
 
 /// The future of the response to one gRPC request. It rewords tonic's own errors to match etcd's, and records the
 /// request's outcome when it completes or is dropped.
-pub struct Answer {
+pub struct ResponseFuture {
     inner: Responding,
     client: Client,
     /// The request's handle for usage accounting, or `None` once the request has been added to the usage statistics.
@@ -226,7 +226,7 @@ pub struct Answer {
     stopwatch: Stopwatch,
 }
 
-impl Future for Answer {
+impl Future for ResponseFuture {
     type Output = Result<http::Response<Body>, Infallible>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
@@ -274,7 +274,7 @@ impl Future for Answer {
     }
 }
 
-impl Drop for Answer {
+impl Drop for ResponseFuture {
     fn drop(&mut self) {
         if self.recorder.is_some() {
             // Drop the call first, because the relay's drop guard inspects the context that `settle` releases.
@@ -284,7 +284,7 @@ impl Drop for Answer {
     }
 }
 
-impl Answer {
+impl ResponseFuture {
     /// Finishes the request: stops its timer, releases its memory and slot, and adds it to the usage statistics.
     /// Returns the accounting handle if the response's bytes still have to be counted.
     fn settle(&mut self, code: Code, response: Option<&mut Body>) -> Option<UsageRecorder> {

@@ -4,8 +4,8 @@
 use std::sync::Arc;
 
 use super::{
-    asker::Connection,
     budget::{Budget, Pace, Permit},
+    requester::Connection,
     stall::watch_for_stall,
 };
 use crate::{

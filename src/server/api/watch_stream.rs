@@ -11,8 +11,8 @@ use sha2::{Digest as _, Sha256};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::{
-    asker::Connection,
     budget::{Pace, Source},
+    requester::Connection,
 };
 use crate::{
     auth::AuthStore,

@@ -460,7 +460,7 @@ impl<R: Runtime> DbFile<R> {
         let mut file = StagedFile::create(self.disk.clone(), dir, SnapDb::NAME, writer).map_err(fault)?;
         let mut hash = Sha256::new();
 
-        let mut opening = Vec::from(stream.next_piece(CHUNK_BYTES)?.unwrap_or_default());
+        let mut opening = Vec::from(stream.next_chunk(CHUNK_BYTES)?.unwrap_or_default());
         SnapDb::mark(&mut opening, self.clock.unix_millis() / 1000);
         let mut next = Some(Bytes::from(opening));
         let mut remaining_bytes = bytes;
@@ -485,7 +485,7 @@ impl<R: Runtime> DbFile<R> {
                 file.sync().map_err(fault)?;
             }
             remaining_bytes = remaining_bytes.saturating_sub(chunk.len() as u64);
-            next = stream.next_piece(CHUNK_BYTES)?;
+            next = stream.next_chunk(CHUNK_BYTES)?;
         }
 
         file.write(&hash.finalize()).map_err(fault)?;

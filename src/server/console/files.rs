@@ -10,7 +10,7 @@ use hyper::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::server::net::answers::{TEXT, answer, not_allowed, not_found};
+use crate::server::net::responses::{TEXT, not_allowed, not_found, response_with};
 
 struct File {
     name: &'static str,
@@ -39,10 +39,10 @@ pub(super) fn serve(name: &str, request: &Request<Body>) -> Response<Body> {
     let Some(file) = FILES.iter().find(|file| file.name == name) else { return not_found() };
     let mut response = match *request.method() {
         Method::GET | Method::HEAD if request.headers().get(header::IF_NONE_MATCH) == Some(&file.etag) => {
-            answer(StatusCode::NOT_MODIFIED, file.content_type, "")
+            response_with(StatusCode::NOT_MODIFIED, file.content_type, "")
         }
         // The router drops the body for HEAD.
-        Method::GET | Method::HEAD => answer(StatusCode::OK, file.content_type, file.text),
+        Method::GET | Method::HEAD => response_with(StatusCode::OK, file.content_type, file.text),
         _ => return not_allowed("GET, HEAD"),
     };
     response.headers_mut().insert(header::ETAG, file.etag.clone());

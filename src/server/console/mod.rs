@@ -26,7 +26,7 @@ use super::{
     api::GrpcRouter,
     gateway,
     metrics::Metrics,
-    net::answers::{TEXT, answer, go_error},
+    net::responses::{TEXT, go_error, response_with},
     settings::{Config, Extensions},
     startup::Startup,
 };
@@ -91,7 +91,7 @@ async fn respond(
     }
     if !startup.admits_operators() {
         let status = serde_json::json!({ "code": tonic::Code::Unavailable as i32, "message": STARTING });
-        return answer(StatusCode::SERVICE_UNAVAILABLE, "application/json", status.to_string());
+        return response_with(StatusCode::SERVICE_UNAVAILABLE, "application/json", status.to_string());
     }
 
     // Credentials with a scheme, such as `Basic`, are meant for a reverse proxy. The page sends its token as
@@ -108,7 +108,7 @@ async fn respond(
 /// Redirects `/console` to `/console/`. The location is relative, like all of the console's URLs, so a reverse proxy
 /// may serve the console under a path prefix.
 fn redirect_to_page() -> Response<Body> {
-    let mut response = answer(StatusCode::TEMPORARY_REDIRECT, TEXT, "");
+    let mut response = response_with(StatusCode::TEMPORARY_REDIRECT, TEXT, "");
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("console/"));
     response
 }

@@ -12,11 +12,11 @@
 //! Error texts, field names and omitted fields match etcd 3.5's gateway, because scripts depend on them. Browsers can
 //! also call a method over a WebSocket ([`socket`]).
 
-mod answers;
 mod json;
 mod messages;
 mod methods;
 mod operations;
+mod responses;
 mod socket;
 pub(super) mod syntax;
 mod transcode;
@@ -38,11 +38,11 @@ use tonic::{Code, Status};
 use super::{
     api::{BodyMemory, CommonName, Connection, GrpcRouter, PerConnection, Permit, Upload},
     metrics::{Counted, Metrics},
-    net::answers::{go_error, not_found, unbuffered},
+    net::responses::{go_error, not_found, unbuffered},
 };
-use answers::{ResponseReader, Text};
 use messages::{Deadline, RequestReader};
 use methods::{Methods, Rpc};
+use responses::{ResponseReader, Text};
 
 pub use crate::deprecated::gateway::*;
 

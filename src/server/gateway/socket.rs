@@ -37,7 +37,7 @@ use tokio_tungstenite::{
     },
 };
 
-use crate::server::{api::Connection, net::answers::go_error};
+use crate::server::{api::Connection, net::responses::go_error};
 
 const BEARER: &str = "Bearer";
 
@@ -81,7 +81,7 @@ where
 
     // The WebSocket holds a request slot, so that its connection counts as open until it closes.
     let connection = head.extensions.get::<Connection>().cloned().unwrap_or_default();
-    let Ok(slot) = connection.places().clone().acquire_owned().await else {
+    let Ok(slot) = connection.slots().clone().acquire_owned().await else {
         return go_error(StatusCode::SERVICE_UNAVAILABLE, "Service Unavailable");
     };
 

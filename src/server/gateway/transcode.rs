@@ -141,7 +141,6 @@ impl Transcoder {
     }
 
     /// Converts the start of `input`, within a `bytes` field that has `remaining` bytes to go. Returns as `token` does.
-
     fn base64(&mut self, input: &[u8], remaining: usize) -> Option<usize> {
         let used = if input.len() >= remaining {
             remaining

@@ -23,7 +23,7 @@ use crate::{
     server::{
         net::{
             Tls,
-            answers::{answer, go_error, not_found},
+            responses::{go_error, not_found, response_with},
         },
         peer::{ClientError, HttpPeers, kept::KeptConnection},
     },
@@ -145,7 +145,7 @@ impl<R: Runtime> Inspector<R> {
                 return go_error(StatusCode::PRECONDITION_FAILED, &text);
             }
             match self.serve_peer(&kind, body).await {
-                Some(part) => answer(StatusCode::OK, "application/protobuf", part),
+                Some(part) => response_with(StatusCode::OK, "application/protobuf", part),
                 None => not_found(),
             }
         };

@@ -26,7 +26,7 @@ use crate::{
         member::{Handle, StopReason},
         net::{
             Secure, Tls,
-            answers::{answer, go_error},
+            responses::{go_error, response_with},
         },
         peer,
         ports::{
@@ -111,7 +111,7 @@ fn own_program() -> io::Result<Command> {
 /// Creates the manager, and waits until it has decided how the server is to start. Returns the manager, and `config`
 /// with its cluster flags set to match that decision.
 async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
-    if config.discovery.is_asked() {
+    if config.discovery.is_configured() {
         return Err(Fault::Refused(
             "managed membership takes its members from --initial-cluster, not from discovery".into(),
         ));
@@ -221,7 +221,7 @@ fn routes(manager: &Managed) -> Router {
     let for_log = Arc::clone(manager);
     let manager = Arc::clone(manager);
     let last_entry = post(async move || {
-        answer(StatusCode::OK, "application/json", wire::encode_last_entry(for_log.last_entry()))
+        response_with(StatusCode::OK, "application/json", wire::encode_last_entry(for_log.last_entry()))
     });
     let report = post(async move |body: Bytes| report(&manager, &body));
     Router::new()
@@ -234,7 +234,7 @@ fn report(manager: &Managed, body: &[u8]) -> Response {
         return go_error(StatusCode::BAD_REQUEST, "error unmarshalling request");
     };
     match manager.report(&probe) {
-        Some(report) => answer(StatusCode::OK, "application/json", wire::encode_report(report)),
+        Some(report) => response_with(StatusCode::OK, "application/json", wire::encode_report(report)),
         None => go_error(StatusCode::SERVICE_UNAVAILABLE, "this member is starting"),
     }
 }

@@ -18,7 +18,7 @@ use crate::{
     runtime::{Clock, PeerNet, Runtime},
     server::{
         api::{
-            Asker, LocalMember as _,
+            LocalMember as _, Requester,
             version::{self, Step, Version},
         },
         settings::MemberOptions,
@@ -141,7 +141,7 @@ pub(crate) async fn auto_compact<R: Runtime>(handle: Handle<R>, retention: Reten
         let leads = *handle.shared.facts.leader.borrow() == Some(handle.shared.me);
         // Read the revision before the time: a delay in between must not make the revision seem older than it is.
         let revision = handle.shared.state().store().revision();
-        if let Some(revision) = compactor.look(clock.now(), revision, leads) {
+        if let Some(revision) = compactor.sample(clock.now(), revision, leads) {
             // If this compaction is rejected, or lost with its leader, the next one covers it.
             if let Err(refusal) = handle.propose(Who::default(), Command::Compact { revision }).await {
                 tracing::warn!(%revision, %refusal, "failed auto compaction");
@@ -165,7 +165,7 @@ pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
         let member = shared.clone();
         let stepped = state.clone();
         let step = move || Some(compact_step(&member, &stepped));
-        let Ok(progress) = worker.run(Asker::default(), step).await else { return };
+        let Ok(progress) = worker.run(Requester::default(), step).await else { return };
         match progress {
             // A hashing step only reads, so it needs no pause to let writes through.
             Ok(Progress::Hashed) => {}

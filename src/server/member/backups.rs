@@ -58,7 +58,7 @@ impl<R: Runtime> Backups<R> {
                 }
                 BackupJob::Read(mut backup, reply) => {
                     let chunk = backup
-                        .next_piece(self.chunk_bytes_max)
+                        .next_chunk(self.chunk_bytes_max)
                         .map_err(|fault| refusal_for(&self.shared, &fault));
                     drop(reply.send((backup, chunk.unwrap_or_default())));
                 }

@@ -3,7 +3,7 @@
 //! of each user.
 //!
 //! ```text
-//!   run(asker, step) ──▶ user ──▶ connection ──▶ jobs      a step of each in turn ──▶ workers
+//!   run(requester, step) ──▶ user ──▶ connection ──▶ jobs      a step of each in turn ──▶ workers
 //! ```
 //!
 //! However much work one client submits, every other client waits for only one step of it.
@@ -16,7 +16,7 @@ use crate::{
     error::Refusal,
     runtime::Runtime,
     server::{
-        api::{Asker, Connection, fits},
+        api::{Connection, Requester, fits},
         limits::Limit,
     },
     sync::{Mutex, lock},
@@ -58,7 +58,7 @@ impl Readers {
 }
 
 struct Job {
-    asker: Asker,
+    requester: Requester,
     /// Runs the job's next step, and returns whether the job is finished.
     step: Box<dyn FnMut() -> bool + Send>,
 }
@@ -85,7 +85,7 @@ impl BlockingPool {
     /// [`Refusal::TooManyRequests`] if the pool's queue is full.
     pub async fn run<T: Send + 'static>(
         &self,
-        asker: Asker,
+        requester: Requester,
         mut step: impl FnMut() -> Option<T> + Send + 'static,
     ) -> Result<T, Refusal> {
         let (reply, done) = oneshot::channel();
@@ -101,7 +101,7 @@ impl BlockingPool {
             }
             true
         });
-        if !lock(&self.waiting).add(Job { asker, step }) {
+        if !lock(&self.waiting).add(Job { requester, step }) {
             return Err(Limit::Jobs.refuse());
         }
         for worker in &self.workers {
@@ -155,7 +155,7 @@ impl Waiting {
     /// it.
     fn add(&mut self, job: Job) -> bool {
         if self.jobs >= self.jobs_max {
-            let Asker { user, connection } = &job.asker;
+            let Requester { user, connection } = &job.requester;
             let own =
                 self.rounds.get(user).and_then(|queues| queues.get(connection)).map_or(0, VecDeque::len);
             let connections = self.rounds.0.iter().map(|(_, queues)| queues.0.len()).sum();
@@ -164,17 +164,17 @@ impl Waiting {
             }
         }
         self.jobs += 1;
-        self.queue(&job.asker).push_back(job);
+        self.queue(&job.requester).push_back(job);
         true
     }
 
     /// Requeues an unfinished job for its next step, ahead of later jobs of the same connection.
     fn put_back(&mut self, job: Job) {
         self.jobs += 1;
-        self.queue(&job.asker).push_front(job);
+        self.queue(&job.requester).push_front(job);
     }
 
-    fn queue(&mut self, Asker { user, connection }: &Asker) -> &mut VecDeque<Job> {
+    fn queue(&mut self, Requester { user, connection }: &Requester) -> &mut VecDeque<Job> {
         self.rounds.queue(user).queue(connection)
     }
 
@@ -254,28 +254,28 @@ impl<K, L: Queue> Queue for Rounds<K, L> {
 mod tests {
     use super::*;
 
-    fn job(asker: &Asker) -> Job {
-        Job { asker: asker.clone(), step: Box::new(|| true) }
+    fn job(requester: &Requester) -> Job {
+        Job { requester: requester.clone(), step: Box::new(|| true) }
     }
 
     #[test]
     fn jobs_run_round_robin_by_user_and_then_by_connection() {
-        let of = |user: &str| Asker { user: user.into(), connection: Connection::default() };
+        let of = |user: &str| Requester { user: user.into(), connection: Connection::default() };
         let greedy = of("a");
         let again = of("a");
         let same = of("a");
         let other = of("b");
         let mut waiting = Waiting::new(100);
-        for asker in [&greedy, &greedy, &greedy, &again, &same, &other] {
-            assert!(waiting.add(job(asker)));
+        for requester in [&greedy, &greedy, &greedy, &again, &same, &other] {
+            assert!(waiting.add(job(requester)));
         }
         let mut order = Vec::new();
         while let Some(job) = waiting.next() {
             // The first job takes two steps.
             if order.is_empty() {
-                waiting.put_back(Job { asker: job.asker.clone(), step: job.step });
+                waiting.put_back(Job { requester: job.requester.clone(), step: job.step });
             }
-            order.push(job.asker);
+            order.push(job.requester);
         }
         assert!(order == [&greedy, &other, &again, &same, &greedy, &greedy, &greedy].map(Clone::clone));
         assert_eq!(waiting.jobs, 0);
@@ -283,8 +283,8 @@ mod tests {
 
     #[test]
     fn full_queue_rejects_only_clients_with_many_queued_jobs() {
-        let greedy = Asker::default();
-        let other = Asker::default();
+        let greedy = Requester::default();
+        let other = Requester::default();
         let mut waiting = Waiting::new(64);
         let taken = (0..100).filter(|_| waiting.add(job(&greedy))).count();
         assert_eq!(taken, 64);

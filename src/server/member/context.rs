@@ -16,6 +16,7 @@ use super::{
     blocking_pool::Readers,
     deferred_reads::{DeferredReads, Reads},
     disk::status::DiskStatus,
+    dropped_proposals::DroppedProposals,
     heartbeat_read::HeartbeatRead,
     history_file::Known,
     hooks::{BackupHooks, IntegrityHooks},
@@ -28,7 +29,6 @@ use super::{
     stop_reason::{Exits, StopReason},
     v2::V2Member,
     watch_worker::{HubJob, WatchActivity},
-    withdrawn::WithdrawnProposals,
     write_window::WriteWindow,
 };
 use crate::{
@@ -36,7 +36,7 @@ use crate::{
     error::{Advice, Fault, Refusal},
     membership::{Member, Roster},
     mvcc::{self, RangeRequest},
-    node::{Answer, Condition, Event, Lead, Request},
+    node::{Condition, Event, Lead, Request, Response},
     raft::Raft,
     runtime::{PeerNet as _, Runtime},
     server::{
@@ -128,7 +128,7 @@ pub(super) struct Facts {
     /// entries but had synced and applied all that it could, and had refused no snapshot. Such a delay is due to the
     /// link from the leader.
     pub awaited_entries_at: AtomicU64,
-    pub withdrawn: Mutex<WithdrawnProposals>,
+    pub dropped_proposals: Mutex<DroppedProposals>,
     /// The relay target: the peer to which this member forwards its clients' requests while it is degraded.
     pub relay_target: watch::Sender<Option<(NodeId, Weak<dyn Probe>)>>,
     /// Whether the relay considers this member stalled, so that the requests waiting here are repeated at the relay
@@ -167,7 +167,7 @@ impl Facts {
             leader_for_clients: Mutex::new(Some(leader_for_clients)),
             had_leader_at: AtomicU64::new(0),
             awaited_entries_at: AtomicU64::new(0),
-            withdrawn: Mutex::default(),
+            dropped_proposals: Mutex::default(),
             relay_target: watch::Sender::new(None),
             is_stalled: AtomicBool::new(false),
             removed_by: OnceLock::new(),
@@ -290,7 +290,7 @@ impl<R: Runtime> Shared<R> {
     pub fn prepare_repair(self: &Arc<Self>, reason: StopReason) -> StopReason {
         match reason {
             StopReason::Corrupt { cause, advice } if self.integrity.condition().takes_part() => {
-                self.integrity.self_fence(&self.handle(), Condition::Withdrawn, cause, advice)
+                self.integrity.self_fence(&self.handle(), Condition::SelfFenced, cause, advice)
             }
             other => other,
         }
@@ -356,7 +356,10 @@ impl<R: Runtime> Shared<R> {
     }
 
     /// Sends a request to the node through the driver, and waits for the response.
-    pub async fn ask(&self, request: impl FnOnce(Waiter) -> Request<Waiter>) -> Result<Answer, Refusal> {
+    pub async fn request(
+        &self,
+        request: impl FnOnce(Waiter) -> Request<Waiter>,
+    ) -> Result<Response, Refusal> {
         self.send_request(request).await.map_err(|_| Refusal::Stopped)?
     }
 

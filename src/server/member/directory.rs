@@ -42,8 +42,8 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// Returns whether the directory is that of an initial member that may replace its WAL, because it has neither taken
-    /// part in Raft nor been restored. A new WAL would not continue a restored backend.
+    /// Returns whether the directory is that of an initial member that may replace its WAL, because it has neither
+    /// taken part in Raft nor been restored. A new WAL would not continue a restored backend.
     pub fn may_start_over(self) -> bool {
         self.bootstrapping && !self.snapshot
     }

@@ -369,7 +369,7 @@ impl<R: Runtime> Core<R> {
                     return;
                 }
                 if let Body::Propose { payloads } = &mut message.body {
-                    lock(&self.shared.facts.withdrawn).filter(payloads, || self.clock.now());
+                    lock(&self.shared.facts.dropped_proposals).filter(payloads, || self.clock.now());
                 }
                 if let Body::Heartbeat { .. } = message.body {
                     self.begin_heartbeat_read(self.clock.now());
@@ -465,7 +465,7 @@ impl<R: Runtime> Core<R> {
             Effect::RevokeLeases(term, ids) => self.revoke(term, ids),
             Effect::CheckpointLeases(term, remaining) => self.checkpoint_leases(term, remaining),
             Effect::Corrupt(term, member) => self.alarm(term, member),
-            Effect::Answer(waiter, response) => waiter.answer(response),
+            Effect::Answer(waiter, response) => waiter.respond(response),
             Effect::Unfit(leader, index) => self.warn_unsupported(leader, index),
             Effect::Diverged(how) => self.diverged(&how),
             Effect::Lead(lead) => {

@@ -34,8 +34,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a running peer gets for a linearizable read if it has a leader already.
 const READ_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// For how many election timeouts a force waits while a quorum of the peers runs. This member may have been their leader
-/// until a moment ago. An election begins within two timeouts, and may have to be repeated.
+/// For how many election timeouts a force waits while a quorum of the peers runs. This member may have been their
+/// leader until a moment ago. An election begins within two timeouts, and may have to be repeated.
 const ELECTION_TIMEOUTS: u64 = 5;
 
 /// The pause before a failed request is repeated. A read fails early when the leader changes.

@@ -2,8 +2,9 @@
 //! here.
 //!
 //! Key-values are kept in the response while few have been loaded from the backend and memory is free. For the others
-//! only row locators (`RowLocators`) are kept, with a view of the backend, and the values are read as the client receives
-//! them. The request's own task runs the first step, which is enough for most requests. The reader threads do the rest.
+//! only row locators (`RowLocators`) are kept, with a view of the backend, and the values are read as the client
+//! receives them. The request's own task runs the first step, which is enough for most requests. The reader threads do
+//! the rest.
 
 use std::{sync::Arc, time::Duration};
 
@@ -150,8 +151,8 @@ impl<R: Runtime> Gathering<R> {
         Ok((gathering, locator_bytes + working_bytes))
     }
 
-    /// Reads all ranges to the end, and returns each response with the slot of its operation. `reservation` receives the
-    /// memory reservation and the row locators of the values that are deferred until the response is sent.
+    /// Reads all ranges to the end, and returns each response with the slot of its operation. `reservation` receives
+    /// the memory reservation and the row locators of the values that are deferred until the response is sent.
     pub async fn finish(
         self: Box<Self>,
         reservation: &mut Reservation,
@@ -187,14 +188,14 @@ impl<R: Runtime> Gathering<R> {
         step: fn(&mut Self) -> Result<bool, mvcc::Error>,
     ) -> Result<Box<Self>, Refusal> {
         let handle = self.handle.clone();
-        let asker = self.reservation.connection().clone().into();
+        let requester = self.reservation.connection().clone().into();
         let mut job = Some(self);
         let next_step = move || match step(job.as_mut()?) {
             Ok(false) => None,
             Ok(true) => job.take().map(Ok),
             Err(error) => Some(Err(error)),
         };
-        let result = handle.shared.readers.chunked.run(asker, next_step).await?;
+        let result = handle.shared.readers.chunked.run(requester, next_step).await?;
         handle.checked(result)
     }
 
@@ -240,7 +241,7 @@ impl<R: Runtime> Gathering<R> {
         }
 
         if let Some(source) = &self.source {
-            defer_values(&mut self.reservation.deferred, *slot, cursor.places(), source);
+            defer_values(&mut self.reservation.deferred, *slot, cursor.locators(), source);
         } else if self.current.kvs.is_empty() {
             self.current.kvs = chunk.kvs;
         } else {

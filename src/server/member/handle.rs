@@ -39,11 +39,11 @@ use crate::{
     lease::Book,
     membership::{self, Change, Connectivity},
     mvcc::{self, RangeRequest, RangeResponse, TxnRequest, TxnResponse},
-    node::{Answer, Request},
-    runtime::{Clock, Entropy, PeerAnswer, PeerNet, Question, Runtime},
+    node::{Request, Response},
+    runtime::{Clock, Entropy, LeaderRequest, LeaderResponse, PeerNet, Runtime},
     server::{
         api::{
-            self, Asker, Connection, Header, LeaseInfo, MembersReply, RequestContext, RequestTimer,
+            self, Connection, Header, LeaseInfo, MembersReply, RequestContext, RequestTimer, Requester,
             Reservation, ReservedChunks, SnapshotBody, Status, WatchClient, WatchStream, Work, WriteError,
         },
         settings::{Limits, ReportedVersion},
@@ -94,12 +94,12 @@ impl<R: Runtime> Handle<R> {
 
     /// Handles a consistency-check or repair request that another member has sent with [`Runtime::call_member`], and
     /// returns the encoded response.
-    pub async fn answer_member(&self, request: &[u8]) -> Bytes {
+    pub async fn respond_to_member(&self, request: &[u8]) -> Bytes {
         self.shared.integrity.clone().respond(self.clone(), request).await
     }
 
     /// Transfers leadership before a stop, if this member leads, so that the cluster need not wait for an election.
-    pub async fn hand_over(&self) {
+    pub async fn transfer_leadership(&self) {
         let shared = &self.shared;
         if *shared.facts.leader.borrow() != Some(shared.me) {
             return;
@@ -107,7 +107,7 @@ impl<R: Runtime> Handle<R> {
         let transfer = async {
             if let Some(transferee) = self.successor().await {
                 // If the transfer fails, the others hold an election.
-                let _ = shared.ask(|waiter| Request::Transfer { to: transferee, waiter }).await;
+                let _ = shared.request(|waiter| Request::Transfer { to: transferee, waiter }).await;
             }
         };
         tokio::select! { biased; () = transfer => {}, () = api::LocalMember::sleep(self, LEADER_TRANSFER_MAX) => {} }
@@ -117,7 +117,8 @@ impl<R: Runtime> Handle<R> {
     /// transferee must catch up first, and then the longest connection.
     async fn successor(&self) -> Option<NodeId> {
         let shared = &self.shared;
-        let Ok(Answer::Progress(matched)) = shared.ask(|waiter| Request::Progress { waiter }).await else {
+        let Ok(Response::Progress(matched)) = shared.request(|waiter| Request::Progress { waiter }).await
+        else {
             return None;
         };
         let priorities = shared.leader_priorities(shared.runtime.clock().now());
@@ -172,10 +173,10 @@ impl<R: Runtime> Handle<R> {
     /// effect.
     async fn request_from_leader(
         &self,
-        request: Question,
+        request: LeaderRequest,
         token: Option<&str>,
-        mut is_final: impl FnMut(&Result<PeerAnswer, Refusal>, bool) -> bool,
-    ) -> Result<PeerAnswer, Refusal> {
+        mut is_final: impl FnMut(&Result<LeaderResponse, Refusal>, bool) -> bool,
+    ) -> Result<LeaderResponse, Refusal> {
         let mut is_repeated = false;
         let mut leader = self.shared.facts.leader.subscribe();
         loop {
@@ -185,7 +186,7 @@ impl<R: Runtime> Handle<R> {
                 continue;
             };
             let response = if known == self.shared.me {
-                Some(self.answer_as_leader(&request).await)
+                Some(self.serve_as_leader(&request).await)
             } else {
                 // Give up when the leader changes: a frozen leader would block the request for longer than a short
                 // lease lasts.
@@ -228,14 +229,16 @@ impl<R: Runtime> Handle<R> {
 
     /// Serves a lease renewal, a lease lookup or a promotion, which only the leader can do. The request may have been
     /// forwarded by another member.
-    pub async fn answer_as_leader(&self, request: &Question) -> Result<PeerAnswer, Refusal> {
+    pub async fn serve_as_leader(&self, request: &LeaderRequest) -> Result<LeaderResponse, Refusal> {
         match request {
-            Question::RenewLease(id) => {
+            LeaderRequest::RenewLease(id) => {
                 let renewed = self.renew_here(vec![*id]).await?;
-                Ok(PeerAnswer::Renewed(renewed.into_iter().next().flatten()))
+                Ok(LeaderResponse::Renewed(renewed.into_iter().next().flatten()))
             }
-            Question::LeaseInfo(id, keys) => self.lease_info_here(*id, *keys).await.map(PeerAnswer::Lease),
-            Question::Promote(id) => self.promote_here(*id).await.map(PeerAnswer::Members),
+            LeaderRequest::LeaseInfo(id, keys) => {
+                self.lease_info_here(*id, *keys).await.map(LeaderResponse::Lease)
+            }
+            LeaderRequest::Promote(id) => self.promote_here(*id).await.map(LeaderResponse::Members),
         }
     }
 
@@ -244,8 +247,8 @@ impl<R: Runtime> Handle<R> {
             Change::Single { id, .. } => *id,
             Change::Joint { .. } => 0,
         };
-        match self.shared.ask(|waiter| Request::Change { id, change, waiter }).await? {
-            Answer::Applied(Reply::Members(members), _) => Ok(members),
+        match self.shared.request(|waiter| Request::Change { id, change, waiter }).await? {
+            Response::Applied(Reply::Members(members), _) => Ok(members),
             _ => Err(Refusal::Stopped),
         }
     }
@@ -379,7 +382,7 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
     }
 
     async fn read_barrier(&self) -> Result<(), Refusal> {
-        let result = self.shared.ask(|waiter| Request::Read { waiter }).await;
+        let result = self.shared.request(|waiter| Request::Read { waiter }).await;
         match result {
             Ok(_) => {}
             Err(Refusal::Timeout) => self.shared.stats.slow_reads.add(1),
@@ -461,7 +464,7 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
     }
 
     async fn permits(&self, who: &Who, needs: &[Need]) -> Result<(), Refusal> {
-        if needs.iter().any(Need::asks_leases) {
+        if needs.iter().any(Need::needs_lease_lookup) {
             let _turn = if needs.contains(&Need::ReadAllLeased) {
                 Some(self.shared.readers.leases.lock().await)
             } else {
@@ -476,12 +479,17 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         self.users().await.permits(who, needs, &Book::default())
     }
 
-    async fn hash_password(&self, password: String, asker: Asker) -> Result<String, Refusal> {
-        self.shared.sessions.hash(password, &self.shared.runtime.entropy(), asker).await
+    async fn hash_password(&self, password: String, requester: Requester) -> Result<String, Refusal> {
+        self.shared.sessions.hash(password, &self.shared.runtime.entropy(), requester).await
     }
 
-    async fn compare_password(&self, password: String, hash: Bytes, asker: Asker) -> Result<bool, Refusal> {
-        self.shared.sessions.matches(password, hash, asker, self.shared.runtime.clock().now()).await
+    async fn compare_password(
+        &self,
+        password: String,
+        hash: Bytes,
+        requester: Requester,
+    ) -> Result<bool, Refusal> {
+        self.shared.sessions.matches(password, hash, requester, self.shared.runtime.clock().now()).await
     }
 
     fn token(&self, simple: String, user: &str, revision: u64) -> Result<String, Refusal> {
@@ -513,8 +521,8 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
 
     async fn lease_list(&self) -> Result<Vec<LeaseId>, Refusal> {
         let _turn = self.shared.readers.leases.lock().await;
-        let order = match self.shared.ask(|waiter| Request::LeaseOrder { waiter }).await {
-            Ok(Answer::LeaseOrder(order)) => order,
+        let order = match self.shared.request(|waiter| Request::LeaseOrder { waiter }).await {
+            Ok(Response::LeaseOrder(order)) => order,
             Err(Refusal::NotLeader) => Vec::new(),
             Err(refusal) => return Err(refusal),
             Ok(_) => return Err(Refusal::Stopped),
@@ -566,7 +574,7 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
     }
 
     async fn move_leader(&self, to: NodeId) -> Result<(), Refusal> {
-        self.shared.ask(|waiter| Request::Transfer { to, waiter }).await.map(drop)
+        self.shared.request(|waiter| Request::Transfer { to, waiter }).await.map(drop)
     }
 
     async fn defragment(&self) -> Result<(), Refusal> {

@@ -1,7 +1,7 @@
 //! Holds a read barrier back until the member's next heartbeat, so that it wakes no thread of its own.
 //!
-//! A leader confirms the barrier with the heartbeats that it sends anyway. A follower sends its request for a read index
-//! in the same write as its response to a heartbeat.
+//! A leader confirms the barrier with the heartbeats that it sends anyway. A follower sends its request for a read
+//! index in the same write as its response to a heartbeat.
 
 use super::jobs::{PendingResponse, Waiter};
 use crate::{

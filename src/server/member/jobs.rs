@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 use crate::{
     error::{Fault, Refusal},
     interchange::BackupStream,
-    node::{Answer, Persist},
+    node::{Persist, Response},
     raft::{Entry, Snapshot, SnapshotMeta},
     runtime::Runtime,
     server::limits::Limit,
@@ -24,14 +24,14 @@ use crate::{
 /// The sending half of the channel that carries the node's response to the task that made a request.
 #[derive(Debug)]
 pub(crate) struct Waiter {
-    sender: Option<oneshot::Sender<Result<Answer, Refusal>>>,
+    sender: Option<oneshot::Sender<Result<Response, Refusal>>>,
     /// Set if a task waits for the response on behalf of a client. The reference becomes dead when that client goes
     /// away.
     client: Option<std::sync::Weak<()>>,
 }
 
 /// Receives the node's response to the request that carries the matching [`Waiter`].
-pub(crate) type PendingResponse = oneshot::Receiver<Result<Answer, Refusal>>;
+pub(crate) type PendingResponse = oneshot::Receiver<Result<Response, Refusal>>;
 
 impl Waiter {
     /// A waiter with no receiver, for a proposal of the member itself. Such a proposal needs no response, and is never
@@ -53,7 +53,7 @@ impl Waiter {
     }
 
     /// Sends the response to the waiting task. Does nothing if the task no longer waits.
-    pub fn answer(self, response: Result<Answer, Refusal>) {
+    pub fn respond(self, response: Result<Response, Refusal>) {
         if matches!(response, Err(Refusal::TooManyRequests)) {
             Limit::Backlog.reached();
         }

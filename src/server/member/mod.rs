@@ -28,6 +28,7 @@ mod deferred_reads;
 mod directory;
 mod disk;
 mod driver;
+mod dropped_proposals;
 pub(crate) mod forcing;
 mod gather;
 mod handle;
@@ -65,7 +66,6 @@ mod v2_api;
 #[cfg(not(any(madsim, fuzzing)))]
 mod vitals;
 mod watch_worker;
-mod withdrawn;
 mod write_cost;
 mod write_window;
 mod writes;
@@ -80,7 +80,7 @@ pub(super) use self::{
     blocking_pool::BlockingPool,
     boot::{Booted, boot, wal_options},
     bootstrap::fetch_clusters,
-    disk::{boot_with_room, until_stalled},
+    disk::{boot_with_space, until_stalled},
     handle::WeakHandle,
     recovery::{UnappliedMembership, is_only_bootstrapped},
     start::{Workers, start as start_workers},

@@ -20,7 +20,7 @@ use super::{
 use crate::{
     error::Refusal,
     runtime::{Clock as _, Runtime, purge_allocator},
-    server::api::Asker,
+    server::api::Requester,
     state::State,
 };
 
@@ -31,8 +31,8 @@ const READS_WAIT_MAX_MS: u64 = 60_000;
 /// The interval at which an install checks whether those reads have finished.
 const POLL_EVERY: Duration = Duration::from_millis(10);
 
-/// Starts the task that waits on behalf of the apply worker, and returns its inbox. For each request, the task frees the
-/// key index of the current state, and then lets the apply worker resume.
+/// Starts the task that waits on behalf of the apply worker, and returns its inbox. For each request, the task frees
+/// the key index of the current state, and then lets the apply worker resume.
 pub(super) fn start<R: Runtime>(shared: &Arc<Shared<R>>) -> mpsc::UnboundedSender<()> {
     let (inbox, mut requests) = mpsc::unbounded_channel();
     let member = Arc::downgrade(shared);
@@ -71,7 +71,7 @@ async fn free_index<R: Runtime>(shared: &Arc<Shared<R>>) -> Result<(), Refusal> 
         purge_allocator();
         Some(is_freed)
     };
-    if !shared.readers.chunked.run(Asker::default(), free).await? {
+    if !shared.readers.chunked.run(Requester::default(), free).await? {
         tracing::warn!("a read still uses the old key index; installing the snapshot beside it");
     }
     Ok(())

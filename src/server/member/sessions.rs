@@ -14,7 +14,7 @@ use crate::{
     error::Refusal,
     runtime::{Entropy, Runtime},
     server::{
-        api::{Asker, LogLimit},
+        api::{LogLimit, Requester},
         limits::Limit,
         settings::{MemberOptions, PasswordHasher, TokenSigner},
     },
@@ -96,34 +96,34 @@ impl Sessions {
         &self,
         password: String,
         entropy: &impl Entropy,
-        asker: Asker,
+        requester: Requester,
     ) -> Result<String, Refusal> {
         let mut salt = [0; 16];
         salt[..8].copy_from_slice(&entropy.next_u64().to_le_bytes());
         salt[8..].copy_from_slice(&entropy.next_u64().to_le_bytes());
         let hasher = self.hasher.clone();
-        self.passwords.run(asker, move || Some(hasher.hash(&password, salt))).await
+        self.passwords.run(requester, move || Some(hasher.hash(&password, salt))).await
     }
 
-    /// Returns whether `password` matches the `hash` that is stored for `asker.user`. The comparison runs on a password
-    /// worker, and skips bcrypt if the same login has succeeded recently.
+    /// Returns whether `password` matches the `hash` that is stored for `requester.user`. The comparison runs on a
+    /// password worker, and skips bcrypt if the same login has succeeded recently.
     pub async fn matches(
         &self,
         password: String,
         hash: Bytes,
-        asker: Asker,
+        requester: Requester,
         now: Instant,
     ) -> Result<bool, Refusal> {
         let hasher = self.hasher.clone();
         let logins = self.logins.clone();
-        let user = asker.user.clone();
+        let user = requester.user.clone();
         // A queued job is cancelled when its caller leaves. If the cache were asked before the queue, a guesser could
         // abandon each attempt that gets no response at once, and would never pay for bcrypt.
         let compare = move || {
             let login = Login { user: &user, hash: &hash, password: &password };
             Some(login_cache::verify(&logins, &*hasher, login, now))
         };
-        self.passwords.run(asker, compare).await
+        self.passwords.run(requester, compare).await
     }
 }
 

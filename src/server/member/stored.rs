@@ -31,11 +31,11 @@ pub(crate) fn describe(
     DataDir::of_kontiki(disk, paths, backend, origin)
 }
 
-/// Reads the WAL for the data directory `dir`, and refuses the WAL of another one. The callback `read` reads the WAL from
-/// a given snapshot record, or from the latest for `None`.
+/// Reads the WAL for the data directory `dir`, and refuses the WAL of another one. The callback `read` reads the WAL
+/// from a given snapshot record, or from the latest for `None`.
 ///
-/// The returned log begins after the backend's applied index only if the data of a received snapshot is on disk to bridge
-/// the gap.
+/// The returned log begins after the backend's applied index only if the data of a received snapshot is on disk to
+/// bridge the gap.
 pub(crate) fn read_log<L>(
     disk: &impl Disk,
     paths: &Paths,

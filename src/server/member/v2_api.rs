@@ -11,7 +11,7 @@ use crate::{
     knob::Knob,
     runtime::{Clock as _, Part, PeerNet as _, Runtime},
     server::api::{
-        Asker, Connection, LocalMember, V2Api, V2Error, V2Header, V2Watch, quota, version::Version,
+        Connection, LocalMember, Requester, V2Api, V2Error, V2Header, V2Watch, quota, version::Version,
     },
     state::AlarmKind,
     v2::{self, Entry, ErrorCode, Event, IndexState, Method, Request, Timestamp},
@@ -100,7 +100,7 @@ impl<R: Runtime> Handle<R> {
         let is_long = store.read().may_list_more_than(&request.path, INLINE_NODES_MAX.get());
         let read = move || store.read().get(&request, now);
         let result = if is_long {
-            self.shared.readers.chunked.run(Asker::default(), move || Some(read())).await?
+            self.shared.readers.chunked.run(Requester::default(), move || Some(read())).await?
         } else {
             read()
         };

@@ -28,7 +28,7 @@ use crate::{
     knob::Knob,
     lease::Lease,
     mvcc::{Op, OpResponse},
-    node::{Answer, Request},
+    node::{Request, Response},
     runtime::Runtime,
     server::{
         api::{
@@ -55,7 +55,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// Returns whether a proposal timed out or was cut off by a stop. A proposal that was applied and returned an error
 /// response does not count as failed.
-fn has_failed(result: &Result<Answer, Refusal>) -> bool {
+fn has_failed(result: &Result<Response, Refusal>) -> bool {
     matches!(result, Err(Refusal::Timeout | Refusal::DeadlineExceeded | Refusal::Stopped))
 }
 
@@ -73,13 +73,18 @@ fn may_read(command: &Command) -> bool {
 
 impl<R: Runtime> Handle<R> {
     /// Proposes an encoded request, and waits until this member has applied it.
-    pub(crate) async fn submit(&self, id: u64, payload: Bytes) -> Result<Answer, Refusal> {
+    pub(crate) async fn submit(&self, id: u64, payload: Bytes) -> Result<Response, Refusal> {
         self.submit_for(id, payload, None).await
     }
 
     /// Proposes a request like [`Self::submit`], but the node drops it if the `client` has gone away before it is
     /// proposed.
-    async fn submit_for(&self, id: u64, payload: Bytes, client: Option<Weak<()>>) -> Result<Answer, Refusal> {
+    async fn submit_for(
+        &self,
+        id: u64,
+        payload: Bytes,
+        client: Option<Weak<()>>,
+    ) -> Result<Response, Refusal> {
         self.await_proposal(self.send_proposal(id, payload, client)).await
     }
 
@@ -93,7 +98,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Waits for the result of a proposal, and counts it in the metrics of pending and failed proposals.
-    async fn await_proposal(&self, pending: PendingResponse) -> Result<Answer, Refusal> {
+    async fn await_proposal(&self, pending: PendingResponse) -> Result<Response, Refusal> {
         let stats = &self.shared.stats;
         let _pending = GaugeGuard::of(&stats.proposals_pending);
         let result = pending.await.unwrap_or(Err(Refusal::Stopped));
@@ -164,7 +169,7 @@ impl<R: Runtime> Handle<R> {
             timer.succeeded();
         }
 
-        let Answer::Applied(mut reply, revision) = result? else { return Err(Refusal::Stopped.into()) };
+        let Response::Applied(mut reply, revision) = result? else { return Err(Refusal::Stopped.into()) };
         if let Some((user, expected)) = expected
             && let Some(reads) = expected.take()
         {
@@ -301,7 +306,7 @@ impl<R: Runtime> Handle<R> {
         payload: Bytes,
         Admitted { price, mut slot, in_flight, quotas, disks }: Admitted,
         client: Option<Weak<()>>,
-    ) -> Result<Answer, Refusal> {
+    ) -> Result<Response, Refusal> {
         if in_flight.is_none() && quotas.is_none() && disks.is_none() {
             return self.submit_for(id, payload, client).await;
         }
@@ -311,7 +316,8 @@ impl<R: Runtime> Handle<R> {
         // The task outlives a caller that goes away. The node learns of that when this future drops `waiting`.
         let waiting = Arc::new(());
         let client = client.unwrap_or_else(|| Arc::downgrade(&waiting));
-        // Tasks start in any order, so the task must not propose: a write's quotas were checked against earlier writes only.
+        // Tasks start in any order, so the task must not propose: a write's quotas were checked against earlier writes
+        // only.
         let proposed_at = self.micros();
         let pending = self.send_proposal(id, payload, Some(client));
         self.shared.runtime.spawn(async move {

@@ -89,8 +89,8 @@ impl Secure {
         );
         let error = error.to_string();
         let from = self.from;
-        // The client has only checked whether the port is open, or no longer needs the connection. A client that rejects
-        // the server's certificate sends an alert instead.
+        // The client has only checked whether the port is open, or no longer needs the connection. A client that
+        // rejects the server's certificate sends an alert instead.
         if is_abandoned {
             tracing::debug!(remote, error, "connection closed before the TLS handshake was complete");
         } else if let Some(suppressed) = self.refusals.should_log(source, &error) {

@@ -1,7 +1,7 @@
 //! Shares the lookups of names among their callers, and remembers the last good answer for each name.
 //!
-//! With one name server down, each lookup takes 5 s, which is longer than a dial may take. So a lookup runs in a task of
-//! its own, and its answer serves the next dial even if all its callers have given up.
+//! With one name server down, each lookup takes 5 s, which is longer than a dial may take. So a lookup runs in a task
+//! of its own, and its answer serves the next dial even if all its callers have given up.
 //!
 //! | the lookup | [`Lookups::for_dial`] returns | [`Lookups::current`] returns | the last good answer is |
 //! |---|---|---|---|
@@ -27,8 +27,8 @@ use crate::sync::{Mutex, lock};
 /// dials, and above the time that a working name server needs.
 const DIAL_WAIT: Duration = Duration::from_millis(200);
 
-/// A successful lookup that has taken longer than this stays shared for one more such period. Its callers may have timed out,
-/// and each retry would otherwise start another lookup that is just as slow.
+/// A successful lookup that has taken longer than this stays shared for one more such period. Its callers may have
+/// timed out, and each retry would otherwise start another lookup that is just as slow.
 const SLOW_LOOKUP: Duration = Duration::from_secs(1);
 
 /// The maximum number of names that have a lookup in flight or a last good answer. It also limits the threads that slow

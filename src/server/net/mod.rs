@@ -9,7 +9,6 @@
 
 #[cfg(not(madsim))]
 mod accept;
-pub mod answers;
 #[cfg(not(madsim))]
 mod certificates;
 #[cfg(not(madsim))]
@@ -43,6 +42,7 @@ mod reload;
 pub(crate) mod requests;
 #[cfg(not(madsim))]
 pub(crate) mod resolver;
+pub mod responses;
 #[cfg(not(madsim))]
 mod self_signed;
 #[cfg(not(madsim))]
@@ -97,3 +97,4 @@ pub(crate) use self::{
 };
 #[cfg(not(any(madsim, fuzzing)))]
 pub(crate) use self::{client_certificates::Validity, explain::TlsCause, tls_report::LoadedCertificates};
+pub use crate::deprecated::net::*;

@@ -11,8 +11,8 @@ use axum::body::Body;
 use hyper::{Request, Response, StatusCode};
 
 use super::{
-    answers::go_error,
     host::{OverTls, authority_of},
+    responses::go_error,
 };
 
 /// Returns whether a browser sent `request` on behalf of a web page from another origin.

@@ -105,7 +105,8 @@ async fn read_original(
     Ok(())
 }
 
-/// Passes the client's ClientHello to `connection` with its name hidden. `received` has been read from `socket` already.
+/// Passes the client's ClientHello to `connection` with its name hidden. `received` has been read from `socket`
+/// already.
 async fn read_with_name_hidden(
     socket: &mut (impl AsyncRead + AsyncWrite + Unpin),
     connection: &mut ServerConnection,
@@ -214,8 +215,8 @@ pub(super) fn swap_name_extension(messages: &mut [u8]) {
     }
 }
 
-/// Returns the offset of each extension of the ClientHello at the start of `messages`. Returns `None` if that message is
-/// malformed or of another type.
+/// Returns the offset of each extension of the ClientHello at the start of `messages`. Returns `None` if that message
+/// is malformed or of another type.
 fn extension_offsets(messages: &[u8]) -> Option<Vec<usize>> {
     if messages.first() != Some(&CLIENT_HELLO) {
         return None;

@@ -210,7 +210,7 @@ impl Tls {
         let builder = ServerConfig::builder_with_provider(Arc::new(self.provider(hello)))
             .with_protocol_versions(&self.versions())
             .map_err(io::Error::other)?;
-        let builder = if self.files.asks_for_certificates() {
+        let builder = if self.files.requests_certificates() {
             let verifier = CertVerifier {
                 roots: Some(loaded.roots.clone().unwrap_or_else(system_roots)),
                 revoked: Arc::clone(&loaded.revoked),
@@ -319,8 +319,8 @@ impl Tls {
             "" => server_name(address),
             name => name,
         };
-        // `CertVerifier` verifies the host; this name is only for SNI. rustls rejects some names, such as numbers, so those
-        // are replaced by an IP address, for which it sends no SNI.
+        // `CertVerifier` verifies the host; this name is only for SNI. rustls rejects some names, such as numbers, so
+        // those are replaced by an IP address, for which it sends no SNI.
         let name = ServerName::try_from(host.to_owned()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
         let config = self.client_config(&loaded, host, protocol).await?;
         let connecting = with_rejection(TlsConnector::from(Arc::new(config)).connect(name, socket));

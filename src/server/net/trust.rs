@@ -97,8 +97,8 @@ tokio::task_local! {
     static REJECTION: RefCell<Option<String>>;
 }
 
-/// Awaits a TLS handshake and returns its result, together with the reason if a [`CertVerifier`] rejected the remote end's
-/// certificate.
+/// Awaits a TLS handshake and returns its result, together with the reason if a [`CertVerifier`] rejected the remote
+/// end's certificate.
 pub(super) async fn with_rejection<T>(handshake: impl Future<Output = T>) -> (T, Option<String>) {
     let scoped = async {
         let result = handshake.await;

@@ -23,7 +23,7 @@ use crate::{
     membership::{Member, MemberJson},
     server::{
         api::LeaseInfo,
-        net::{Tls, answers::Versions},
+        net::{Tls, responses::Versions},
         transport::headers,
     },
     types::{ClusterId, LeaseId, NodeId},

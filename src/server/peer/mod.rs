@@ -56,7 +56,8 @@ use crate::{
     error::Refusal,
     raft::{LogId, Message},
     runtime::{
-        self, Clock, Headroom, PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, SnapshotForm,
+        self, Clock, Headroom, LeaderRequest, LeaderResponse, PeerCapabilities, PeerEvent, PeerNet,
+        SnapshotForm,
     },
     server::{
         metrics::Metrics,
@@ -332,30 +333,30 @@ impl PeerNet for HttpPeers {
         response_or_log(leader, result)
     }
 
-    async fn ask(&self, id: NodeId, request: Question) -> Option<Result<PeerAnswer, Refusal>> {
+    async fn ask(&self, id: NodeId, request: LeaderRequest) -> Option<Result<LeaderResponse, Refusal>> {
         self.ask_with_token(id, request, None).await
     }
 
     async fn ask_with_token(
         &self,
         id: NodeId,
-        request: Question,
+        request: LeaderRequest,
         token: Option<&str>,
-    ) -> Option<Result<PeerAnswer, Refusal>> {
+    ) -> Option<Result<LeaderResponse, Refusal>> {
         let peer = self.shared.peer(id)?;
         let tls = &self.shared.env.tls;
         let result = match request {
-            Question::RenewLease(lease) => {
-                peer.env_state.leases.renew(&peer, lease).await?.map(PeerAnswer::Renewed)
+            LeaderRequest::RenewLease(lease) => {
+                peer.env_state.leases.renew(&peer, lease).await?.map(LeaderResponse::Renewed)
             }
-            Question::LeaseInfo(lease, keys) => {
-                peer.env_state.leases.read(&peer, lease, keys).await?.map(PeerAnswer::Lease)
+            LeaderRequest::LeaseInfo(lease, keys) => {
+                peer.env_state.leases.read(&peer, lease, keys).await?.map(LeaderResponse::Lease)
             }
-            Question::Promote(learner) => {
+            LeaderRequest::Promote(learner) => {
                 let promoted =
                     Box::pin(client::promote_with_token(tls, &peer.urls(), learner, token, PEER_TIMEOUT))
                         .await;
-                response_or_log(id, promoted)?.map(PeerAnswer::Members)
+                response_or_log(id, promoted)?.map(LeaderResponse::Members)
             }
         };
         Some(result)

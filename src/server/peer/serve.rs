@@ -25,7 +25,7 @@ use crate::{
     membership::{Member, MemberJson},
     server::{
         api::LeaseInfo,
-        net::answers::{Versions, answer, go_error, not_allowed, not_found},
+        net::responses::{Versions, go_error, not_allowed, not_found, response_with},
         transport::Refused,
     },
     types::{LeaseId, NodeId, Revision},
@@ -197,7 +197,7 @@ async fn post_table_files(State(port): State<Port>, request: Request) -> Respons
     let (head, body) = request.into_parts();
     let response = match port.shared.receive_table_files(&head, incoming(body)).await {
         Ok(json) if json.is_empty() => no_content(),
-        Ok(json) => answer(StatusCode::OK, "application/json", json),
+        Ok(json) => response_with(StatusCode::OK, "application/json", json),
         Err((status, text)) => go_error(status, &text),
     };
     port.with_cluster_id(response)
@@ -206,14 +206,14 @@ async fn post_table_files(State(port): State<Port>, request: Request) -> Respons
 #[allow(clippy::disallowed_types)] // the time is only shown; nothing depends on it
 async fn probing() -> Response {
     let now = prost_types::Timestamp::from(std::time::SystemTime::now()).to_string();
-    answer(StatusCode::OK, "text/plain; charset=utf-8", format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"))
+    response_with(StatusCode::OK, "text/plain; charset=utf-8", format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"))
 }
 
 async fn version(State(port): State<Port>, request: Request) -> Response {
     if request.method() != Method::GET {
         return not_allowed("GET");
     }
-    answer(StatusCode::OK, "application/json", port.service.versions().to_json())
+    response_with(StatusCode::OK, "application/json", port.service.versions().to_json())
 }
 
 fn members_json(mut members: Vec<Member>) -> String {
@@ -229,7 +229,7 @@ async fn members(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("GET");
     }
     let body = members_json(port.service.members());
-    port.with_cluster_id(answer(StatusCode::OK, "application/json", body))
+    port.with_cluster_id(response_with(StatusCode::OK, "application/json", body))
 }
 
 async fn promote(State(port): State<Port>, request: Request) -> Response {
@@ -251,7 +251,7 @@ async fn promote(State(port): State<Port>, request: Request) -> Response {
         port.service.promote(NodeId(id)).await
     };
     let response = match promoted.await {
-        Ok(members) => answer(StatusCode::OK, "application/json", members_json(members)),
+        Ok(members) => response_with(StatusCode::OK, "application/json", members_json(members)),
         Err(refusal) => {
             let (status, text) = promote_refusal(refusal);
             go_error(status, &text)
@@ -326,7 +326,9 @@ async fn hash_kv(State(port): State<Port>, request: Request) -> Response {
     };
     let revision = request.get("revision").and_then(serde_json::Value::as_i64).unwrap_or(0);
     match port.service.hash_kv(Revision(revision)).await {
-        Ok(hash_kv) => port.with_cluster_id(answer(StatusCode::OK, "application/json", hash_json(&hash_kv))),
+        Ok(hash_kv) => {
+            port.with_cluster_id(response_with(StatusCode::OK, "application/json", hash_json(&hash_kv)))
+        }
         // etcd's members look for the store's own text. It is the API's text without its prefix.
         Err(refusal) => bad_request(refusal.to_string().trim_start_matches("etcdserver: ")),
     }
@@ -341,7 +343,7 @@ async fn call(State(port): State<Port>, request: Request) -> Response {
         return bad_request("error reading body");
     };
     match port.service.answer_call(body).await {
-        Some(response) => answer(StatusCode::OK, "application/octet-stream", response),
+        Some(response) => response_with(StatusCode::OK, "application/octet-stream", response),
         None => not_found(),
     }
 }
@@ -368,7 +370,7 @@ async fn downgrade_enabled(State(port): State<Port>, request: Request) -> Respon
         return not_allowed("GET");
     }
     let response = match port.service.downgrade_enabled().await {
-        Ok(enabled) => answer(StatusCode::OK, "text/plain", enabled.to_string()),
+        Ok(enabled) => response_with(StatusCode::OK, "text/plain", enabled.to_string()),
         Err(refusal) => go_error(StatusCode::INTERNAL_SERVER_ERROR, &refusal.to_string()),
     };
     port.with_cluster_id(response)
@@ -380,7 +382,7 @@ fn post_only() -> Response {
 }
 
 fn protobuf(message: &impl prost::Message) -> Response {
-    answer(StatusCode::OK, "application/protobuf", message.encode_to_vec())
+    response_with(StatusCode::OK, "application/protobuf", message.encode_to_vec())
 }
 
 fn lease_refusal(refusal: Refusal) -> Response {

@@ -9,9 +9,9 @@ use hyper::{
 
 use crate::server::{
     net::{
-        answers::go_error,
         host::{OverTls, host_of},
         origin,
+        responses::go_error,
     },
     settings::Config,
 };
@@ -30,7 +30,7 @@ impl Origins {
     /// certificates, and `Any` otherwise.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub fn of(config: &Config, has_console: bool) -> Self {
-        if has_console || config.client_tls.asks_for_certificates() { Self::Named } else { Self::Any }
+        if has_console || config.client_tls.requests_certificates() { Self::Named } else { Self::Any }
     }
 }
 

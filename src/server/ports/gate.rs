@@ -16,14 +16,14 @@ use hyper::{Request, Response, StatusCode, Uri, body::Incoming};
 use tower::Service;
 
 use super::{
-    http::{asks_for_serializable, health_response, uncounted},
+    http::{health_response, requests_serializable, uncounted},
     listeners::ClientService,
 };
 use crate::server::{
     api::{Connection, PerConnection},
     net::{
-        answers::{TEXT, answer, go_error},
         http2::{Received, Respond},
+        responses::{TEXT, go_error, response_with},
     },
     startup::{Phase, Startup},
 };
@@ -98,9 +98,9 @@ impl Gate {
     /// if `uri` is not a probe or the member is already serving.
     async fn probe(&self, uri: &Uri) -> Option<Response<Body>> {
         let response = match uri.path().split('/').nth(1)? {
-            "livez" => answer(StatusCode::OK, TEXT, "ok\n"),
+            "livez" => response_with(StatusCode::OK, TEXT, "ok\n"),
             "readyz" => self.unavailable(),
-            "health" if asks_for_serializable(uri.query()) => health_response(None),
+            "health" if requests_serializable(uri.query()) => health_response(None),
             "health" => {
                 if !self.is_for_metrics {
                     let _ = tokio::time::timeout(HEALTH_WAIT, self.startup.until(Phase::Serving)).await;

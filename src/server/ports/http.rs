@@ -42,8 +42,8 @@ use crate::{
         api::{Connection, PerConnection},
         metrics::{self, Counted, Metrics},
         net::{
-            answers::{TEXT, Versions, answer, go_error, not_allowed, not_found},
             http2::{Received, Respond},
+            responses::{TEXT, Versions, go_error, not_allowed, not_found, response_with},
         },
         settings::SetLevel,
     },
@@ -311,14 +311,14 @@ const JSON: &str = "application/json";
 
 /// Returns whether the query of a `/health` request has `serializable=true`, which selects a check that needs no
 /// leader. As in etcd, only the first value of a repeated parameter counts.
-pub(super) fn asks_for_serializable(query: Option<&str>) -> bool {
+pub(super) fn requests_serializable(query: Option<&str>) -> bool {
     query_values(query, "serializable").first().is_some_and(|value| value == "true")
 }
 
 /// Builds the response of `/health`. `reason` is why the member is unhealthy, or `None` if it is healthy.
 pub(super) fn health_response(reason: Option<String>) -> Response<Body> {
     match reason {
-        None => answer(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#),
+        None => response_with(StatusCode::OK, TEXT, r#"{"health":"true","reason":""}"#),
         Some(reason) => {
             let body = format!("{{\"health\":\"false\",\"reason\":{}}}", json!(reason));
             go_error(StatusCode::SERVICE_UNAVAILABLE, &body)
@@ -380,12 +380,16 @@ impl Endpoints {
             "/metrics" => return self.render_metrics(request.headers()),
             "/health" if request.method() == Method::GET => return self.health(request.uri().query()).await,
             "/version" if !self.metrics_only && request.method() == Method::GET => {
-                return answer(StatusCode::OK, JSON, self.service.versions().to_json());
+                return response_with(StatusCode::OK, JSON, self.service.versions().to_json());
             }
             "/health" => return not_allowed("GET"),
             "/version" if !self.metrics_only => return not_allowed("GET"),
             "/debug/vars" if !self.metrics_only => {
-                return answer(StatusCode::OK, "application/json; charset=utf-8", self.debug_vars().await);
+                return response_with(
+                    StatusCode::OK,
+                    "application/json; charset=utf-8",
+                    self.debug_vars().await,
+                );
             }
             _ => {}
         }
@@ -436,12 +440,12 @@ impl Endpoints {
             names.to_str().is_ok_and(|names| names.split(',').any(|name| name.trim().starts_with("gzip")))
         });
         if !takes_gzip {
-            return answer(StatusCode::OK, metrics::CONTENT_TYPE, page);
+            return response_with(StatusCode::OK, metrics::CONTENT_TYPE, page);
         }
         let mut gzip = GzEncoder::new(Vec::new(), Compression::fast());
         gzip.write_all(&page).expect("memory takes all that is written");
         let compressed = gzip.finish().expect("memory takes all that is written");
-        let mut response = answer(StatusCode::OK, metrics::CONTENT_TYPE, compressed);
+        let mut response = response_with(StatusCode::OK, metrics::CONTENT_TYPE, compressed);
         response.headers_mut().insert(header::CONTENT_ENCODING, HeaderValue::from_static("gzip"));
         response
     }
@@ -480,7 +484,7 @@ impl Endpoints {
     /// checks run in that order.
     async fn health(&self, query: Option<&str>) -> Response<Body> {
         let excluded = query_values(query, "exclude");
-        let reason = self.unhealthy(&excluded, asks_for_serializable(query)).await;
+        let reason = self.unhealthy(&excluded, requests_serializable(query)).await;
         match reason {
             None => self.metrics.server.health_success.inc(),
             Some(_) => self.metrics.server.health_failures.inc(),
@@ -537,7 +541,7 @@ impl Endpoints {
             lines.clear();
         }
         lines.push_str("ok\n");
-        answer(StatusCode::OK, TEXT, lines)
+        response_with(StatusCode::OK, TEXT, lines)
     }
 
     async fn check(&self, check: Check) -> Result<(), String> {

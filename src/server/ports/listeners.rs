@@ -97,7 +97,7 @@ impl Listeners {
             drain(&mut self.tasks, &self.grpc, deadline).await;
             // The member may have been elected while its clients finished.
             if member.header().term != term_at_stop {
-                member.hand_over().await;
+                member.transfer_leadership().await;
             }
             // The peer ports close last, because the clients' writes and reads need the Raft streams on them.
             self.close_peers.send_replace(true);
@@ -111,8 +111,8 @@ impl Listeners {
     }
 }
 
-/// Waits until the ports that `tasks` serve have closed, their calls have finished, and those that waited for locks have
-/// deleted their keys, or until `deadline`.
+/// Waits until the ports that `tasks` serve have closed, their calls have finished, and those that waited for locks
+/// have deleted their keys, or until `deadline`.
 async fn drain(tasks: &mut JoinSet<()>, grpc: &GrpcRouter, deadline: Instant) {
     let finished = async {
         while tasks.join_next().await.is_some() {}

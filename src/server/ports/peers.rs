@@ -49,7 +49,7 @@ impl<C: Clone> PeerPort<C> {
         admit: Admit,
     ) -> Self {
         let serves_clients =
-            !config.peer_tls.is_given() && !config.client_tls.asks_for_certificates() && !extensions.on_trial;
+            !config.peer_tls.is_given() && !config.client_tls.requests_certificates() && !extensions.on_trial;
         Self { members, clients: clients.clone(), serves_clients, admit }
     }
 }

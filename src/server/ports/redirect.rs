@@ -7,7 +7,7 @@ use hyper::{
     header::{self, HeaderValue},
 };
 
-use crate::server::net::answers::answer;
+use crate::server::net::responses::response_with;
 
 /// Returns `path` with empty, `.` and `..` segments resolved, such as `/health` for `//health`. Returns `None` if
 /// `path` is already canonical.
@@ -36,7 +36,7 @@ pub fn to(path: &str, request: &Request<Body>) -> Response<Body> {
     };
     let mut response = if [Method::GET, Method::HEAD].contains(request.method()) {
         let text = format!("<a href=\"{}\">Temporary Redirect</a>.\n\n", location.replace('&', "&amp;"));
-        answer(StatusCode::TEMPORARY_REDIRECT, "text/html; charset=utf-8", text)
+        response_with(StatusCode::TEMPORARY_REDIRECT, "text/html; charset=utf-8", text)
     } else {
         let mut response = Response::new(Body::empty());
         *response.status_mut() = StatusCode::TEMPORARY_REDIRECT;

@@ -13,12 +13,12 @@ use crate::{
     error::Refusal,
     membership::Member,
     mvcc::RangeRequest,
-    node::{Answer, Request},
+    node::{Request, Response},
     runtime::Runtime,
     server::{
         api::{self, Connection, LeaseInfo, LocalMember as _, Reservation},
         member::Handle,
-        net::answers::Versions,
+        net::responses::Versions,
         peer::{HashKv, PeerService},
         settings::config::COMPAT_VERSION,
     },
@@ -86,7 +86,7 @@ impl<R: Runtime> HttpService for Handle<R> {
 
     async fn raft_vars(&self) -> RaftVars {
         let id = self.id();
-        let Ok(Answer::Status(status)) = self.ask(|waiter| Request::Status { waiter }).await else {
+        let Ok(Response::Status(status)) = self.request(|waiter| Request::Status { waiter }).await else {
             // The member is stopping.
             return RaftVars { id, ..RaftVars::default() };
         };
@@ -152,7 +152,7 @@ impl<R: Runtime> PeerService for Handle<R> {
     }
 
     async fn answer_call(&self, request: Bytes) -> Option<Bytes> {
-        Some(self.answer_member(&request).await)
+        Some(self.respond_to_member(&request).await)
     }
 
     async fn downgrade_enabled(&self) -> Result<bool, Refusal> {

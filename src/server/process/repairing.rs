@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 
 use crate::server::{
     member::StopReason,
-    net::{Secure, answers::go_error},
+    net::{Secure, responses::go_error},
     ports::{files::Connections, limits::peer_options, listen, open::Bound},
     startup::{Phase, Startup},
 };

@@ -296,7 +296,7 @@ impl Server {
             if let Some(hooks) = hooks {
                 hooks.before_stopping().await;
             }
-            self.running.handle.hand_over().await;
+            self.running.handle.transfer_leadership().await;
         }
         self.close(ended.is_ok()).await;
         tracing::info!("closed etcd server");
@@ -363,7 +363,7 @@ async fn prepare(
     let archive = store::of_member(config, extensions)?;
     find_initial_members(config, &disk, &tls.peers).await?;
     let settings = settings(config, extensions, memory, archive)?;
-    convert::if_asked(config, extensions, &tls.peers, runtime.rocks_options(), startup).await?;
+    convert::if_requested(config, extensions, &tls.peers, runtime.rocks_options(), startup).await?;
     // A takeover has changed the phase to `Converting`.
     startup.enter(opening);
     Ok((runtime, settings))
@@ -405,7 +405,7 @@ fn inspector(
     startup: Startup,
 ) -> Arc<Inspector<Production>> {
     // On all ports: a proxy with a certificate passes the metrics of a client port on.
-    let default_prefixes = if config.client_tls.asks_for_certificates() { Some(0) } else { None };
+    let default_prefixes = if config.client_tls.requests_certificates() { Some(0) } else { None };
     let prefixes = extensions.metrics_prefixes.or(default_prefixes);
     let usage = UsageState::start(&sources.member, sources.accounts.clone(), &sources.metrics, prefixes);
     let links = sources.member.peers().clone();
@@ -509,7 +509,7 @@ async fn find_initial_members(
         if config.initial_state == InitialState::Existing {
             convert::check_others(config, tls).await?;
         }
-    } else if config.discovery.is_asked() {
+    } else if config.discovery.is_configured() {
         tracing::warn!("discovery token is ignored since cluster already initialized; valid logs are found");
     }
     tracing::info!(

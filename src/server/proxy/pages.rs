@@ -16,7 +16,7 @@ use crate::{
     server::{
         metrics::{self, ProxyPage},
         net::{
-            answers::{TEXT, answer, go_error, not_allowed, not_found},
+            responses::{TEXT, go_error, not_allowed, not_found, response_with},
             send_once,
         },
         ports::profiles,
@@ -62,7 +62,7 @@ impl Pages {
     pub(super) async fn monitoring(&self, method: Method, path: &str) -> Response<Body> {
         match path {
             "/metrics" => self.member_metrics().await,
-            "/proxy/metrics" => answer(StatusCode::OK, metrics::CONTENT_TYPE, self.page.render()),
+            "/proxy/metrics" => response_with(StatusCode::OK, metrics::CONTENT_TYPE, self.page.render()),
             "/health" | "/proxy/health" if method != Method::GET => not_allowed("GET"),
             "/health" => health(self.read().await),
             "/proxy/health" => health(self.read_and_watch().await),
@@ -104,9 +104,9 @@ impl Pages {
         };
         match fetched {
             Ok(page) if self.protected => {
-                answer(StatusCode::OK, metrics::CONTENT_TYPE, without_prefixes(&page))
+                response_with(StatusCode::OK, metrics::CONTENT_TYPE, without_prefixes(&page))
             }
-            Ok(page) => answer(StatusCode::OK, metrics::CONTENT_TYPE, page),
+            Ok(page) => response_with(StatusCode::OK, metrics::CONTENT_TYPE, page),
             Err(error) => {
                 tracing::debug!(%error, "failed to fetch metrics from the cluster");
                 go_error(StatusCode::INTERNAL_SERVER_ERROR, "Internal server error")
@@ -136,7 +136,7 @@ fn without_prefixes(page: &[u8]) -> Vec<u8> {
 
 fn health(checked: Result<(), String>) -> Response<Body> {
     match checked {
-        Ok(()) => answer(StatusCode::OK, TEXT, &b"{\"health\":\"true\",\"reason\":\"\"}"[..]),
+        Ok(()) => response_with(StatusCode::OK, TEXT, &b"{\"health\":\"true\",\"reason\":\"\"}"[..]),
         Err(reason) => {
             let body = format!("{{\"health\":\"false\",\"reason\":{}}}", json!(reason));
             go_error(StatusCode::SERVICE_UNAVAILABLE, &body)

@@ -10,7 +10,7 @@ use tonic::{Status, transport::Channel};
 
 use super::{
     caller::Caller,
-    runtime::{Answer, Answers, Cluster, Limits, Metric, Process, Runtime},
+    runtime::{Cluster, Limits, Metric, Process, Responses, Runtime, UnaryResult},
     upstream::{Upstream, pick},
 };
 use crate::{
@@ -69,12 +69,12 @@ impl Cluster for Upstream {
         self.pool().reach().endpoints.len()
     }
 
-    async fn range(&self, caller: &Caller, request: pb::RangeRequest) -> Answer<pb::RangeResponse> {
+    async fn range(&self, caller: &Caller, request: pb::RangeRequest) -> UnaryResult<pb::RangeResponse> {
         self.call(caller, request, |channel, request| async move { self.kv(channel).range(request).await })
             .await
     }
 
-    async fn put(&self, caller: &Caller, request: pb::PutRequest) -> Answer<pb::PutResponse> {
+    async fn put(&self, caller: &Caller, request: pb::PutRequest) -> UnaryResult<pb::PutResponse> {
         self.call(caller, request, |channel, request| async move { self.kv(channel).put(request).await })
             .await
     }
@@ -83,7 +83,7 @@ impl Cluster for Upstream {
         &self,
         caller: &Caller,
         request: pb::DeleteRangeRequest,
-    ) -> Answer<pb::DeleteRangeResponse> {
+    ) -> UnaryResult<pb::DeleteRangeResponse> {
         self.call(
             caller,
             request,
@@ -92,7 +92,7 @@ impl Cluster for Upstream {
         .await
     }
 
-    async fn txn(&self, caller: &Caller, request: pb::TxnRequest) -> Answer<pb::TxnResponse> {
+    async fn txn(&self, caller: &Caller, request: pb::TxnRequest) -> UnaryResult<pb::TxnResponse> {
         self.call(caller, request, |channel, request| async move { self.kv(channel).txn(request).await })
             .await
     }
@@ -101,7 +101,7 @@ impl Cluster for Upstream {
         &self,
         caller: &Caller,
         request: pb::CompactionRequest,
-    ) -> Answer<pb::CompactionResponse> {
+    ) -> UnaryResult<pb::CompactionResponse> {
         self.call(caller, request, |channel, request| async move { self.kv(channel).compact(request).await })
             .await
     }
@@ -110,7 +110,7 @@ impl Cluster for Upstream {
         &self,
         caller: &Caller,
         request: pb::LeaseGrantRequest,
-    ) -> Answer<pb::LeaseGrantResponse> {
+    ) -> UnaryResult<pb::LeaseGrantResponse> {
         self.call(caller, request, |channel, request| async move {
             LeaseClient::new(channel).lease_grant(request).await
         })
@@ -121,7 +121,7 @@ impl Cluster for Upstream {
         &self,
         caller: &Caller,
         request: pb::LeaseRevokeRequest,
-    ) -> Answer<pb::LeaseRevokeResponse> {
+    ) -> UnaryResult<pb::LeaseRevokeResponse> {
         self.call(caller, request, |channel, request| async move {
             LeaseClient::new(channel).lease_revoke(request).await
         })
@@ -132,7 +132,7 @@ impl Cluster for Upstream {
         &self,
         caller: &Caller,
         request: pb::LeaseTimeToLiveRequest,
-    ) -> Answer<pb::LeaseTimeToLiveResponse> {
+    ) -> UnaryResult<pb::LeaseTimeToLiveResponse> {
         self.call(caller, request, |channel, request| async move {
             LeaseClient::new(channel).lease_time_to_live(request).await
         })
@@ -143,7 +143,7 @@ impl Cluster for Upstream {
         &self,
         caller: &Caller,
         request: pb::LeaseLeasesRequest,
-    ) -> Answer<pb::LeaseLeasesResponse> {
+    ) -> UnaryResult<pb::LeaseLeasesResponse> {
         self.call(caller, request, |channel, request| async move {
             LeaseClient::new(channel).lease_leases(request).await
         })
@@ -154,7 +154,7 @@ impl Cluster for Upstream {
         &self,
         caller: &Caller,
         requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
-    ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status> {
+    ) -> Result<Responses<pb::LeaseKeepAliveResponse>, Status> {
         // `call_once` may call the closure again after a failure to send, but the receiver can be used only once.
         let requests = Mutex::new(Some(requests));
         let opened = self.call_once(caller, &(), |channel, request| {
@@ -172,7 +172,7 @@ impl Cluster for Upstream {
         &self,
         caller: &Caller,
         requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
-    ) -> Result<Answers<pb::WatchResponse>, Status> {
+    ) -> Result<Responses<pb::WatchResponse>, Status> {
         let (pool, picked) = pick(self.watch_pool()).await?;
         let mut client =
             WatchClient::new(picked.channel.clone()).max_decoding_message_size(self.response_bytes_max());
@@ -187,7 +187,7 @@ impl Cluster for Upstream {
         &self,
         caller: &Caller,
         create: pb::WatchCreateRequest,
-    ) -> Result<Answers<pb::WatchResponse>, Status> {
+    ) -> Result<Responses<pb::WatchResponse>, Status> {
         let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         let opened = self.call(caller, create, |channel, request| async move {
             let (requests, outgoing) = mpsc::channel(1);

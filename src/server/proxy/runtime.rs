@@ -12,10 +12,10 @@ pub use super::caller::Caller;
 use crate::{types::Instant, wire::etcdserverpb as pb};
 
 /// The result of a unary gRPC call to the cluster.
-pub type Answer<R> = Result<Response<R>, Status>;
+pub type UnaryResult<R> = Result<Response<R>, Status>;
 
 /// The responses of a streaming gRPC call to the cluster. Dropping the stream cancels the call.
-pub type Answers<R> = BoxStream<'static, Result<R, Status>>;
+pub type Responses<R> = BoxStream<'static, Result<R, Status>>;
 
 /// The client interface to the cluster behind a proxy. Each request goes to the next endpoint in turn, carries the
 /// credentials of `caller`, and is applied at most once.
@@ -25,46 +25,46 @@ pub trait Cluster: Send + Sync {
     /// Returns the number of cluster endpoints among which the requests rotate.
     fn endpoints(&self) -> usize;
 
-    async fn range(&self, caller: &Caller, request: pb::RangeRequest) -> Answer<pb::RangeResponse>;
-    async fn put(&self, caller: &Caller, request: pb::PutRequest) -> Answer<pb::PutResponse>;
+    async fn range(&self, caller: &Caller, request: pb::RangeRequest) -> UnaryResult<pb::RangeResponse>;
+    async fn put(&self, caller: &Caller, request: pb::PutRequest) -> UnaryResult<pb::PutResponse>;
     async fn delete_range(
         &self,
         caller: &Caller,
         request: pb::DeleteRangeRequest,
-    ) -> Answer<pb::DeleteRangeResponse>;
-    async fn txn(&self, caller: &Caller, request: pb::TxnRequest) -> Answer<pb::TxnResponse>;
+    ) -> UnaryResult<pb::DeleteRangeResponse>;
+    async fn txn(&self, caller: &Caller, request: pb::TxnRequest) -> UnaryResult<pb::TxnResponse>;
     async fn compact(
         &self,
         caller: &Caller,
         request: pb::CompactionRequest,
-    ) -> Answer<pb::CompactionResponse>;
+    ) -> UnaryResult<pb::CompactionResponse>;
     async fn lease_grant(
         &self,
         caller: &Caller,
         request: pb::LeaseGrantRequest,
-    ) -> Answer<pb::LeaseGrantResponse>;
+    ) -> UnaryResult<pb::LeaseGrantResponse>;
     async fn lease_revoke(
         &self,
         caller: &Caller,
         request: pb::LeaseRevokeRequest,
-    ) -> Answer<pb::LeaseRevokeResponse>;
+    ) -> UnaryResult<pb::LeaseRevokeResponse>;
     async fn lease_time_to_live(
         &self,
         caller: &Caller,
         request: pb::LeaseTimeToLiveRequest,
-    ) -> Answer<pb::LeaseTimeToLiveResponse>;
+    ) -> UnaryResult<pb::LeaseTimeToLiveResponse>;
     async fn lease_leases(
         &self,
         caller: &Caller,
         request: pb::LeaseLeasesRequest,
-    ) -> Answer<pb::LeaseLeasesResponse>;
+    ) -> UnaryResult<pb::LeaseLeasesResponse>;
 
     /// Opens a `LeaseKeepAlive` stream to the cluster that sends `requests`, and returns its responses.
     async fn lease_keep_alive(
         &self,
         caller: &Caller,
         requests: mpsc::UnboundedReceiver<pb::LeaseKeepAliveRequest>,
-    ) -> Result<Answers<pb::LeaseKeepAliveResponse>, Status>;
+    ) -> Result<Responses<pb::LeaseKeepAliveResponse>, Status>;
 
     /// Opens a `Watch` stream that carries several clients' watches, on a connection reserved for watches. The default
     /// implementation fails with `Unimplemented`, and the proxy then calls [`Self::watch`] once for each watch.
@@ -72,7 +72,7 @@ pub trait Cluster: Send + Sync {
         &self,
         _caller: &Caller,
         _requests: mpsc::UnboundedReceiver<pb::WatchRequest>,
-    ) -> Result<Answers<pb::WatchResponse>, Status> {
+    ) -> Result<Responses<pb::WatchResponse>, Status> {
         Err(Status::unimplemented("this cluster opens no stream with several watches"))
     }
 
@@ -81,7 +81,7 @@ pub trait Cluster: Send + Sync {
         &self,
         caller: &Caller,
         create: pb::WatchCreateRequest,
-    ) -> Result<Answers<pb::WatchResponse>, Status>;
+    ) -> Result<Responses<pb::WatchResponse>, Status>;
 }
 
 /// The tasks, clock and metrics of the process in which a proxy runs. Production implements it with tokio, and the

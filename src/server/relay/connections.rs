@@ -16,11 +16,11 @@ use tokio::time::timeout;
 use tonic::body::Body;
 
 use super::{
+    drop_proposals::DROP_PROPOSALS_PATH,
     headers,
     link::{Lane, RelayLink, RelayLinks},
     monitor::Relay,
     target::PROBE_PATH,
-    withdraw::WITHDRAW_PATH,
 };
 use crate::{
     membership::urls::Url,
@@ -90,8 +90,11 @@ impl<R: Runtime> Relay<R> {
         let probed = Arc::clone(self);
         let relay = Arc::clone(self);
         Router::new()
-            .route(PROBE_PATH, get(async move |head: Parts| probed.answer_probe(&head).await))
-            .route(WITHDRAW_PATH, get(async move |head: Parts| relay.answer_withdrawal(&head).await))
+            .route(PROBE_PATH, get(async move |head: Parts| probed.respond_to_probe(&head).await))
+            .route(
+                DROP_PROPOSALS_PATH,
+                get(async move |head: Parts| relay.respond_to_drop_request(&head).await),
+            )
     }
 }
 

@@ -15,6 +15,7 @@
 mod condition;
 #[cfg(not(fuzzing))]
 pub(crate) mod connections;
+mod drop_proposals;
 mod floor;
 pub(crate) mod headers;
 pub(crate) mod link;
@@ -25,9 +26,8 @@ mod relayed_in_doubt;
 mod renewals;
 mod routing;
 mod target;
-mod withdraw;
 mod writes;
 
 #[cfg(feature = "internals")]
-pub(crate) use self::{target::PROBE_PATH, withdraw::WITHDRAW_PATH};
+pub(crate) use self::{drop_proposals::DROP_PROPOSALS_PATH, target::PROBE_PATH};
 pub(crate) use monitor::Relay;

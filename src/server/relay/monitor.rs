@@ -204,7 +204,7 @@ impl<R: Runtime> Relay<R> {
 
     /// Responds to a health probe from a peer that is looking for a relay target. Succeeds only if this member is
     /// healthy now, and also was while that peer found itself slow.
-    pub async fn answer_probe(&self, probe: &Parts) -> Result<HeaderMap, StatusCode> {
+    pub async fn respond_to_probe(&self, probe: &Parts) -> Result<HeaderMap, StatusCode> {
         if probe.extensions.get::<Relayed>().is_none() {
             return Err(StatusCode::FORBIDDEN);
         }
@@ -305,7 +305,6 @@ impl<R: Runtime> Relay<R> {
 
     /// Raises the published [`Delay`] while a health check stays overdue, so that calls and streams that already wait
     /// on this member move to the relay target.
-
     async fn release_waiters(&self) -> Infallible {
         // The periods since this check began, and since the member last applied a write.
         let mut waited = OVERDUE;

@@ -9,7 +9,7 @@
 //!
 //! | the write was | what waits | it is settled when |
 //! |---|---|---|
-//! | proposed by this member | a route change | a later read barrier has passed the same link, or the leader has promised to drop it (`withdraw`) |
+//! | proposed by this member | a route change | a later read barrier has passed the same link, or the leader has promised to drop it (`drop_proposals`) |
 //! | relayed | the writes of its client connection | a later probe has passed the same lane, or the write's timeout has passed |
 //!
 //! A relayed write holds up only its own connection, because no probe ever passes if the relay target has died.

@@ -59,7 +59,7 @@ impl<R: Runtime> Relay<R> {
             let mark = lock(&self.order.proposed).mark();
             let ids = lock(&self.order.proposed).ids();
             if let Some(ids) = ids
-                && self.withdraw(&target.link, &ids, 1).await
+                && self.drop_proposals(&target.link, &ids, 1).await
             {
                 lock(&self.order.proposed).settle(mark);
                 return;

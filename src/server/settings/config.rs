@@ -378,7 +378,7 @@ impl Config {
             self.data_dir = format!("{}.etcd", self.name).into();
         }
         self.wal_dir = Paths::separate_log(&self.data_dir, self.wal_dir.take());
-        if !self.discovery.is_asked() {
+        if !self.discovery.is_configured() {
             self.default_initial_cluster();
         } else if !self.discovery.srv.is_empty() && self.peer_tls.trusted_ca.is_empty() {
             // As in etcd, with SRV discovery the peers' certificates must be valid for the discovery domain.

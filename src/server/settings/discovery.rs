@@ -108,7 +108,7 @@ pub enum DiscoveryError {
 
 impl Discovery {
     /// Returns whether any discovery method is configured.
-    pub fn is_asked(&self) -> bool {
+    pub fn is_configured(&self) -> bool {
         !self.srv.is_empty() || self.has_registry()
     }
 

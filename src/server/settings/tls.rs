@@ -50,7 +50,7 @@ impl TlsFiles {
     }
 
     /// Returns whether clients must present a certificate, which both `client_cert_auth` and `trusted_ca` imply.
-    pub fn asks_for_certificates(&self) -> bool {
+    pub fn requests_certificates(&self) -> bool {
         self.client_cert_auth || !self.trusted_ca.is_empty()
     }
 
@@ -332,7 +332,7 @@ pub(super) fn warnings(config: &TlsConfig<'_>) -> Vec<String> {
         }
         if files.auto && !files.cert.is_empty() {
             warnings.push(format!("ignoring {who} auto TLS since certs given"));
-        } else if files.auto && files.asks_for_certificates() {
+        } else if files.auto && files.requests_certificates() {
             warnings.push(format!(
                 "{who} auto TLS does not request client certificates, regardless of other flags"
             ));

@@ -17,7 +17,7 @@ use crate::{
     interchange::{Handed, Takeover},
     server::{
         discovery,
-        net::{Tls, answers::Versions},
+        net::{Tls, responses::Versions},
         peer::version_of,
         progress::{Counted, Meter},
         settings::{Config, Extensions},
@@ -59,7 +59,7 @@ pub(crate) fn warn_if_empty(config: &Config, paths: &Paths) {
 
 /// Takes over the data directory at startup if `--take-over-etcd` is set and the directory is etcd's. The caller must
 /// already have opened the ports and loaded the certificates and keys.
-pub(crate) async fn if_asked(
+pub(crate) async fn if_requested(
     config: &Config,
     extensions: &Extensions,
     tls: &Arc<Tls>,

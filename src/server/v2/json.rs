@@ -6,7 +6,7 @@ use hyper::{Response, StatusCode};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use crate::{go, server::net::answers::answer};
+use crate::{go, server::net::responses::response_with};
 
 pub(super) const JSON: &str = "application/json";
 
@@ -19,12 +19,12 @@ pub(super) fn line(value: &impl Serialize) -> String {
 }
 
 pub(super) fn response(status: StatusCode, value: &impl Serialize) -> Response<Body> {
-    answer(status, JSON, line(value))
+    response_with(status, JSON, line(value))
 }
 
 /// Builds a JSON response whose body has no trailing newline, as some of etcd's v2 endpoints send it.
 pub(super) fn bare_response(status: StatusCode, value: &impl Serialize) -> Response<Body> {
-    answer(status, JSON, go::json(value))
+    response_with(status, JSON, go::json(value))
 }
 
 /// A decoding error: a JSON value has a different type than the field that it is decoded into.

@@ -22,7 +22,7 @@ use crate::{
     runtime::Runtime,
     server::{
         api::{Connection, V2Error},
-        net::answers::{answer, unbuffered},
+        net::responses::{response_with, unbuffered},
     },
     v2::{self, Action, ErrorCode, Event, KEYS, Node, Timestamp},
 };
@@ -92,7 +92,7 @@ impl<R: Runtime> Api<R> {
 
     async fn execute(&self, call: &Call, request: v2::Request, omits_nodes: bool) -> Outcome {
         // Nobody closes the semaphore.
-        let _slot = call.connection().places().acquire().await;
+        let _slot = call.connection().slots().acquire().await;
         let lists_hidden = request.hidden;
         let connection = call.connection();
         let EncodedResult { status, etcd_index, text } = if call.is_read() {
@@ -101,7 +101,7 @@ impl<R: Runtime> Api<R> {
             self.write(request, omits_nodes, connection).await?
         };
 
-        let response = answer(status, JSON, "").map(|_| text);
+        let response = response_with(status, JSON, "").map(|_| text);
         let mut response = paced(response, &self.host.budget, connection);
         if lists_hidden {
             response.headers_mut().insert(HIDDEN_HEADER, header::HeaderValue::from_static("true"));
@@ -210,7 +210,8 @@ impl<R: Runtime> Api<R> {
                 }
             }
         };
-        let response = answer(StatusCode::OK, JSON, "").map(|_| Body::from_stream(lines.take_until(stopped)));
+        let response =
+            response_with(StatusCode::OK, JSON, "").map(|_| Body::from_stream(lines.take_until(stopped)));
         Ok(self.with_indexes(unbuffered(response), watch.start_index))
     }
 

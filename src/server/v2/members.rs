@@ -20,7 +20,7 @@ use crate::{
     server::{
         api::LocalMember as _,
         gateway::syntax,
-        net::answers::{TEXT, answer, go_error},
+        net::responses::{TEXT, go_error, response_with},
     },
     types::NodeId,
 };
@@ -51,7 +51,7 @@ impl<R: Runtime> Api<R> {
         let mut urls: Vec<_> =
             self.host.member.members().into_iter().flat_map(|member| member.client_urls).collect();
         urls.sort();
-        answer(StatusCode::OK, TEXT, urls.join(", "))
+        response_with(StatusCode::OK, TEXT, urls.join(", "))
     }
 
     /// Handles a request under `/v2/members`. `rest` is the remainder of the path: a member id, `leader`, or empty.

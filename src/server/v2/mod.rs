@@ -29,7 +29,7 @@ use super::{
     api::{Budget, LocalMember as _, LogLimit, V2Api},
     member::Handle,
     metrics::{Metrics, V2Metrics},
-    net::answers::{TEXT, answer, not_allowed, not_found},
+    net::responses::{TEXT, not_allowed, not_found, response_with},
     peer::Traffic,
 };
 use crate::{runtime::Runtime, v2::Timestamp};
@@ -89,7 +89,7 @@ impl<R: Runtime> Api<R> {
     async fn serve(self: Arc<Self>, request: Request<Body>) -> Response<Body> {
         let (head, body) = request.into_parts();
         let Ok(path) = form::unescape(head.uri.path().as_bytes()) else {
-            return answer(StatusCode::BAD_REQUEST, TEXT, "400 Bad Request");
+            return response_with(StatusCode::BAD_REQUEST, TEXT, "400 Bad Request");
         };
         let Some(route) = Route::of(&path) else { return not_found() };
         let call = Call::new(head, &self.host.budget);

@@ -18,8 +18,8 @@ pub(super) struct Closer {
 }
 
 impl Closer {
-    /// Runs `close` on a new thread. If no thread can be started, `close` is dropped here, and with it the database that
-    /// it owns.
+    /// Runs `close` on a new thread. If no thread can be started, `close` is dropped here, and with it the database
+    /// that it owns.
     pub(super) fn start(&self, close: impl FnOnce() + Send + 'static) {
         let started = thread::Builder::new().name("old backend".into()).spawn(close);
         let mut threads = lock(&self.threads);

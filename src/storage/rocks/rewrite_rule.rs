@@ -148,7 +148,6 @@ impl Situation<'_> {
     }
 
     /// Returns a step that moves flushed or pending files down, if that needs no rewrite or their level is too large.
-
     fn keep_levels_small(&self, fits: impl Fn(&Extent) -> bool) -> Option<Step> {
         let layout = self.layout;
         let level_bytes_max = self.chunk_bytes() / 2;

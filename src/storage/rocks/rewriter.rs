@@ -137,7 +137,7 @@ impl Drop for Rewriter {
 
 /// Returns the free space in bytes on the database's disk, or `u64::MAX` if that is unknown.
 pub(super) fn free_bytes(database: &Database) -> u64 {
-    marks::room(&OsDisk, &database.path)
+    marks::free_bytes(&OsDisk, &database.path)
 }
 
 /// A defragmentation that has begun.

@@ -219,7 +219,7 @@ impl<D: Disk> Wal<D> {
         let len = self.tail.len().map_err(repair_error)?;
         if found.torn.is_some() {
             // The copy is only for the curious, and must not fill the disk.
-            if marks::room(&self.disk, &self.dir) > 2 * len {
+            if marks::free_bytes(&self.disk, &self.dir) > 2 * len {
                 self.keep_copy(&path).map_err(repair_error)?;
             }
             self.tail.set_len(found.end).map_err(repair_error)?;
@@ -553,7 +553,7 @@ impl<D: Disk> Wal<D> {
 
 /// Returns the size in bytes for a new WAL segment in `dir`: the usual one, or less on a small disk.
 fn segment_bytes(disk: &impl Disk, dir: &Path, options: &WalOptions) -> u64 {
-    let share = marks::room(disk, dir) / FREE_BYTES_PER_SEGMENT_BYTE;
+    let share = marks::free_bytes(disk, dir) / FREE_BYTES_PER_SEGMENT_BYTE;
     options.segment_bytes.min(share.max(SMALL_SEGMENT_BYTES))
 }
 

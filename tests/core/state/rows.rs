@@ -150,8 +150,8 @@ fn plaintext_password_in_an_old_log_entry_is_stored_hashed() {
 fn user_requirement_accepts_any_authenticated_caller() {
     assert_eq!(Who::member(), Who { user: "root".into(), revision: u64::MAX });
     let leased = [Need::ReadLeased(LeaseId(1)), Need::WriteLeased(LeaseId(1)), Need::ReadAllLeased];
-    assert!(leased.iter().all(Need::asks_leases));
-    assert!(![Need::User, Need::Root, Need::OwnRole("r".into())].iter().any(Need::asks_leases));
+    assert!(leased.iter().all(Need::needs_lease_lookup));
+    assert!(![Need::User, Need::Root, Need::OwnRole("r".into())].iter().any(Need::needs_lease_lookup));
     // `Need::User` accepts any authenticated caller, even one whose certificate has no user name.
     let mut store = std::sync::Arc::new(AuthStore::default());
     let (mut batch, hashed) = (Batch::default(), Password::hashed("hash"));

@@ -9,7 +9,7 @@ use std::{
 use kontiki::{
     server::{
         metrics::Metrics,
-        net::answers::Versions,
+        net::responses::Versions,
         ports::{
             http::{Access, Endpoints, HttpService, RaftVars, client_router, http_router},
             listen::{ServeOptions, serve},

@@ -16,7 +16,7 @@ use kontiki::{
     server::{
         api::LeaseInfo,
         metrics::Metrics,
-        net::answers::Versions,
+        net::responses::Versions,
         peer::{HashKv, HttpPeers, Local, PeerService, peer_router},
         ports::listen::{ServeOptions, serve},
     },

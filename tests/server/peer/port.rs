@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kontiki::{
     error::Refusal,
     raft::{Body, Message},
-    runtime::{PeerAnswer, PeerNet, Question},
+    runtime::{LeaderRequest, LeaderResponse, PeerNet},
     server::peer::{ClientError, Renewer, cluster_members, lease_info_on, version_of},
     types::{Index, LeaseId, NodeId, Term},
 };
@@ -198,15 +198,18 @@ async fn leases_are_renewed_at_the_leader_singly_and_in_batches() {
     // Renew as a follower does: each caller gets the response for its own lease.
     let two = Node::start(2, CLUSTER, 0, dir.path()).await;
     two.peers.add_peer(NodeId(1), vec![one.url()]);
-    let ask = |id| two.peers.ask(NodeId(1), Question::RenewLease(lease(id)));
+    let ask = |id| two.peers.ask(NodeId(1), LeaderRequest::RenewLease(lease(id)));
     let answers = futures_util::future::join_all((-100..100).map(ask)).await;
     for (id, answer) in (-100..100).zip(answers) {
         // The renewal of lease 6 never completes, so all renewals in its batch time out.
         let seconds = (id < 0).then_some(72 - id);
         let timeout = Some(Err(Refusal::Timeout));
-        assert!(answer == Some(Ok(PeerAnswer::Renewed(seconds))) || answer == timeout, "{id}: {answer:?}");
+        assert!(
+            answer == Some(Ok(LeaderResponse::Renewed(seconds))) || answer == timeout,
+            "{id}: {answer:?}"
+        );
     }
-    assert_eq!(ask(-9).await, Some(Ok(PeerAnswer::Renewed(Some(81)))), "after its connection broke");
+    assert_eq!(ask(-9).await, Some(Ok(LeaderResponse::Renewed(Some(81)))), "after its connection broke");
     one.peers.add_peer(NodeId(2), vec![two.url()]);
     two.connected(1).await;
     let later = async {
@@ -216,7 +219,7 @@ async fn leases_are_renewed_at_the_leader_singly_and_in_batches() {
     tokio::select! {
         biased;
         _ = ask(6) => panic!("a renewal has waited for an earlier one that the leader holds"),
-        renewed = later => assert_eq!(renewed, Some(Ok(PeerAnswer::Renewed(Some(81))))),
+        renewed = later => assert_eq!(renewed, Some(Ok(LeaderResponse::Renewed(Some(81))))),
     }
     two.end().await;
     one.end().await;
@@ -271,9 +274,10 @@ async fn renewals_are_sent_concurrently_to_a_leader_that_runs_etcd() {
     let dir = tempfile::tempdir().expect("a directory");
     let follower = Node::start(2, CLUSTER, 0, dir.path()).await;
     follower.peers.add_peer(NodeId(1), vec![url]);
-    let renewals = (1..=LEASES).map(|id| follower.peers.ask(NodeId(1), Question::RenewLease(LeaseId(id))));
+    let renewals =
+        (1..=LEASES).map(|id| follower.peers.ask(NodeId(1), LeaderRequest::RenewLease(LeaseId(id))));
     for response in futures_util::future::join_all(renewals).await {
-        assert_eq!(response, Some(Ok(PeerAnswer::Renewed(None))));
+        assert_eq!(response, Some(Ok(LeaderResponse::Renewed(None))));
     }
     follower.end().await;
 }

@@ -149,7 +149,7 @@ fn a_streamed_backup_has_the_announced_length() {
         tables.write(batch).expect("no fault");
         let plan = Plan::new(tables.snapshot().expect("no fault")).expect("no fault");
         let (mut sweep, mut file) = (BackupStream::new(Arc::new(plan)), Vec::new());
-        while let Some(piece) = sweep.next_piece(10_000).expect("no fault") {
+        while let Some(piece) = sweep.next_chunk(10_000).expect("no fault") {
             file.extend(piece);
         }
         assert_eq!(sweep.bytes(), file.len() as u64);

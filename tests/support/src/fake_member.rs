@@ -24,8 +24,8 @@ use kontiki::{
     },
     server::{
         api::{
-            Asker, Connection, Grpc, Header, LeaseInfo, MemberApi, MembersReply, Reservation, SnapshotBody,
-            Status, WatchInput, WatchStream, Work,
+            Connection, Grpc, Header, LeaseInfo, MemberApi, MembersReply, Requester, Reservation,
+            SnapshotBody, Status, WatchInput, WatchStream, Work,
         },
         settings::Limits,
     },
@@ -202,11 +202,11 @@ impl MemberApi for Fake {
         self.users().await.permits(who, needs, &self.inner.leases)
     }
 
-    async fn hash_password(&self, password: String, _: Asker) -> Result<String, Refusal> {
+    async fn hash_password(&self, password: String, _: Requester) -> Result<String, Refusal> {
         Ok(password::hash(&password, password::COST_MIN, [1; 16]))
     }
 
-    async fn compare_password(&self, password: String, hash: Bytes, _: Asker) -> Result<bool, Refusal> {
+    async fn compare_password(&self, password: String, hash: Bytes, _: Requester) -> Result<bool, Refusal> {
         Ok(password::matches(&password, &hash))
     }
 

@@ -130,7 +130,7 @@ fn refused_by_learner(outcome: &Outcome) -> bool {
 }
 
 fn gave_up(outcome: &Outcome) -> bool {
-    matches!(outcome, Outcome::Unknown(text) if text == Outcome::NO_ANSWER)
+    matches!(outcome, Outcome::Unknown(text) if text == Outcome::NO_RESPONSE)
 }
 
 /// Returns true if the member of `op` crashed during the call. The simulator restarts one member during the liveness

@@ -8,6 +8,8 @@ use kontiki::wire::etcdserverpb as pb;
 use super::violation::{LISTED_MAX, Violation, violation};
 use crate::history::{Call, History, Op, Outcome, Reply};
 
+pub use crate::deprecated::members::*;
+
 /// Returns the member list in the response to `op`, if it is a successful call of the cluster service.
 pub(super) fn listed(op: &Op) -> Option<&[pb::Member]> {
     match &op.outcome {
@@ -43,7 +45,7 @@ fn kind(is_learner: bool) -> &'static str {
 }
 
 /// Returns the member id of each `MemberRemove` call in `history`, whatever its outcome.
-pub fn asked_to_leave(history: &History) -> impl Iterator<Item = u64> {
+pub fn requested_removals(history: &History) -> impl Iterator<Item = u64> {
     history.ops.iter().filter_map(|op| match &op.call {
         Call::MemberRemove(request) => Some(request.id),
         _ => None,
@@ -53,7 +55,7 @@ pub fn asked_to_leave(history: &History) -> impl Iterator<Item = u64> {
 /// Checks a member that exited because it believes that it was removed. Returns a violation if no call requested the
 /// removal of its `id`.
 pub fn removed(history: &History, member: u32, id: u64) -> Option<String> {
-    if asked_to_leave(history).any(|removed| removed == id) {
+    if requested_removals(history).any(|removed| removed == id) {
         return None;
     }
     Some(format!("member {member} stopped as removed, and nobody had removed it"))

@@ -25,14 +25,16 @@
 //!
 //! Some facts are not in the history, such as which member was corrupted on purpose. The simulator checks those during
 //! the run, with functions next to the related oracle ([`state_hash::blame`], [`liveness::rest`], [`backup`]). In a
-//! simulated run, `promises` also checks each message, response and disk sync at the moment it happens.
+//! simulated run, `invariants` also checks each message, response and disk sync at the moment it happens.
 
 pub mod api;
 pub mod auth;
 pub mod backup;
 #[doc(hidden)]
 pub mod bank;
-mod excuses;
+mod exemptions;
+#[doc(hidden)]
+pub mod invariants;
 #[doc(hidden)]
 pub mod judged;
 pub mod kv;
@@ -42,8 +44,6 @@ pub mod liveness;
 pub mod locks;
 mod matching;
 pub mod members;
-#[doc(hidden)]
-pub mod promises;
 pub mod proxy;
 pub mod raft;
 pub mod revision;
@@ -60,8 +60,8 @@ pub mod violation;
 use std::path::Path;
 
 /// The old name of [`Exemption`].
-pub use self::excuses::Exemption as Excuse;
-pub use self::{excuses::Exemption, violation::Violation};
+pub use self::exemptions::Exemption as Excuse;
+pub use self::{exemptions::Exemption, violation::Violation};
 pub use crate::deprecated::check::*;
 use crate::history::History;
 

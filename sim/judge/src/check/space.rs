@@ -81,7 +81,7 @@ pub fn quorum_admits(member: u32, outcome: &Outcome) -> Option<String> {
 }
 
 /// Returns a violation unless the `leader` is one of the members `with_space`, of which a quorum is above the low mark.
-pub fn leader_has_room(leader: Option<u32>, with_space: &[u32]) -> Option<String> {
+pub fn leader_has_space(leader: Option<u32>, with_space: &[u32]) -> Option<String> {
     crate::judged!("space/leader");
     if leader.is_some_and(|leader| with_space.contains(&leader)) {
         return None;

@@ -107,7 +107,7 @@ impl Op {
     /// Creates the record of an action that a member took on its own at time `at`, in the form of a call with an
     /// unknown outcome.
     pub fn by_a_member(id: u64, at: Micros, call: impl Into<Call>) -> Self {
-        let outcome = Outcome::Unknown(Outcome::NO_ANSWER.into());
+        let outcome = Outcome::Unknown(Outcome::NO_RESPONSE.into());
         let call = call.into();
         Self { id, client: Self::NOBODY, member: 0, user: None, start: at, end: Some(at), call, outcome }
     }

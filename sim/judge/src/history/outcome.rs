@@ -24,7 +24,7 @@ pub enum Outcome {
 
 impl Outcome {
     /// The text of `Outcome::Unknown` for a call whose client gave up before a response arrived.
-    pub const NO_ANSWER: &str = "no answer";
+    pub const NO_RESPONSE: &str = "no answer";
 
     /// The text of `Outcome::Unknown` that marks a transaction which a member may run on behalf of a lock or election
     /// call.

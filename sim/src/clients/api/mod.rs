@@ -24,7 +24,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::{Host, Process},
     plan::ScenarioOption,
 };
@@ -68,15 +68,15 @@ const WEIGHTS: [(Step, u64); 7] = [
 pub(crate) struct WholeApi;
 
 impl<H: Host> Workload<H> for WholeApi {
-    fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
-        if !world.has(ScenarioOption::WholeApi) {
+    fn start(&Setup { cluster, plan, .. }: &Setup<'_, H>) -> Option<Self> {
+        if !cluster.has(ScenarioOption::WholeApi) {
             return None;
         }
         let rng = Rng::of(plan.seed, "api client");
         let requests = Requests::new(rng.clone(), plan.knobs.request_bytes_max);
-        let client = Client::new(world.clone(), NUMBER, TIMEOUT).as_root();
+        let client = Client::new(cluster.clone(), NUMBER, TIMEOUT).as_root();
         let api = Arc::new(ApiClient {
-            world: world.clone(),
+            cluster: cluster.clone(),
             client,
             rng: rng.clone(),
             requests,
@@ -99,24 +99,24 @@ impl<H: Host> Workload<H> for WholeApi {
             let step = *rng.pick(&steps);
             let at = rng.below(plan.calm_from);
             let work = async move {
-                api.world.until(at).await;
+                api.cluster.until(at).await;
                 api.step(step).await;
             };
-            world.host.spawn(Process::WORLD, Box::pin(work));
+            cluster.host.spawn(Process::SIMULATOR, Box::pin(work));
         }
         if plan.knobs.auth {
             let api = api.clone();
-            world.host.spawn(Process::WORLD, Box::pin(async move { _ = api.add_users().await }));
+            cluster.host.spawn(Process::SIMULATOR, Box::pin(async move { _ = api.add_users().await }));
         }
         if rng.chance(400_000) {
-            world.host.spawn(Process::WORLD, Box::pin(async move { api.hold_an_election().await }));
+            cluster.host.spawn(Process::SIMULATOR, Box::pin(async move { api.hold_an_election().await }));
         }
         Some(Self)
     }
 }
 
 struct ApiClient<H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     /// The client that sends this workload's requests, as the root user.
     client: Client<H>,
     rng: Rng,
@@ -142,8 +142,8 @@ impl<H: Host> ApiClient<H> {
 
     /// Picks a random member to call. Returns `None` once the fault phase has ended.
     fn member(&self) -> Option<Address> {
-        let member = self.world.anywhere(&self.rng)?;
-        if self.world.host.now() >= self.until {
+        let member = self.cluster.anywhere(&self.rng)?;
+        if self.cluster.host.now() >= self.until {
             return None;
         }
         Some(member)
@@ -152,7 +152,7 @@ impl<H: Host> ApiClient<H> {
     /// Returns the current revision of `member`, or 1 if it is down, so that requests can use revisions close to the
     /// current one.
     fn revision(&self, member: Address) -> i64 {
-        self.world.handle(member).map_or(1, |handle| handle.header().revision.0)
+        self.cluster.handle(member).map_or(1, |handle| handle.header().revision.0)
     }
 
     fn metadata(&self) -> Metadata {
@@ -171,7 +171,7 @@ impl<H: Host> ApiClient<H> {
     /// Overwrites keys, and sometimes compacts to the latest revision, to interfere with a `RangeStream` that is in
     /// flight.
     async fn disturb(&self, member: Address) {
-        if self.world.host.now() >= self.until {
+        if self.cluster.host.now() >= self.until {
             return;
         }
         self.client.call(member, self.requests.fill()).await;

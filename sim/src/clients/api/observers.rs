@@ -40,14 +40,15 @@ impl<H: Host> ApiClient<H> {
         let names = [ELECTION.into(), ELECTION.into(), turn_name(true, self.rng.below(2) as u8)];
         let observing = join_all(names.map(|name| self.observe(name)));
         let (observed, ()) = join(observing, self.with_deadline(self.run_candidates())).await;
-        let ledger = self.world.ledger();
-        let timeline = self.world.record(|history| timeline_with_ledger(history, &ledger));
+        let ledger = self.cluster.ledger();
+        let timeline = self.cluster.record(|history| timeline_with_ledger(history, &ledger));
         for Observed { name, start, responses } in observed.into_iter().flatten() {
             for _ in &responses {
-                self.world.probe.count("leader observed");
+                self.cluster.probe.count("leader observed");
             }
-            if let Some(wrong) = observe::wrong(&timeline, &name, start, &responses, self.world.compacted()) {
-                self.world.fail(format!("api/observe: in a stream from {start} on, {wrong}"));
+            if let Some(wrong) = observe::wrong(&timeline, &name, start, &responses, self.cluster.compacted())
+            {
+                self.cluster.fail(format!("api/observe: in a stream from {start} on, {wrong}"));
             }
         }
     }
@@ -58,7 +59,7 @@ impl<H: Host> ApiClient<H> {
         tokio::select! {
             biased;
             _ = work => {}
-            () = self.world.until(self.until + LINGER) => {}
+            () = self.cluster.until(self.until + LINGER) => {}
         }
     }
 
@@ -79,8 +80,8 @@ impl<H: Host> ApiClient<H> {
             }
             join_all(calls).await;
 
-            let next = self.world.host.now() + self.rng.below(2 * self.until / rounds);
-            self.world.until(next.min(self.until)).await;
+            let next = self.cluster.host.now() + self.rng.below(2 * self.until / rounds);
+            self.cluster.until(next.min(self.until)).await;
         }
     }
 
@@ -90,8 +91,8 @@ impl<H: Host> ApiClient<H> {
         let mut all = Vec::new();
         while let Some(member) = self.member() {
             let mut observed =
-                Observed { name: name.clone(), start: self.world.time(), responses: Vec::new() };
-            let client = self.client.sending(self.metadata()).patient(self.until / 2);
+                Observed { name: name.clone(), start: self.cluster.time(), responses: Vec::new() };
+            let client = self.client.sending(self.metadata()).with_timeout(self.until / 2);
             let pause = self.pause();
             let read = async {
                 let opening = Opening::Observe(electionpb::LeaderRequest { name: name.clone() });
@@ -108,12 +109,12 @@ impl<H: Host> ApiClient<H> {
                             break;
                         }
                     }
-                    self.world.host.sleep(pause).await;
+                    self.cluster.host.sleep(pause).await;
                 }
                 Some(())
             };
             self.with_deadline(read).await;
-            self.with_deadline(self.world.host.sleep(self.until / 16)).await;
+            self.with_deadline(self.cluster.host.sleep(self.until / 16)).await;
             all.push(observed);
         }
         all

@@ -58,7 +58,7 @@ impl<H: Host> ApiClient<H> {
     /// `None` if a step failed or the fault phase has ended.
     pub(super) async fn add_users(&self) -> Option<()> {
         // By this time, most plans have enabled authentication.
-        self.world.until(self.rng.between(self.until / 3, self.until * 3 / 4)).await;
+        self.cluster.until(self.rng.between(self.until / 3, self.until * 3 / 4)).await;
         if self.rng.chance(400_000) { self.add_without_password().await } else { self.add_with_hash().await }
     }
 
@@ -78,7 +78,7 @@ impl<H: Host> ApiClient<H> {
 
     async fn log_in_as(&self, name: &str, password: &str) -> Option<Outcome> {
         let request = pb::AuthenticateRequest { name: name.to_owned(), password: password.to_owned() };
-        let client = Client::new(self.world.clone(), NUMBER + 2, TIMEOUT);
+        let client = Client::new(self.cluster.clone(), NUMBER + 2, TIMEOUT);
         Some(client.call_once(self.member()?, request.into()).await)
     }
 
@@ -96,7 +96,7 @@ impl<H: Host> ApiClient<H> {
             if let Outcome::Refused { message, .. } = outcome
                 && message == Refusal::AuthFailed.to_string()
             {
-                self.world.fail(format!(
+                self.cluster.fail(format!(
                     "api/no-password: a user who has no password was refused with {message:?}"
                 ));
             }
@@ -132,7 +132,7 @@ impl<H: Host> ApiClient<H> {
     /// Sends privileged requests as a user without roles, and checks that they are denied. They are not recorded in the
     /// history, so the authorization oracle does not see them.
     async fn check_forbidden(&self) -> Option<()> {
-        let client = Client::new(self.world.clone(), NUMBER + 1, TIMEOUT);
+        let client = Client::new(self.cluster.clone(), NUMBER + 1, TIMEOUT);
         let member = self.member()?;
         client.become_user(Some(HASHED.to_owned()));
         if !client.log_in(member).await {
@@ -156,7 +156,7 @@ impl<H: Host> ApiClient<H> {
         for opening in streams.into_iter().chain(calls.map(Opening::Call)) {
             let mut stream = Incoming::open(&client, member, opening).await?;
             let first = stream.next().await?;
-            self.world.probe.count("request without the role for it");
+            self.cluster.probe.count("request without the role for it");
             stream.fail_if("api/forbidden", stream.served()?.forbidden(first.as_ref().err()));
         }
         Some(())

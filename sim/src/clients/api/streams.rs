@@ -18,13 +18,13 @@ use crate::{
     check::{
         Exemption,
         api::{
-            answers::{COMPACTED, NO_LEADER, Served},
             refusals,
+            responses::{COMPACTED, NO_LEADER, Served},
             streams::{join_backup, join_range},
         },
     },
     clients::{
-        client::{Client, asks_who},
+        client::{Client, is_token_error},
         visit::Visit,
     },
     cluster::{knobs::is_memory_small, probe::Event},
@@ -57,13 +57,13 @@ impl<H: Host> Incoming<H> {
     /// Opens a stream. None if the member can't be reached.
     pub async fn open(client: &Client<H>, member: Address, opening: Opening) -> Option<Self> {
         // Read the credentials at the time of sending, since the client may log in while the request is in flight.
-        let world = &client.world;
+        let cluster = &client.cluster;
         let proof = client.proof();
         let (process, api) = client.within(client.reach(member)).await?.ok()?;
         let call = if let Opening::RangeStream(range) = &opening { Some(range.clone().into()) } else { None };
-        let visit = Visit::begin(world, member, call.as_ref(), client.wants_leader());
+        let visit = Visit::begin(cluster, member, call.as_ref(), client.wants_leader());
         let (sender, parts) = mpsc::channel(1);
-        world.host.open(process, member, api, opening.clone(), client.envelope(proof), sender);
+        cluster.host.open(process, member, api, opening.clone(), client.envelope(proof), sender);
         Some(Self { client: client.clone(), member, opening, parts, visit, admitted: false })
     }
 
@@ -71,7 +71,7 @@ impl<H: Host> Incoming<H> {
     /// call it again after the stream's end or an error.
     pub async fn leaving(&mut self) -> Result<Part, Status> {
         let part = self.parts.recv().await.unwrap_or_else(|| Err(connection_reset()));
-        let probe = &self.client.world.probe;
+        let probe = &self.client.cluster.probe;
         let client = self.client.number;
         probe.event(|| {
             let text = format!("{:?} at {}: {part:?}", self.opening, self.member);
@@ -109,21 +109,21 @@ impl<H: Host> Incoming<H> {
     /// Returns the member's state at the opening of the stream and now, for the API oracle. Returns `None` if the
     /// member's process has exited since.
     pub fn served(&self) -> Option<Served> {
-        self.visit.as_ref()?.so_far(&self.client.world, None)
+        self.visit.as_ref()?.so_far(&self.client.cluster, None)
     }
 
     /// Fails the run with a violation of `rule` if `wrong` contains the description of a problem with this stream.
     pub fn fail_if(&self, rule: &str, wrong: Option<String>) {
         let Some(wrong) = wrong else { return };
-        let world = &self.client.world;
+        let cluster = &self.client.cluster;
         let opening = &self.opening;
         let member = self.member;
-        world.fail(format!("{rule} at {}: {opening:?} at member {member}: {wrong}", world.time()));
+        cluster.fail(format!("{rule} at {}: {opening:?} at member {member}: {wrong}", cluster.time()));
     }
 
     /// Logs in if `status` reports a missing or outdated auth token, so that the next request can succeed.
     pub async fn log_in_if_needed(&self, status: &Status) {
-        if asks_who(status.message()) {
+        if is_token_error(status.message()) {
             self.client.log_in(self.member).await;
         }
     }
@@ -186,14 +186,14 @@ impl<H: Host> ApiClient<H> {
             }
             if stalls {
                 if Exemption::StalledReader.applies(is_memory_small()) {
-                    self.world.host.sleep(EVICTED_AFTER).await;
+                    self.cluster.host.sleep(EVICTED_AFTER).await;
                 } else {
-                    self.world.until_clients_leave().await;
+                    self.cluster.until_clients_leave().await;
                 }
                 return None;
             }
-            let delay = if self.world.host.now() < self.until { pause } else { 0 };
-            self.world.host.sleep(delay).await;
+            let delay = if self.cluster.host.now() < self.until { pause } else { 0 };
+            self.cluster.host.sleep(delay).await;
         };
 
         let served = stream.served();
@@ -203,13 +203,13 @@ impl<H: Host> ApiClient<H> {
                 stream.fail_if("api/revision", served.compacted_under(request.revision));
             }
             if is_compacted && !parts.is_empty() {
-                self.world.probe.count("range stream compacted under its reader");
+                self.cluster.probe.count("range stream compacted under its reader");
             }
             return Some(Err(status));
         }
 
-        self.world.probe.count(if parts.len() > 1 { "range streamed in parts" } else { "range streamed" });
-        let tuning = &self.world.knobs.tuning;
+        self.cluster.probe.count(if parts.len() > 1 { "range streamed in parts" } else { "range streamed" });
+        let tuning = &self.cluster.knobs.tuning;
         let joined = match join_range(parts, tuning.chunk_keys_max, tuning.chunk_bytes_max) {
             Ok(joined) => joined,
             Err(wrong) => {
@@ -231,7 +231,7 @@ impl<H: Host> ApiClient<H> {
         let part = tokio::select! {
             biased;
             part = stream.leaving() => part,
-            () = self.world.until(self.until) => return,
+            () = self.cluster.until(self.until) => return,
         };
         stream.fail_if("api/idle", part.ok().map(|part| format!("nothing was asked, and {part:?} came")));
     }
@@ -262,7 +262,7 @@ pub(crate) async fn fetch_backup<H: Host>(
             }
             None => return None,
         }
-        client.world.host.sleep(pause).await;
+        client.cluster.host.sleep(pause).await;
     }
     let file = join_backup(&parts);
     // The stream ends early, without an error, if the member stops, or loses its leader while the client requires one.
@@ -272,7 +272,7 @@ pub(crate) async fn fetch_backup<H: Host>(
         return None;
     }
     judge::judged!("api/snapshot");
-    client.world.probe.count("backup streamed");
+    client.cluster.probe.count("backup streamed");
     let wrong = match file {
         Ok(file) => match open_backup(&file) {
             Ok(()) => return Some(file),

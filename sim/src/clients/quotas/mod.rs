@@ -19,7 +19,7 @@ use super::{
 };
 use crate::{
     base::{lock::lock, rng::Rng, units::Micros},
-    cluster::{probe::Event, truth::QuotaLimits, world::World},
+    cluster::{probe::Event, simulated::SimCluster, truth::QuotaLimits},
     drivers::{
         host::{Host, Process},
         reach::{Options, Rpc},
@@ -47,7 +47,7 @@ const NO_LIMITS: QuotaLimits = [None, None];
 
 /// The operator and the client of the quotas, with the record against which the oracles check the members.
 pub(crate) struct Quotas<H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     calm_from: Micros,
@@ -55,35 +55,35 @@ pub(crate) struct Quotas<H: Host> {
     record: Mutex<Record>,
 }
 
-/// The workload that changes and fills prefix quotas, in runs with [`ScenarioOption::Quotas`]. Its oracles run periodically
-/// throughout the run.
+/// The workload that changes and fills prefix quotas, in runs with [`ScenarioOption::Quotas`]. Its oracles run
+/// periodically throughout the run.
 pub(crate) struct QuotaClients;
 
 impl<H: Host> Workload<H> for QuotaClients {
-    fn start(&Setup { world, ends_at, ref quotas, .. }: &Setup<'_, H>) -> Option<Self> {
+    fn start(&Setup { cluster, ends_at, ref quotas, .. }: &Setup<'_, H>) -> Option<Self> {
         let quotas = quotas.clone()?;
-        if world.has(ScenarioOption::Quotas) {
+        if cluster.has(ScenarioOption::Quotas) {
             for _ in 0..quotas.rng.between(4, 20) {
                 let quotas = quotas.clone();
                 let change = async move {
                     quotas.wait().await;
                     quotas.change_any().await;
                 };
-                world.host.spawn(Process::WORLD, Box::pin(change));
+                cluster.host.spawn(Process::SIMULATOR, Box::pin(change));
             }
             let writer = quotas.clone();
-            world.host.spawn(Process::WORLD, Box::pin(async move { writer.fill().await }));
+            cluster.host.spawn(Process::SIMULATOR, Box::pin(async move { writer.fill().await }));
         }
-        world.host.spawn(Process::WORLD, Box::pin(async move { quotas.judge(ends_at).await }));
+        cluster.host.spawn(Process::SIMULATOR, Box::pin(async move { quotas.judge(ends_at).await }));
         Some(Self)
     }
 }
 
 impl<H: Host> Quotas<H> {
-    pub fn new(world: &World<H>, plan: &Plan) -> Self {
+    pub fn new(cluster: &SimCluster<H>, plan: &Plan) -> Self {
         Self {
-            world: world.clone(),
-            client: Client::new(world.clone(), NUMBER, TIMEOUT).as_root(),
+            cluster: cluster.clone(),
+            client: Client::new(cluster.clone(), NUMBER, TIMEOUT).as_root(),
             rng: Rng::of(plan.seed, "quotas"),
             calm_from: plan.calm_from,
             changes_members: plan.changes_members(),
@@ -98,14 +98,14 @@ impl<H: Host> Quotas<H> {
 
     /// Sleeps until a random moment in the rest of the fault phase.
     async fn wait(&self) {
-        self.world.until(self.rng.between(self.world.host.now(), self.calm_from)).await;
+        self.cluster.until(self.rng.between(self.cluster.host.now(), self.calm_from)).await;
     }
 
     /// Sets or removes the quota of a random prefix.
     pub async fn change_any(&self) {
         let rng = &self.rng;
         // Clients of the proxy must be able to write under `k00`.
-        let tight = if self.world.has(ScenarioOption::Proxy) { &TIGHT[..2] } else { &TIGHT };
+        let tight = if self.cluster.has(ScenarioOption::Proxy) { &TIGHT[..2] } else { &TIGHT };
         let tight_prefix = *rng.pick(tight);
         let loose_prefix = *rng.pick(&LOOSE);
         let (prefix, least) = *rng.pick(&[(tight_prefix, 0), (loose_prefix, 1 << 40)]);
@@ -122,14 +122,14 @@ impl<H: Host> Quotas<H> {
     /// Sets the quota of `prefix` through a random member, and records the change for the oracles. Returns `None`
     /// unless the change is acknowledged.
     async fn change(&self, prefix: &'static str, limits: QuotaLimits) -> Option<()> {
-        let world = &self.world;
-        let member = self.world.anywhere(&self.rng)?;
+        let cluster = &self.cluster;
+        let member = self.cluster.anywhere(&self.rng)?;
         let mut number = 0;
         let request = |handle| {
-            world.probe.event(|| Event::Fault { member, text: format!("quota of {prefix:?}: {limits:?}") });
+            cluster.probe.event(|| Event::Fault { member, text: format!("quota of {prefix:?}: {limits:?}") });
             let changes = &mut lock(&self.record).changes;
             number = changes.len();
-            changes.push(Change { prefix, limits, start: world.host.now(), acknowledged: None });
+            changes.push(Change { prefix, limits, start: cluster.host.now(), acknowledged: None });
             async move {
                 internals::change_quota(&handle, prefix.into(), limits).await.ok()?;
                 Some(handle.status().applied.0)
@@ -138,8 +138,9 @@ impl<H: Host> Quotas<H> {
         let rpc = Rpc::with_options(|| Options::of_quota(prefix, limits));
         let index = self.client.in_member(member, request).await??;
         rpc.ended(true);
-        lock(&self.record).changes[number].acknowledged = Some(Acknowledged { at: world.host.now(), index });
-        world.probe.count(if limits == NO_LIMITS { "quota removed" } else { "quota set" });
+        lock(&self.record).changes[number].acknowledged =
+            Some(Acknowledged { at: cluster.host.now(), index });
+        cluster.probe.count(if limits == NO_LIMITS { "quota removed" } else { "quota set" });
         Some(())
     }
 
@@ -148,8 +149,8 @@ impl<H: Host> Quotas<H> {
         let keys = self.rng.log_between(2, 100);
         let burst = self.rng.between(2, 24);
         let limits = self.limits(keys, keys * 70);
-        while self.change(STEADY, limits).await.is_none() && self.world.host.now() < self.calm_from {
-            self.world.host.sleep(self.calm_from / 32).await;
+        while self.change(STEADY, limits).await.is_none() && self.cluster.host.now() < self.calm_from {
+            self.cluster.host.sleep(self.calm_from / 32).await;
         }
         let rounds = 2 + 2 * keys / burst;
         join_all((0..rounds).map(|round| self.write_burst(round * burst, burst))).await;
@@ -164,9 +165,9 @@ impl<H: Host> Quotas<H> {
     /// Puts the key `number` under `STEADY` on a random member, or occasionally deletes an earlier key instead. Returns
     /// `None` unless the call succeeded.
     async fn write(&self, number: u64) -> Option<()> {
-        let world = &self.world;
-        let member = world.anywhere(&self.rng)?;
-        if world.host.now() >= self.calm_from {
+        let cluster = &self.cluster;
+        let member = cluster.anywhere(&self.rng)?;
+        if cluster.host.now() >= self.calm_from {
             return None;
         }
         if self.rng.chance(100_000) {
@@ -177,8 +178,8 @@ impl<H: Host> Quotas<H> {
         }
 
         let key = steady_key(number);
-        let process = world.process(member);
-        let handle = world.handle(member)?;
+        let process = cluster.process(member);
+        let handle = cluster.handle(member)?;
         let id = handle.header().member;
         let knows_quota = internals::quotas(&handle).iter().any(|(prefix, ..)| *prefix == STEADY);
         drop(handle);
@@ -199,10 +200,10 @@ impl<H: Host> Quotas<H> {
         let put = pb::PutRequest { key: key.clone(), value, ..Default::default() };
         let outcome = self.client.call(member, put).await;
         if has_quota && !knows_quota && matches!(outcome, Outcome::Refused { .. }) {
-            world.probe.count("quota: write refused that came before the quota was replayed");
+            cluster.probe.count("quota: write refused that came before the quota was replayed");
         }
         outcome.reply()?;
-        lock(&self.record).settle(world, |sent| *sent == key);
+        lock(&self.record).settle(cluster, |sent| *sent == key);
         Some(())
     }
 }

@@ -34,8 +34,8 @@ use crate::{
     },
     cluster::{
         observer::{applied_index, finished_compaction},
+        simulated::SimCluster,
         truth::{QuotaLimits, quota_rows},
-        world::World,
     },
     drivers::host::{Host, Process},
     history::{Op, Outcome},
@@ -79,8 +79,8 @@ pub(super) struct Record {
 
 impl Record {
     /// Counts the puts in flight that `is_applied` selects as admitted, and forgets those whose process has ended.
-    pub fn settle<H: Host>(&mut self, world: &World<H>, is_applied: impl Fn(&Bytes) -> bool) {
-        self.in_flight.retain(|_, (member, process)| world.process(*member) == Some(*process));
+    pub fn settle<H: Host>(&mut self, cluster: &SimCluster<H>, is_applied: impl Fn(&Bytes) -> bool) {
+        self.in_flight.retain(|_, (member, process)| cluster.process(*member) == Some(*process));
         let applied = self.in_flight.extract_if(.., |key, _| is_applied(key));
         self.admitted.extend(applied.map(|(key, _)| key));
     }
@@ -187,25 +187,25 @@ fn sum(keys: &BTreeMap<Bytes, [u64; 2]>, counts: impl Fn(&Bytes) -> bool) -> [u6
 impl<H: Host> Quotas<H> {
     /// Runs the quota oracles at growing intervals, until `end` or the run's first failure.
     pub(super) async fn judge(&self, end: Micros) {
-        let world = &self.world;
+        let cluster = &self.cluster;
         let mut judged = BTreeSet::new();
-        while world.host.now() < end && world.failures().is_empty() {
-            for member in world.living() {
-                if world.has_sound_data(member)
+        while cluster.host.now() < end && cluster.failures().is_empty() {
+            for member in cluster.living() {
+                if cluster.has_sound_data(member)
                     && let Err(fault) = self.judge_member(member)
                 {
-                    world.fail(format!("oracle/blind: quotas of member {member}: {fault}"));
+                    cluster.fail(format!("oracle/blind: quotas of member {member}: {fault}"));
                 }
             }
             self.judge_refusals(&mut judged);
-            world.host.sleep(100_000 + world.host.now() / 16).await;
+            cluster.host.sleep(100_000 + cluster.host.now() / 16).await;
         }
     }
 
     fn judge_refusals(&self, judged: &mut BTreeSet<u64>) {
         // Copy the calls out: `record` holds the lock that `fail` needs.
         let mut refused = Vec::new();
-        self.world.record(|history| {
+        self.cluster.record(|history| {
             for op in &history.ops {
                 if let Outcome::Refused { code, message } = &op.outcome
                     && message.starts_with(OVER_QUOTA.1)
@@ -218,26 +218,27 @@ impl<H: Host> Quotas<H> {
 
         for (op, code, message) in refused {
             judge::judged!("quota/refusal");
-            self.world.probe.count("quota: write refused");
+            self.cluster.probe.count("quota: write refused");
             if code != Code::ResourceExhausted as i32 || !lock(&self.record).explains(&op, &message) {
-                self.world
+                self.cluster
                     .fail(format!("quota/refusal at {}: call {}: code {code}, {message}", op.start, op.id));
             }
         }
     }
 
     fn judge_member(&self, member: Address) -> Result<(), Fault> {
-        let world = &self.world;
+        let cluster = &self.cluster;
         let mut record = lock(&self.record);
-        let now = world.host.now();
-        let handle = world.handle(member);
-        let tables = world.copy_of_tables(member);
+        let now = cluster.host.now();
+        let handle = cluster.handle(member);
+        let tables = cluster.copy_of_tables(member);
         let Some(handle) = handle else { return Ok(()) };
         let Some(tables) = tables else { return Ok(()) };
         let index = applied_index(&tables);
         let stored = quota_rows(&tables)?;
         let fail = |rule: &str, text: String| {
-            world.fail(format!("quota/{rule} at {}: member {member}, index {index}: {text}", world.time()));
+            cluster
+                .fail(format!("quota/{rule} at {}: member {member}, index {index}: {text}", cluster.time()));
         };
 
         for prefix in TIGHT.into_iter().chain(LOOSE).chain([STEADY]) {
@@ -253,8 +254,8 @@ impl<H: Host> Quotas<H> {
 
         let Some(compacted) = finished_compaction(&tables) else { return Ok(()) };
         let keys = use_by_key(&tables, &compacted)?;
-        let members = world.addresses().len() as u64;
-        record.settle(world, |key| keys.contains_key(key));
+        let members = cluster.addresses().len() as u64;
+        record.settle(cluster, |key| keys.contains_key(key));
         // Deletions are never rejected, so tombstones don't count here.
         let admitted = sum(&use_by_key(&tables, &[u8::MAX])?, |key| record.admitted.contains(key));
         // A member's share of a quota depends on the number of voters that it knows.
@@ -273,7 +274,7 @@ impl<H: Host> Quotas<H> {
 
         // While entries are being applied, the usage counters are ahead of the backend rows.
         let status = handle.status();
-        let may_be_held = world.has(ScenarioOption::Holds) && now <= self.calm_from;
+        let may_be_held = cluster.has(ScenarioOption::Holds) && now <= self.calm_from;
         let is_applying = status.applied.0 != index || status.committed.0 > index;
         if Exemption::ChangingUse.applies(may_be_held || is_applying) {
             return Ok(());
@@ -290,7 +291,7 @@ impl<H: Host> Quotas<H> {
         if found != expected {
             fail("used", format!("it counts {found:?}, and its rows give {expected:?}"));
         } else if !found.is_empty() {
-            world.probe.count("quota: use compared");
+            cluster.probe.count("quota: use compared");
         }
         Ok(())
     }

@@ -35,7 +35,7 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    cluster::world::{Occasion, World},
+    cluster::simulated::{Occasion, SimCluster},
     drivers::host::{Host, Process},
     history::{Call, Op, Reply},
     plan::ScenarioOption,
@@ -61,39 +61,39 @@ const ITEMS_MAX: usize = 6;
 
 #[derive(Clone)]
 pub(crate) struct Sweeps<H: Host> {
-    world: World<H>,
+    cluster: SimCluster<H>,
     rng: Rng,
     /// The time from which on a recovery is followed by a sweep. Before it, there is little that is old.
     begin: Micros,
 }
 
 impl<H: Host> Workload<H> for Sweeps<H> {
-    fn start(&Setup { world, plan, .. }: &Setup<'_, H>) -> Option<Self> {
-        if !world.has(ScenarioOption::Revisits) {
+    fn start(&Setup { cluster, plan, .. }: &Setup<'_, H>) -> Option<Self> {
+        if !cluster.has(ScenarioOption::Revisits) {
             return None;
         }
         let sweeps = Self {
-            world: world.clone(),
+            cluster: cluster.clone(),
             rng: Rng::of(plan.seed, "sweeps"),
             begin: plan.knobs.first_leader_by(),
         };
         let this = sweeps.clone();
-        world.host.spawn(Process::WORLD, Box::pin(async move { this.follow_occasions().await }));
+        cluster.host.spawn(Process::SIMULATOR, Box::pin(async move { this.follow_occasions().await }));
         Some(sweeps)
     }
 
     /// Sweeps at one member once it has a leader again, and at each that the end of the faults has started.
     async fn check(self) {
-        let world = &self.world;
-        let began = world.host.now();
+        let cluster = &self.cluster;
+        let began = cluster.host.now();
 
         let mut members: BTreeSet<Address> =
-            world.living().into_iter().filter(|member| !self.has_leader(*member)).collect();
-        members.extend(world.anywhere(&self.rng));
-        while world.host.now() < began + READY_WITHIN
+            cluster.living().into_iter().filter(|member| !self.has_leader(*member)).collect();
+        members.extend(cluster.anywhere(&self.rng));
+        while cluster.host.now() < began + READY_WITHIN
             && !members.iter().all(|member| self.has_leader(*member))
         {
-            world.host.sleep(POLL_INTERVAL).await;
+            cluster.host.sleep(POLL_INTERVAL).await;
         }
         join_all(members.into_iter().map(|member| self.sweep(member, Occasion::Recovered))).await;
     }
@@ -106,13 +106,13 @@ fn txn_of(requests: impl IntoIterator<Item = Request>) -> Call {
 
 impl<H: Host> Sweeps<H> {
     fn has_leader(&self, member: Address) -> bool {
-        self.world.handle(member).is_some_and(|handle| handle.leader().borrow().is_some())
+        self.cluster.handle(member).is_some_and(|handle| handle.leader().borrow().is_some())
     }
 
     /// Starts a sweep soon after each occasion of the fault phase, unless the same one is waiting or running there.
     async fn follow_occasions(&self) {
-        let world = &self.world;
-        let mut occasions = world.occasions.subscribe();
+        let cluster = &self.cluster;
+        let mut occasions = cluster.occasions.subscribe();
         let mut running = FuturesUnordered::new();
         let mut busy = BTreeSet::new();
         let mut begun = Vec::new();
@@ -126,16 +126,16 @@ impl<H: Host> Sweeps<H> {
                 Some(next) = occasions.recv() => next,
             };
             let is_wanted = match occasion {
-                Occasion::Recovered => world.host.now() >= self.begin,
-                Occasion::RightsChanged => world.record(|history| history.ops.iter().any(has_user)),
+                Occasion::Recovered => cluster.host.now() >= self.begin,
+                Occasion::RightsChanged => cluster.record(|history| history.ops.iter().any(has_user)),
                 Occasion::Unpublished => false,
             };
             let has_budget = begun.iter().filter(|earlier| **earlier == occasion).count() < SWEEPS_MAX;
             if is_wanted && has_budget && busy.insert((member, occasion)) {
                 begun.push(occasion);
                 running.push(async move {
-                    world.host.sleep(self.rng.log_between(1_000, TIMEOUT)).await;
-                    if world.fault_phase_left() > 0 {
+                    cluster.host.sleep(self.rng.log_between(1_000, TIMEOUT)).await;
+                    if cluster.fault_phase_left() > 0 {
                         self.sweep(member, occasion).await;
                     }
                     (member, occasion)
@@ -153,13 +153,13 @@ impl<H: Host> Sweeps<H> {
     }
 
     fn new_client(&self) -> Client<H> {
-        let number = FIRST_CLIENT + self.world.probe.turn("client of a sweep");
-        Client::new(self.world.clone(), number, TIMEOUT)
+        let number = FIRST_CLIENT + self.cluster.probe.turn("client of a sweep");
+        Client::new(self.cluster.clone(), number, TIMEOUT)
     }
 
     async fn sweep(&self, member: Address, occasion: Occasion) {
-        let world = &self.world;
-        let mut old = world.record(|history| Inventory::of(history));
+        let cluster = &self.cluster;
+        let mut old = cluster.record(|history| Inventory::of(history));
         old.leases = self.at_most(ITEMS_MAX, old.leases);
         let mut uses: Vec<BoxFuture<'_, ()>> = Vec::new();
         for credentials in self.at_most(ITEMS_MAX, old.credentials.clone()) {
@@ -187,7 +187,7 @@ impl<H: Host> Sweeps<H> {
                 uses.push(self.use_queue_key(root.clone(), member, queue_key).boxed());
             }
         }
-        world.probe.count(if occasion == Occasion::Recovered {
+        cluster.probe.count(if occasion == Occasion::Recovered {
             "sweep after a recovery"
         } else {
             "sweep after a change of rights"
@@ -206,7 +206,7 @@ impl<H: Host> Sweeps<H> {
         let Some(Reply::Authenticate(reply)) = login.outcome.reply() else { return client };
         let client = client.showing(Some(request.name.clone()), Some(reply.token.clone()));
         // The oracles identify a client's token by its last login.
-        self.world.record(|history| {
+        self.cluster.record(|history| {
             history.ops.push(Op { id: history.ops.len() as u64, client: client.number, user: None, ..login });
         });
         client
@@ -244,7 +244,7 @@ impl<H: Host> Sweeps<H> {
 
     /// Returns the last compacted revision, or the one before it.
     fn around_compaction(&self) -> i64 {
-        (self.world.compacted() - self.rng.below(2) as i64).max(1)
+        (self.cluster.compacted() - self.rng.below(2) as i64).max(1)
     }
 
     /// Returns calls that read each key, revision and lease, and then rewrite each key, which each open watch must see.
@@ -252,7 +252,7 @@ impl<H: Host> Sweeps<H> {
         let serializable = self.rng.chance(500_000);
         let keys = self.at_most(READS_MAX, old.keys.clone());
 
-        let oldest = self.world.compacted().max(self.world.first_revision());
+        let oldest = self.cluster.compacted().max(self.cluster.first_revision());
         let revisions = self.at_most(READS_MAX, (oldest..=old.revision).collect());
         let gets =
             keys.iter().map(|key| pb::RangeRequest { key: key.clone(), serializable, ..Default::default() });
@@ -268,7 +268,7 @@ impl<H: Host> Sweeps<H> {
         if let Some(id) = self.at_most(1, old.leases.clone()).pop() {
             calls.push(pb::LeaseKeepAliveRequest { id }.into());
         }
-        if self.world.knobs.auth {
+        if self.cluster.knobs.auth {
             calls.extend([pb::AuthUserListRequest {}.into(), pb::AuthRoleListRequest {}.into()]);
         }
         calls.push(txn_of(keys.into_iter().map(rewrite_if_present)));
@@ -282,9 +282,9 @@ impl<H: Host> Sweeps<H> {
 
     async fn watch(&self, client: Client<H>, member: Address, create: pb::WatchCreateRequest) {
         let reading =
-            Reading { until: self.world.host.now() + TIMEOUT / 4, slow: 0, slow_until: 0, ask_progress: 0 };
+            Reading { until: self.cluster.host.now() + TIMEOUT / 4, slow: 0, slow_until: 0, ask_progress: 0 };
         keep_watching(
-            self.world.clone(),
+            self.cluster.clone(),
             client,
             self.rng.clone(),
             member,

@@ -93,6 +93,6 @@ impl<H: Host> Net<H> {
             net.carry(from, to, number, bytes, net.link(from, to).delay.0);
             let _ = transmitted.send(());
         };
-        self.host.spawn(Process::WORLD, Box::pin(carry));
+        self.host.spawn(Process::SIMULATOR, Box::pin(carry));
     }
 }

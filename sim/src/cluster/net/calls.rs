@@ -9,7 +9,7 @@ use kontiki::{
     error::Refusal,
     internals,
     membership::Member,
-    runtime::{Absence, PeerAnswer, Question},
+    runtime::{Absence, LeaderRequest, LeaderResponse},
     types::{ClusterId, NodeId, Revision},
 };
 use tokio::sync::oneshot;
@@ -18,7 +18,7 @@ use super::{Coming, Net, Served};
 use crate::{
     base::{
         lock::lock,
-        units::{Address, Micros, place_of},
+        units::{Address, Micros, parse_peer_url},
     },
     drivers::host::{Host, Process},
 };
@@ -32,7 +32,7 @@ impl<H: Host> Net<H> {
         if let Some(dialer) = self.dialer(from) {
             return internals::fetch_cluster(&dialer, &urls).await;
         }
-        for (address, port) in urls.iter().filter_map(|url| place_of(url)) {
+        for (address, port) in urls.iter().filter_map(|url| parse_peer_url(url)) {
             self.travel(self.delay(self.link(from, address))).await;
             if self.link(from, address).cut || self.link(address, from).cut || !self.listens(address, port) {
                 continue;
@@ -98,7 +98,7 @@ impl<H: Host> Net<H> {
     }
 
     fn listener(&self, urls: &[String]) -> Option<Address> {
-        let (to, port) = urls.iter().find_map(|url| place_of(url))?;
+        let (to, port) = urls.iter().find_map(|url| parse_peer_url(url))?;
         if self.listens(to, port) { Some(to) } else { None }
     }
 
@@ -144,7 +144,7 @@ impl<H: Host> Net<H> {
                 drop(reply.send(response));
             }
         };
-        self.host.spawn(Process::WORLD, Box::pin(exchange));
+        self.host.spawn(Process::SIMULATOR, Box::pin(exchange));
         tokio::select! {
             biased;
             response = replied => response.ok(),
@@ -152,12 +152,12 @@ impl<H: Host> Net<H> {
         }
     }
 
-    pub(super) async fn ask(
+    pub(super) async fn forward(
         &self,
         from: Address,
         to: Address,
-        request: Question,
-    ) -> Option<Result<PeerAnswer, Refusal>> {
+        request: LeaderRequest,
+    ) -> Option<Result<LeaderResponse, Refusal>> {
         let there = self.link(from, to);
         self.travel(self.delay(there)).await;
         if there.cut || self.rng.chance(there.loss) {

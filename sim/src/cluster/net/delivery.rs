@@ -19,7 +19,8 @@ use crate::{
 };
 
 impl<H: Host> Net<H> {
-    /// Reports an outgoing Raft message to the trace, the oracles and waiting faults. Returns its sequence number in the trace.
+    /// Reports an outgoing Raft message to the trace, the oracles and waiting faults. Returns its sequence number in
+    /// the trace.
     pub(super) fn announce(&self, from: Address, to: Address, message: &Message) -> u64 {
         let number = self.probe.sent(from, to, message);
         (self.on_message)(message);
@@ -38,8 +39,8 @@ impl<H: Host> Net<H> {
     pub(super) fn send(&self, from: Address, to: Address, message: &Message, bytes: Vec<u8>) {
         let link = self.link(from, to);
         let number = self.announce(from, to, message);
-        // A real connection never delivers twice. Messages that Raft must tolerate twice are duplicated anyway, but not a proposal, which
-        // would be appended twice.
+        // A real connection never delivers twice. Messages that Raft must tolerate twice are duplicated anyway, but not
+        // a proposal, which would be appended twice.
         let once = matches!(message.body, Body::Propose { .. });
         if !link.cut && !once && link.echoes > 0 {
             // A lost message can have an echo too, which then looks like a very long delay.
@@ -109,7 +110,8 @@ impl<H: Host> Net<H> {
             return;
         }
 
-        // Learn the address of an unknown or moved sender so that it can be answered, as the peer port does from `X-PeerURLs`.
+        // Learn the address of an unknown or moved sender so that it can be answered, as the peer port does from
+        // `X-PeerURLs`.
         if known.locations.get(&message.from).is_none_or(|(address, _)| *address != from) {
             let port = sender.and_then(|sender| sender.ports.last().copied()).unwrap_or(PEER_PORT);
             known.locations.insert(message.from, (from, port));

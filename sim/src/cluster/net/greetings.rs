@@ -19,7 +19,8 @@ use crate::{
 const DIAL_EVERY: Micros = 1_000_000;
 
 impl<H: Host> Net<H> {
-    /// Dials the member's peers periodically, as production's streams do, and notifies the member if a peer rejects it as removed.
+    /// Dials the member's peers periodically, as production's streams do, and notifies the member if a peer rejects it
+    /// as removed.
     pub(super) async fn dial(self, address: Address, id: NodeId, peers: Peers) {
         loop {
             self.host.sleep(DIAL_EVERY).await;
@@ -33,7 +34,8 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// Returns whether the member at `address` would reject a connection from `id` because `id` was removed from the cluster.
+    /// Returns whether the member at `address` would reject a connection from `id` because `id` was removed from the
+    /// cluster.
     pub fn turns_away(&self, address: Address, id: NodeId) -> bool {
         self.peers_of(address).is_some_and(|peers| lock(&peers).removed.contains(&id))
     }
@@ -44,7 +46,7 @@ impl<H: Host> Net<H> {
     }
 
     /// Returns the address and the port at which the member at `address` dials its peer `id`.
-    pub(crate) fn place_of_peer(&self, address: Address, id: NodeId) -> Option<(Address, u16)> {
+    pub(crate) fn location_of_peer(&self, address: Address, id: NodeId) -> Option<(Address, u16)> {
         let peers = self.peers_of(address)?;
         lock(&peers).locations.get(&id).copied()
     }

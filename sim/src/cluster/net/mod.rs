@@ -1,13 +1,14 @@
-//! The simulated network between members. It carries encoded Raft messages, snapshots and peer requests, over links that fail
-//! independently.
+//! The simulated network between members. It carries encoded Raft messages, snapshots and peer requests, over links
+//! that fail independently.
 //!
-//! A link is one direction between two addresses. It carries what production sends: the encoded `raftpb` message, and for a snapshot also
-//! its body. A link can be cut, and can lose, duplicate, delay and thereby reorder messages. When a link is cut or a sender dies, the
-//! messages in flight either all arrive or are all lost. An *echo* is a copy of a message that arrives much later, whatever has happened to
-//! the link and its ends meanwhile. No real connection does that, but Raft must tolerate it.
+//! A link is one direction between two addresses. It carries what production sends: the encoded `raftpb` message, and
+//! for a snapshot also its body. A link can be cut, and can lose, duplicate, delay and thereby reorder messages. When a
+//! link is cut or a sender dies, the messages in flight either all arrive or are all lost. An *echo* is a copy of a
+//! message that arrives much later, whatever has happened to the link and its ends meanwhile. No real connection does
+//! that, but Raft must tolerate it.
 //!
-//! In some runs, messages and snapshots go through the production peer transport instead, on simulated connections over these links
-//! (`transport/`).
+//! In some runs, messages and snapshots go through the production peer transport instead, on simulated connections over
+//! these links (`transport/`).
 
 mod bandwidth;
 mod bulk;
@@ -33,7 +34,7 @@ use kontiki::{
     error::Refusal,
     membership::Member,
     raft::{Body, Message},
-    runtime::{Absence, Headroom, Local, PeerAnswer, PeerEvent, Question},
+    runtime::{Absence, Headroom, LeaderRequest, LeaderResponse, Local, PeerEvent},
     storage::MemDisk,
     types::{ClusterId, NodeId, Revision},
 };
@@ -51,15 +52,17 @@ use crate::{
         rng::Rng,
         units::{Address, Micros},
     },
-    check::promises::applied_index,
+    check::invariants::applied_index,
     drivers::host::{Host, Process},
     plan::link::Link,
 };
 
+pub use crate::renamed::net::*;
+
 /// The requests, other than Raft messages, that a member serves for its peers on the simulated network.
 pub trait Served: Send + Sync {
     /// Handles a peer's request that only the leader can serve, such as a lease renewal.
-    fn answer(&self, question: Question) -> Answering;
+    fn answer(&self, request: LeaderRequest) -> ResponseFuture;
     /// Returns the id of the member's cluster and its member list.
     fn cluster(&self) -> (ClusterId, Vec<Member>);
     /// Handles a peer's encoded request about consistency checks or self-repair. The default gives no response.
@@ -70,7 +73,8 @@ pub trait Served: Send + Sync {
     fn read(&self) -> Coming<()> {
         Box::pin(std::future::ready(None))
     }
-    /// Returns the member's `HashKV` checksum at the given revision, and its compact revision. The default gives no response.
+    /// Returns the member's `HashKV` checksum at the given revision, and its compact revision. The default gives no
+    /// response.
     fn hash_kv(&self, _at: Revision) -> Coming<(u32, Revision)> {
         Box::pin(std::future::ready(None))
     }
@@ -80,7 +84,7 @@ pub trait Served: Send + Sync {
 pub type Coming<T> = Pin<Box<dyn Future<Output = Option<T>> + Send>>;
 
 /// A future for the leader's response to a peer request, or for the error with which the request is rejected.
-pub type Answering = Pin<Box<dyn Future<Output = Result<PeerAnswer, Refusal>> + Send>>;
+pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<LeaderResponse, Refusal>> + Send>>;
 
 struct Endpoint {
     process: Process,
@@ -114,7 +118,8 @@ type Peers = Arc<Mutex<KnownPeers>>;
 struct KnownPeers {
     /// The address and port of each peer, as far as this member knows.
     locations: BTreeMap<NodeId, (Address, u16)>,
-    /// The members that were removed from the cluster. If one of them connects, it is rejected and learns of its removal.
+    /// The members that were removed from the cluster. If one of them connects, it is rejected and learns of its
+    /// removal.
     removed: BTreeSet<NodeId>,
 }
 
@@ -177,26 +182,33 @@ struct Inner {
     healed: BTreeMap<(Address, Address), Micros>,
     /// The messages and snapshots that are withheld on each link (from, to) until the link releases them.
     held: BTreeMap<(Address, Address), Vec<Held>>,
-    /// When all links were healed. Traffic sent before that has no more late duplicates, and any delayed part arrives promptly.
+    /// When all links were healed. Traffic sent before that has no more late duplicates, and any delayed part arrives
+    /// promptly.
     calm_from: Option<Micros>,
-    /// For each link (from, to), the time of the last cut that dropped traffic in flight. Anything sent until then is lost.
+    /// For each link (from, to), the time of the last cut that dropped traffic in flight. Anything sent until then is
+    /// lost.
     lost: BTreeMap<(Address, Address), Micros>,
-    /// For each address, the time of the last crash that dropped its traffic in flight. Anything sent from there until then is lost.
+    /// For each address, the time of the last crash that dropped its traffic in flight. Anything sent from there until
+    /// then is lost.
     died: BTreeMap<Address, Micros>,
     /// Whether the cuts and crashes at one instant drop their traffic in flight: the latest random decision.
     in_flight_decision: InFlightDecision,
-    /// A member that is made to appear diverged, and the index above which state hashes in its heartbeats are falsified.
+    /// A member that is made to appear diverged, and the index above which state hashes in its heartbeats are
+    /// falsified.
     apart: Option<(Address, u64)>,
-    /// Checks the invariants of each message that a member sends, given the messages that were delivered to that member.
+    /// Checks the invariants of each message that a member sends, given the messages that were delivered to that
+    /// member.
     observer: Option<Observer>,
     /// Whether members send snapshots in the format of etcd's database file.
     etcd_snapshots: bool,
-    /// When peers notice that the exited process at each address refuses connections. No entry if its whole machine vanished.
+    /// When peers notice that the exited process at each address refuses connections. No entry if its whole machine
+    /// vanished.
     refuses_from: BTreeMap<Address, Micros>,
     leader_priorities: BTreeMap<NodeId, i64>,
     /// The members that have last reported less than ample headroom on their disks.
     short_of_space: BTreeMap<NodeId, Headroom>,
-    /// For each address, the time until which its member had a relay target. It is `Micros::MAX` while the member still has one.
+    /// For each address, the time until which its member had a relay target. It is `Micros::MAX` while the member still
+    /// has one.
     relayed_until: BTreeMap<Address, Micros>,
     /// For each address, the last time at which its member gave up a relay target.
     left_target_at: BTreeMap<Address, Micros>,
@@ -214,7 +226,8 @@ struct InFlightDecision {
 }
 
 impl Inner {
-    /// Returns whether traffic that was sent on this link at the time `sent` has since been dropped by a cut or by its sender's crash.
+    /// Returns whether traffic that was sent on this link at the time `sent` has since been dropped by a cut or by its
+    /// sender's crash.
     fn has_lost(&self, from: Address, to: Address, sent: Micros) -> bool {
         let lost_by_cut = self.lost.get(&(from, to)).is_some_and(|until| sent <= *until);
         let lost_by_crash = self.died.get(&from).is_some_and(|until| sent <= *until);
@@ -278,7 +291,8 @@ impl<H: Host> Net<H> {
         inner.links.get(&(from, to)).copied().unwrap_or(inner.usual)
     }
 
-    /// Applies `change` to the link from one address to another, and drops or releases its traffic in flight accordingly.
+    /// Applies `change` to the link from one address to another, and drops or releases its traffic in flight
+    /// accordingly.
     pub fn set_link(&self, from: Address, to: Address, change: impl FnOnce(&mut Link)) {
         let now = self.host.now();
         let mut inner = self.lock();
@@ -303,7 +317,8 @@ impl<H: Host> Net<H> {
         self.resume_connections(from, to);
     }
 
-    /// Decides at random whether a cut or crash now drops the traffic in flight. All those at one instant share the decision.
+    /// Decides at random whether a cut or crash now drops the traffic in flight. All those at one instant share the
+    /// decision.
     fn drops_in_flight(&self, inner: &mut Inner) -> bool {
         let now = self.host.now();
         if inner.in_flight_decision.at != now {
@@ -338,8 +353,8 @@ impl<H: Host> Net<H> {
         self.arrive(sent, sent + delay, Box::new(arrive));
     }
 
-    /// Returns the arrival time of traffic that was sent at `sent` and scheduled to arrive at `at`. Once the network has healed, delayed
-    /// traffic arrives promptly, as it would when a connection retransmits.
+    /// Returns the arrival time of traffic that was sent at `sent` and scheduled to arrive at `at`. Once the network
+    /// has healed, delayed traffic arrives promptly, as it would when a connection retransmits.
     pub fn due(&self, sent: Micros, at: Micros) -> Micros {
         let inner = self.lock();
         match inner.calm_from {
@@ -348,7 +363,8 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// Runs `act` when traffic that was sent at `sent` arrives: at the time `at`, or earlier if the network heals first.
+    /// Runs `act` when traffic that was sent at `sent` arrives: at the time `at`, or earlier if the network heals
+    /// first.
     fn arrive(&self, sent: Micros, at: Micros, act: Box<dyn FnOnce() + Send>) {
         let poll_at = self.host.now() + POLL_INTERVAL;
         if at <= poll_at {
@@ -373,8 +389,8 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// With the probability `link.echoes`, schedules `arrive` to deliver a duplicate of the current message much later. The duplicate is
-    /// dropped if the network heals first.
+    /// With the probability `link.echoes`, schedules `arrive` to deliver a duplicate of the current message much later.
+    /// The duplicate is dropped if the network heals first.
     fn echo(&self, link: Link, arrive: impl FnOnce(&Self) + Send + 'static) {
         if !self.rng.chance(link.echoes) {
             return;
@@ -395,7 +411,8 @@ impl<H: Host> Net<H> {
         self.lock().usual
     }
 
-    /// Ends all network faults: resets every link to `usual`, which becomes the default, and releases all withheld traffic.
+    /// Ends all network faults: resets every link to `usual`, which becomes the default, and releases all withheld
+    /// traffic.
     pub fn heal(&self, usual: Link) {
         for (from, to) in self.reset_links(usual) {
             self.release(from, to);
@@ -477,8 +494,8 @@ impl<H: Host> Net<H> {
         }
     }
 
-    /// Detaches the process at `address` from the network. At random, either its port refuses connections, or its machine vanishes and its
-    /// traffic in flight is lost.
+    /// Detaches the process at `address` from the network. At random, either its port refuses connections, or its
+    /// machine vanishes and its traffic in flight is lost.
     pub fn close(&self, address: Address) {
         let mut inner = self.lock();
         let endpoint = inner.endpoints.remove(&address);
@@ -513,7 +530,8 @@ impl<H: Host> Net<H> {
         Some(self.delay(link))
     }
 
-    /// Makes `member` appear diverged, by falsifying the state hashes above the index `beyond` in heartbeats to and from it.
+    /// Makes `member` appear diverged, by falsifying the state hashes above the index `beyond` in heartbeats to and
+    /// from it.
     pub fn set_apart(&self, member: Address, beyond: u64) {
         self.lock().apart = Some((member, beyond));
     }

@@ -10,7 +10,9 @@ use std::{
 use kontiki::{
     error::Refusal,
     raft::Message,
-    runtime::{Clock, Headroom, PeerAnswer, PeerCapabilities, PeerEvent, PeerNet, Question, SnapshotForm},
+    runtime::{
+        Clock, Headroom, LeaderRequest, LeaderResponse, PeerCapabilities, PeerEvent, PeerNet, SnapshotForm,
+    },
     server::peer::HttpPeers,
     storage::{Disk, DiskFile, MemDisk, OpenMode},
     types::{Instant, NodeId, Revision},
@@ -21,7 +23,7 @@ use super::{KnownPeers, Net, Peers, transport::Links};
 use crate::{
     base::{
         lock::lock,
-        units::{Address, place_of},
+        units::{Address, parse_peer_url},
     },
     cluster::{clock::SimClock, observer::Observer, probe::Event},
     drivers::host::Host,
@@ -121,7 +123,7 @@ impl<H: Host> PeerNet for SimPeers<H> {
     }
 
     fn add_peer(&self, id: NodeId, urls: Vec<String>) {
-        if let Some(location) = urls.iter().find_map(|url| place_of(url)) {
+        if let Some(location) = urls.iter().find_map(|url| parse_peer_url(url)) {
             let mut known = self.known();
             known.removed.remove(&id);
             known.locations.insert(id, location);
@@ -290,12 +292,12 @@ impl<H: Host> PeerNet for SimPeers<H> {
     async fn ask_with_token(
         &self,
         id: NodeId,
-        question: Question,
+        request: LeaderRequest,
         token: Option<&str>,
-    ) -> Option<Result<PeerAnswer, Refusal>> {
+    ) -> Option<Result<LeaderResponse, Refusal>> {
         match self.http() {
-            Some(http) => http.ask_with_token(id, question, token).await,
-            None => self.net.ask(self.me, self.address(id)?, question).await,
+            Some(http) => http.ask_with_token(id, request, token).await,
+            None => self.net.forward(self.me, self.address(id)?, request).await,
         }
     }
 
@@ -311,7 +313,7 @@ impl<H: Host> PeerNet for SimPeers<H> {
         self.http()?.server_version(id).await
     }
 
-    async fn ask(&self, id: NodeId, question: Question) -> Option<Result<PeerAnswer, Refusal>> {
-        self.ask_with_token(id, question, None).await
+    async fn ask(&self, id: NodeId, request: LeaderRequest) -> Option<Result<LeaderResponse, Refusal>> {
+        self.ask_with_token(id, request, None).await
     }
 }

@@ -149,7 +149,7 @@ impl<H: Host> RelayLink for Link<H> {
         }
         let (reply, replied) = oneshot::channel();
         let request = request.map(|body| self.pipe(*from, self.to, body));
-        net.host.spawn(Process::WORLD, Box::pin(Self::clone(&self).exchange(lane, request, reply)));
+        net.host.spawn(Process::SIMULATOR, Box::pin(Self::clone(&self).exchange(lane, request, reply)));
         Box::pin(async move { replied.await.unwrap_or_else(|_| Err(io::ErrorKind::ConnectionReset.into())) })
     }
 

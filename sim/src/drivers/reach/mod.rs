@@ -131,7 +131,7 @@ impl Rpc {
         raise(items.into_iter().map(|item| (item, Level::Sent)));
     }
 
-    pub fn answered<T>(&self, result: &Result<T, Status>) {
+    pub fn responded<T>(&self, result: &Result<T, Status>) {
         if self.unanswered.is_none() {
             return;
         }

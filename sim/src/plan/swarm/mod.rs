@@ -109,7 +109,7 @@ impl Swarm {
 
     /// Returns the backup scenario for `seed`, in which several clusters share one archive. They have fast disks and
     /// links, and purge their WALs early.
-    pub fn archive_life(&self, seed: u64) -> Scenario {
+    pub fn backup_scenario(&self, seed: u64) -> Scenario {
         let rng = Rng::of(seed, "life's knobs");
         let members = if self.members > 0 { self.members } else { *rng.pick(&[1, 3, 3]) };
         let knobs = ClusterSettings {

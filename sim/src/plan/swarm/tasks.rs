@@ -97,8 +97,8 @@ fn outlive_tokens(rng: &Rng, scenario: &mut Scenario, who: Who, begin: Micros) {
     extend_fault_phase(scenario, at + 3 * ttl);
 }
 
-/// Schedules a lease that is never renewed, and a change of the leader late in its life. Half of the leases last into the
-/// liveness phase, in which their checkpoints are due.
+/// Schedules a lease that is never renewed, and a change of the leader late in its life. Half of the leases last into
+/// the liveness phase, in which their checkpoints are due.
 fn age_a_lease(rng: &Rng, scenario: &mut Scenario, begin: Micros) {
     let plan = &mut scenario.plan;
     let at = plan.calm_from;

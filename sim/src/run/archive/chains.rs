@@ -10,7 +10,7 @@ use super::times::note_clocks;
 use crate::{
     base::units::{Address, Micros},
     check::Exemption,
-    cluster::{bucket::Bucket, world::World},
+    cluster::{bucket::Bucket, simulated::SimCluster},
     drivers::host::Host,
 };
 
@@ -57,15 +57,15 @@ pub(super) fn intact_chains<H: Host>(bucket: &Bucket<H>, timeline: &Timeline) ->
 
 /// Periodically compares the archive with its previous listing, and fails the run if retention has removed a restorable
 /// point too early. Also reports the violations that the simulated store has noticed. Never returns.
-pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) {
+pub(super) async fn watch_removals<H: Host>(cluster: SimCluster<H>, bucket: Bucket<H>) {
     let mut listing = Vec::new();
     let mut removals = 0;
     let mut harms = 0;
     loop {
-        world.host.sleep(REMOVALS_EVERY).await;
+        cluster.host.sleep(REMOVALS_EVERY).await;
         let violations = std::mem::take(&mut bucket.notes().violations);
         for violation in violations {
-            world.fail(violation);
+            cluster.fail(violation);
         }
 
         let earlier = std::mem::replace(&mut listing, list_intact(&bucket));
@@ -80,14 +80,14 @@ pub(super) async fn watch_removals<H: Host>(world: World<H>, bucket: Bucket<H>) 
             continue;
         }
 
-        note_clocks(&world);
+        note_clocks(&cluster);
         let timelines = Catalog::of(&listing).timelines;
         for earlier in Catalog::of(&earlier).timelines {
             let current = timelines.iter().find(|timeline| timeline.id == earlier.id);
-            let needed_from = current.and_then(|current| last_expired(&bucket, current, world.host.now()));
-            world.fail_if(lost_by_removal(&earlier, current, needed_from));
+            let needed_from = current.and_then(|current| last_expired(&bucket, current, cluster.host.now()));
+            cluster.fail_if(lost_by_removal(&earlier, current, needed_from));
             // Retention may remove a gap before the run ends.
-            judge_gaps(&world, &bucket, &earlier, false);
+            judge_gaps(&cluster, &bucket, &earlier, false);
         }
     }
 }
@@ -143,17 +143,22 @@ fn lost_by_removal(
 
 /// Fails the run if a timeline of `bucket`'s cluster has a gap without a legitimate cause, or if the cluster began a
 /// further timeline without one.
-pub(super) fn judge_continuity<H: Host>(world: &World<H>, bucket: &Bucket<H>) {
+pub(super) fn judge_continuity<H: Host>(cluster: &SimCluster<H>, bucket: &Bucket<H>) {
     for (nth, timeline) in intact(bucket).iter().enumerate() {
-        judge_gaps(world, bucket, timeline, nth > 0);
+        judge_gaps(cluster, bucket, timeline, nth > 0);
     }
 }
 
-fn judge_gaps<H: Host>(world: &World<H>, bucket: &Bucket<H>, timeline: &Timeline, follows_another: bool) {
+fn judge_gaps<H: Host>(
+    cluster: &SimCluster<H>,
+    bucket: &Bucket<H>,
+    timeline: &Timeline,
+    follows_another: bool,
+) {
     for finding in explain_gaps(bucket, timeline, follows_another) {
         match finding {
             Ok(exemption) => exemption.count(),
-            Err(violation) => world.fail(violation),
+            Err(violation) => cluster.fail(violation),
         }
     }
 }
@@ -259,7 +264,8 @@ mod tests {
             )
         });
         let left = Catalog::of(&[Listed { name: names[3].clone(), bytes: 0 }]);
-        let excused = [6..=9, 5..=9, 6..=10].map(|gap| were_uploaded(names.iter(), &left.timelines[0], gap));
-        assert_eq!(excused, [true, false, false]);
+        let exempt_members =
+            [6..=9, 5..=9, 6..=10].map(|gap| were_uploaded(names.iter(), &left.timelines[0], gap));
+        assert_eq!(exempt_members, [true, false, false]);
     }
 }

@@ -22,8 +22,8 @@ use crate::{
     cluster::{
         bucket::{Bucket, Record, keys},
         clock::true_time,
+        simulated::{DATA, SimCluster},
         truth::{self, MetaState},
-        world::{DATA, World},
     },
     drivers::host::Host,
     plan::Plan,
@@ -35,31 +35,31 @@ const DAMAGED_DELTAS: usize = 2;
 /// Checks restores from each of the last three chains of `timeline`: to the chain's end, to a random revision, and to
 /// three random times. `stable_since` is the time from which the cluster had no faults.
 pub(super) fn restore_some<H: Host>(
-    world: &World<H>,
+    cluster: &SimCluster<H>,
     plan: &Plan,
     bucket: &Bucket<H>,
     timeline: &Timeline,
     stable_since: Micros,
 ) {
     let rng = Rng::of(plan.seed, "restores");
-    let dated_since = stable_since.max(uploaded_by_lost_until(world, bucket, timeline));
+    let dated_since = stable_since.max(uploaded_by_lost_until(cluster, bucket, timeline));
     for chain in intact_chains(bucket, timeline).iter().rev().take(3) {
         let revision = Revision(rng.between(chain.from.revision.0 as u64, chain.to.revision.0 as u64) as i64);
         let times = [
             UnixMillis(rng.between(chain.from.time.0, chain.to.time.0)),
             true_time(rng.below(plan.calm_from)),
-            true_time(rng.between(stable_since, world.host.now())),
+            true_time(rng.between(stable_since, cluster.host.now())),
         ];
         let revisions = [revision, chain.to.revision].map(Target::Revision);
         for target in revisions.into_iter().chain(times.map(Target::Time)) {
             let wrong = match Restoration::new(bucket, timeline, target) {
-                Ok(restored) => restored.judge(world, bucket).err(),
+                Ok(restored) => restored.judge(cluster, bucket).err(),
                 Err(refusal) if must_succeed(bucket, timeline, target, dated_since) => {
                     Some(refusal.to_string())
                 }
                 Err(_) => None,
             };
-            world.fail_if(wrong.map(|wrong| format!("archive/restore: to {target}: {wrong}")));
+            cluster.fail_if(wrong.map(|wrong| format!("archive/restore: to {target}: {wrong}")));
         }
     }
 }
@@ -67,7 +67,7 @@ pub(super) fn restore_some<H: Host>(
 /// Damages the newest snapshot of `timeline` and its newest deltas, one at a time, and restores to the end. No member
 /// has a chance to notice and repair that. The restore may refuse, but must not succeed with anything wrong or missing.
 pub(super) fn restore_despite_damage<H: Host>(
-    world: &World<H>,
+    cluster: &SimCluster<H>,
     bucket: &Bucket<H>,
     timeline: &Timeline,
 ) -> Result<(), String> {
@@ -76,7 +76,7 @@ pub(super) fn restore_despite_damage<H: Host>(
     for name in deltas.chain(snapshot) {
         let restored = bucket.while_damaged(&name, || Restoration::new(bucket, timeline, Target::End));
         if let Some(Ok(restored)) = restored {
-            let judged = restored.judge(world, bucket);
+            let judged = restored.judge(cluster, bucket);
             judged.map_err(|wrong| format!("archive/restore: to the end, with damage in {name}: {wrong}"))?;
         }
     }
@@ -85,8 +85,12 @@ pub(super) fn restore_despite_damage<H: Host>(
 
 /// Returns the time of the last delta of `timeline` that a permanently lost member uploaded, or 0 if there is none.
 /// Such a member may still receive entries and reach the store, but it can't confirm the times in its deltas.
-fn uploaded_by_lost_until<H: Host>(world: &World<H>, bucket: &Bucket<H>, timeline: &Timeline) -> Micros {
-    let living = world.living();
+fn uploaded_by_lost_until<H: Host>(
+    cluster: &SimCluster<H>,
+    bucket: &Bucket<H>,
+    timeline: &Timeline,
+) -> Micros {
+    let living = cluster.living();
     let notes = bucket.notes();
     let last = timeline.deltas.iter().rfind(|name| {
         notes.writers.get(&name.to_string()).is_some_and(|(member, _)| !living.contains(member))
@@ -167,13 +171,13 @@ impl Restoration {
 
     /// Checks the restored backend against the state that the timeline's cluster had at the target. Returns the
     /// backend's `HashKV`, or a description of the difference.
-    pub fn judge<H: Host>(&self, world: &World<H>, bucket: &Bucket<H>) -> Result<u32, String> {
-        self.judge_by(world, bucket.notes().owner(self.timeline.id))
+    pub fn judge<H: Host>(&self, cluster: &SimCluster<H>, bucket: &Bucket<H>) -> Result<u32, String> {
+        self.judge_by(cluster, bucket.notes().owner(self.timeline.id))
     }
 
     /// Checks the restored backend against the state that the cluster described by `record` had at the target. Returns
     /// the backend's `HashKV`, or a description of the difference.
-    pub fn judge_by<H: Host>(&self, world: &World<H>, record: &Record) -> Result<u32, String> {
+    pub fn judge_by<H: Host>(&self, cluster: &SimCluster<H>, record: &Record) -> Result<u32, String> {
         judge::judged!("archive/restore");
         let at = self.report.at;
         let (revision, hash) = truth::hash_kv(&self.tables)?;
@@ -193,9 +197,9 @@ impl Restoration {
             return Err(format!("at entry {} it has {rest:?}, and the cluster had {had:?}", at.index));
         }
         if let Target::Time(time) = self.target {
-            match times::judge(record, time, &self.report, &rest, world.knobs.drift_ppm)? {
+            match times::judge(record, time, &self.report, &rest, cluster.knobs.drift_ppm)? {
                 Some(exemption) => exemption.count(),
-                None => world.probe.count("archive: time judged"),
+                None => cluster.probe.count("archive: time judged"),
             }
         }
 
@@ -210,7 +214,7 @@ impl Restoration {
     /// write and the revision raised by `bump`. Returns the new cluster's handle to the object store.
     pub fn install<H: Host>(
         &self,
-        new: &World<H>,
+        new: &SimCluster<H>,
         bucket: &Bucket<H>,
         members: Address,
         bump: u64,

@@ -10,8 +10,8 @@ use crate::{
     cluster::{
         bucket::{Record, WrongClock},
         clock::{TRUE_RATE, true_time},
+        simulated::SimCluster,
         truth::MetaState,
-        world::World,
     },
     drivers::host::Host,
 };
@@ -31,9 +31,9 @@ pub(super) fn is_recorded(clock: &WrongClock) -> bool {
 
 /// Stores the largest errors of the members' wall clocks for the archive's oracles, as one error that lasts the whole
 /// run. Only ordinary runs need this; a backup scenario records each error itself.
-pub(super) fn note_clocks<H: Host>(world: &World<H>) {
-    let Some(bucket) = world.bucket() else { return };
-    let (behind_ms, ahead_ms) = world.wall_errors();
+pub(super) fn note_clocks<H: Host>(cluster: &SimCluster<H>) {
+    let Some(bucket) = cluster.bucket() else { return };
+    let (behind_ms, ahead_ms) = cluster.wall_errors();
     if behind_ms + ahead_ms > 0 {
         let clock = WrongClock {
             behind_ms,

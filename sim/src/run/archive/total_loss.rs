@@ -15,7 +15,7 @@ use crate::{
     clients::client::Client,
     cluster::{
         bucket::Bucket,
-        world::{End, World},
+        simulated::{End, SimCluster},
     },
     drivers::host::Host,
     history::{Op, Reply},
@@ -28,13 +28,13 @@ const SERVES_WITHIN: Micros = 90_000_000;
 
 /// Shuts all members down for good, and restores a cluster with the same members and cluster id to a random revision.
 /// Checks that it serves that revision and backs up to the same store. This must be the run's last step.
-pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Plan) {
-    let Some(bucket) = world.bucket() else { return };
+pub(in crate::run) async fn lose_all_disks<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
+    let Some(bucket) = cluster.bucket() else { return };
     let Some(timeline) = intact(&bucket).pop() else { return };
     let Some(chain) = timeline.chains().pop() else { return };
-    for member in world.addresses() {
-        world.give_up(member);
-        world.crash(member, End::Power);
+    for member in cluster.addresses() {
+        cluster.give_up(member);
+        cluster.crash(member, End::Power);
     }
 
     let rng = Rng::of(plan.seed, "disaster");
@@ -44,11 +44,11 @@ pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Pla
         bucket.objects.objects().retain(|_, bytes| !bytes.is_empty());
     }
 
-    let new = world.beside();
+    let new = cluster.beside();
     let target = Target::Revision(revision);
     let restoration = Restoration::new(&bucket, &timeline, target).map_err(|error| error.to_string());
     let installed = restoration.and_then(|restored| {
-        let hash = restored.judge(world, &bucket)?;
+        let hash = restored.judge(cluster, &bucket)?;
         let new_bucket = restored.install(&new, &bucket, plan.knobs.members, 0)?;
         Ok((hash, new_bucket))
     });
@@ -60,19 +60,19 @@ pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Pla
             let serving = serve_and_back_up(&new, &new_bucket, revision, hash, timeline.id.number);
             tokio::select! {
                 biased;
-                wrong = serving => world.fail_if(wrong),
-                () = world.host.sleep(SERVES_WITHIN) => {
-                    world.fail("archive/sealed: a restored cluster does not serve, or does not back up".into());
+                wrong = serving => cluster.fail_if(wrong),
+                () = cluster.host.sleep(SERVES_WITHIN) => {
+                    cluster.fail("archive/sealed: a restored cluster does not serve, or does not back up".into());
                 }
             }
         }
-        Err(failure) => world.fail(format!("archive/restore: to {target}: {failure}")),
+        Err(failure) => cluster.fail(format!("archive/restore: to {target}: {failure}")),
     }
 
-    world.probe.count("archive: all disks lost");
+    cluster.probe.count("archive: all disks lost");
     let violations = std::mem::take(&mut bucket.notes().violations);
     for failure in new.failures().into_iter().chain(violations) {
-        world.fail(failure);
+        cluster.fail(failure);
     }
     new.end();
 }
@@ -81,7 +81,7 @@ pub(in crate::run) async fn lose_all_disks<H: Host>(world: &World<H>, plan: &Pla
 /// with a higher number than `old`. Returns a violation if the hash is not the `expected` one. It has no timeout of its
 /// own.
 async fn serve_and_back_up<H: Host>(
-    new: &World<H>,
+    new: &SimCluster<H>,
     bucket: &Bucket<H>,
     revision: Revision,
     expected: u32,

@@ -10,7 +10,7 @@ use super::{Disaster, Keys, SECOND, SERVES_WITHIN, contents};
 use crate::{
     base::units::{Address, Micros, peer_url},
     check::Exemption,
-    cluster::world::{End, name, recovery::allow_second_force},
+    cluster::simulated::{End, name, recovery::allow_second_force},
     drivers::host::Host,
 };
 
@@ -19,9 +19,9 @@ const REACHES_OUT_FOR: Micros = FORCE_REACH_TIMEOUT.as_secs() * SECOND + SECOND;
 
 impl<H: Host> Disaster<'_, H> {
     pub(super) async fn force(&mut self, survivor: Address) -> Result<(), String> {
-        let world = self.world.clone();
+        let cluster = self.cluster.clone();
         if Exemption::AlreadyDamaged.applies(self.damaged.contains(&survivor))
-            || Exemption::NoForcedCopy.applies(world.is_unadmitted(survivor))
+            || Exemption::NoForcedCopy.applies(cluster.is_unadmitted(survivor))
         {
             return Ok(());
         }
@@ -33,34 +33,34 @@ impl<H: Host> Disaster<'_, H> {
         self.damaged = BTreeSet::new();
         self.forced = Some(survivor);
         self.is_split = false;
-        if let Some(disk) = world.disk(survivor) {
+        if let Some(disk) = cluster.disk(survivor) {
             allow_second_force(&disk);
         }
-        world.set_forced(survivor, true);
-        let others: Vec<_> = world.addresses().into_iter().filter(|member| *member != survivor).collect();
-        if others.iter().any(|member| world.runs(*member)) {
+        cluster.set_forced(survivor, true);
+        let others: Vec<_> = cluster.addresses().into_iter().filter(|member| *member != survivor).collect();
+        if others.iter().any(|member| cluster.runs(*member)) {
             self.force_beside(survivor, &others).await;
         }
         // If the others were down, this is the first start. Otherwise it repeats a force that they have made fail.
-        world.start(survivor);
+        cluster.start(survivor);
         self.removed =
-            world.addresses().into_iter().filter(|member| !world.living().contains(member)).collect();
+            cluster.addresses().into_iter().filter(|member| !cluster.living().contains(member)).collect();
 
-        let mut cluster = BTreeMap::from([(name(survivor), vec![peer_url(survivor)])]);
+        let mut initial_cluster = BTreeMap::from([(name(survivor), vec![peer_url(survivor)])]);
         for member in others {
-            let until = world.host.now() + SERVES_WITHIN;
-            cluster.insert(name(member), vec![peer_url(member)]);
-            world.wipe(member, cluster.clone());
+            let until = cluster.host.now() + SERVES_WITHIN;
+            initial_cluster.insert(name(member), vec![peer_url(member)]);
+            cluster.wipe(member, initial_cluster.clone());
             self.removed.remove(&member);
             while !self.read().await?.contains(&member) {
-                if world.host.now() > until {
+                if cluster.host.now() > until {
                     return Err(format!("disaster/available: member {member} can't join a forced cluster"));
                 }
                 self.end_network_faults_before(until);
                 let add = pb::MemberAddRequest { peer_ur_ls: vec![peer_url(member)], is_learner: false };
                 self.client.call(survivor, add).await;
                 self.start(member);
-                world.host.sleep(SECOND).await;
+                cluster.host.sleep(SECOND).await;
             }
         }
 
@@ -77,56 +77,56 @@ impl<H: Host> Disaster<'_, H> {
     /// Starts `survivor` while the `others` run, and kills those a little later. A force is refused while they have a
     /// leader, so the links to them are cut for as long as the survivor tries to reach them.
     async fn force_beside(&mut self, survivor: Address, others: &[Address]) {
-        let world = self.world.clone();
+        let cluster = self.cluster.clone();
         let set_cut = |cut: bool| {
             for other in others {
-                world.net.set_link(survivor, *other, |link| link.cut = cut);
-                world.net.set_link(*other, survivor, |link| link.cut = cut);
+                cluster.net.set_link(survivor, *other, |link| link.cut = cut);
+                cluster.net.set_link(*other, survivor, |link| link.cut = cut);
             }
         };
-        let was_exempt = world.excused().contains(&survivor);
-        world.allow_exits(survivor);
+        let was_exempt = cluster.exempt_members().contains(&survivor);
+        cluster.allow_exits(survivor);
         set_cut(true);
-        world.start(survivor);
+        cluster.start(survivor);
         // A slow replay keeps the old members in the survivor's member list for a while.
         let replay = self.force_rng.log_between(1_000, 2 * SECOND);
-        if let Some(pace) = world.pace(survivor) {
-            pace.stall_apply_worker(world.host.now() + REACHES_OUT_FOR + replay);
+        if let Some(pace) = cluster.pace(survivor) {
+            pace.stall_apply_worker(cluster.host.now() + REACHES_OUT_FOR + replay);
         }
-        world.host.sleep(REACHES_OUT_FOR).await;
+        cluster.host.sleep(REACHES_OUT_FOR).await;
         set_cut(false);
-        world.host.sleep(replay + SECOND).await;
-        if world.runs(survivor) {
+        cluster.host.sleep(replay + SECOND).await;
+        if cluster.runs(survivor) {
             self.outer.probe.count("disaster: forced member runs beside the others");
         }
 
         for member in others {
-            world.crash(*member, End::Kill);
+            cluster.crash(*member, End::Kill);
         }
         // A response that is still on its way may make the force fail.
-        let until = world.host.now() + 10 * SECOND;
-        while world.runs(survivor) && world.handle(survivor).is_none() && world.host.now() < until {
-            world.host.sleep(SECOND / 10).await;
+        let until = cluster.host.now() + 10 * SECOND;
+        while cluster.runs(survivor) && cluster.handle(survivor).is_none() && cluster.host.now() < until {
+            cluster.host.sleep(SECOND / 10).await;
         }
         if !was_exempt {
-            world.forgive(survivor);
+            cluster.forgive(survivor);
         }
     }
 
     /// Kills `survivor`, and either kills the other members too or lets them accept more writes. Returns the keys of
     /// the writes that were sent while `survivor` was down.
     async fn leave_behind(&mut self, survivor: Address) -> Result<Keys, String> {
-        let all = self.world.addresses();
+        let all = self.cluster.addresses();
         let others_go_on = self.force_rng.chance(500_000)
-            && !Exemption::OthersStopped.applies(self.world.may_fork() || self.read().await? != all);
+            && !Exemption::OthersStopped.applies(self.cluster.may_fork() || self.read().await? != all);
         if !others_go_on {
             for member in all {
-                self.world.crash(member, End::Kill);
+                self.cluster.crash(member, End::Kill);
             }
             return Ok(Keys::new());
         }
         self.outer.probe.count("disaster: forced beside the others");
-        self.world.crash(survivor, End::Kill);
+        self.cluster.crash(survivor, End::Kill);
         let before = self.writes;
         self.work(SECOND).await?;
         Ok((before + 1..=self.writes).map(contents::key).collect())

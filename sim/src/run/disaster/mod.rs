@@ -1,6 +1,6 @@
-//! Disaster runs (`ScenarioOption::Disaster`), whose faults exceed what the cluster can tolerate. Each fault hits a random
-//! number of members, up to all, and none is withheld to preserve a majority. Such a cluster may stop, so the usual
-//! oracles do not apply. These rules are checked instead:
+//! Disaster runs (`ScenarioOption::Disaster`), whose faults exceed what the cluster can tolerate. Each fault hits a
+//! random number of members, up to all, and none is withheld to preserve a majority. Such a cluster may stop, so the
+//! usual oracles do not apply. These rules are checked instead:
 //!
 //! | rule | fails if |
 //! |---|---|
@@ -41,7 +41,7 @@ use crate::{
     cluster::{
         flaw::Flaw,
         probe::Event,
-        world::{DATA, End, World},
+        simulated::{DATA, End, SimCluster},
     },
     drivers::host::Host,
     history::{Op, Outcome, Reply},
@@ -98,10 +98,10 @@ const FAULTS: [Fault; 7] = [
 type Keys = BTreeSet<Bytes>;
 
 struct Disaster<'w, H: Host> {
-    /// The run's top-level `World`, which has the scenario options and collects the violations. The members run in
-    /// `world` instead.
-    outer: &'w World<H>,
-    world: World<H>,
+    /// The run's top-level `SimCluster`, which has the scenario options and collects the violations. The members run in
+    /// `cluster` instead.
+    outer: &'w SimCluster<H>,
+    cluster: SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     /// A separate random generator for the choices around `--force-new-cluster`.
@@ -134,16 +134,16 @@ struct Disaster<'w, H: Host> {
 
 /// Runs a disaster on a separate simulated cluster, instead of the plan's faults and clients. Violations are recorded
 /// in `outer`.
-pub(super) async fn run<H: Host>(outer: &World<H>, plan: &Plan) {
+pub(super) async fn run<H: Host>(outer: &SimCluster<H>, plan: &Plan) {
     let rng = Rng::of(plan.seed, "disaster");
     let is_any = outer.has(ScenarioOption::VariedFaults) && rng.chance(300_000);
     let size = if is_any { rng.between(2, 7) as u32 } else { *rng.pick(&[1, 3, 3, 3, 3, 5]) };
-    let world = outer.unobserved(size);
+    let cluster = outer.unobserved(size);
     let faults: Vec<Fault> = (0..rng.between(1, 3)).map(|_| *rng.pick(&FAULTS)).collect();
     let mut disaster = Disaster {
         outer,
-        client: Client::new(world.clone(), Op::OPERATOR, SECOND),
-        world: world.clone(),
+        client: Client::new(cluster.clone(), Op::OPERATOR, SECOND),
+        cluster: cluster.clone(),
         rng,
         force_rng: Rng::of(plan.seed, "disaster: force"),
         writes: 0,
@@ -161,13 +161,13 @@ pub(super) async fn run<H: Host>(outer: &World<H>, plan: &Plan) {
     if let Err(violation) = disaster.rounds(&faults).await {
         outer.fail(violation);
     }
-    for failure in world.take_failures() {
+    for failure in cluster.take_failures() {
         // A forced member removes the others without any request, so `disaster/removed` replaces this rule.
         if !failure.ends_with("stopped as removed, and nobody had removed it") {
             outer.fail(failure);
         }
     }
-    world.end();
+    cluster.end();
 }
 
 /// Returns the durable offset of the WAL `segment` before its last batch, as recorded in the member's `kontiki-wal-end`
@@ -205,16 +205,16 @@ impl<H: Host> Disaster<'_, H> {
             if let Some(member) = self.read().await?.first()
                 && (self.backup.is_none() || self.rng.chance(300_000))
             {
-                self.backup = self.world.backup(*member);
+                self.backup = self.cluster.backup(*member);
                 self.work(SECOND).await?;
             }
             self.stop_some().await;
             self.work(0).await?;
             self.inject(*self.rng.pick(faults)).await?;
             self.work(self.rng.between(SECOND, 8 * SECOND)).await?;
-            self.unaware.retain(|member| !self.world.take_noticed_loss(*member));
+            self.unaware.retain(|member| !self.cluster.take_noticed_loss(*member));
             self.may_lose_writes |= !self.unaware.is_empty();
-            self.world.allow_fork(self.may_lose_writes || self.may_have_forked);
+            self.cluster.allow_fork(self.may_lose_writes || self.may_have_forked);
             self.stop_some().await;
             for member in self.draw_members() {
                 self.start(member);
@@ -235,7 +235,7 @@ impl<H: Host> Disaster<'_, H> {
 
     /// Returns a random, non-empty subset of the members, which may be all of them.
     fn draw_members(&self) -> Vec<Address> {
-        let mut members = self.world.addresses();
+        let mut members = self.cluster.addresses();
         let all = members.len() as u64;
         members.rotate_left(self.rng.below(all) as usize);
         if self.varies() {
@@ -253,14 +253,14 @@ impl<H: Host> Disaster<'_, H> {
     /// Starts `member` unless it is running. If it had `--force-new-cluster`, the operator sometimes forgets to remove
     /// that flag.
     fn start(&mut self, member: Address) {
-        if self.world.runs(member) {
+        if self.cluster.runs(member) {
             return;
         }
         if self.forced == Some(member) && self.varies() {
             self.note(member, "it restarts with --force-new-cluster".into());
             self.outer.probe.count("disaster: restart with the flag");
             let is_damaged = self.damaged.contains(&member);
-            if Exemption::ForcedAgain.applies(is_damaged || self.world.addresses().len() > 1) {
+            if Exemption::ForcedAgain.applies(is_damaged || self.cluster.addresses().len() > 1) {
                 self.is_split = true;
                 self.forget_acknowledged();
             }
@@ -269,9 +269,9 @@ impl<H: Host> Disaster<'_, H> {
             }
         } else {
             self.forced.take_if(|forced| *forced == member);
-            self.world.set_forced(member, false);
+            self.cluster.set_forced(member, false);
         }
-        self.world.start(member);
+        self.cluster.start(member);
     }
 
     /// Stops requiring that acknowledged writes survive, after a lost disk or a split. From then on the members may
@@ -279,17 +279,17 @@ impl<H: Host> Disaster<'_, H> {
     fn forget_acknowledged(&mut self) {
         self.acknowledged = None;
         self.may_have_forked = true;
-        self.world.allow_fork(true);
-        for member in self.world.addresses() {
-            self.world.allow_exits(member);
+        self.cluster.allow_fork(true);
+        for member in self.cluster.addresses() {
+            self.cluster.allow_exits(member);
         }
     }
 
     async fn stop(&self, member: Address) {
         match self.rng.below(3) {
-            0 => self.world.stop(member, SECOND).await,
-            1 => self.world.crash(member, End::Kill),
-            _ => self.world.crash(member, End::Power),
+            0 => self.cluster.stop(member, SECOND).await,
+            1 => self.cluster.crash(member, End::Kill),
+            _ => self.cluster.crash(member, End::Power),
         }
     }
 
@@ -302,8 +302,8 @@ impl<H: Host> Disaster<'_, H> {
     }
 
     async fn inject(&mut self, fault: Fault) -> Result<(), String> {
-        let world = self.world.clone();
-        let options = self.world.integrity();
+        let cluster = self.cluster.clone();
+        let options = self.cluster.integrity();
         let mut members = self.draw_members();
         let mut is_cold = false;
         match fault {
@@ -331,21 +331,21 @@ impl<H: Host> Disaster<'_, H> {
                 Fault::AppliedLogRots | Fault::LogRots | Fault::LogLosesItsEnd => {
                     self.damage_log(member, fault)
                 }
-                Fault::TablesRot => world.set_flaw(member, Some(Flaw::Unreadable)),
+                Fault::TablesRot => cluster.set_flaw(member, Some(Flaw::Unreadable)),
                 Fault::DiskIsLost | Fault::Forced | Fault::Restored => {
-                    world.lose_disk(member);
+                    cluster.lose_disk(member);
                     if let Some(backup) = self.backup.as_ref()
                         && fault == Fault::Restored
                     {
                         judge::judged!("disaster/restore");
-                        let restored = world.restore_member(member, 1..=world.knobs.members, backup, 0);
+                        let restored = cluster.restore_member(member, 1..=cluster.knobs.members, backup, 0);
                         restored.map_err(|fault| format!("disaster/restore: {fault}"))?;
                     }
                     self.held.remove(&member);
                     self.forget_acknowledged();
                 }
             }
-            world.excuse_from_starting(member);
+            cluster.exempt_from_starting(member);
             self.start(member);
         }
         if fault == Fault::AppliedLogRots {
@@ -360,7 +360,7 @@ impl<H: Host> Disaster<'_, H> {
     /// If the cluster has at least three members and all of them serve, stalls the disks of a random, possibly empty,
     /// minority. Returns whether that condition held.
     async fn freeze_minority(&mut self) -> Result<bool, String> {
-        let all = self.world.addresses().len();
+        let all = self.cluster.addresses().len();
         let all_serve = all > 2 && !self.is_split && self.read().await?.len() == all;
         for member in self.draw_members().into_iter().take((all - 1) / 2) {
             if !all_serve || !self.rng.chance(700_000) {
@@ -368,8 +368,8 @@ impl<H: Host> Disaster<'_, H> {
             }
             self.note(member, "its disk freezes".into());
             self.outer.probe.count("disaster: disk frozen");
-            if let Some(pace) = self.world.pace(member) {
-                pace.stall(self.world.host.now() + 2 * PAUSE_MAX);
+            if let Some(pace) = self.cluster.pace(member) {
+                pace.stall(self.cluster.host.now() + 2 * PAUSE_MAX);
             }
         }
         Ok(all_serve)
@@ -379,13 +379,13 @@ impl<H: Host> Disaster<'_, H> {
     /// `PAUSE_MAX`.
     async fn keep_writing(&mut self) -> Result<(), String> {
         judge::judged!("disaster/pause");
-        let began = self.world.host.now();
+        let began = self.cluster.host.now();
         let mut written = began;
-        while self.world.host.now() < began + 2 * PAUSE_MAX {
-            self.world.host.sleep(SECOND / 2).await;
+        while self.cluster.host.now() < began + 2 * PAUSE_MAX {
+            self.cluster.host.sleep(SECOND / 2).await;
             if self.write().await {
-                written = self.world.host.now();
-            } else if self.world.host.now() > written + PAUSE_MAX {
+                written = self.cluster.host.now();
+            } else if self.cluster.host.now() > written + PAUSE_MAX {
                 return Err("disaster/pause: no write succeeds, for damage that no request has met".into());
             }
         }
@@ -393,8 +393,8 @@ impl<H: Host> Disaster<'_, H> {
     }
 
     fn damage_log(&mut self, member: Address, fault: Fault) {
-        let disk: MemDisk = self.world.disk(member).unwrap_or_default();
-        let mut files = self.world.files(member).into_iter();
+        let disk: MemDisk = self.cluster.disk(member).unwrap_or_default();
+        let mut files = self.cluster.files(member).into_iter();
         let Some(tail) = files.rfind(|path| path.extension().is_some_and(|kind| kind == "wal")) else {
             return;
         };
@@ -422,44 +422,44 @@ impl<H: Host> Disaster<'_, H> {
         let is_marked = durable_offset(&disk, &tail).is_some_and(|durable| (changed as u64) < durable);
         if !is_marked && (fault == Fault::LogLosesItsEnd || from as u64 >= vouched) {
             // A loss that the member has noticed so far was an earlier one.
-            self.world.take_noticed_loss(member);
+            self.cluster.take_noticed_loss(member);
             self.unaware.insert(member);
-            self.world.allow_fork(true);
+            self.cluster.allow_fork(true);
         }
     }
 
     /// Heals the network once the deadline `until` is less than half of `SERVES_WITHIN` away. Snapshot transfers may
     /// keep failing on a faulty network, so availability is required only without such faults.
     fn end_network_faults_before(&self, until: Micros) {
-        if self.world.host.now() + SERVES_WITHIN / 2 > until {
-            self.world.net.heal(self.world.net.usual());
+        if self.cluster.host.now() + SERVES_WITHIN / 2 > until {
+            self.cluster.net.heal(self.cluster.net.usual());
         }
     }
 
     /// Whether a majority of the members has undamaged data. After a split either side may have become the whole
     /// cluster, so then no member may be damaged.
     fn has_majority(&self) -> bool {
-        self.damaged.is_empty() || (!self.is_split && 2 * self.damaged.len() < self.world.addresses().len())
+        self.damaged.is_empty() || (!self.is_split && 2 * self.damaged.len() < self.cluster.addresses().len())
     }
 
     /// Starts all members, and returns whether the cluster accepts a write. It is a violation if it does not although a
     /// majority has undamaged data.
     async fn recover(&mut self) -> Result<bool, String> {
-        let members = self.world.addresses();
+        let members = self.cluster.addresses();
         let must_serve = self.has_majority();
         if must_serve && !self.may_lose_writes {
             judge::judged!("disaster/available");
         }
         let timeout = if must_serve { SERVES_WITHIN } else { 10 * SECOND };
-        let until = self.world.host.now() + timeout;
-        while self.world.host.now() < until {
+        let until = self.cluster.host.now() + timeout;
+        while self.cluster.host.now() < until {
             if must_serve {
                 self.end_network_faults_before(until);
             }
             for member in &members {
                 self.start(*member);
             }
-            self.world.host.sleep(SECOND).await;
+            self.cluster.host.sleep(SECOND).await;
             if self.write().await {
                 self.work(5 * SECOND).await?;
                 return Ok(true);
@@ -481,7 +481,7 @@ impl<H: Host> Disaster<'_, H> {
     /// Writes to the cluster and checks what all members serve, repeatedly for `span` and at least once. Returns the
     /// first violation.
     async fn work(&mut self, span: Micros) -> Result<(), String> {
-        let until = self.world.host.now() + span;
+        let until = self.cluster.host.now() + span;
         loop {
             for _ in 0..self.rng.log_between(1, 8) {
                 if !self.write().await {
@@ -489,17 +489,17 @@ impl<H: Host> Disaster<'_, H> {
                 }
             }
             self.read().await?;
-            if self.world.host.now() >= until {
+            if self.cluster.host.now() >= until {
                 return Ok(());
             }
-            self.world.host.sleep(span / 4).await;
+            self.cluster.host.sleep(span / 4).await;
         }
     }
 
     async fn write(&mut self) -> bool {
-        let mut up = self.world.addresses();
+        let mut up = self.cluster.addresses();
         up.retain(|member| {
-            self.world.handle(*member).is_some_and(|handle| handle.leader().borrow().is_some())
+            self.cluster.handle(*member).is_some_and(|handle| handle.leader().borrow().is_some())
         });
         if up.is_empty() {
             return false;
@@ -524,7 +524,7 @@ impl<H: Host> Disaster<'_, H> {
     /// Reads all keys from each member, and checks them against the disaster rules. Returns the members that served
     /// this linearizable read, or the first violation.
     async fn read(&mut self) -> Result<Vec<Address>, String> {
-        let members = self.world.addresses();
+        let members = self.cluster.addresses();
         let mut serving = Vec::new();
         let all = pb::RangeRequest { key: "k".into(), range_end: "z".into(), ..Default::default() };
         let outcomes = join_all(members.iter().map(|member| self.client.call(*member, all.clone()))).await;
@@ -543,17 +543,17 @@ impl<H: Host> Disaster<'_, H> {
         if self.acknowledged.is_some() && !self.removed.contains(&member) {
             judge::judged!("disaster/removed");
         }
-        if !self.world.living().contains(&member)
+        if !self.cluster.living().contains(&member)
             && !self.removed.contains(&member)
             && !Exemption::LostDisk.applies(self.acknowledged.is_none())
         {
             return Err(format!("disaster/removed: member {member} has exited as removed"));
         }
 
-        if self.world.owes_repair(member) {
+        if self.cluster.owes_repair(member) {
             judge::judged!("disaster/amnesia");
         }
-        if self.world.owes_repair(member) && self.world.handle(member).is_some() {
+        if self.cluster.owes_repair(member) && self.cluster.handle(member).is_some() {
             return Err(format!("disaster/amnesia: member {member} takes part without a repair"));
         }
         Ok(())

@@ -9,7 +9,7 @@ use super::{Disaster, SECOND, SERVES_WITHIN};
 use crate::{
     base::units::{Address, peer_url},
     check::Exemption,
-    cluster::world::{End, name},
+    cluster::simulated::{End, name},
     drivers::host::Host,
     run::liveness::disarm_corrupt_except,
 };
@@ -18,10 +18,10 @@ impl<H: Host> Disaster<'_, H> {
     /// Removes some members, and starts them again with their initial flags, from a backup, or with
     /// `--force-new-cluster`. Checks that they exit, and that the other members keep serving their data.
     pub(super) async fn revive_removed(&mut self) -> Result<(), String> {
-        let world = self.world.clone();
-        let all = self.world.addresses();
+        let cluster = self.cluster.clone();
+        let all = self.cluster.addresses();
         let mut remaining = self.draw_members();
-        self.damaged.retain(|member| world.is_damaged(*member));
+        self.damaged.retain(|member| cluster.is_damaged(*member));
         remaining.retain(|member| !Exemption::AlreadyDamaged.applies(self.damaged.contains(member)));
         // Only a majority of the initial members can bootstrap.
         let remaining_max = if self.rng.chance(800_000) { (all.len() - 1) / 2 } else { all.len() - 1 };
@@ -33,7 +33,7 @@ impl<H: Host> Disaster<'_, H> {
 
         let gone: Vec<Address> = all.iter().copied().filter(|member| !remaining.contains(member)).collect();
         for member in &all {
-            world.set_forced(*member, false);
+            cluster.set_forced(*member, false);
         }
         self.forced = None;
         self.removed.extend(&gone);
@@ -41,7 +41,7 @@ impl<H: Host> Disaster<'_, H> {
         let forces = self.force_rng.chance(400_000)
             && !Exemption::KeepMajority.applies(all.len() < 3 || !self.damaged.is_empty());
         if forces {
-            world.crash(gone[0], End::Kill);
+            cluster.crash(gone[0], End::Kill);
         }
         for member in &gone {
             if !self.remove(*member, remaining[0]).await? {
@@ -49,13 +49,13 @@ impl<H: Host> Disaster<'_, H> {
             }
         }
         for member in &gone {
-            world.crash(*member, End::Kill);
+            cluster.crash(*member, End::Kill);
         }
         self.serve_without(&remaining, &gone).await?;
         if forces {
             self.force_removed(gone[0]);
             self.serve_without(&remaining, &gone).await?;
-            world.set_forced(gone[0], false);
+            cluster.set_forced(gone[0], false);
         }
 
         if self.rng.chance(800_000) {
@@ -70,7 +70,7 @@ impl<H: Host> Disaster<'_, H> {
     /// Starts the removed members in `gone` with `all` as their initial cluster, on empty disks or from the backup, and
     /// lets them run for a while.
     async fn bootstrap_again(&self, gone: &[Address], all: &[Address]) -> Result<(), String> {
-        let world = &self.world;
+        let cluster = &self.cluster;
         let initial_cluster: BTreeMap<_, _> =
             all.iter().map(|member| (name(*member), vec![peer_url(*member)])).collect();
         let backup = match self.backup.clone() {
@@ -79,20 +79,20 @@ impl<H: Host> Disaster<'_, H> {
         };
         for member in gone.iter().copied() {
             self.note(member, "it was removed, and starts with its first flags".into());
-            world.add_slot(member, initial_cluster.clone(), false);
+            cluster.add_slot(member, initial_cluster.clone(), false);
             if let Some(backup) = &backup {
                 judge::judged!("disaster/restore");
-                let restored = world.restore_member(member, 1..=world.knobs.members, backup, 0);
+                let restored = cluster.restore_member(member, 1..=cluster.knobs.members, backup, 0);
                 restored.map_err(|fault| format!("disaster/restore: {fault}"))?;
             }
-            world.allow_exits(member);
-            world.start(member);
+            cluster.allow_exits(member);
+            cluster.start(member);
         }
 
-        world.host.sleep(self.rng.between(0, 10 * SECOND)).await;
+        cluster.host.sleep(self.rng.between(0, 10 * SECOND)).await;
         let have_leader = gone
             .iter()
-            .filter_map(|member| world.handle(*member))
+            .filter_map(|member| cluster.handle(*member))
             .any(|handle| handle.leader().borrow().is_some());
         if have_leader {
             self.outer.probe.count("disaster: removed members form a cluster");
@@ -101,26 +101,28 @@ impl<H: Host> Disaster<'_, H> {
     }
 
     fn force_removed(&self, member: Address) {
-        let world = &self.world;
+        let cluster = &self.cluster;
         self.note(member, "it was removed, and starts with --force-new-cluster".into());
         self.outer.probe.count("disaster: removed member forced");
         Exemption::UnreachedPeers.count();
-        world.net.heal(world.net.usual());
-        world.allow_exits(member);
-        world.set_forced(member, true);
-        world.start(member);
+        cluster.net.heal(cluster.net.usual());
+        cluster.allow_exits(member);
+        cluster.set_forced(member, true);
+        cluster.start(member);
     }
 
     /// Removes `member` by sending requests to the member `through`, until that one no longer lists it. Returns
     /// `Ok(false)` if this times out while members are damaged, since there may be no quorum then.
     async fn remove(&mut self, member: Address, through: Address) -> Result<bool, String> {
-        let world = self.world.clone();
-        let until = self.world.host.now() + SERVES_WITHIN;
-        let id = world.id(member).expect("it has served");
+        let cluster = self.cluster.clone();
+        let until = self.cluster.host.now() + SERVES_WITHIN;
+        let id = cluster.id(member).expect("it has served");
         self.note(member, "it is removed".into());
-        while world.handle(through).is_none_or(|handle| handle.members().iter().any(|listed| listed.id == id))
+        while cluster
+            .handle(through)
+            .is_none_or(|handle| handle.members().iter().any(|listed| listed.id == id))
         {
-            if world.host.now() > until {
+            if cluster.host.now() > until {
                 if Exemption::NoQuorum.applies(!self.damaged.is_empty()) {
                     return Ok(false);
                 }
@@ -128,7 +130,7 @@ impl<H: Host> Disaster<'_, H> {
             }
             self.end_network_faults_before(until);
             self.client.call(through, pb::MemberRemoveRequest { id: id.0 }).await;
-            world.host.sleep(SECOND).await;
+            cluster.host.sleep(SECOND).await;
         }
         Ok(true)
     }
@@ -136,26 +138,26 @@ impl<H: Host> Disaster<'_, H> {
     /// Starts the `remaining` members, and waits until all of them serve and none of the removed members in `gone` is
     /// running. Returns a violation after `SERVES_WITHIN`.
     async fn serve_without(&mut self, remaining: &[Address], gone: &[Address]) -> Result<(), String> {
-        let world = self.world.clone();
-        let until = self.world.host.now() + SERVES_WITHIN;
+        let cluster = self.cluster.clone();
+        let until = self.cluster.host.now() + SERVES_WITHIN;
         let sound: Vec<_> = remaining
             .iter()
             .chain(gone)
             .filter(|member| !self.damaged.contains(member))
-            .filter_map(|member| world.id(*member))
+            .filter_map(|member| cluster.id(*member))
             .collect();
         judge::judged!("disaster/split");
         loop {
             for member in remaining {
-                world.start(*member);
+                cluster.start(*member);
             }
-            world.host.sleep(SECOND).await;
-            disarm_corrupt_except(&world, remaining[0], &sound).await;
-            let running = gone.iter().find(|member| world.runs(**member));
+            cluster.host.sleep(SECOND).await;
+            disarm_corrupt_except(&cluster, remaining[0], &sound).await;
+            let running = gone.iter().find(|member| cluster.runs(**member));
             if running.is_none() && self.write().await && self.read().await?.len() == remaining.len() {
                 return Ok(());
             }
-            if world.host.now() > until {
+            if cluster.host.now() > until {
                 return Err(match running {
                     Some(member) => format!("disaster/split: member {member} was removed, and keeps running"),
                     None => {

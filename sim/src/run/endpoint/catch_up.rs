@@ -29,7 +29,7 @@ const CATCH_UP_MAX: u64 = 30;
 
 impl<H: Host> Check<'_, H> {
     fn watches_of_written_key(&self, member: Address) -> u64 {
-        self.world.record(|history| {
+        self.cluster.record(|history| {
             let mut count = 0;
             for watch in &history.watches {
                 let is_open = watch.member == member && watch.ended.is_none() && watch.cancel.is_none();
@@ -46,7 +46,7 @@ impl<H: Host> Check<'_, H> {
 
     /// Returns the current revision of `member`, or `None` if it is down.
     fn revision_at(&self, member: Address) -> Option<i64> {
-        self.world.handle(member).map(|handle| handle.header().revision.0)
+        self.cluster.handle(member).map(|handle| handle.header().revision.0)
     }
 
     /// Reads the large value at `member` for ever, at most once per election timeout.
@@ -58,7 +58,8 @@ impl<H: Host> Check<'_, H> {
     }
 
     pub(super) async fn member_catches_up(&self) -> Option<()> {
-        let has_bandwidth_limits = self.world.host.has_wire() || !self.world.has(ScenarioOption::Transport);
+        let has_bandwidth_limits =
+            self.cluster.host.has_wire() || !self.cluster.has(ScenarioOption::Transport);
         if !has_bandwidth_limits {
             return None;
         }
@@ -66,11 +67,13 @@ impl<H: Host> Check<'_, H> {
         let value = "v".repeat(VALUE_BYTES);
         self.put(member, "endpoint/read", &value).await?;
         let link_values = LINK_VALUES + VALUES_PER_WATCH * self.watches_of_written_key(member);
-        self.world.net.limit_bandwidth(member, link_values * VALUE_BYTES as u64 * 1_000_000 / self.election);
+        self.cluster
+            .net
+            .limit_bandwidth(member, link_values * VALUE_BYTES as u64 * 1_000_000 / self.election);
 
         let write = async {
             loop {
-                join(self.put(self.leader, WRITTEN_KEY, &value), self.world.host.sleep(self.election / 2))
+                join(self.put(self.leader, WRITTEN_KEY, &value), self.cluster.host.sleep(self.election / 2))
                     .await;
             }
         };

@@ -18,11 +18,11 @@ impl<H: Host> Check<'_, H> {
         }
 
         self.set_links(member, &[self.leader], |link| link.cut = true);
-        let timeout = self.world.host.now() + REQUEST_TIMEOUT + 2 * self.election;
+        let timeout = self.cluster.host.now() + REQUEST_TIMEOUT + 2 * self.election;
         let later = async {
             self.wait(3).await;
             self.put(member, "endpoint/other", "later").await?;
-            Some(self.world.host.now())
+            Some(self.cluster.host.now())
         };
         let (_, written_at) = join(self.put(member, KEY, "lost"), later).await;
         self.heal(member);

@@ -17,7 +17,7 @@ use crate::{
     },
     check::Exemption,
     clients::client::Client,
-    cluster::world::World,
+    cluster::simulated::SimCluster,
     drivers::host::Host,
     history::Outcome,
     plan::{EndpointCheck, Plan, link::Link},
@@ -32,12 +32,12 @@ const CALL_TIMEOUT: Micros = 40_000_000;
 const REQUEST_TIMEOUT: Micros = 5_000_000;
 
 /// Runs the endpoint or overload check `which`, if the cluster is healthy.
-pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, which: EndpointCheck) {
-    let Some((leader, _)) = leader_of_healthy(world) else { return };
-    let voters = world.voters();
+pub(super) async fn examine<H: Host>(cluster: &SimCluster<H>, plan: &Plan, which: EndpointCheck) {
+    let Some((leader, _)) = leader_of_healthy(cluster) else { return };
+    let voters = cluster.voters();
     let check = Check {
-        world,
-        client: Client::new(world.clone(), CLIENT, CALL_TIMEOUT).as_root(),
+        cluster,
+        client: Client::new(cluster.clone(), CLIENT, CALL_TIMEOUT).as_root(),
         rng: Rng::of(plan.seed, &format!("endpoint {which:?}")),
         election: plan.knobs.election(),
         leader,
@@ -58,7 +58,7 @@ pub(super) async fn examine<H: Host>(world: &World<H>, plan: &Plan, which: Endpo
 /// The cluster, client and member roles that the endpoint checks use. Each check is a method, and returns `None` if it
 /// could not finish, as when the cluster fails a call that it needs.
 struct Check<'a, H: Host> {
-    world: &'a World<H>,
+    cluster: &'a SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     /// The cluster's minimum election timeout.
@@ -80,8 +80,8 @@ impl<H: Host> Check<'_, H> {
     /// Applies `change` to the network links between `member` and each of `others`, in both directions.
     fn set_links(&self, member: Address, others: &[Address], change: impl Fn(&mut Link)) {
         for other in others.iter().filter(|other| **other != member) {
-            self.world.net.set_link(member, *other, &change);
-            self.world.net.set_link(*other, member, &change);
+            self.cluster.net.set_link(member, *other, &change);
+            self.cluster.net.set_link(*other, member, &change);
         }
     }
 
@@ -105,14 +105,14 @@ impl<H: Host> Check<'_, H> {
     }
 
     async fn wait(&self, election_timeouts: Micros) {
-        self.world.host.sleep(election_timeouts * self.election).await;
+        self.cluster.host.sleep(election_timeouts * self.election).await;
     }
 
     /// Counts that `rule` was checked. Unless `holds` is true, fails the run with the message from `wrong`.
     fn require(&self, rule: &'static str, holds: bool, wrong: impl FnOnce() -> String) {
         crate::check::judged::count_by_name(rule);
         if !holds {
-            self.world.fail(format!("{rule} at {}: {}", self.world.time(), wrong()));
+            self.cluster.fail(format!("{rule} at {}: {}", self.cluster.time(), wrong()));
         }
     }
 }

@@ -22,8 +22,8 @@ use super::Check;
 use crate::{
     base::units::{Address, Micros},
     check::Exemption,
-    cluster::world::SimHandle,
-    drivers::{host::Host, storm::run_in},
+    cluster::simulated::SimHandle,
+    drivers::{event_loop::run_in, host::Host},
     history::Outcome,
     plan::ScenarioOption,
 };
@@ -64,7 +64,7 @@ impl<H: Host> Check<'_, H> {
     /// Whether the server runs with its production limits. Under `ScenarioOption::Knobs` it does not, so the overload
     /// checks assert nothing, and only the general oracles check their load.
     fn has_shipped_limits(&self) -> bool {
-        !self.world.has(ScenarioOption::Knobs)
+        !self.cluster.has(ScenarioOption::Knobs)
     }
 
     /// Creates the `COMPARED_KEYS` keys that expensive writes compare. Returns the latency of the slowest put, or
@@ -72,9 +72,9 @@ impl<H: Host> Check<'_, H> {
     async fn put_compared_keys(&self, member: Address) -> Option<Micros> {
         let mut slowest = 0;
         for number in 0..COMPARED_KEYS {
-            let start = self.world.host.now();
+            let start = self.cluster.host.now();
             self.put(member, &format!("overload/compared/{number}"), "v").await?;
-            slowest = slowest.max(self.world.host.now() - start);
+            slowest = slowest.max(self.cluster.host.now() - start);
         }
         Some(slowest)
     }
@@ -109,7 +109,7 @@ impl<H: Host> Check<'_, H> {
         });
         let light = async {
             while ended.load(Relaxed) == 0 {
-                self.world.host.sleep(1 + usual / 8).await;
+                self.cluster.host.sleep(1 + usual / 8).await;
             }
             self.put(member, "overload/light", "light").await
         };
@@ -128,17 +128,17 @@ impl<H: Host> Check<'_, H> {
     pub(super) async fn slow_disks_refuse_no_flood(&self, member: Address) -> Option<()> {
         self.put_compared_keys(member).await?;
         for voter in self.voters() {
-            if let Some(pace) = self.world.pace(voter) {
+            if let Some(pace) = self.cluster.pace(voter) {
                 pace.set_sync((SLOW_SYNC, SLOW_SYNC));
             }
         }
-        let began = self.world.host.now();
+        let began = self.cluster.host.now();
         let outcomes =
             join_all((0..LONG_FLOOD_WRITES).map(|number| self.expensive_write(member, number))).await;
 
         // Small limits on proposals and uncommitted bytes reject such a flood by design.
-        let backlog_fits = !self.world.has(ScenarioOption::SmallLimits)
-            && self.world.knobs.tuning.apply_lag_max as usize > LONG_FLOOD_WRITES;
+        let backlog_fits = !self.cluster.has(ScenarioOption::SmallLimits)
+            && self.cluster.knobs.tuning.apply_lag_max as usize > LONG_FLOOD_WRITES;
         if !self.has_shipped_limits() || !backlog_fits {
             return None;
         }
@@ -152,7 +152,8 @@ impl<H: Host> Check<'_, H> {
                 refused += 1;
             }
         }
-        if Exemption::FormerRelayTarget.applies(refused > 0 && self.world.net.has_left_target(member, began))
+        if Exemption::FormerRelayTarget
+            .applies(refused > 0 && self.cluster.net.has_left_target(member, began))
         {
             return Some(());
         }
@@ -167,16 +168,16 @@ impl<H: Host> Check<'_, H> {
     /// Checks that one client that stops reading its responses delays no other client, and stays connected. Then checks
     /// that the member disconnects at least one of several such clients, once they occupy all its buffers.
     pub(super) async fn frozen_readers_delay_no_other(&self, member: Address) -> Option<()> {
-        let knobs = &self.world.knobs;
+        let knobs = &self.cluster.knobs;
         let takes_value = knobs.request_bytes_max > VALUE_BYTES && knobs.quota_bytes == 0;
         if !self.has_shipped_limits() || !takes_value || knobs.auth {
             return None;
         }
 
         self.put(member, "overload/large", &"v".repeat(VALUE_BYTES)).await?;
-        let host = self.world.host.clone();
-        let process = self.world.process(member)?;
-        let handle = self.world.handle(member)?;
+        let host = self.cluster.host.clone();
+        let process = self.cluster.process(member)?;
+        let handle = self.cluster.handle(member)?;
         let reading = async move {
             let readers = Readers { host, services: Grpc::new(handle) };
             let frozen: [Connection; FROZEN_READERS] = Default::default();
@@ -188,7 +189,7 @@ impl<H: Host> Check<'_, H> {
             readers.time_of_a_get().await;
             Ok((alone, beside, [was_evicted, frozen.iter().any(internals::is_evicted)]))
         };
-        let (alone, beside, evicted) = run_in(&self.world.host, process, reading).await.ok()?;
+        let (alone, beside, evicted) = run_in(&self.cluster.host, process, reading).await.ok()?;
 
         let holds = beside < alone + BUFFER_WAIT && evicted == [false, true];
         self.require("overload/frozen-reader", holds, || {

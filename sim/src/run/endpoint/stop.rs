@@ -25,7 +25,7 @@ const KILL_AFTER: Micros = 30_000_000;
 
 impl<H: Host> Check<'_, H> {
     pub(super) async fn stop_delivers_responses(&self) -> Option<()> {
-        if !self.world.host.has_wire() {
+        if !self.cluster.host.has_wire() {
             return None;
         }
         let member = *self.rng.pick(&self.voters());
@@ -38,10 +38,10 @@ impl<H: Host> Check<'_, H> {
             ..Default::default()
         };
         self.client.call(member, list.clone()).await.reply()?;
-        self.world.net.limit_bandwidth(CLIENTS, BYTES_PER_SECOND);
+        self.cluster.net.limit_bandwidth(CLIENTS, BYTES_PER_SECOND);
         let stop = async {
-            self.world.host.sleep(STOP_AFTER).await;
-            self.world.stop(member, KILL_AFTER).await;
+            self.cluster.host.sleep(STOP_AFTER).await;
+            self.cluster.stop(member, KILL_AFTER).await;
         };
         let (listed, ()) = join(self.client.call_once(member, list.into()), stop).await;
         let was_cut = listed == Outcome::Unknown(connection_reset().message().into());

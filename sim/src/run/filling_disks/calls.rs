@@ -45,17 +45,17 @@ impl<H: Host> Filling<'_, H> {
     /// Like [`Self::served`], but makes a new call for each attempt, so that the oracles can tell the attempts apart.
     async fn served_anew(&self, rule: &str, members: &[Address], call: impl Fn() -> Call) -> Checked<Reply> {
         crate::check::judged::count_by_name(rule);
-        let until = self.world.host.now() + SERVES_WITHIN;
+        let until = self.cluster.host.now() + SERVES_WITHIN;
         loop {
             let member = *self.rng.pick(members);
             let call = call();
             let name = call.name();
             match self.client.call(member, call).await {
                 Outcome::Ok(reply) => return Ok(reply),
-                failed if self.world.host.now() >= until => {
+                failed if self.cluster.host.now() >= until => {
                     return Err(format!("{rule}: member {member} still answers a {name} with {failed:?}"));
                 }
-                _ => self.world.host.sleep(POLL_INTERVAL).await,
+                _ => self.cluster.host.sleep(POLL_INTERVAL).await,
             }
         }
     }
@@ -80,7 +80,7 @@ impl<H: Host> Filling<'_, H> {
         let call = if self.rng.chance(300_000) { transaction(put) } else { put.into() };
         let outcome = writer.call(member, call).await;
         if space::is_refusal(&outcome) {
-            self.world.probe.count("space: write refused");
+            self.cluster.probe.count("space: write refused");
         }
         outcome
     }
@@ -96,17 +96,17 @@ impl<H: Host> Filling<'_, H> {
         let delete = pb::DeleteRangeRequest { key: DATA.into(), range_end: DATA_END.into(), prev_kv: false };
         self.served(rule, members, delete).await?;
         // A compaction without a response may have taken effect, so each attempt needs a new revision.
-        let until = self.world.host.now() + SERVES_WITHIN;
+        let until = self.cluster.host.now() + SERVES_WITHIN;
         loop {
             let announced = self.served_anew(rule, members, || self.announce_compaction()).await?;
             let revision = announced.header().map_or(0, |header| header.revision);
             let member = *self.rng.pick(members);
             let outcome = self.client.call(member, pb::CompactionRequest { revision, physical: false }).await;
             if outcome.reply().is_some() {
-                self.world.probe.count("space: compacted while low");
+                self.cluster.probe.count("space: compacted while low");
                 return Ok(());
             }
-            if self.world.host.now() >= until {
+            if self.cluster.host.now() >= until {
                 return Err(format!("{rule}: member {member} still answers a compaction with {outcome:?}"));
             }
         }

@@ -1,5 +1,5 @@
-//! Runs in which the members' disks have a size and fill up (`ScenarioOption::FillingDisks`). They replace the plan's faults and
-//! clients with a few episodes, each of which ends with free space and with every member taking writes.
+//! Runs in which the members' disks have a size and fill up (`ScenarioOption::FillingDisks`). They replace the plan's
+//! faults and clients with a few episodes, each of which ends with free space and with every member taking writes.
 //!
 //! In `own_data` the clients fill the disks, and in `other_program` something else does. The sizes are real, so the
 //! members use their production marks. `check::space` has the rules, and the usual oracles apply too.
@@ -25,8 +25,8 @@ use crate::{
     cluster::{
         knobs::is_memory_small,
         probe::Event,
+        simulated::{End, SimCluster},
         volume::Volume,
-        world::{End, World},
     },
     drivers::host::Host,
     history::{Op, Reply},
@@ -48,7 +48,7 @@ const POLL_INTERVAL: Micros = 100_000;
 type Checked<T = ()> = Result<T, String>;
 
 struct Filling<'w, H: Host> {
-    world: &'w World<H>,
+    cluster: &'w SimCluster<H>,
     client: Client<H>,
     rng: Rng,
     members: Vec<Address>,
@@ -56,46 +56,46 @@ struct Filling<'w, H: Host> {
     lease: i64,
 }
 
-/// Runs the episodes that the seed of `plan` draws. Violations are recorded in `world`.
-pub(super) async fn run<H: Host>(world: &World<H>, plan: &Plan) {
+/// Runs the episodes that the seed of `plan` draws. Violations are recorded in `cluster`.
+pub(super) async fn run<H: Host>(cluster: &SimCluster<H>, plan: &Plan) {
     let mut filling = Filling {
-        world,
-        client: Client::new(world.clone(), Op::OPERATOR, 2 * SECOND),
+        cluster,
+        client: Client::new(cluster.clone(), Op::OPERATOR, 2 * SECOND),
         rng: Rng::of(plan.seed, "filling disks"),
-        members: world.addresses(),
+        members: cluster.addresses(),
         lease: 0,
     };
     let ended = filling.episodes().await;
-    for violation in world.record(|history| space::check(history)) {
-        world.fail(violation.to_string());
+    for violation in cluster.record(|history| space::check(history)) {
+        cluster.fail(violation.to_string());
     }
     if let Err(violation) = &ended {
-        world.fail(violation.clone());
+        cluster.fail(violation.clone());
     }
 
-    let plan = Plan { calm_from: world.host.now(), ..plan.clone() };
+    let plan = Plan { calm_from: cluster.host.now(), ..plan.clone() };
     if ended.is_ok() {
-        prove_alive(world, &plan).await;
-        convergence::are_done(world).await;
-        query_final_state(world).await;
-        world.host.sleep(2 * SECOND).await;
+        prove_alive(cluster, &plan).await;
+        convergence::are_done(cluster).await;
+        query_final_state(cluster).await;
+        cluster.host.sleep(2 * SECOND).await;
     }
-    let mut settings = settings::for_run(world, &plan, 0, world.host.now());
+    let mut settings = settings::for_run(cluster, &plan, 0, cluster.host.now());
     if ended.is_err() {
         settings.calm_from = None;
     }
-    world.record(|history| history.settings = settings);
+    cluster.record(|history| history.settings = settings);
 }
 
 impl<H: Host> Filling<'_, H> {
     async fn episodes(&mut self) -> Checked {
         // A drawn memory budget may shorten the log, and is known only once the members have started.
         let is_small =
-            self.keeps_long_log() && !self.world.has(ScenarioOption::Knobs) && self.rng.chance(400_000);
+            self.keeps_long_log() && !self.cluster.has(ScenarioOption::Knobs) && self.rng.chance(400_000);
         let size = if is_small { self.rng.between(26 * MIB, 28 * MIB) } else { 1_024 * MIB };
         for member in &self.members {
-            self.world.set_disk_size(*member, size);
-            self.world.start(*member);
+            self.cluster.set_disk_size(*member, size);
+            self.cluster.start(*member);
         }
         let grant = pb::LeaseGrantRequest { ttl: 100_000, id: 0 };
         if let Reply::LeaseGrant(granted) = self.served("space/quorum", &self.members, grant).await? {
@@ -113,7 +113,7 @@ impl<H: Host> Filling<'_, H> {
             self.free_space().await;
             self.all_take_writes().await?;
             // A member may have taken that write before it has measured its space again.
-            self.world.host.sleep(MEASURED_WITHIN).await;
+            self.cluster.host.sleep(MEASURED_WITHIN).await;
         }
         self.client.call(self.members[0], pb::LeaseRevokeRequest { id: self.lease }).await;
         Ok(())
@@ -122,14 +122,14 @@ impl<H: Host> Filling<'_, H> {
     /// Takes the other program's files off all disks. Sometimes each member but one is down meanwhile, as when an
     /// operator enlarges its disk.
     async fn free_space(&self) {
-        let restarts = self.world.has(ScenarioOption::VariedFaults) && self.rng.chance(400_000);
+        let restarts = self.cluster.has(ScenarioOption::VariedFaults) && self.rng.chance(400_000);
         if restarts {
-            self.world.probe.count("space: freed while members are down");
+            self.cluster.probe.count("space: freed while members are down");
             let running = *self.rng.pick(&self.members);
             for member in self.members.iter().copied().filter(|member| *member != running) {
                 self.take_down(member).await;
                 self.volume(member).free();
-                self.world.start(member);
+                self.cluster.start(member);
             }
         }
         for member in &self.members {
@@ -141,13 +141,13 @@ impl<H: Host> Filling<'_, H> {
     /// Returns whether a member that lags can catch up from the leader's log. A leader that is low on space may be
     /// unable to write a snapshot for it.
     fn keeps_long_log(&self) -> bool {
-        self.world.knobs.catchup_entries >= 1_000 && !is_memory_small()
+        self.cluster.knobs.catchup_entries >= 1_000 && !is_memory_small()
     }
 
     /// Checks that every member takes a write again, and then serves all keys.
     async fn all_take_writes(&self) -> Checked {
         // A crash may have left a connection half open, which TCP keepalive would notice only after the time limit.
-        self.world.net.heal(self.world.knobs.link);
+        self.cluster.net.heal(self.cluster.knobs.link);
         for member in &self.members {
             self.write_at("space/resume", &[*member]).await?;
             self.served("space/resume", &[*member], calls::read_all()).await?;
@@ -169,35 +169,35 @@ impl<H: Host> Filling<'_, H> {
     }
 
     fn missing_stream(&self) -> Option<String> {
-        let (from, to) = self.world.net.missing_stream(&self.members)?;
+        let (from, to) = self.cluster.net.missing_stream(&self.members)?;
         Some(format!("space/resume: member {from} has no stream to member {to}"))
     }
 
     fn volume(&self, member: Address) -> Volume {
-        self.world.volume(member).expect("each disk has been given a size")
+        self.cluster.volume(member).expect("each disk has been given a size")
     }
 
     fn note(&self, member: Address, text: String) {
-        self.world.probe.event(|| Event::Fault { member, text });
+        self.cluster.probe.event(|| Event::Fault { member, text });
     }
 
     /// Ends the process of `member` by a shutdown, a kill or a power loss.
     async fn take_down(&self, member: Address) {
         match self.rng.below(3) {
-            0 => self.world.stop(member, 5 * SECOND).await,
-            1 => self.world.crash(member, End::Kill),
-            _ => self.world.crash(member, End::Power),
+            0 => self.cluster.stop(member, 5 * SECOND).await,
+            1 => self.cluster.crash(member, End::Kill),
+            _ => self.cluster.crash(member, End::Power),
         }
     }
 
     /// Waits until `violation` returns `None`. Fails with its last result if that takes too long.
     async fn soon(&self, violation: impl Fn() -> Option<String>) -> Checked {
-        let until = self.world.host.now() + REACTS_WITHIN;
+        let until = self.cluster.host.now() + REACTS_WITHIN;
         while let Some(violation) = violation() {
-            if self.world.host.now() >= until {
+            if self.cluster.host.now() >= until {
                 return Err(violation);
             }
-            self.world.host.sleep(POLL_INTERVAL).await;
+            self.cluster.host.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }

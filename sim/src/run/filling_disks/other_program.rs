@@ -11,7 +11,7 @@ use crate::{
     base::units::{Address, Micros},
     check::space::{self, FULL_BYTES},
     clients::client::Client,
-    cluster::world::DATA,
+    cluster::simulated::DATA,
     drivers::host::Host,
 };
 
@@ -61,9 +61,9 @@ impl<H: Host> Filling<'_, H> {
             }
             return Ok(());
         }
-        self.soon(|| space::leader_has_room(self.world.leader(), &not_full)).await?;
+        self.soon(|| space::leader_has_space(self.cluster.leader(), &not_full)).await?;
         self.take_writes("space/quorum", &fill.quorum).await?;
-        self.world.probe.count("space: a quorum with room took writes");
+        self.cluster.probe.count("space: a quorum with room took writes");
         Ok(())
     }
 
@@ -74,7 +74,7 @@ impl<H: Host> Filling<'_, H> {
     fn draw_fill(&self) -> Fill {
         let mut members = self.members.clone();
         let leader_position =
-            self.world.leader().and_then(|leader| members.iter().position(|member| *member == leader));
+            self.cluster.leader().and_then(|leader| members.iter().position(|member| *member == leader));
         let first = match leader_position {
             Some(position) if self.rng.chance(400_000) => position,
             _ => self.rng.below(members.len() as u64) as usize,
@@ -95,7 +95,7 @@ impl<H: Host> Filling<'_, H> {
                 free_bytes = self.draw_free_bytes();
             }
         }
-        Fill { victims, quorum, until: self.world.host.now() + self.rng.between(6 * SECOND, 10 * SECOND) }
+        Fill { victims, quorum, until: self.cluster.host.now() + self.rng.between(6 * SECOND, 10 * SECOND) }
     }
 
     fn draw_free_bytes(&self) -> u64 {
@@ -109,11 +109,11 @@ impl<H: Host> Filling<'_, H> {
     }
 
     async fn write_during(&self, fill: &Fill, number: u32) -> Checked {
-        let writer = Client::new(self.world.clone(), number, 2 * SECOND);
+        let writer = Client::new(self.cluster.clone(), number, 2 * SECOND);
         let bytes_max = self.rng.log_between(64, 32 << 10);
-        while self.world.host.now() < fill.until {
+        while self.cluster.host.now() < fill.until {
             self.write_anywhere(fill, &writer, self.rng.below(bytes_max)).await?;
-            self.world.host.sleep(self.rng.below(400_000)).await;
+            self.cluster.host.sleep(self.rng.below(400_000)).await;
         }
         Ok(())
     }
@@ -128,9 +128,9 @@ impl<H: Host> Filling<'_, H> {
     }
 
     async fn fill_disk(&self, fill: &Fill, victim: Address) -> Checked {
-        let world = self.world;
+        let cluster = self.cluster;
         let free_bytes = fill.victims[&victim];
-        world.host.sleep(self.rng.below(2 * SECOND)).await;
+        cluster.host.sleep(self.rng.below(2 * SECOND)).await;
         match self.rng.below(4) {
             0 => {
                 self.fill_slowly(victim, free_bytes).await;
@@ -142,37 +142,37 @@ impl<H: Host> Filling<'_, H> {
                 self.start_on_filled_disk(victim, free_bytes).await?;
             }
             _ => {
-                world.probe.count("space: disk filled at once");
+                cluster.probe.count("space: disk filled at once");
                 self.leave_free_bytes(fill, victim);
                 // These writes may need a new WAL segment before the member has measured its space again.
-                let writer = Client::new(world.clone(), 100 + victim, SECOND);
+                let writer = Client::new(cluster.clone(), 100 + victim, SECOND);
                 for _ in 0..self.rng.below(4) {
                     self.write_anywhere(fill, &writer, 64 << 10).await?;
                 }
             }
         }
         if self.rng.chance(300_000) {
-            world.host.sleep(self.rng.below(2 * SECOND)).await;
+            cluster.host.sleep(self.rng.below(2 * SECOND)).await;
             self.take_down(victim).await;
             self.start_on_filled_disk(victim, free_bytes).await?;
         }
         // A program that keeps writing also takes the space that the member frees.
         let keeps_writing = self.rng.chance(500_000);
-        while world.host.now() < fill.until {
+        while cluster.host.now() < fill.until {
             if keeps_writing {
                 self.volume(victim).fill_to(free_bytes);
             }
-            world.host.sleep(POLL_INTERVAL).await;
+            cluster.host.sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
 
     async fn fill_slowly(&self, victim: Address, free_bytes: u64) {
-        self.world.probe.count("space: disk filled slowly");
+        self.cluster.probe.count("space: disk filled slowly");
         let steps = self.rng.between(10, 40);
         for steps_left in (1..=steps).rev() {
             self.volume(victim).fill_to(free_bytes + (SLOW_FILL_FROM - free_bytes) * steps_left / steps);
-            self.world.host.sleep(POLL_INTERVAL).await;
+            self.cluster.host.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -181,9 +181,9 @@ impl<H: Host> Filling<'_, H> {
         self.volume(victim).fill_to(free_bytes);
         self.note(victim, format!("another program leaves {free_bytes} bytes free"));
         if free_bytes < FULL_BYTES {
-            self.world.probe.count("space: disk full");
-            if self.world.leader() == Some(victim) && !fill.quorum.is_empty() {
-                self.world.probe.count("space: leader full beside a quorum with room");
+            self.cluster.probe.count("space: disk full");
+            if self.cluster.leader() == Some(victim) && !fill.quorum.is_empty() {
+                self.cluster.probe.count("space: leader full beside a quorum with room");
             }
         }
     }
@@ -191,20 +191,20 @@ impl<H: Host> Filling<'_, H> {
     async fn start_on_filled_disk(&self, member: Address, free_bytes: u64) -> Checked {
         let must_start =
             free_bytes >= ONLY_LOW_BYTES || self.reserved_bytes(member) >= SUFFICIENT_RESERVE_BYTES;
-        self.world.start(member);
+        self.cluster.start(member);
         if !must_start {
-            self.world.probe.count("space: start on a full disk without a reserve");
+            self.cluster.probe.count("space: start on a full disk without a reserve");
             return Ok(());
         }
-        self.soon(|| space::has_started(member, self.world.handle(member).is_some())).await?;
+        self.soon(|| space::has_started(member, self.cluster.handle(member).is_some())).await?;
         if free_bytes < FULL_BYTES {
-            self.world.probe.count("space: start on a full disk");
+            self.cluster.probe.count("space: start on a full disk");
         }
         Ok(())
     }
 
     fn reserved_bytes(&self, member: Address) -> u64 {
-        let Some(disk) = self.world.disk(member) else { return 0 };
+        let Some(disk) = self.cluster.disk(member) else { return 0 };
         let reserve = disk.open(&Path::new(DATA).join("member/kontiki-reserve"), OpenMode::Read);
         reserve.and_then(|file| file.len()).unwrap_or(0)
     }

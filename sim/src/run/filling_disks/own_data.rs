@@ -14,22 +14,22 @@ const PAUSE_AFTER_FAILURE: Micros = SECOND / 2;
 impl<H: Host> Filling<'_, H> {
     pub(super) async fn clients_fill_the_disks(&self) -> Checked {
         // The members create their reserve files in their first second.
-        self.world.host.sleep(2 * SECOND).await;
+        self.cluster.host.sleep(2 * SECOND).await;
         let free_bytes = self.rng.between(26 * MIB, 28 * MIB);
         for member in &self.members {
             self.volume(*member).fill_to(free_bytes);
         }
-        self.world.host.sleep(MEASURED_WITHIN).await;
+        self.cluster.host.sleep(MEASURED_WITHIN).await;
         self.note(0, "clients fill the disks".into());
-        self.world.probe.count("space: clients fill the disks");
+        self.cluster.probe.count("space: clients fill the disks");
         let writers = self.rng.log_between(1, 64) as u32;
         let pause_max = *self.rng.pick(&[0, 10_000, 100_000]);
         try_join_all((1..=writers).map(|number| self.write_until_refused(number, pause_max))).await?;
         if self.rng.chance(400_000) {
             let member = *self.rng.pick(&self.members);
             self.take_down(member).await;
-            self.world.start(member);
-            self.world.probe.count("space: start on a low disk");
+            self.cluster.start(member);
+            self.cluster.probe.count("space: start on a low disk");
             // A member that has just started must not let clients use up the rest.
             self.write_until_refused(1, 0).await?;
         }
@@ -39,7 +39,7 @@ impl<H: Host> Filling<'_, H> {
     }
 
     async fn write_until_refused(&self, number: u32, pause_max: Micros) -> Checked {
-        let writer = Client::new(self.world.clone(), number, 10 * SECOND);
+        let writer = Client::new(self.cluster.clone(), number, 10 * SECOND);
         let mut failures = 0;
         while failures < FAILURES_MAX {
             let member = *self.rng.pick(&self.members);
@@ -47,10 +47,10 @@ impl<H: Host> Filling<'_, H> {
             self.none_is_full()?;
             if outcome.reply().is_some() {
                 failures = 0;
-                self.world.host.sleep(self.rng.below(pause_max)).await;
+                self.cluster.host.sleep(self.rng.below(pause_max)).await;
             } else {
                 failures += 1;
-                self.world.host.sleep(PAUSE_AFTER_FAILURE).await;
+                self.cluster.host.sleep(PAUSE_AFTER_FAILURE).await;
             }
         }
         Ok(())

@@ -3,7 +3,7 @@
 
 /// A kind of simulation, as selected by `--worlds`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
-pub(super) enum Worlds {
+pub(super) enum RunKind {
     /// All kinds, each with a fixed share of the seeds.
     Mixed,
     /// Very short runs that exercise MVCC, watches, leases and auth, and spend little time on consensus.
@@ -33,24 +33,24 @@ pub(super) enum Worlds {
 /// The seeds of each kind of simulation, as (kind, period, remainder). A seed belongs to the first kind with
 /// `seed % period == remainder`, or else to `Dense`. The periods give each kind the share of CPU time that
 /// `docs/reference/simulator.md` states and `sim run` prints.
-const MIX: [(Worlds, u64, u64); 9] = [
-    (Worlds::PowerLosses, 1_024, 509),
-    (Worlds::Lives, 64, 45),
-    (Worlds::Explored, 512, 381),
-    (Worlds::FillingDisks, 64, 13),
-    (Worlds::Managed, 64, 29),
-    (Worlds::Disasters, 32, 31),
-    (Worlds::Large, 64, 0),
-    (Worlds::Tiny, 8, 4),
-    (Worlds::Consensus, 4, 2),
+const MIX: [(RunKind, u64, u64); 9] = [
+    (RunKind::PowerLosses, 1_024, 509),
+    (RunKind::Lives, 64, 45),
+    (RunKind::Explored, 512, 381),
+    (RunKind::FillingDisks, 64, 13),
+    (RunKind::Managed, 64, 29),
+    (RunKind::Disasters, 32, 31),
+    (RunKind::Large, 64, 0),
+    (RunKind::Tiny, 8, 4),
+    (RunKind::Consensus, 4, 2),
 ];
 
 /// The seeds of each kind of simulation on the madsim driver, as (kind, period, remainder). The remaining seeds are
 /// `Tiny` rather than `Dense`, because this driver adds the network stack, which a dense run hardly uses.
-const MIX_ON_MADSIM: [(Worlds, u64, u64); 3] =
-    [(Worlds::Disasters, 32, 31), (Worlds::Large, 8, 0), (Worlds::Tiny, 1, 0)];
+const MIX_ON_MADSIM: [(RunKind, u64, u64); 3] =
+    [(RunKind::Disasters, 32, 31), (RunKind::Large, 8, 0), (RunKind::Tiny, 1, 0)];
 
-impl Worlds {
+impl RunKind {
     /// Returns the kind of simulation that `seed` has under `--worlds mixed`, and the seed's index among the seeds of
     /// that kind. Kinds that `is_possible` rejects are skipped.
     pub fn of_mixed(seed: u64, on_madsim: bool, is_possible: impl Fn(Self) -> bool) -> (Self, u64) {
@@ -76,7 +76,7 @@ mod tests {
     #[test]
     fn each_kind_gets_its_full_share_of_seeds() {
         for (kind, period, _) in MIX {
-            let seeds = (0..4_096).filter(|seed| Worlds::of_mixed(*seed, false, |_| true).0 == kind);
+            let seeds = (0..4_096).filter(|seed| RunKind::of_mixed(*seed, false, |_| true).0 == kind);
             assert_eq!(seeds.count() as u64, 4_096 / period, "{kind:?}");
         }
     }

@@ -19,7 +19,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 
 use super::{
     judged::RuleTotals,
-    mix::Worlds,
+    mix::RunKind,
     own_thread::on_own_thread,
     source::{Driver, Source, SwarmArguments},
     text,
@@ -123,9 +123,9 @@ pub fn alone(driver: Driver, scenario: &Scenario, keep_trace: bool) -> anyhow::R
     );
     let scenario = scenario.clone();
     on_own_thread(scenario.plan.seed, move || match driver {
-        Driver::Storm => crate::run::storm_scenario(&scenario, keep_trace),
+        Driver::Storm => crate::run::scenario_on_event_loop(&scenario, keep_trace),
         #[cfg(madsim)]
-        Driver::Whole => crate::run::whole_scenario(&scenario, keep_trace),
+        Driver::Whole => crate::run::scenario_on_madsim(&scenario, keep_trace),
         #[cfg(not(madsim))]
         Driver::Whole => Verdict::default(),
     })
@@ -213,7 +213,7 @@ struct Totals {
     simulated: Duration,
     ran: Duration,
     judged: Duration,
-    kinds: BTreeMap<Worlds, KindTotals>,
+    kinds: BTreeMap<RunKind, KindTotals>,
     counts: BTreeMap<String, u64>,
     exemptions: BTreeMap<Exemption, u64>,
     rules: RuleTotals,
@@ -236,7 +236,7 @@ struct KindTotals {
 }
 
 impl Totals {
-    fn add(&mut self, seed: u64, kind: Worlds, mut verdict: Verdict) {
+    fn add(&mut self, seed: u64, kind: RunKind, mut verdict: Verdict) {
         let (run_time, oracle_time) = verdict.took;
         let (judged_revisions, revisions) = verdict.judged;
         let kind_totals = self.kinds.entry(kind).or_default();

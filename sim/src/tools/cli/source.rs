@@ -8,7 +8,7 @@ use std::{
 
 use anyhow::Context;
 
-use super::{mix::Worlds, trial::Trial};
+use super::{mix::RunKind, trial::Trial};
 use crate::{
     base::rng::Rng,
     plan::{
@@ -28,7 +28,7 @@ pub enum Driver {
     Whole,
 }
 
-/// The maximum number of runs in the short coverage-guided search of one `Worlds::Explored` seed.
+/// The maximum number of runs in the short coverage-guided search of one `RunKind::Explored` seed.
 const EXPLORED_RUNS: usize = 12;
 
 /// The options that determine which plan a seed generates, and which driver runs it.
@@ -38,8 +38,8 @@ pub struct SwarmArguments {
     #[arg(long, value_enum, default_value_t = Driver::Storm)]
     driver: Driver,
     /// The kind of run to generate from each seed.
-    #[arg(long, value_enum, default_value_t = Worlds::Mixed, value_name = "KIND")]
-    worlds: Worlds,
+    #[arg(long, value_enum, default_value_t = RunKind::Mixed, value_name = "KIND")]
+    worlds: RunKind,
     /// Maximum length of the fault phase, in virtual seconds.
     #[arg(long, default_value_t = 40, value_name = "SECONDS")]
     stormy: u64,
@@ -66,7 +66,7 @@ impl Default for SwarmArguments {
     fn default() -> Self {
         Self {
             driver: Driver::Storm,
-            worlds: Worlds::Mixed,
+            worlds: RunKind::Mixed,
             stormy: 40,
             steps: 1_000,
             members: 0,
@@ -83,19 +83,19 @@ impl SwarmArguments {
     }
 
     /// Checks that simulations of `kind` are compatible with the other options. The error explains the conflict.
-    fn is_possible(&self, kind: Worlds) -> Result<(), &'static str> {
+    fn is_possible(&self, kind: RunKind) -> Result<(), &'static str> {
         let is_fixed = self.fair_weather || self.members > 0;
         match kind {
-            Worlds::Disasters | Worlds::Managed | Worlds::Explored | Worlds::PowerLosses if is_fixed => {
+            RunKind::Disasters | RunKind::Managed | RunKind::Explored | RunKind::PowerLosses if is_fixed => {
                 Err("this kind of run draws its members and faults: omit --members and --fair-weather")
             }
-            Worlds::FillingDisks if self.fair_weather => {
+            RunKind::FillingDisks if self.fair_weather => {
                 Err("this kind of run draws its faults: omit --fair-weather")
             }
-            Worlds::Lives if is_fixed && self.worlds == Worlds::Mixed => {
+            RunKind::Lives if is_fixed && self.worlds == RunKind::Mixed => {
                 Err("backup scenarios draw their own faults")
             }
-            Worlds::Lives | Worlds::Managed | Worlds::Explored | Worlds::PowerLosses
+            RunKind::Lives | RunKind::Managed | RunKind::Explored | RunKind::PowerLosses
                 if self.driver != Driver::Storm =>
             {
                 Err("this kind of run needs the event-loop driver: use --driver storm")
@@ -105,16 +105,16 @@ impl SwarmArguments {
     }
 
     /// Returns the kind of simulation that `seed` generates, and the seed's index among the seeds of that kind.
-    pub(super) fn kind(&self, seed: u64) -> (Worlds, u64) {
+    pub(super) fn kind(&self, seed: u64) -> (RunKind, u64) {
         match self.worlds {
-            Worlds::Mixed => {
-                Worlds::of_mixed(seed, self.driver == Driver::Whole, |kind| self.is_possible(kind).is_ok())
+            RunKind::Mixed => {
+                RunKind::of_mixed(seed, self.driver == Driver::Whole, |kind| self.is_possible(kind).is_ok())
             }
             kind => (kind, seed),
         }
     }
 
-    /// Returns the scenario to run for `seed`, and the CPU time spent on finding it. For a `Worlds::Explored` seed,
+    /// Returns the scenario to run for `seed`, and the CPU time spent on finding it. For a `RunKind::Explored` seed,
     /// this runs a short search, and returns the first plan that fails, or else the last mutation. Other seeds need no
     /// search.
     pub(super) fn explored(&self, seed: u64) -> anyhow::Result<(Scenario, Duration)> {
@@ -124,7 +124,7 @@ impl SwarmArguments {
         let mut corpus = Corpus::default();
         let rng = Rng::of(seed, "explore");
         let (kind, _) = self.kind(seed);
-        if kind == Worlds::Explored {
+        if kind == RunKind::Explored {
             for _ in 0..EXPLORED_RUNS {
                 let trial = Trial::of(&scenario)?;
                 cpu += trial.cpu();
@@ -142,16 +142,16 @@ impl SwarmArguments {
     pub fn scenario(&self, seed: u64) -> Scenario {
         let swarm = self.swarm();
         let mut scenario = match self.kind(seed) {
-            (Worlds::Mixed | Worlds::Dense, _) => swarm.enrich(swarm.dense(seed)),
-            (Worlds::Consensus, _) => swarm.enrich(swarm.consensus(seed)),
-            (Worlds::Tiny | Worlds::Explored, _) => swarm.enrich(swarm.tiny(seed)),
-            (Worlds::Large, _) => swarm.enrich(Scenario::drawn(swarm.plan(seed))),
-            (Worlds::Disasters, _) => swarm.disaster(seed),
-            (Worlds::FillingDisks, _) => swarm.filling_disks(seed),
-            (Worlds::Managed, _) => Scenario::new(swarm.empty(seed), [ScenarioOption::Managed]),
-            (Worlds::PowerLosses, index) => swarm.power_losses(seed, index),
-            (Worlds::Lives, _) => {
-                let mut backup = swarm.archive_life(seed);
+            (RunKind::Mixed | RunKind::Dense, _) => swarm.enrich(swarm.dense(seed)),
+            (RunKind::Consensus, _) => swarm.enrich(swarm.consensus(seed)),
+            (RunKind::Tiny | RunKind::Explored, _) => swarm.enrich(swarm.tiny(seed)),
+            (RunKind::Large, _) => swarm.enrich(Scenario::drawn(swarm.plan(seed))),
+            (RunKind::Disasters, _) => swarm.disaster(seed),
+            (RunKind::FillingDisks, _) => swarm.filling_disks(seed),
+            (RunKind::Managed, _) => Scenario::new(swarm.empty(seed), [ScenarioOption::Managed]),
+            (RunKind::PowerLosses, index) => swarm.power_losses(seed, index),
+            (RunKind::Lives, _) => {
+                let mut backup = swarm.backup_scenario(seed);
                 backup.extras.extend([
                     ScenarioOption::Audits,
                     ScenarioOption::WholeApi,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::own_thread::on_own_thread;
 use crate::{
     plan::Scenario,
-    run::{Verdict, storm_with_history},
+    run::{Verdict, on_event_loop_with_history},
     tools::explore::{Corpus, cost, features},
 };
 
@@ -20,7 +20,7 @@ pub(super) struct Trial<'a> {
 impl<'a> Trial<'a> {
     pub fn of(scenario: &'a Scenario) -> anyhow::Result<Self> {
         let own = scenario.clone();
-        let verdict = on_own_thread(scenario.plan.seed, move || storm_with_history(&own))?;
+        let verdict = on_own_thread(scenario.plan.seed, move || on_event_loop_with_history(&own))?;
         Ok(Self { scenario, reached: Vec::from_iter(features(&verdict)), verdict })
     }
 

@@ -74,8 +74,8 @@ pub fn shrink(
     shrinker.plan
 }
 
-/// Minimizes a scenario. It removes the scenario options, tasks, final checks and parts of the prologue that the failure does not need,
-/// shrinks the plan with [`shrink`], and then tries to remove those again.
+/// Minimizes a scenario. It removes the scenario options, tasks, final checks and parts of the prologue that the
+/// failure does not need, shrinks the plan with [`shrink`], and then tries to remove those again.
 pub(crate) fn shrink_scenario(
     scenario: Scenario,
     fails: &mut dyn FnMut(&Scenario) -> Option<bool>,

@@ -16,7 +16,7 @@ use anyhow::{Context, bail, ensure};
 use serde::Deserialize;
 
 use super::{Patch, weave};
-use crate::run::stuck;
+use crate::run::watchdog;
 
 /// The maximum number of characters of a failed build's or run's standard error that an error message includes.
 const STDERR_CHARS_MAX: usize = 1_500;
@@ -296,7 +296,7 @@ impl Scratch {
         let stdout = String::from_utf8_lossy(&run.stdout);
         let stderr = String::from_utf8_lossy(&run.stderr);
         // If a task never yields, the process exits without printing a result.
-        if let Some(seed) = stuck::seed_in(&stderr) {
+        if let Some(seed) = watchdog::seed_in(&stderr) {
             let failed = Some((seed, vec!["a task never yields".into()]));
             return Ok(Catch { runs: seed - from + 1, cpu_seconds: began.elapsed().as_secs_f64(), failed });
         }

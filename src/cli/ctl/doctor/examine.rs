@@ -1,5 +1,5 @@
-//! Examines one endpoint for `ctl doctor`: connects, logs in, and fetches the problem list. If one of these steps fails,
-//! it says which, why, and what to do.
+//! Examines one endpoint for `ctl doctor`: connects, logs in, and fetches the problem list. If one of these steps
+//! fails, it says which, why, and what to do.
 
 use tonic::Code;
 

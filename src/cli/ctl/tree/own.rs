@@ -1,5 +1,5 @@
-//! Declares the flags and help text of `ctl archive`, `ctl doctor`, `ctl quota` and `ctl trial`, for the command tree in
-//! the parent module. etcdctl has none of these commands.
+//! Declares the flags and help text of `ctl archive`, `ctl doctor`, `ctl quota` and `ctl trial`, for the command tree
+//! in the parent module. etcdctl has none of these commands.
 
 use super::{Action, Command, group, leaf};
 use crate::cli::gnu_flags::{Flag, Kind};

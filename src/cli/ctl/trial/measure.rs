@@ -264,7 +264,11 @@ pub fn is_voter(member: &Handle<Production>) -> bool {
 
 /// Sends `request` with the timeout `limit`. After an `Unknown` error, logs in again and retries once, because etcd
 /// 3.5's Maintenance service reports an expired token with that code.
-async fn call<M: Unary + Copy>(client: &Client, limit: Duration, request: M) -> Result<M::Answer, CallError> {
+async fn call<M: Unary + Copy>(
+    client: &Client,
+    limit: Duration,
+    request: M,
+) -> Result<M::Response, CallError> {
     match client.call(Some(limit), Retry::Once, request).await {
         Err(error) if error.code() == Code::Unknown => {
             client.log_in().await?;

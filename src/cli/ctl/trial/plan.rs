@@ -10,7 +10,7 @@ use tonic::Code;
 use super::options::{NAME, Options};
 use crate::{
     cli::{
-        ctl::{Session, ask::status_of, client::Retry},
+        ctl::{Session, client::Retry, requests::status_of},
         fail::{Failure, Outcome},
     },
     error::Refusal,

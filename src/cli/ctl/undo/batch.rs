@@ -1,5 +1,5 @@
-//! Groups the writes of `ctl undo` and `ctl import` into compare-and-swap transactions that stay within the server's limits on
-//! operations and request size. It does no I/O; `writer` sends the transactions.
+//! Groups the writes of `ctl undo` and `ctl import` into compare-and-swap transactions that stay within the server's
+//! limits on operations and request size. It does no I/O; `writer` sends the transactions.
 
 use std::collections::VecDeque;
 

@@ -1,5 +1,5 @@
-//! Access to the live cluster for `ctl undo`, `export` and `import`. It sends requests with retries, reads a key range in pages of bounded
-//! size, and tracks which leases still exist.
+//! Access to the live cluster for `ctl undo`, `export` and `import`. It sends requests with retries, reads a key range
+//! in pages of bounded size, and tracks which leases still exist.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -60,13 +60,13 @@ impl Cluster {
     }
 
     /// Sends `request`, which must be safe to repeat, and retries it after a timeout or a "too many requests" error.
-    pub async fn call<M: Unary + Clone>(&self, request: M) -> Result<M::Answer, CallError> {
+    pub async fn call<M: Unary + Clone>(&self, request: M) -> Result<M::Response, CallError> {
         self.repeat(&self.client, request).await
     }
 
     /// Like [`Self::call`], for a read of several keys. Returns `None` if the response would exceed
     /// `RESPONSE_BYTES_MAX` or another size limit.
-    pub async fn call_bounded<M: Unary + Clone>(&self, request: M) -> Result<Option<M::Answer>, CallError> {
+    pub async fn call_bounded<M: Unary + Clone>(&self, request: M) -> Result<Option<M::Response>, CallError> {
         let client = self.client.clone().decoding_at_most(RESPONSE_BYTES_MAX);
         match self.repeat(&client, request).await {
             Err(error) if error.is_too_large() => Ok(None),
@@ -74,7 +74,7 @@ impl Cluster {
         }
     }
 
-    async fn repeat<M: Unary + Clone>(&self, client: &Client, request: M) -> Result<M::Answer, CallError> {
+    async fn repeat<M: Unary + Clone>(&self, client: &Client, request: M) -> Result<M::Response, CallError> {
         let mut attempts = 1;
         loop {
             match client.call(Some(self.timeout), Retry::Repeatable, request.clone()).await {

@@ -34,7 +34,7 @@ pub enum Need {
 
 impl Need {
     /// Returns whether checking this permission requires looking up the keys attached to leases.
-    pub const fn asks_leases(&self) -> bool {
+    pub const fn needs_lease_lookup(&self) -> bool {
         match self {
             Self::ReadLeased(_) | Self::WriteLeased(_) | Self::ReadAllLeased => true,
             Self::User

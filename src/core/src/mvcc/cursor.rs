@@ -127,7 +127,7 @@ impl<T: Tables> RangeCursor<T> {
 
     /// Returns the backend row locators of the key-values in the most recently read chunk.
     #[doc(hidden)]
-    pub fn places(&self) -> RowLocators {
+    pub fn locators(&self) -> RowLocators {
         let locators = self.scan.locators.as_deref().unwrap_or_default();
         RowLocators::new(locators, self.keys_only())
     }
@@ -208,8 +208,8 @@ impl<T: Tables> Store<T> {
     }
 
     /// Finds the key-value of `key` just before revision `before`, like [`Store::prev_kv`], but returns a
-    /// [placeholder](RowLocators::into_placeholder) that only locates its row. The caller reads the row later, from a view
-    /// of [`Self::tables`] that it must have taken before this call.
+    /// [placeholder](RowLocators::into_placeholder) that only locates its row. The caller reads the row later, from a
+    /// view of [`Self::tables`] that it must have taken before this call.
     #[doc(hidden)]
     pub fn prev_placeholder(
         self: &Arc<Self>,
@@ -233,7 +233,7 @@ impl<T: Tables> Store<T> {
         let mut cursor = self.range_cursor(request)?;
         cursor.read_values(false);
         cursor.next_chunk()?;
-        Ok(cursor.places().into_placeholder())
+        Ok(cursor.locators().into_placeholder())
     }
 
     #[doc(hidden)]

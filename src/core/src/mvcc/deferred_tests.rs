@@ -65,7 +65,7 @@ fn apply(
         let mut fields = Vec::new();
         cursor.read_values(false);
         while let Some(chunk) = cursor.next_chunk()? {
-            chunks.push(cursor.places());
+            chunks.push(cursor.locators());
             if let (OpResponse::Range(range), Some(tail)) = (&mut *operations[slot], chunk.tail) {
                 range.more = tail.more;
                 range.count = tail.count;

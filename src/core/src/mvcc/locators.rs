@@ -59,8 +59,8 @@ impl RowLocator {
     }
 }
 
-/// The packed row locators of one chunk of a range. [`RowLocators::read`] fetches their key-values from the backend as a
-/// repeated protobuf field, any number of bytes at a time.
+/// The packed row locators of one chunk of a range. [`RowLocators::read`] fetches their key-values from the backend as
+/// a repeated protobuf field, any number of bytes at a time.
 #[derive(Debug, Default)]
 #[doc(hidden)]
 pub struct RowLocators {

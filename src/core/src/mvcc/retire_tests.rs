@@ -59,7 +59,7 @@ fn retired_store_refuses_each_use_of_its_index() {
     let store = filled();
     let view = store.tables().snapshot();
     let mut cut = store.cut().expect("no fault").expect("no compaction is running");
-    cut.piece(&store).expect("the header");
+    cut.next_chunk(&store).expect("the header");
 
     store.retire();
     assert!(store.free_index());
@@ -70,7 +70,7 @@ fn retired_store_refuses_each_use_of_its_index() {
     assert!(is_refused(store.txn_readonly(&TxnRequest::default())));
     assert!(is_refused(store.hash_kv(Revision(0))));
     assert!(is_refused(store.key_history(b"k1", Revision(9), 9, 999)));
-    assert_eq!(cut.piece(&store), Err(Overtaken));
+    assert_eq!(cut.next_chunk(&store), Err(Overtaken));
     assert_eq!(store.kept_by(store.compacted()), None);
     assert!(store.blank(&view).expect("no fault").is_none());
     assert_eq!(store.revision(), Revision(2));

@@ -103,7 +103,8 @@ impl From<Fault> for Unusable {
     }
 }
 
-/// The state of saving the key index as of one revision. [`Cut::piece`] produces the file's contents chunk by chunk.
+/// The state of saving the key index as of one revision. [`Cut::next_chunk`] produces the file's contents chunk by
+/// chunk.
 #[derive(Debug)]
 pub struct Cut {
     at: Revision,
@@ -128,7 +129,7 @@ impl Cut {
 
     /// Encodes the next chunk of the saved index, beginning with a header chunk. Returns `None` when the index is
     /// complete.
-    pub fn piece<T: Tables>(&mut self, store: &Store<T>) -> Result<Option<Bytes>, Overtaken> {
+    pub fn next_chunk<T: Tables>(&mut self, store: &Store<T>) -> Result<Option<Bytes>, Overtaken> {
         let mut out = BytesMut::new();
         if !self.started {
             self.started = true;
@@ -176,8 +177,8 @@ impl<T: Tables> Store<T> {
     }
 
     /// Opens a store like [`Store::open`], but loads the key index from `saved`, which yields the chunks that
-    /// [`Cut::piece`] produced. If the saved index can't be used, the index is built from the backend, and the second
-    /// result gives the reason.
+    /// [`Cut::next_chunk`] produced. If the saved index can't be used, the index is built from the backend, and the
+    /// second result gives the reason.
     pub fn open_from(
         tables: T,
         options: StoreOptions,

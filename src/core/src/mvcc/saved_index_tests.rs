@@ -153,7 +153,7 @@ impl Member {
             self.cut = self.store.cut().expect("memory has no faults").map(|cut| (cut, Vec::new()));
             return;
         };
-        match cut.piece(&self.store) {
+        match cut.next_chunk(&self.store) {
             Ok(Some(piece)) => pieces.push(piece),
             Ok(None) => {
                 let name = SavedIndexName { at: cut.at(), checksum: 7 };

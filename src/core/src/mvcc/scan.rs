@@ -62,7 +62,6 @@ impl Row {
     }
 
     /// Returns whether the row's key-value has yet to be fetched. With `trusts_size`, its exact size is enough.
-
     fn lacks_bytes(&self, trusts_size: bool) -> bool {
         self.bytes.is_none() && !(trusts_size && self.size.is_exact())
     }

@@ -57,14 +57,14 @@ impl Compactor {
         }
     }
 
-    /// Returns the interval at which to call [`Compactor::look`], or `None` if automatic compaction is off.
+    /// Returns the interval at which to call [`Compactor::sample`], or `None` if automatic compaction is off.
     pub fn every(&self) -> Option<Duration> {
         self.interval_ms().map(|ms| Duration::from_millis(ms / SAMPLES))
     }
 
     /// Samples the store's current `revision`. Returns the revision to compact to, if a compaction is due and this
     /// member is the leader.
-    pub fn look(&mut self, now: Instant, revision: Revision, leads: bool) -> Option<Revision> {
+    pub fn sample(&mut self, now: Instant, revision: Revision, leads: bool) -> Option<Revision> {
         let interval_ms = self.interval_ms()?;
         let target = match self.retention {
             Retention::All => return None,
@@ -97,7 +97,7 @@ mod tests {
     use super::*;
 
     fn at(compactor: &mut Compactor, minutes: u64, revision: i64) -> Option<i64> {
-        compactor.look(Instant(minutes * 60_000), Revision(revision), true).map(|r| r.0)
+        compactor.sample(Instant(minutes * 60_000), Revision(revision), true).map(|r| r.0)
     }
 
     #[test]
@@ -131,7 +131,7 @@ mod tests {
     fn follower_samples_revisions_but_never_compacts() {
         let mut compactor = Compactor::new(Retention::Period(Duration::from_secs(600)), Instant(0));
         for minute in 0..20 {
-            assert_eq!(compactor.look(Instant(minute * 60_000), Revision(minute as i64 + 1), false), None);
+            assert_eq!(compactor.sample(Instant(minute * 60_000), Revision(minute as i64 + 1), false), None);
         }
         assert_eq!(at(&mut compactor, 20, 21), Some(11));
     }

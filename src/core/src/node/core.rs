@@ -15,7 +15,7 @@ mod timeouts;
 mod transfer;
 
 use super::{
-    effect::{Answer, Effect, Lead, Persist, Status},
+    effect::{Effect, Lead, Persist, Response, Status},
     event::{Event, Report, Request},
     forwarded::ForwardedProposals,
     leases::Leases,
@@ -58,7 +58,7 @@ pub struct Node<W> {
     retries: retry::Retries,
     successors: priority::Successors,
     /// The responses that a removed leader holds back until a quorum of the other members knows of its removal.
-    held_replies: Vec<(W, Result<Answer, Refusal>)>,
+    held_replies: Vec<(W, Result<Response, Refusal>)>,
     leases: Leases<W>,
     /// A hard state in which only the commit index changed. It needs no WAL write of its own, so it is saved with the
     /// next write, or at the next tick.
@@ -343,13 +343,13 @@ impl<W> Node<W> {
             Request::LeaseOrder { waiter } => {
                 let term = self.raft.term();
                 let order = self.leases.by_remaining(self.leases_per_tick());
-                let response = self.leading_in(term).map(|_| Answer::LeaseOrder(order));
+                let response = self.leading_in(term).map(|_| Response::LeaseOrder(order));
                 self.effects.push(Effect::Answer(waiter, response));
             }
             Request::Progress { waiter } => {
                 let peers = self.raft.peers().into_iter().map(|(id, peer)| (id, peer.matched)).collect();
                 let response =
-                    if self.leads() { Ok(Answer::Progress(peers)) } else { Err(Refusal::NotLeader) };
+                    if self.leads() { Ok(Response::Progress(peers)) } else { Err(Refusal::NotLeader) };
                 self.effects.push(Effect::Answer(waiter, response));
             }
             Request::Status { waiter } => {
@@ -363,7 +363,7 @@ impl<W> Node<W> {
                     transferee: self.raft.transferee(),
                     peers: self.raft.peers(),
                 };
-                self.effects.push(Effect::Answer(waiter, Ok(Answer::Status(Box::new(status)))));
+                self.effects.push(Effect::Answer(waiter, Ok(Response::Status(Box::new(status)))));
             }
             Request::Transfer { to, waiter } => self.transfer_to(to, waiter),
         }
@@ -475,7 +475,7 @@ impl<W> Node<W> {
             self.is_outvoted = false;
         }
         for transfer in self.transfers.extract_if(.., |transfer| lead.leader == Some(transfer.to)) {
-            self.effects.push(Effect::Answer(transfer.waiter, Ok(Answer::Transferred)));
+            self.effects.push(Effect::Answer(transfer.waiter, Ok(Response::Transferred)));
         }
     }
 
@@ -527,14 +527,14 @@ impl<W> Node<W> {
         }
         for change in leases {
             for (waiter, seconds) in self.leases.applied(change, self.now) {
-                self.effects.push(Effect::Answer(waiter, Ok(Answer::Leases(seconds))));
+                self.effects.push(Effect::Answer(waiter, Ok(Response::Leases(seconds))));
             }
         }
         self.lead_leases();
 
         for Replied { id, revision, reply, .. } in replies {
             let Some(waiter) = self.proposals.take(id) else { continue };
-            let response = reply.map(|reply| Answer::Applied(reply, revision));
+            let response = reply.map(|reply| Response::Applied(reply, revision));
             if self.raft.is_leaving() {
                 self.held_replies.push((waiter, response));
             } else {
@@ -553,7 +553,7 @@ impl<W> Node<W> {
     fn respond_to_reads(&mut self) {
         for Reader { waiter, purpose, deadline } in self.reads.ready(self.raft.applied()) {
             let response = match purpose {
-                Purpose::Read => Ok(Answer::Fresh),
+                Purpose::Read => Ok(Response::Fresh),
                 Purpose::Renew(leases, term) if self.leading_in(term).is_ok() => {
                     self.renew(&leases, waiter, deadline);
                     continue;
@@ -564,7 +564,7 @@ impl<W> Node<W> {
                     let now = self.now.after(1);
                     let remaining =
                         self.leases.expirer_of(lease).and_then(|expirer| expirer.remaining(lease, now));
-                    self.leading_in(term).map(|_| Answer::Lease(remaining))
+                    self.leading_in(term).map(|_| Response::Lease(remaining))
                 }
             };
             self.effects.push(Effect::Answer(waiter, response));

@@ -40,7 +40,7 @@ pub enum Effect<W> {
     /// clears the checkpoint. A member that follows an etcd leader also emits this effect, but only with 0.
     CheckpointLeases(Term, Vec<(LeaseId, i64)>),
     /// Send this result to the client that waits on `W`.
-    Answer(W, Result<Answer, Refusal>),
+    Answer(W, Result<Response, Refusal>),
     /// The term or the leader has changed.
     Lead(Lead),
     /// As the leader of this term, the node has found that this member's state hash differs from the quorum's. Propose
@@ -69,7 +69,7 @@ pub struct Persist {
 
 /// The successful result of a [`super::Request`].
 #[derive(Debug)]
-pub enum Answer {
+pub enum Response {
     /// The result of an applied command, and the store's revision after it was applied.
     Applied(Reply, Revision),
     /// The read index has been applied on this member, so a local read is linearizable.

@@ -11,7 +11,7 @@ use crate::{
     types::{Instant, LeaseId},
 };
 
-/// The TTL in seconds for each lease of a renewal request, as in [`super::Answer::Leases`].
+/// The TTL in seconds for each lease of a renewal request, as in [`super::Response::Leases`].
 type Renewed = Vec<Option<i64>>;
 
 /// The node's copy of the lease table. On the leader, it also has the expirer and the renewals that wait for a log
@@ -51,7 +51,7 @@ impl<W> Held<W> {
 /// The result of a renewal request: an immediate response, or lease checkpoints to clear first.
 pub(super) struct Outcome<W> {
     /// The waiter and its response, if the renewal can be answered immediately.
-    pub answer: Option<(W, Renewed)>,
+    pub response: Option<(W, Renewed)>,
     /// The lease checkpoints to propose before responding. Each has 0 seconds, which restores the full TTL.
     pub undo: Vec<(LeaseId, i64)>,
 }
@@ -226,10 +226,10 @@ impl<W> Leases<W> {
         let undo = awaited.iter().map(|&id| (id, 0)).collect();
         let held = Held { waiter, leases: renewed, awaited, deadline };
         if held.awaited.is_empty() {
-            return Outcome { answer: Some(held.into_response()), undo };
+            return Outcome { response: Some(held.into_response()), undo };
         }
         self.held.push(held);
-        Outcome { answer: None, undo }
+        Outcome { response: None, undo }
     }
 
     /// Removes the pending renewals whose deadline has passed, and returns their waiters.
@@ -238,8 +238,8 @@ impl<W> Leases<W> {
     }
 }
 
-/// Converts a row of the lease table to what a new leader schedules: the id, the TTL and the remaining TTL. A checkpoint
-/// that is not trusted counts as one of the full TTL, so that a renewal still clears it.
+/// Converts a row of the lease table to what a new leader schedules: the id, the TTL and the remaining TTL. A
+/// checkpoint that is not trusted counts as one of the full TTL, so that a renewal still clears it.
 fn inherited(
     (id, (ttl, checkpoint)): (&LeaseId, &(i64, i64)),
     trusts_checkpoints: bool,
@@ -260,7 +260,7 @@ mod tests {
         assert_eq!(leases.by_remaining(5), [1, 2].map(LeaseId));
 
         let renewed = leases.renew(&[LeaseId(4), LeaseId(9)], (), Instant(9_000), Instant(5_000));
-        assert_eq!(renewed.answer, Some(((), vec![Some(10), None])));
+        assert_eq!(renewed.response, Some(((), vec![Some(10), None])));
         leases.applied(LeaseChange::Revoked(LeaseId(3)), Instant(5_000));
         leases.schedule_batch(2);
         assert_eq!(leases.by_remaining(3), []);

@@ -7,14 +7,14 @@
 //! | `Sound` | knows of no damage | yes | yes | finding damage |
 //! | `LogDamaged` | has a damaged WAL, but all its entries are in memory or in the backend | yes | yes | a checkpoint |
 //! | `Damaged` | has a file that fails its checksum | yes | no | stopping, once the others can do without it |
-//! | `Withdrawn` | has stopped because of such damage | no | no | a repair; if no peer supplies a snapshot, a start from its own files |
+//! | `SelfFenced` | has stopped because of such damage | no | no | a repair; if no peer supplies a snapshot, a start from its own files |
 //! | `Unreadable` | has files that startup rejects | no | no | a repair |
 //! | `Outvoted` | has data that differs from a majority's | no | no | a repair, or an operator |
 //! | `LostEntries` | lacks entries that it has acknowledged | no | no | a repair, or an operator |
 //! | `OtherHistory` | has a different cluster history from its peers | no | no | an operator |
 //! | `Replacing` | has begun to move its files aside | no | no | completing that repair |
 //!
-//! Only `Withdrawn` ends by waiting. It is not needed for safety, because startup checks the WAL and checksums protect
+//! Only `SelfFenced` ends by waiting. It is not needed for safety, because startup checks the WAL and checksums protect
 //! each read. A condition that leads to a repair is stored on disk. `LostEntries`, `OtherHistory` and `Replacing` are
 //! stored even if no repair follows: the data files don't reveal them, and a start that did not know of them could lose
 //! writes.
@@ -37,7 +37,8 @@ pub enum Condition {
     Sound,
     LogDamaged,
     Damaged,
-    Withdrawn,
+    #[serde(rename = "withdrawn")]
+    SelfFenced,
     Unreadable,
     Outvoted,
     LostEntries,
@@ -74,7 +75,7 @@ impl Condition {
             members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
         // With two voters, the other one has every committed entry, and no election is won without its vote.
         let is_harmless = voters.len() == 2 && voters.contains(&me) && voters.contains(&leader);
-        if is_harmless { Self::Withdrawn } else { Self::LostEntries }
+        if is_harmless { Self::SelfFenced } else { Self::LostEntries }
     }
 
     /// Returns the condition after `event`. `repairs` is the value of `--auto-repair`.
@@ -87,11 +88,11 @@ impl Condition {
                 (_, _) => Self::Damaged,
             },
             (Self::LogDamaged, RepairEvent::Checkpointed)
-            | (Self::Withdrawn, RepairEvent::NoSource)
+            | (Self::SelfFenced, RepairEvent::NoSource)
             | (Self::Replacing, RepairEvent::Replaced) => Self::Sound,
             // No vote or acknowledged entry was lost. The member finds the same problem again, and exits or raises
             // CORRUPT.
-            (Self::Withdrawn | Self::Outvoted, RepairEvent::Started) if !repairs => Self::Sound,
+            (Self::SelfFenced | Self::Outvoted, RepairEvent::Started) if !repairs => Self::Sound,
             (_, RepairEvent::Forced) if self != Self::Replacing => Self::Sound,
             (_, RepairEvent::Fetched) if self.needs_snapshot() => Self::Replacing,
             (_, _) => self,
@@ -138,7 +139,7 @@ pub enum PeerHealth {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[doc(hidden)]
 pub enum Remedy {
-    Withdraw,
+    SelfFence,
     /// The member keeps serving despite the damage. The message says why it can't stop yet.
     Wait(&'static str),
     /// The other voters can never form a quorum without this member, so only an operator can help. The message is the
@@ -173,7 +174,7 @@ impl Remedy {
         let has_connected = any_voter_is(PeerHealth::Connected);
 
         if keep_quorum && (!repairs || has_source) {
-            Self::Withdraw
+            Self::SelfFence
         } else if any_voter_is(PeerHealth::Unreachable) && !(keep_quorum && has_connected) {
             Self::Wait("the others have no quorum without it. Start the members that are down")
         } else if any_voter_is(PeerHealth::Damaged) && !has_source && !has_connected {
@@ -197,7 +198,7 @@ mod tests {
     use super::{Condition::*, RepairEvent::*, *};
 
     const ALL: [Condition; 9] =
-        [Sound, LogDamaged, Damaged, Withdrawn, Unreadable, Outvoted, LostEntries, OtherHistory, Replacing];
+        [Sound, LogDamaged, Damaged, SelfFenced, Unreadable, Outvoted, LostEntries, OtherHistory, Replacing];
 
     #[test]
     fn only_a_repair_or_an_operator_ends_a_safety_condition() {
@@ -218,7 +219,7 @@ mod tests {
     #[test]
     fn waiting_for_a_snapshot_ends_only_the_withdrawn_condition() {
         let ended = ALL.into_iter().filter(|condition| condition.after(NoSource, true) != *condition);
-        assert_eq!(ended.collect::<Vec<_>>(), [Withdrawn]);
+        assert_eq!(ended.collect::<Vec<_>>(), [SelfFenced]);
     }
 
     /// Each case has one character per voter: `*` is the damaged member that decides, and the others can supply a
@@ -228,12 +229,12 @@ mod tests {
         for (voters, repairs, expected) in [
             ("*", true, "Alarm"),
             ("*s", true, "Alarm"),
-            ("*ss", true, "Withdraw"),
-            ("*sc", true, "Withdraw"),
+            ("*ss", true, "SelfFence"),
+            ("*sc", true, "SelfFence"),
             ("*s-", true, "Wait"),
             ("*cc", true, "Wait"),
-            ("*cc", false, "Withdraw"),
-            ("*ds", true, "Withdraw"),
+            ("*cc", false, "SelfFence"),
+            ("*ds", true, "SelfFence"),
             ("*ds", false, "Wait"),
             ("d*s", true, "Wait"),
             ("*dd", true, "Wait salvage"),
@@ -242,7 +243,7 @@ mod tests {
             ("*d-", true, "Wait Start the members"),
             ("*sl", true, "Wait caught up"),
             ("*ll", false, "Wait caught up"),
-            ("d*sss", true, "Withdraw"),
+            ("d*sss", true, "SelfFence"),
             ("d*ss-", true, "Wait"),
         ] {
             let health = |(id, letter)| match letter {

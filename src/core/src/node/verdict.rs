@@ -112,8 +112,8 @@ mod tests {
         ] {
             let all = || (1..).map(NodeId).zip(members.bytes());
             let voters = all().filter(|(_, digest)| !digest.is_ascii_uppercase()).map(|(id, _)| id);
-            let answered = all().filter(|(_, digest)| *digest != b'-');
-            let digests = answered.map(|(id, digest)| (id, digest.to_ascii_lowercase().into())).collect();
+            let responded = all().filter(|(_, digest)| *digest != b'-');
+            let digests = responded.map(|(id, digest)| (id, digest.to_ascii_lowercase().into())).collect();
             assert_eq!(
                 Verdict::of(NodeId(1), &Configuration::of_voters(voters), &digests),
                 expected,

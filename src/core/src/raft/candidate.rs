@@ -41,7 +41,7 @@ impl PreCandidate {
 
     /// Records a pre-vote response. A grant carries the future term that it is for, while a rejection carries the
     /// voter's own term.
-    pub fn answered(&mut self, common: &Common, from: NodeId, term: Term, granted: bool) {
+    pub fn record_vote(&mut self, common: &Common, from: NodeId, term: Term, granted: bool) {
         if !granted || term == next_term(common.term) {
             self.votes.entry(from).or_insert(granted);
         }
@@ -90,7 +90,7 @@ impl Candidate {
 
     /// Records a vote response. It is ignored if it is from another term, or if no requests have been sent yet because
     /// the candidate's own vote is not durable.
-    pub fn answered(&mut self, common: &Common, from: NodeId, term: Term, granted: bool) {
+    pub fn record_vote(&mut self, common: &Common, from: NodeId, term: Term, granted: bool) {
         if term == common.term && self.requests_sent {
             self.votes.entry(from).or_insert(granted);
         }

@@ -363,7 +363,7 @@ impl Common {
 
     /// Responds to a vote or pre-vote request (Raft sections 5.2 and 5.4.1). `leader` is this member's current leader,
     /// if any, and `last` is the candidate's last entry.
-    pub fn answer_candidate(
+    pub fn respond_to_candidate(
         &mut self,
         leader: Option<NodeId>,
         from: NodeId,

@@ -429,7 +429,7 @@ impl Raft {
                 return follower.snapshot(common, from, snapshot);
             }
             (Role::Follower(follower), Body::ReadIndexReply { index, context }) => {
-                follower.answered(common, index, &context);
+                follower.handle_read_index(common, index, &context);
                 Next::Stay
             }
             // Only the leader may send `TimeoutNow`.
@@ -438,11 +438,11 @@ impl Raft {
                 return Ok(());
             }
             (_, Body::Vote { pre, last, transfer: _ }) => {
-                common.answer_candidate(leader, from, term, pre, last);
+                common.respond_to_candidate(leader, from, term, pre, last);
                 Next::Stay
             }
             (Role::PreCandidate(candidate), Body::VoteReply { pre: true, granted }) => {
-                candidate.answered(common, from, term, granted);
+                candidate.record_vote(common, from, term, granted);
                 candidate.count(common)
             }
             (
@@ -450,7 +450,7 @@ impl Raft {
                 | Role::PreCandidate(PreCandidate { undecided: Some(candidate), .. }),
                 Body::VoteReply { pre: false, granted },
             ) => {
-                candidate.answered(common, from, term, granted);
+                candidate.record_vote(common, from, term, granted);
                 candidate.count(common)
             }
             (Role::Leader(leader), Body::AppendAccepted { matched }) => {
@@ -461,7 +461,7 @@ impl Raft {
                 Next::Stay
             }
             (Role::Leader(leader), Body::HeartbeatReply { context, state: _ }) => {
-                leader.heartbeat_answered(common, from, &context);
+                leader.handle_heartbeat_response(common, from, &context);
                 Next::Stay
             }
             (_, Body::TransferLeader { target }) => return self.transfer(target),

@@ -181,8 +181,8 @@ impl Follower {
 
     /// Handles the leader's response to a read index request, and outputs `index` for all reads that the request
     /// covers.
-    pub fn answered(&mut self, common: &mut Common, index: Index, context: &Bytes) {
-        let ids = self.reads.answered(context);
+    pub fn handle_read_index(&mut self, common: &mut Common, index: Index, context: &Bytes) {
+        let ids = self.reads.take_confirmed(context);
         common.out.reads.extend(ids.into_iter().map(|id| (id, index)));
     }
 

@@ -97,7 +97,7 @@ impl Leader {
 
     pub fn tick(&mut self, common: &mut Common) -> Next {
         for peer in self.peers.values_mut() {
-            peer.answered_in_tick = false;
+            peer.responded_in_tick = false;
             peer.latency.tick(peer.matched, common.log.last().index, common.options.election_ticks);
         }
         if let Some(transferee) = self.faster_voter(common) {
@@ -369,7 +369,7 @@ impl Leader {
         }
     }
 
-    pub fn heartbeat_answered(&mut self, common: &mut Common, from: NodeId, context: &Bytes) {
+    pub fn handle_heartbeat_response(&mut self, common: &mut Common, from: NodeId, context: &Bytes) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         peer.alive(common.log.last().index);
         if let Some(round) = self.rounds.of_reply(common.term, context) {

@@ -51,7 +51,7 @@ pub(super) struct Progress {
     /// Whether an append must be sent even if it has no entries, to detect whether earlier appends were lost.
     pub poke: bool,
     /// Whether the peer has responded to a heartbeat since the last tick.
-    pub answered_in_tick: bool,
+    pub responded_in_tick: bool,
     /// The id of the newest round of reads that the peer has confirmed in a heartbeat response.
     pub round: u64,
     /// The number of consecutive snapshots that could not be sent to the peer. It determines the backoff before the
@@ -70,7 +70,7 @@ impl Progress {
             latency: Latency::default(),
             sent_commit: Index(0),
             poke: false,
-            answered_in_tick: false,
+            responded_in_tick: false,
             round: 0,
             snapshots_failed: 0,
             snapshot_backoff: 0,
@@ -175,10 +175,10 @@ impl Progress {
     /// appends. `last` is the leader's last index.
     pub fn alive(&mut self, last: Index) {
         self.recent_active = true;
-        if self.answered_in_tick {
+        if self.responded_in_tick {
             return;
         }
-        self.answered_in_tick = true;
+        self.responded_in_tick = true;
 
         match &mut self.mode {
             SendMode::Probe { waiting, empty } => {

@@ -179,7 +179,7 @@ impl FollowerReads {
 
     /// Removes and returns the reads that the response to the request `context` covers: its own, and those of all
     /// earlier requests. Returns no reads for an unknown request.
-    pub fn answered(&mut self, context: &Bytes) -> Vec<ReadId> {
+    pub fn take_confirmed(&mut self, context: &Bytes) -> Vec<ReadId> {
         let Some(position) = self.in_flight.iter().position(|request| request.context == *context) else {
             return Vec::new();
         };

@@ -2,8 +2,8 @@
 //! The state machine applies the entry to the `mvcc` store, which tracks the usage.
 //!
 //! Like a [consistency check](super::Check), the entry republishes a member's attributes, followed by a field that etcd
-//! and release 0.3 skip. The rows are excluded from the state hash, so members that run those can be in the same cluster.
-//! Backups include the rows, and etcd ignores them.
+//! and release 0.3 skip. The rows are excluded from the state hash, so members that run those can be in the same
+//! cluster. Backups include the rows, and etcd ignores them.
 //!
 //! ```text
 //!   field   keys u64 | bytes u64 | prefix         big endian; all ones for no limit

@@ -310,7 +310,6 @@ impl Tree {
     }
 
     /// Calls `found` for each watch in the subtree `at` whose range contains `key`.
-
     fn find_containing(&self, at: Link, key: &[u8], found: &mut impl FnMut(WatchKey)) {
         let Some(here) = at else { return };
         let node = self.node(here);

@@ -155,7 +155,6 @@ impl Ledger {
 
     /// Returns the shared copy of a large key-value, and points `kv` at it. Returns `None` if `kv` is not shared, so
     /// that the caller must count it.
-
     fn share(&mut self, lane: Lane, kv: &mut KvBytes) -> Option<Arc<SharedValue>> {
         let is_shared = kv.0.len() >= SHARED_BYTES_MIN.get() && self.bytes_max < usize::MAX;
         if !is_shared {

@@ -6,7 +6,7 @@ use std::sync::{
     atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
 };
 
-use crate::server::api::asker::Connection;
+use crate::server::api::requester::Connection;
 
 /// The minimum number of bytes that a client must transfer for that to count as progress.
 const PROGRESS_BYTES_MIN: u64 = 16 << 10;

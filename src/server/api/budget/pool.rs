@@ -12,7 +12,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit, oneshot};
 use super::queue::{FairQueue, Ticket};
 use crate::{
     server::{
-        api::asker::{ALLOWANCE_BYTES, Connection, Resource},
+        api::requester::{ALLOWANCE_BYTES, Connection, Resource},
         limits::Limit,
     },
     sync::{Mutex, lock},

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     error::Refusal,
-    server::{api::asker::Connection, limits::Limit},
+    server::{api::requester::Connection, limits::Limit},
     sync::{Mutex, lock},
 };
 

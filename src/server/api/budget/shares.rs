@@ -14,7 +14,7 @@ use crate::{
     error::Refusal,
     knob::Knob,
     server::{
-        api::asker::{ALLOWANCE_BYTES, Connection, Resource},
+        api::requester::{ALLOWANCE_BYTES, Connection, Resource},
         limits::Limit,
     },
 };

@@ -18,8 +18,8 @@ use super::parts::Parts;
 use crate::{
     mvcc::RowLocators,
     server::api::{
-        asker::{ALLOWANCE_BYTES, Connection},
         budget::{Budget, LARGE_VALUE_BYTES, Pace, Permit, Reservation},
+        requester::{ALLOWANCE_BYTES, Connection},
         stall::watch_for_stall,
     },
 };

@@ -335,10 +335,10 @@ mod tests {
     fn check(message: &(impl Split + Clone)) {
         for bytes_max in [1, 7, 130, 5_000] {
             let mut parts = Parts::of(message.clone(), Vec::new());
-            let pieces: Vec<_> =
+            let chunks: Vec<_> =
                 std::iter::from_fn(|| (!parts.is_empty()).then(|| parts.encode(bytes_max))).collect();
-            assert!(pieces.iter().all(|piece| (1..=bytes_max).contains(&piece.len())));
-            assert_eq!((parts.bytes, pieces.concat()), (message.encoded_len(), message.encode_to_vec()));
+            assert!(chunks.iter().all(|chunk| (1..=bytes_max).contains(&chunk.len())));
+            assert_eq!((parts.bytes, chunks.concat()), (message.encoded_len(), message.encode_to_vec()));
         }
     }
 

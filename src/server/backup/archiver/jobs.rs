@@ -78,7 +78,7 @@ impl<V: OneMoment> SnapshotEncoder<V> {
     /// Reads up to `bytes_max` of the backup. Returns the next chunk of the object, and the encoder unless that chunk
     /// is the last. The encoder is passed by value, because each step runs on the worker thread.
     fn next_chunk(mut self, bytes_max: usize) -> Result<(Bytes, Option<Self>), Fault> {
-        let Some(plain) = self.stream.next_piece(bytes_max)? else {
+        let Some(plain) = self.stream.next_chunk(bytes_max)? else {
             self.encryptor.push(Bytes::from(self.hash.finalize()));
             self.encryptor.end();
             let chunk = self.encryptor.pull_all().map_err(cannot_encrypt)?;

@@ -14,7 +14,7 @@ use crate::{
     error::Fault,
     framed::Broken,
     runtime::{Clock, Runtime},
-    server::{api::Asker, member::BlockingPool},
+    server::{api::Requester, member::BlockingPool},
     types::Index,
 };
 
@@ -178,7 +178,7 @@ impl<C: Clock> Remote<C> {
     ) -> Result<T, Fault> {
         // The pool takes a function that it may call repeatedly, until it returns `Some`.
         let mut work = Some(work);
-        let result = self.worker.run(Asker::default(), move || work.take().map(|work| work())).await;
+        let result = self.worker.run(Requester::default(), move || work.take().map(|work| work())).await;
         result.map_err(|refusal| Fault::Refused(refusal.to_string()))
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! Each rewrite writes all data, so the rewrites share a budget that follows what clients write. An outdated backup is
 //! rewritten once the budget covers the size of the data, or once the backup is a day old. The rewrite of a large or
-//! busy store also waits for a time that is proportional to its size. A small store whose clients pause may overdraw the
-//! budget by a few rewrites.
+//! busy store also waits for a time that is proportional to its size. A small store whose clients pause may overdraw
+//! the budget by a few rewrites.
 
 use std::time::Duration;
 
@@ -142,7 +142,8 @@ impl Pace {
 
         let elapsed_ms = poll.now.saturating_sub(previous.now).as_millis() as u64;
         let mut earned_bytes = written_bytes + BYTES_PER_SECOND * elapsed_ms / 1000;
-        // A burst counts again when it ends. Rewrites during a long import would otherwise leave nothing for its result.
+        // A burst counts again when it ends. Rewrites during a long import would otherwise leave nothing for its
+        // result.
         if poll.now >= self.busy_until {
             earned_bytes += std::mem::take(&mut self.burst_bytes);
         }

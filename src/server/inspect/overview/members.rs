@@ -34,8 +34,8 @@ impl Contact {
         Self { reachable: is_connected, reason: reason.into(), ..Self::default() }
     }
 
-    /// Creates the `Contact` for a member that has sent no report, but whose Raft streams are up. They outweigh a failed
-    /// request, because they are what the cluster runs on. `etcd_version` is set if the streams come from etcd.
+    /// Creates the `Contact` for a member that has sent no report, but whose Raft streams are up. They outweigh a
+    /// failed request, because they are what the cluster runs on. `etcd_version` is set if the streams come from etcd.
     pub fn connected(error: NoResponse, etcd_version: Option<String>) -> Self {
         let runs_etcd = etcd_version.is_some();
         // With a version but no report, a member is taken for an earlier release.

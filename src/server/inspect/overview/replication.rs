@@ -1,11 +1,12 @@
-//! Notices on the leader that a follower lacks entries and stores none, however few they are. On a quiet cluster, such a
-//! follower would take days to fall far behind. It does no I/O.
+//! Notices on the leader that a follower lacks entries and stores none, however few they are. On a quiet cluster, such
+//! a follower would take days to fall far behind. It does no I/O.
 
 use std::collections::BTreeMap;
 
 use crate::types::{Index, NodeId};
 
-/// For each follower that lacks entries: how far its log matches, and the leader's uptime in seconds since which it has.
+/// For each follower that lacks entries: how far its log matches, and the leader's uptime in seconds since which it
+/// has.
 #[derive(Debug, Default)]
 pub(super) struct Stalls(BTreeMap<NodeId, (Index, u64)>);
 

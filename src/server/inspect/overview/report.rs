@@ -19,7 +19,7 @@ use super::{
     replication::Stalls,
 };
 use crate::{
-    node::{Answer, Request, Retention},
+    node::{Request, Response, Retention},
     runtime::{Clock as _, Runtime},
     server::{
         api::{LocalMember as _, V2Api, observe::accounts::Accounts},
@@ -334,9 +334,9 @@ impl<R: Runtime> Reporter<R> {
         if !self.sources.member.leads() {
             return BTreeMap::new();
         }
-        let request = self.sources.member.ask(|waiter| Request::Progress { waiter });
+        let request = self.sources.member.request(|waiter| Request::Progress { waiter });
         match timeout(PROGRESS_TIMEOUT, request).await {
-            Ok(Ok(Answer::Progress(matched))) => matched,
+            Ok(Ok(Response::Progress(matched))) => matched,
             _ => BTreeMap::new(),
         }
     }

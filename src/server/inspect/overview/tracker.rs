@@ -38,7 +38,8 @@ struct Tracked {
 pub(super) struct Tracker(BTreeMap<(Kind, String), Tracked>);
 
 impl Tracker {
-    /// Takes the result of the next evaluation, and returns what has changed. Problems begin in the order of `findings`.
+    /// Takes the result of the next evaluation, and returns what has changed. Problems begin in the order of
+    /// `findings`.
     pub fn update(&mut self, findings: Vec<Finding>) -> Vec<Change> {
         let mut changes = Vec::new();
         for tracked in self.0.values_mut() {
@@ -76,8 +77,8 @@ impl Tracker {
 mod tests {
     use super::*;
 
-    /// Runs one evaluation for each letter of `found`: `x` finds a problem, `p` finds a planned one, and `.` finds none.
-    /// Returns for each whether the problem began (`B`), ended (`E`), is active (`-`) or is not (`.`).
+    /// Runs one evaluation for each letter of `found`: `x` finds a problem, `p` finds a planned one, and `.` finds
+    /// none. Returns for each whether the problem began (`B`), ended (`E`), is active (`-`) or is not (`.`).
     fn follow(found: &str) -> String {
         let mut tracker = Tracker::default();
         let step = |letter| {

@@ -317,7 +317,7 @@ mod tests {
             for file in [paths.backend.join("CURRENT"), paths.wal.join(SEGMENT)] {
                 disk.put(&file, b"damaged").expect("no fault");
             }
-            let first = Damage { condition: Condition::Withdrawn, ..Damage::default() };
+            let first = Damage { condition: Condition::SelfFenced, ..Damage::default() };
             disk.crash_at(disk.operations() + step);
             let half = first.clone().move_aside(&disk, &paths, OldWal::Move).is_ok();
             disk.crash(|outcomes| survives % outcomes);

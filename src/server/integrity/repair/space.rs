@@ -47,7 +47,7 @@ impl<'a, D: Disk> RepairSpace<'a, D> {
     /// it does not fit, the files that earlier repairs have replaced are deleted first.
     pub fn require(&self, snapshot_bytes: u64, written: u64) -> Result<(), Fault> {
         let needed = self.needed_bytes(snapshot_bytes);
-        damaged_dirs::make_room(self.disk, self.paths, needed - written, self.evidence);
+        damaged_dirs::free_up_space(self.disk, self.paths, needed - written, self.evidence);
 
         let free_now =
             self.disk.room(&self.paths.snap).map_err(|error| Fault::io("check free disk space", error))?;
@@ -64,7 +64,7 @@ impl<'a, D: Disk> RepairSpace<'a, D> {
     /// Like [`Self::require`], but first frees what the member itself holds in vain, if the snapshot does not fit. The
     /// member must not be running.
     pub fn require_for_download(&self, snapshot_bytes: u64, written: u64) -> Result<(), Fault> {
-        if marks::room(self.disk, &self.paths.snap) < self.needed_bytes(snapshot_bytes) - written {
+        if marks::free_bytes(self.disk, &self.paths.snap) < self.needed_bytes(snapshot_bytes) - written {
             // If one of these fails, the space stays short, and the check below says so.
             let _ = snapshot_inbox::discard(self.disk, &self.paths.backend);
             let _ = self.trim_download();
@@ -82,7 +82,7 @@ impl<'a, D: Disk> RepairSpace<'a, D> {
     pub fn can_keep_old_files(&self, snapshot_bytes: u64) -> bool {
         // A WAL on another disk is copied. One on the same disk is moved, and a new one takes its space again.
         let bytes = snapshot_bytes + bytes_below(self.disk, &self.paths.wal);
-        damaged_dirs::make_room(self.disk, self.paths, bytes + MARGIN_BYTES, self.evidence);
+        damaged_dirs::free_up_space(self.disk, self.paths, bytes + MARGIN_BYTES, self.evidence);
         fits(self.disk, &self.paths.snap, bytes)
     }
 }

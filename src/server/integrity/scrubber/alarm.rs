@@ -95,7 +95,7 @@ impl<R: Runtime> CheckedMember<R> {
     /// Transfers leadership if this member leads, and then stops it in the damage state `found`. A repair follows if
     /// one is possible.
     pub(super) async fn stop_for(&self, found: Condition, cause: String, advice: Advice) {
-        self.hand_over().await;
+        self.transfer_leadership().await;
         self.stop_in(found, cause, advice);
     }
 

@@ -12,7 +12,7 @@ use crate::{
     node::{Condition, PeerHealth, Remedy, RepairEvent},
     runtime::{Clock, PeerNet, Runtime},
     server::{
-        api::{Asker, LocalMember as _},
+        api::{LocalMember as _, Requester},
         integrity::{
             calls::{CALL_TIMEOUT, Call, Response},
             checked::CheckedMember,
@@ -103,9 +103,9 @@ impl DamageHandler {
     async fn self_fence<R: Runtime>(&mut self, handle: &CheckedMember<R>, cause: &str) {
         let remedy = remedy(handle).await;
         let why = match remedy {
-            Remedy::Withdraw => match self.check_ready(handle) {
+            Remedy::SelfFence => match self.check_ready(handle) {
                 Ok(()) if others_commit(handle).await => {
-                    handle.stop_for(Condition::Withdrawn, cause.into(), Advice::Replace).await;
+                    handle.stop_for(Condition::SelfFenced, cause.into(), Advice::Replace).await;
                     return;
                 }
                 Ok(()) => "too few of the others have stored a new entry in time".into(),
@@ -163,11 +163,11 @@ async fn free_replaced_files<R: Runtime>(handle: &CheckedMember<R>) {
     let paths = handle.paths().clone();
     let free = move || {
         damaged_dirs::remove_kept_table_files(&disk, &paths);
-        damaged_dirs::make_room(&disk, &paths, data_bytes + snapshot_space::MARGIN_BYTES, None);
+        damaged_dirs::free_up_space(&disk, &paths, data_bytes + snapshot_space::MARGIN_BYTES, None);
         Some(())
     };
     // This fails only if the member is stopping.
-    let _ = handle.integrity.pool.run(Asker::default(), free).await;
+    let _ = handle.integrity.pool.run(Requester::default(), free).await;
 }
 
 /// Queries the health of the voter `id`. The voter concludes from the request that this member is damaged.
@@ -198,5 +198,5 @@ async fn remedy<R: Runtime>(handle: &CheckedMember<R>) -> Remedy {
 /// Proposes an entry, and returns whether enough other voters store it for this member to stop safely. Without a write,
 /// a frozen disk would go unnoticed in an idle cluster.
 async fn others_commit<R: Runtime>(handle: &CheckedMember<R>) -> bool {
-    handle.announce().await && remedy(handle).await == Remedy::Withdraw
+    handle.announce().await && remedy(handle).await == Remedy::SelfFence
 }

@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 
 use super::{POLL_EVERY, alarm::corrupt, damage::health_of};
 use crate::{
-    node::{Answer, Condition, PeerHealth, Request},
+    node::{Condition, PeerHealth, Request, Response},
     runtime::{Clock, Runtime},
     server::integrity::checked::CheckedMember,
     types::NodeId,
@@ -38,7 +38,7 @@ pub(in super::super) async fn avoid_leading_while_damaged<R: Runtime>(handle: Ch
                 && let Some(to) = transferee(&handle).await
             {
                 tracing::warn!(%to, "this member is damaged, and transfers its leadership");
-                let _ = handle.ask(|waiter| Request::Transfer { to, waiter }).await;
+                let _ = handle.request(|waiter| Request::Transfer { to, waiter }).await;
                 transfer_at = clock.now().after(pause.as_millis() as u64);
                 pause = (2 * pause).min(PAUSE_MAX);
             }
@@ -54,7 +54,7 @@ async fn transferee<R: Runtime>(handle: &CheckedMember<R>) -> Option<NodeId> {
     let committed = handle.committed();
     // Under load, a voter outside the fastest quorum is always a few entries behind.
     handle.runtime().clock().sleep(POLL_EVERY).await;
-    let Ok(Answer::Progress(matched)) = handle.ask(|waiter| Request::Progress { waiter }).await else {
+    let Ok(Response::Progress(matched)) = handle.request(|waiter| Request::Progress { waiter }).await else {
         return None;
     };
 

@@ -8,7 +8,7 @@ use crate::{
     mvcc::{self, FINISHED, SCHEDULED},
     node::RepairEvent,
     runtime::{Clock, Runtime},
-    server::{api::Asker, integrity::checked::CheckedMember, member::hooks::CheckView},
+    server::{api::Requester, integrity::checked::CheckedMember, member::hooks::CheckView},
     state::Digest,
     storage::{Backend as _, device, wal::Scrub},
     types::Revision,
@@ -138,7 +138,8 @@ impl<'m, R: Runtime> Pass<'m, R> {
     ) -> Option<T> {
         // The pool takes a function that it may call repeatedly, until it returns `Some`.
         let mut work = Some(work);
-        let job = self.handle.integrity.pool.run(Asker::default(), move || work.take().map(|work| work()));
+        let job =
+            self.handle.integrity.pool.run(Requester::default(), move || work.take().map(|work| work()));
         let Ok(result) = job.await else {
             self.has_failed = true;
             return None;

@@ -11,7 +11,7 @@ use crate::{
     node::{Condition, Verdict},
     runtime::{Clock, PeerNet, Runtime},
     server::{
-        api::{Asker, LocalMember as _},
+        api::{LocalMember as _, Requester},
         integrity::{
             calls::{Call, Cursor, Request, Response},
             checked::CheckedMember,
@@ -178,7 +178,7 @@ impl<R: Runtime> CheckedMember<R> {
             state::encode_rows(&batch, &mut out);
             Ok((Response::Rows { checksum: crc32c::crc32c(&out), next: rows.rest() }, out.freeze()))
         };
-        match self.integrity.pool.run(Asker::default(), move || Some(read())).await {
+        match self.integrity.pool.run(Requester::default(), move || Some(read())).await {
             Ok(result) => result.map_err(|fault| fault.to_string()),
             Err(refusal) => Err(refusal.to_string()),
         }

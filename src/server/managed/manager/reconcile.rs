@@ -63,7 +63,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             let (step, is_in_doubt) = match self.decide(handle, &local, &reports) {
                 Verdict::Step(step) => (step, false),
                 Verdict::InDoubt => (Step::Idle, true),
-                Verdict::GiveWay(evidence) => {
+                Verdict::Exit(evidence) => {
                     handle.stop_for_other_history(&evidence);
                     break;
                 }
@@ -162,7 +162,7 @@ request,
             tokio::select! {
                 biased;
                 changed = views.changed() => changed.is_ok(),
-                done = handle.ask(|waiter| Request::Change { id, change, waiter }) => done.is_ok(),
+                done = handle.request(|waiter| Request::Change { id, change, waiter }) => done.is_ok(),
             }
         };
         self.within(ATTEMPT_MS, proposed).await == Some(true)
@@ -190,7 +190,7 @@ request,
                     }
                 }
                 if decision == Leave::RemoveSelf {
-                    handle.hand_over().await;
+                    handle.transfer_leadership().await;
                     let step =
                         Step::Remove(local.id, "it was removed from --initial-cluster, and is stopping");
                     if let Some(change) = change_for(&handle, step) {

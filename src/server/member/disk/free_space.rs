@@ -8,7 +8,7 @@ use crate::{
     server::member::context::Shared,
     storage::{
         Backend as _,
-        marks::{AFTER_FLUSH_BYTES, AMPLE_BYTES, FULL_BYTES, low_mark, room},
+        marks::{AFTER_FLUSH_BYTES, AMPLE_BYTES, FULL_BYTES, free_bytes, low_mark},
     },
 };
 
@@ -32,9 +32,9 @@ pub(in crate::server::member) struct FreeSpace {
 impl FreeSpace {
     pub fn measure<R: Runtime>(shared: &Shared<R>) -> Result<Self, Fault> {
         let disk = shared.runtime.disk();
-        let wal = room(&disk, &shared.paths.wal);
+        let wal = free_bytes(&disk, &shared.paths.wal);
         // The backend's directory may be a link to another disk.
-        let data = room(&disk, &shared.paths.backend).min(room(&disk, &shared.paths.member));
+        let data = free_bytes(&disk, &shared.paths.backend).min(free_bytes(&disk, &shared.paths.member));
         if data == u64::MAX {
             return Ok(Self { wal, data, unflushed: 0, rewrite: 0, expiry: 0 });
         }
@@ -52,7 +52,7 @@ impl FreeSpace {
     /// Returns whether one of the member's file systems reports its free space. Some network file systems don't.
     pub fn is_limited<R: Runtime>(shared: &Shared<R>) -> bool {
         let disk = shared.runtime.disk();
-        room(&disk, &shared.paths.member) < u64::MAX || room(&disk, &shared.paths.wal) < u64::MAX
+        free_bytes(&disk, &shared.paths.member) < u64::MAX || free_bytes(&disk, &shared.paths.wal) < u64::MAX
     }
 
     fn low_mark(&self) -> u64 {

@@ -20,11 +20,11 @@ pub(super) mod status;
 
 use std::time::Duration;
 
-pub(crate) use self::start::boot_with_room;
+pub(crate) use self::start::boot_with_space;
 pub(super) use self::{free_space::FreeSpace, guard::DiskGuard};
 use super::{context::Handle, jobs::LogJob};
 use crate::{
-    node::{Answer, Request},
+    node::{Request, Response},
     runtime::{Headroom, PeerNet as _, Runtime},
     server::api::LocalMember as _,
     types::NodeId,
@@ -47,14 +47,14 @@ pub(super) async fn watch<R: Runtime>(handle: Handle<R>) {
         {
             tracing::warn!(%to, "this member's disk is full, so it transfers its leadership");
             // If this fails, the next round tries again.
-            let _ = handle.shared.ask(|waiter| Request::Transfer { to, waiter }).await;
+            let _ = handle.shared.request(|waiter| Request::Transfer { to, waiter }).await;
         }
     }
 }
 
-/// Completes once the member is full or lacks the space for a snapshot, and has applied all that it knew to be committed
-/// when it started. It then knows as much as a member that got there while it ran, and can relay its clients as that one
-/// does.
+/// Completes once the member is full or lacks the space for a snapshot, and has applied all that it knew to be
+/// committed when it started. It then knows as much as a member that got there while it ran, and can relay its clients
+/// as that one does.
 pub(crate) async fn until_stalled<R: Runtime>(handle: &Handle<R>) {
     if !FreeSpace::is_limited(&handle.shared) {
         return std::future::pending().await;
@@ -74,7 +74,8 @@ async fn transferee<R: Runtime>(handle: &Handle<R>) -> Option<NodeId> {
     if handle.quorum_headroom() == Headroom::Low {
         return None;
     }
-    let Ok(Answer::Progress(matched)) = handle.shared.ask(|waiter| Request::Progress { waiter }).await else {
+    let Ok(Response::Progress(matched)) = handle.shared.request(|waiter| Request::Progress { waiter }).await
+    else {
         return None;
     };
     let voters = handle.connected_voters(&handle.shared.peers.short_of_space());

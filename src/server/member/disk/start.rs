@@ -12,7 +12,7 @@ use crate::{
     },
     storage::{
         Disk, Paths,
-        marks::{FULL_BYTES, low_mark, room},
+        marks::{FULL_BYTES, free_bytes, low_mark},
         reserve,
     },
 };
@@ -25,7 +25,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(5);
 
 /// Runs `boot` once the disks have space for it, and again whenever it runs out of space. Each run begins with crash
 /// recovery, so no failed write is retried.
-pub(crate) async fn boot_with_room<R: Runtime, F: Future<Output = Result<Booted<R>, StopReason>>>(
+pub(crate) async fn boot_with_space<R: Runtime, F: Future<Output = Result<Booted<R>, StopReason>>>(
     runtime: &R,
     paths: &Paths,
     startup: &Startup,
@@ -33,13 +33,13 @@ pub(crate) async fn boot_with_room<R: Runtime, F: Future<Output = Result<Booted<
 ) -> Result<Booted<R>, StopReason> {
     let disk = runtime.disk();
     loop {
-        if room(&disk, &paths.member) < low_mark(0, 0) {
+        if free_bytes(&disk, &paths.member) < low_mark(0, 0) {
             release_reserve(runtime, paths);
         }
         wait_for_space(runtime, paths, startup).await;
         match boot().await {
             // A file system that does not report its free space can't be waited for.
-            Err(StopReason::OutOfSpace(error)) if room(&disk, &paths.data) < u64::MAX => {
+            Err(StopReason::OutOfSpace(error)) if free_bytes(&disk, &paths.data) < u64::MAX => {
                 tracing::error!(%error, "the disk is full; the start is tried again");
                 release_reserve(runtime, paths);
                 runtime.clock().sleep(RETRY_AFTER).await;
@@ -57,11 +57,11 @@ fn release_reserve<R: Runtime>(runtime: &R, paths: &Paths) {
 
 /// Returns how many more free bytes the fullest of the member's disks needs for a boot.
 fn missing_bytes(disk: &impl Disk, paths: &Paths) -> u64 {
-    let mut free_bytes = u64::MAX;
+    let mut least = u64::MAX;
     for dir in [&paths.data, &paths.member, &paths.wal] {
-        free_bytes = free_bytes.min(room(disk, dir));
+        least = least.min(free_bytes(disk, dir));
     }
-    BOOT_BYTES.saturating_sub(free_bytes)
+    BOOT_BYTES.saturating_sub(least)
 }
 
 /// Waits until the disks have enough free space to open the WAL and the backend.

@@ -9,7 +9,7 @@ use tokio::sync::{oneshot, watch};
 use crate::{
     auth::Who,
     error::{Advice, Fault, Refusal},
-    node::{Answer, Condition, Request},
+    node::{Condition, Request, Response},
     runtime::{Clock as _, Runtime},
     server::{
         member::{
@@ -172,21 +172,21 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Sends a request to the node (the pure core around Raft) through the driver, and waits for the response.
-    pub(crate) async fn ask(
+    pub(crate) async fn request(
         &self,
         request: impl FnOnce(Waiter) -> Request<Waiter>,
-    ) -> Result<Answer, Refusal> {
-        self.shared.ask(request).await
+    ) -> Result<Response, Refusal> {
+        self.shared.request(request).await
     }
 
     /// Waits until this member has applied all entries that are committed now, like a linearizable read. It is not
     /// counted in the metrics of client reads.
     pub(crate) async fn catch_up(&self) -> Result<(), Refusal> {
-        self.ask(|waiter| Request::Read { waiter }).await.map(drop)
+        self.request(|waiter| Request::Read { waiter }).await.map(drop)
     }
 
-    /// Like [`Self::catch_up`], but begins with the first heartbeat at or after `not_before`, which costs fewer messages
-    /// and wake-ups. It waits for as long as no heartbeat comes, and serves one caller at a time.
+    /// Like [`Self::catch_up`], but begins with the first heartbeat at or after `not_before`, which costs fewer
+    /// messages and wake-ups. It waits for as long as no heartbeat comes, and serves one caller at a time.
     pub(crate) async fn catch_up_with_heartbeat(&self, not_before: Instant) -> Result<(), Refusal> {
         let response = self.shared.heartbeat_read.hold(not_before);
         response.await.map_err(|_| Refusal::Stopped)?.map(drop)

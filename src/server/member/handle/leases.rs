@@ -6,8 +6,8 @@ use futures_util::future::try_join_all;
 use crate::{
     error::Refusal,
     knob::Knob,
-    node::{Answer, Request},
-    runtime::{Clock as _, PeerAnswer, Question, Runtime},
+    node::{Request, Response},
+    runtime::{Clock as _, LeaderRequest, LeaderResponse, Runtime},
     server::{
         api::{LeaseInfo, LocalMember as _},
         member::context::Handle,
@@ -31,17 +31,17 @@ impl<R: Runtime> Handle<R> {
         }
 
         let requests = ids.iter().map(|&id| {
-            self.request_from_leader(Question::RenewLease(id), None, |response, _| {
+            self.request_from_leader(LeaderRequest::RenewLease(id), None, |response, _| {
                 // A lease with 0 seconds has expired, and is about to be revoked.
-                !matches!(response, Ok(PeerAnswer::Renewed(Some(0))))
+                !matches!(response, Ok(LeaderResponse::Renewed(Some(0))))
             })
         });
         let responses = self.within_timeout(try_join_all(requests)).await?;
         responses
             .into_iter()
             .map(|response| match response {
-                PeerAnswer::Renewed(ttl) => Ok(ttl.unwrap_or(0)),
-                PeerAnswer::Lease(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
+                LeaderResponse::Renewed(ttl) => Ok(ttl.unwrap_or(0)),
+                LeaderResponse::Lease(_) | LeaderResponse::Members(_) => Err(Refusal::Stopped),
             })
             .collect()
     }
@@ -49,8 +49,8 @@ impl<R: Runtime> Handle<R> {
     /// Renews leases as the leader. Returns each lease's TTL in seconds: `None` for a lease that does not exist, and 0
     /// for one that has expired but is not revoked yet.
     pub(crate) async fn renew_here(&self, leases: Vec<LeaseId>) -> Result<Vec<Option<i64>>, Refusal> {
-        match self.shared.ask(|waiter| Request::RenewLeases { leases, waiter }).await? {
-            Answer::Leases(seconds) => {
+        match self.shared.request(|waiter| Request::RenewLeases { leases, waiter }).await? {
+            Response::Leases(seconds) => {
                 let renewed = seconds.iter().flatten().filter(|ttl| **ttl > 0);
                 self.shared.stats.leases_renewed.add(renewed.count() as u64);
                 Ok(seconds)
@@ -83,11 +83,11 @@ impl<R: Runtime> Handle<R> {
     /// Requests a lease's TTLs, without its keys, from the leader. Returns `None` if the lease does not exist.
     async fn lease_ttls_at_leader(&self, id: LeaseId) -> Result<Option<LeaseInfo>, Refusal> {
         let response = self
-            .within_timeout(self.request_from_leader(Question::LeaseInfo(id, false), None, |_, _| true))
+            .within_timeout(self.request_from_leader(LeaderRequest::LeaseInfo(id, false), None, |_, _| true))
             .await?;
         match response {
-            PeerAnswer::Lease(info) => Ok(info),
-            PeerAnswer::Renewed(_) | PeerAnswer::Members(_) => Err(Refusal::Stopped),
+            LeaderResponse::Lease(info) => Ok(info),
+            LeaderResponse::Renewed(_) | LeaderResponse::Members(_) => Err(Refusal::Stopped),
         }
     }
 
@@ -99,8 +99,8 @@ impl<R: Runtime> Handle<R> {
         keys: bool,
     ) -> Result<Option<LeaseInfo>, Refusal> {
         self.describe_lease(id, keys, || async {
-            match self.shared.ask(|waiter| Request::LeaseRemaining { lease: id, waiter }).await? {
-                Answer::Lease(ttl) => Ok(ttl),
+            match self.shared.request(|waiter| Request::LeaseRemaining { lease: id, waiter }).await? {
+                Response::Lease(ttl) => Ok(ttl),
                 _ => Err(Refusal::Stopped),
             }
         })

@@ -9,8 +9,8 @@ use std::{collections::BTreeMap, time::Duration};
 use crate::{
     error::Refusal,
     membership::{self, Member},
-    node::{Answer, Request},
-    runtime::{PeerAnswer, PeerNet, Question, Runtime},
+    node::{Request, Response},
+    runtime::{LeaderRequest, LeaderResponse, PeerNet, Runtime},
     server::{api::LocalMember as _, member::context::Handle},
     types::{Index, NodeId},
 };
@@ -59,7 +59,7 @@ impl<R: Runtime> Handle<R> {
     async fn promote_at_leader(&self, id: NodeId, token: Option<&str>) -> Result<Vec<Member>, Refusal> {
         let was_voter = self.shared.facts.view().roster.member(id).is_some_and(|member| !member.learner);
         let mut was_repeated = false;
-        let request = self.request_from_leader(Question::Promote(id), token, |response, is_repeated| {
+        let request = self.request_from_leader(LeaderRequest::Promote(id), token, |response, is_repeated| {
             was_repeated = is_repeated && !was_voter;
             if !was_repeated {
                 return true;
@@ -67,8 +67,8 @@ impl<R: Runtime> Handle<R> {
             matches!(response, Ok(_) | Err(Refusal::MemberNotLearner | Refusal::UserEmpty | Refusal::Stopped))
         });
         match self.within_timeout(request).await {
-            Ok(PeerAnswer::Members(members)) => Ok(members),
-            Ok(PeerAnswer::Renewed(_) | PeerAnswer::Lease(_)) => Err(Refusal::Stopped),
+            Ok(LeaderResponse::Members(members)) => Ok(members),
+            Ok(LeaderResponse::Renewed(_) | LeaderResponse::Lease(_)) => Err(Refusal::Stopped),
             Err(Refusal::MemberNotLearner) if was_repeated => {
                 // An earlier attempt has promoted the learner.
                 self.read_barrier().await?;
@@ -113,7 +113,8 @@ impl<R: Runtime> Handle<R> {
     async fn progress_of(&self, learner: NodeId) -> Result<BTreeMap<NodeId, Index>, Refusal> {
         let mut pauses = 0;
         loop {
-            let Answer::Progress(matched) = self.shared.ask(|waiter| Request::Progress { waiter }).await?
+            let Response::Progress(matched) =
+                self.shared.request(|waiter| Request::Progress { waiter }).await?
             else {
                 return Err(Refusal::Stopped);
             };

@@ -41,7 +41,7 @@ impl<R: Runtime> Handle<R> {
     /// Makes this member drop forwarded proposals with the given request ids, if they still arrive. Returns false if it
     /// has no capacity to remember that many ids.
     pub(crate) fn drop_proposals(&self, ids: &[u64]) -> bool {
-        lock(&self.shared.facts.withdrawn).add(ids, self.shared.runtime.clock().now())
+        lock(&self.shared.facts.dropped_proposals).add(ids, self.shared.runtime.clock().now())
     }
 
     pub(crate) fn set_stalled(&self, is_stalled: bool) {

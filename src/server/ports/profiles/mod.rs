@@ -24,7 +24,7 @@ use hyper::{
     header::{HeaderName, HeaderValue},
 };
 
-use crate::server::net::answers::{TEXT, answer, go_error};
+use crate::server::net::responses::{TEXT, go_error, response_with};
 
 /// The URL path prefix under which the profiles are served.
 pub(crate) const PATH: &str = "/debug/pprof/";
@@ -57,7 +57,7 @@ const MISSING: [(&str, &str); 6] = [
 #[cfg_attr(any(madsim, not(feature = "profiling")), allow(unused_variables))]
 pub(crate) async fn serve(name: &str, query: Option<&str>) -> Response<Body> {
     match name {
-        "" => answer(StatusCode::OK, "text/html; charset=utf-8", page()),
+        "" => response_with(StatusCode::OK, "text/html; charset=utf-8", page()),
         #[cfg(all(feature = "profiling", not(madsim)))]
         "profile" => sampling::cpu(query).await,
         #[cfg(all(feature = "profiling", not(madsim)))]
@@ -66,9 +66,9 @@ pub(crate) async fn serve(name: &str, query: Option<&str>) -> Response<Body> {
         "profile" | "threadcreate" => {
             refuse(StatusCode::NOT_IMPLEMENTED, "this build lacks the Cargo feature \"profiling\"")
         }
-        "cmdline" => answer(StatusCode::OK, TEXT, command_line().join("\0")),
+        "cmdline" => response_with(StatusCode::OK, TEXT, command_line().join("\0")),
         // The profiles already contain function names, so there are no symbols to look up.
-        "symbol" => answer(StatusCode::OK, TEXT, "num_symbols: 0\n"),
+        "symbol" => response_with(StatusCode::OK, TEXT, "num_symbols: 0\n"),
         _ => match MISSING.iter().find(|(missing, _)| *missing == name) {
             Some((_, instead)) => refuse(StatusCode::NOT_IMPLEMENTED, instead),
             None => refuse(StatusCode::NOT_FOUND, "Unknown profile"),

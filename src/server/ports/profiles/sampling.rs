@@ -17,7 +17,7 @@ use super::{
     format::{Frame, Profile},
     refuse,
 };
-use crate::server::{net::answers::answer, ports::query::query_values};
+use crate::server::{net::responses::response_with, ports::query::query_values};
 
 /// The number of stack samples per second of CPU time. Go's profiler uses the same rate.
 const SAMPLES_PER_SECOND: i32 = 100;
@@ -90,7 +90,7 @@ pub(super) fn threads() -> Response<Body> {
 }
 
 fn file(name: &str, profile: &Profile) -> Response<Body> {
-    let mut response = answer(StatusCode::OK, "application/octet-stream", profile.compressed());
+    let mut response = response_with(StatusCode::OK, "application/octet-stream", profile.compressed());
     let name =
         HeaderValue::from_str(&format!("attachment; filename=\"{name}\"")).expect("invalid profile name");
     response.headers_mut().extend(HeaderMap::from_iter([

@@ -48,7 +48,7 @@ impl Cluster {
         let (peer_urls, saved) = match load(&file)? {
             Some(urls) => {
                 let file = file.display();
-                if config.discovery.is_asked() {
+                if config.discovery.is_configured() {
                     let kind =
                         if config.discovery.has_registry() { "discovery token" } else { "DNS SRV discovery" };
                     tracing::warn!(

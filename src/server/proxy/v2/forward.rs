@@ -30,7 +30,7 @@ use super::{director::Director, endpoint::Failed};
 use crate::server::{
     api::{Connection, PerConnection},
     metrics::{self, V2ProxyPage},
-    net::answers::{TEXT, answer, not_allowed},
+    net::responses::{TEXT, not_allowed, response_with},
     ports::http::{Access, Origins, is_grpc},
 };
 
@@ -91,7 +91,7 @@ impl Forwarder {
             return Status::unimplemented(text).into_http();
         }
         if request.uri().path() == "/metrics" {
-            return answer(StatusCode::OK, metrics::CONTENT_TYPE, self.page.render());
+            return response_with(StatusCode::OK, metrics::CONTENT_TYPE, self.page.render());
         }
         if self.read_only && request.method() != Method::GET {
             let mut response = Response::new(Body::empty());
@@ -113,7 +113,7 @@ impl Forwarder {
     fn endpoints(&self) -> Response<Body> {
         let urls: Vec<_> =
             self.director.available().iter().map(|endpoint| endpoint.url().to_string()).collect();
-        answer(StatusCode::OK, TEXT, format!("{}\n", json!({ "endpoints": urls })))
+        response_with(StatusCode::OK, TEXT, format!("{}\n", json!({ "endpoints": urls })))
     }
 
     /// Forwards `request` to the available endpoints in turn, until one responds. A write that a member may have
@@ -266,7 +266,11 @@ impl ProxyError {
             Self::Loop => StatusCode::LOOP_DETECTED,
         };
         tracing::debug!(error = %self, "failed to proxy a request");
-        answer(status, "application/json", json!({ "message": format!("httpproxy: {self}") }).to_string())
+        response_with(
+            status,
+            "application/json",
+            json!({ "message": format!("httpproxy: {self}") }).to_string(),
+        )
     }
 }
 

@@ -190,7 +190,8 @@ impl Broadcast {
 /// still catching up from old revisions.
 #[derive(Default)]
 pub(super) struct Broadcasts {
-    /// The upstream watches on this key range, each of which the proxy shares among several clients, by their unique number.
+    /// The upstream watches on this key range, each of which the proxy shares among several clients, by their unique
+    /// number.
     pub(super) all: BTreeMap<u64, Broadcast>,
 }
 
@@ -239,8 +240,8 @@ impl Broadcasts {
         None
     }
 
-    /// Delivers `batch` to all client watches of the broadcast `number`, then merges the broadcasts that have caught up.
-    /// Returns the number of recipients beyond the first, for the coalescing metric.
+    /// Delivers `batch` to all client watches of the broadcast `number`, then merges the broadcasts that have caught
+    /// up. Returns the number of recipients beyond the first, for the coalescing metric.
     pub(super) fn publish(&mut self, number: u64, batch: &EventBatch) -> usize {
         let Some(broadcast) = self.all.get_mut(&number) else { return 0 };
         for watcher in broadcast.watchers.values_mut() {

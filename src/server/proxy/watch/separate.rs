@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::{
-    server::proxy::runtime::{Answers, Caller, Runtime},
+    server::proxy::runtime::{Caller, Responses, Runtime},
     wire::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion},
 };
 
@@ -20,7 +20,7 @@ pub(super) fn watches(
     runtime: Runtime,
     caller: Caller,
     requests: mpsc::UnboundedReceiver<WatchRequest>,
-) -> Answers<WatchResponse> {
+) -> Responses<WatchResponse> {
     merged(requests, move |create| {
         let runtime = runtime.clone();
         let caller = caller.clone();
@@ -36,12 +36,12 @@ enum Input {
 
 /// Serves the create and cancel `requests` by calling `watch` to open one stream for each watch. Returns the merged
 /// responses, in which each watch has a distinct id.
-fn merged<F: Future<Output = Result<Answers<WatchResponse>, Status>> + Send>(
+fn merged<F: Future<Output = Result<Responses<WatchResponse>, Status>> + Send>(
     mut requests: mpsc::UnboundedReceiver<WatchRequest>,
     watch: impl Fn(WatchCreateRequest) -> F + Send + 'static,
-) -> Answers<WatchResponse> {
+) -> Responses<WatchResponse> {
     Box::pin(try_stream! {
-        let mut streams = SelectAll::<Abortable<Answers<WatchResponse>>>::new();
+        let mut streams = SelectAll::<Abortable<Responses<WatchResponse>>>::new();
         let mut open = BTreeMap::<i64, AbortHandle>::new();
         let mut watch_id = 0;
         loop {

@@ -49,8 +49,8 @@ const CHUNKS_MAX: Knob<usize> = Knob::new("file.chunks_max", 8, 1..=2);
 /// The base timeout for the receiver's response to a snapshot, which it sends after syncing the whole file. The sender
 /// adds one second for each MiB of the snapshot.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(120);
-/// How long the receiver delays its response to a snapshot that does not fit on its disk. An etcd leader would otherwise
-/// send its whole database again at each heartbeat.
+/// How long the receiver delays its response to a snapshot that does not fit on its disk. An etcd leader would
+/// otherwise send its whole database again at each heartbeat.
 const NO_SPACE_PAUSE: Duration = Duration::from_secs(3);
 
 impl<E: Environment> Transport<E> {

@@ -11,7 +11,7 @@ use super::{
 use crate::{
     runtime::Runtime,
     server::{
-        api::{Asker, CommonName, LocalMember as _, V2Api},
+        api::{CommonName, LocalMember as _, Requester, V2Api},
         v2::{Api, call::Call, failure::Failure},
     },
     v2::ErrorCode,
@@ -141,8 +141,8 @@ impl<R: Runtime> Api<R> {
 
         let Some((name, password)) = basic_credentials(authorization) else { return Ok(Sender::Rejected) };
         let Some(user) = self.records().user(&name, Read::Local).await? else { return Ok(Sender::Rejected) };
-        let asker = Asker { user: name, connection: call.connection().clone() };
-        if self.host.member.compare_password(password, user.password.clone().into(), asker).await? {
+        let requester = Requester { user: name, connection: call.connection().clone() };
+        if self.host.member.compare_password(password, user.password.clone().into(), requester).await? {
             return Ok(Sender::User(user));
         }
         if self.failed_logins.admit(&self.host.member, call.ip()) {

@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     runtime::Runtime,
-    server::{api::LocalMember as _, net::answers::answer},
+    server::{api::LocalMember as _, net::responses::response_with},
 };
 use model::{GUEST, ROOT, Record, Role, User, refused};
 use records::{Read, missing};
@@ -249,5 +249,5 @@ async fn read_record<T: Record>(call: &Call, name: &str, body: Body) -> Result<T
 
 /// Returns a 200 response with an empty body.
 fn done() -> Response<Body> {
-    answer(StatusCode::OK, JSON, "")
+    response_with(StatusCode::OK, JSON, "")
 }

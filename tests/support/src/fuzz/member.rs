@@ -27,7 +27,7 @@ use kontiki::{
     internals::work_in_batches,
     membership::Member,
     raft::Message,
-    runtime::{Clock, Entropy, Local, PeerAnswer, PeerEvent, PeerNet, Question, Runtime},
+    runtime::{Clock, Entropy, LeaderRequest, LeaderResponse, Local, PeerEvent, PeerNet, Runtime},
     server::{
         self, Exit, Handle, Running,
         api::{Api, MemberApi},
@@ -142,7 +142,7 @@ impl PeerNet for Host {
         None
     }
 
-    async fn ask(&self, _: NodeId, _: Question) -> Option<std::result::Result<PeerAnswer, Refusal>> {
+    async fn ask(&self, _: NodeId, _: LeaderRequest) -> Option<std::result::Result<LeaderResponse, Refusal>> {
         None
     }
 }

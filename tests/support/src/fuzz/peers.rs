@@ -17,7 +17,7 @@ use kontiki::{
     server::{
         api::LeaseInfo,
         metrics::Metrics,
-        net::answers::Versions,
+        net::responses::Versions,
         peer::{
             Frame, FrameReader, FrameWriter, HashKv, HttpPeers, Local, PeerService, StreamKind, peer_router,
         },

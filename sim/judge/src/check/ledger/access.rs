@@ -270,7 +270,8 @@ impl<'a> Judge<'a> {
                 needs.extend(reply.keys.iter().map(|key| Need::Read(Span::one(key))));
                 needs.retain(|need| !matches!(need, Need::ReadLeased(_)));
             }
-            // A call that waits in a queue needs a valid token only when it arrives. Its user's permissions still apply.
+            // A call that waits in a queue needs a valid token only when it arrives. Its user's permissions still
+            // apply.
             let outlives_token =
                 queued_for(&op.call).is_some() && shown.clone().any(|state| self.knows(&caller, state, true));
             let caller =

@@ -180,7 +180,7 @@ fn rule_against_overtaking(
     let circumstances = &states.ledger.circumstances;
     let up = states.process_during(older.op.member, older.op.start, end_of(newer.op))?;
     let is_same_endpoint = older.op.member == newer.op.member;
-    if older.op.outcome == Outcome::Unknown(Outcome::NO_ANSWER.into()) {
+    if older.op.outcome == Outcome::Unknown(Outcome::NO_RESPONSE.into()) {
         let may_miss_cancellation =
             circumstances.pauses_handlers || circumstances.has_connections && !is_same_endpoint;
         if Exemption::UnseenCancellation.applies(may_miss_cancellation) {

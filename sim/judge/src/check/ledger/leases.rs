@@ -377,8 +377,8 @@ impl<'a> Judge<'a> {
         }
     }
 
-    /// Checks that the lease `id`, which expired in the state `ended`, did not count down while all members were paused.
-    /// Its client had no chance to renew it then.
+    /// Checks that the lease `id`, which expired in the state `ended`, did not count down while all members were
+    /// paused. Its client had no chance to renew it then.
     fn outlasts_pauses(&mut self, id: i64, ended: usize, (until, op): Guarantee<'_>) {
         let mut extended = until;
         for pause in &self.states.ledger.circumstances.pauses_of_all {

@@ -19,7 +19,7 @@
 //! - `config`: all members have the same configuration at an index, and snapshots carry that configuration.
 //!
 //! Members are identified by Raft node ids. A rule is skipped if the facts that it needs were not recorded. Quorums,
-//! commit indices and leader completeness are checked by `promises`, which sees each disk and inbox.
+//! commit indices and leader completeness are checked by `invariants`, which sees each disk and inbox.
 
 mod facts;
 mod leader;

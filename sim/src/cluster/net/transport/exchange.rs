@@ -22,7 +22,7 @@ use super::{
     Links, Site,
     tcp::{Head, Packet, Socket, WINDOW_MAX},
 };
-use crate::{base::units::place_of, drivers::host::Host};
+use crate::{base::units::parse_peer_url, drivers::host::Host};
 
 /// A port at every address on which the member receives requests with a wrong cluster id, as if they came from another
 /// cluster.
@@ -55,7 +55,7 @@ fn stream_kind(path: &str) -> Option<StreamKind> {
 impl<H: Host> Client<H> {
     pub(super) async fn connect(site: &Arc<Site<H>>, url: &str, write_timeout: Duration) -> io::Result<Self> {
         let net = &site.net;
-        let (address, port) = place_of(url).ok_or(io::ErrorKind::InvalidInput)?;
+        let (address, port) = parse_peer_url(url).ok_or(io::ErrorKind::InvalidInput)?;
         net.handshake(site.address, address).await;
         let links = net.links_at(address).ok_or(io::ErrorKind::ConnectionRefused)?;
         if port != FOREIGN_PORT && !net.listens(address, port) {
@@ -199,7 +199,8 @@ async fn write_chunks<H: Host>(
 ) -> io::Result<()> {
     socket.write(Packet { head: Some(Box::new(head)), ..Packet::default() });
     loop {
-        let window = if site.window < WINDOW_MAX && !site.net.is_calm() { site.window } else { WINDOW_MAX };
+        let window =
+            if site.window < WINDOW_MAX && !site.net.is_liveness_phase() { site.window } else { WINDOW_MAX };
         tokio::select! {
             biased;
             writable = socket.writable(window) => writable?,

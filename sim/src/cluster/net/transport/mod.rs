@@ -1,5 +1,5 @@
-//! Runs the production peer transport over simulated connections, in the runs that have `ScenarioOption::Transport`. The
-//! transport oracle (`Ledger`) follows each message from its sender to its receiver.
+//! Runs the production peer transport over simulated connections, in the runs that have `ScenarioOption::Transport`.
+//! The transport oracle (`Ledger`) follows each message from its sender to its receiver.
 //!
 //! ```text
 //!   member ─▶ Links ─▶ kontiki's Transport ─▶ Site ─▶ exchange ─▶ tcp ─▶ the links and their faults
@@ -153,7 +153,7 @@ impl<H: Host> Net<H> {
         })
     }
 
-    fn is_calm(&self) -> bool {
+    fn is_liveness_phase(&self) -> bool {
         self.lock().calm_from.is_some()
     }
 
@@ -371,7 +371,7 @@ fn forward<H: Host>(
                 observer.received_event(own.id, &event);
             }
             drop(inbox.send(event).await);
-            if narrow.is_some() && own.net.rng.chance(20_000) && !own.net.is_calm() {
+            if narrow.is_some() && own.net.rng.chance(20_000) && !own.net.is_liveness_phase() {
                 own.net.host.sleep(own.net.rng.log_between(100, 200_000)).await;
             }
         }

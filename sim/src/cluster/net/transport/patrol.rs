@@ -12,7 +12,7 @@ use super::{Links, site::Site};
 use crate::{
     base::{
         lock::lock,
-        units::{Micros, place_of},
+        units::{Micros, parse_peer_url},
     },
     check::Exemption,
     drivers::host::Host,
@@ -109,7 +109,7 @@ fn check_link<H: Host>(links: &Links<H>, id: NodeId) -> Option<String> {
     }
 
     let Some((peer, since)) = undisturbed(site, id) else {
-        Exemption::DisturbedLink.applies(site.net.is_calm());
+        Exemption::DisturbedLink.applies(site.net.is_liveness_phase());
         return None;
     };
     let now = site.net.host.now();
@@ -142,7 +142,7 @@ fn undisturbed<H: Host>(site: &Site<H>, id: NodeId) -> Option<(Links<H>, Micros)
     let net = &site.net;
     let now = site.net.host.now();
     let mut since = net.lock().calm_from?;
-    let (address, port) = site.notes().peers.get(&id)?.urls.iter().find_map(|url| place_of(url))?;
+    let (address, port) = site.notes().peers.get(&id)?.urls.iter().find_map(|url| parse_peer_url(url))?;
     let links = net.links_at(address)?;
     if !net.listens(address, port) {
         return None;

@@ -27,7 +27,7 @@ use crate::{
     base::{
         fiber::atomically,
         lock::lock,
-        units::{Address, Micros, PEER_PORT, place_of},
+        units::{Address, Micros, PEER_PORT, parse_peer_url},
     },
     check::{
         Exemption,
@@ -122,7 +122,11 @@ impl<H: Host> Site<H> {
             disk: peers.disk.clone(),
             snap_dir: local.snap_dir.clone(),
             window,
-            port: local.peer_urls.iter().find_map(|url| place_of(url)).map_or(PEER_PORT, |(_, port)| port),
+            port: local
+                .peer_urls
+                .iter()
+                .find_map(|url| parse_peer_url(url))
+                .map_or(PEER_PORT, |(_, port)| port),
             known: peers.peers.clone(),
             alive: AtomicBool::new(true),
             polled_stream: AtomicU64::new(0),

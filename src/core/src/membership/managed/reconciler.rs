@@ -67,7 +67,7 @@ pub enum Verdict {
     InDoubt,
     /// Exit and leave the data in place, because a second cluster has removed this member. The message describes the
     /// evidence.
-    GiveWay(String),
+    Exit(String),
 }
 
 /// What a managed member does when it is told to shut down.
@@ -232,7 +232,7 @@ impl Reconciler {
                 "{evidence}. Stop the cluster that has the wrong data"
             )));
         }
-        Verdict::GiveWay(evidence)
+        Verdict::Exit(evidence)
     }
 
     /// Returns the id of a leader that has removed this member in a different cluster history, if the reports prove
@@ -491,9 +491,9 @@ mod tests {
             (alone, &[][..], true, &[(true, "InDoubt"), (false, "Retire")][..]),
             // A quorum refutes the report, and that holds when the quorum is gone.
             (alone, &[], true, &[(false, "InDoubt"), (true, "second cluster"), (false, "Wait")]),
-            (alone, &[], false, &[(true, "InDoubt"), (true, "GiveWay")]),
+            (alone, &[], false, &[(true, "InDoubt"), (true, "Exit")]),
             // Each has removed the other.
-            (alone, &[3], false, &[(false, "GiveWay")]),
+            (alone, &[3], false, &[(false, "Exit")]),
             (alone, &[3], true, &[(false, "Wait"), (false, "Wait")]),
             (beside_own, &[3], false, &[(false, "Wait")]),
             // One log has removed both.

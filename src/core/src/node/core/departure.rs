@@ -31,8 +31,8 @@ impl<W> Node<W> {
 
     /// Leaves Raft if `message` shows that the log has lost entries. Call it before the message is stepped.
     pub fn leave_if_entries_are_lost(&mut self, message: &Message) -> Option<LostEntries> {
-        // A heartbeat names only a commit index that its receiver has acknowledged. Damage to the end of the WAL can look
-        // like a torn write, so this may be the only sign of the loss.
+        // A heartbeat names only a commit index that its receiver has acknowledged. Damage to the end of the WAL can
+        // look like a torn write, so this may be the only sign of the loss.
         let Body::Heartbeat { commit, .. } = message.body else { return None };
         let last = self.raft.last().index;
         if commit <= last {
@@ -50,8 +50,9 @@ impl<W> Node<W> {
         if roster.may_leave(self.raft.id(), rejected_by) { Some(rejected_by) } else { None }
     }
 
-    /// For a member that must stop as removed: leaves Raft, unless the member's own log has the removal. Returns whether
-    /// it has left. `is_known_removed` is whether the removal is among the entries that were applied or found at the start.
+    /// For a member that must stop as removed: leaves Raft, unless the member's own log has the removal. Returns
+    /// whether it has left. `is_known_removed` is whether the removal is among the entries that were applied or found
+    /// at the start.
     pub fn leave_unless_removal_is_logged(&mut self, is_known_removed: bool) -> bool {
         let own_id = self.raft.id();
         if is_known_removed || self.raft.unapplied().any(|entry| entry.payload.removes(own_id)) {

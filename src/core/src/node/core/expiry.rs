@@ -6,7 +6,7 @@ use crate::{
     error::Refusal,
     knob::Knob,
     lease::{Expirer, ExpirerOptions},
-    node::{Answer, Effect, leases::Outcome},
+    node::{Effect, Response, leases::Outcome},
     types::{Instant, LeaseId, Term},
 };
 
@@ -76,9 +76,9 @@ impl<W> Node<W> {
     }
 
     pub(super) fn renew(&mut self, leases: &[LeaseId], waiter: W, deadline: Instant) {
-        let Outcome { answer, undo } = self.leases.renew(leases, waiter, deadline, self.now);
-        if let Some((waiter, seconds)) = answer {
-            self.effects.push(Effect::Answer(waiter, Ok(Answer::Leases(seconds))));
+        let Outcome { response, undo } = self.leases.renew(leases, waiter, deadline, self.now);
+        if let Some((waiter, seconds)) = response {
+            self.effects.push(Effect::Answer(waiter, Ok(Response::Leases(seconds))));
         }
         for chunk in undo.chunks(self.options.expirer.checkpoint_leases_max) {
             self.effects.push(Effect::CheckpointLeases(self.raft.term(), chunk.to_vec()));

@@ -4,7 +4,7 @@
 use super::Node;
 use crate::{
     error::Refusal,
-    node::{Answer, Effect, waiters::Transfer},
+    node::{Effect, Response, waiters::Transfer},
     raft::{Input, Payload, PeerState},
     types::NodeId,
 };
@@ -20,7 +20,7 @@ impl<W> Node<W> {
             return;
         }
         if to == self.raft.id() {
-            self.effects.push(Effect::Answer(waiter, Ok(Answer::Transferred)));
+            self.effects.push(Effect::Answer(waiter, Ok(Response::Transferred)));
             return;
         }
 

@@ -292,7 +292,7 @@ fn only_a_leaders_report_of_the_removal_shows_a_second_cluster() {
     // Member 1 has removed member 3, and does not serve clients yet.
     let removed = BTreeSet::from([NodeId(3)]);
     for (round, expected) in [
-        ("2=runs/1*,2* 3=removed/3*", "GiveWay"),
+        ("2=runs/1*,2* 3=removed/3*", "Exit"),
         ("2=leads/1*,2* 3=removed/3*", "Wait"),
         ("2=runs/1*,2* 3=knows_removed/3*", "Step(Idle)"),
         ("2=runs/1*,2* 3=leads/1*,3*", "Step(Idle)"),

@@ -42,7 +42,7 @@ fn estimate_covers_the_row_locators_without_much_excess() {
         let mut cursor = member.store().range_cursor(&request).expect("the revision exists");
         let mut packed = 0;
         while cursor.next_chunk().expect("the chunk is read").is_some() {
-            packed += cursor.places().memory() - size_of::<RowLocators>();
+            packed += cursor.locators().memory() - size_of::<RowLocators>();
         }
         let estimated = estimate(&member, &request).places;
         assert!((packed..=3 * packed).contains(&estimated), "{estimated} for {packed} bytes, limit {limit}");

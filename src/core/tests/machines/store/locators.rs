@@ -26,7 +26,7 @@ fn locate(member: &Member, request: &RangeRequest) -> RowLocators {
     let chunk = cursor.next_chunk().expect("the chunk is read").expect("a range has a chunk");
     assert!(chunk.tail.is_some(), "the range has several chunks");
     assert_eq!(chunk.kvs, []);
-    cursor.places()
+    cursor.locators()
 }
 
 fn locate_under(member: &Member, prefix: &str) -> RowLocators {
@@ -153,7 +153,8 @@ fn scan_falls_back_to_lookups_between_large_unrelated_rows() {
     assert!(reads.bytes < 2 * large.len(), "{reads:?}");
 }
 
-/// Locates `count` keys of equal length, lets `damage` change the third one's row, and asserts that reading fails there.
+/// Locates `count` keys of equal length, lets `damage` change the third one's row, and asserts that reading fails
+/// there.
 fn assert_damage_is_reported(count: usize, damage: impl Fn(&mut Batch, Vec<u8>)) {
     let mut member = Member::new();
     assert_eq!(member.put_many("k/", count, "value"), Revision(2));

@@ -1,5 +1,5 @@
-//! Tests the parts of the MVCC store that the server builds on, such as quotas, row locators and the saved index. Writes
-//! go through the state machine, as in a member, because only it can set quotas and defer reads.
+//! Tests the parts of the MVCC store that the server builds on, such as quotas, row locators and the saved index.
+//! Writes go through the state machine, as in a member, because only it can set quotas and defer reads.
 
 mod backend;
 mod blank;

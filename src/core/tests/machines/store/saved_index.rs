@@ -20,7 +20,7 @@ fn begin_save(member: &Member) -> Cut {
 /// Encodes the index and registers it in the backend. Returns the chunks of its file.
 fn finish_save(member: &Member, mut cut: Cut) -> Vec<Bytes> {
     let mut chunks = Vec::new();
-    while let Some(chunk) = cut.piece(member.store()).expect("no compaction overtakes it") {
+    while let Some(chunk) = cut.next_chunk(member.store()).expect("no compaction overtakes it") {
         chunks.push(chunk);
     }
     member.backend.write(SavedIndexName { at: cut.at(), checksum: 0 }.batch());

@@ -7,7 +7,7 @@ use kontiki_core::{
     error::Refusal,
     lease::LeaseChange,
     membership::{Change, Configuration},
-    node::{Answer, Effect, Event, Node, NodeOptions, Persist, Report, Request, Start},
+    node::{Effect, Event, Node, NodeOptions, Persist, Report, Request, Response, Start},
     raft::{Body, Entry, HardState, LogId, Message, Payload, Restored, Snapshot, SnapshotMeta, StateHash},
     state::{Replied, Reply, STATE_HASH_EVERY},
     types::{Index, Instant, LeaseId, NodeId, Revision, Term},
@@ -298,7 +298,7 @@ impl Members {
             Effect::Answer(waiter, answer) => {
                 assert!(self.answered.insert(waiter), "waiter {waiter} is answered twice");
                 let answer = match answer {
-                    Ok(Answer::Applied(reply, _)) => format!("{reply:?}"),
+                    Ok(Response::Applied(reply, _)) => format!("{reply:?}"),
                     Ok(answer) => format!("{answer:?}"),
                     Err(refusal) => format!("refused, {refusal:?}"),
                 };

@@ -2,8 +2,8 @@
 //! memory. The router feeds it, and Kontiki's own services in `inspect` report from it.
 //!
 //! ```text
-//!   handler ─ usage ─▶ Tab (a request) ─▶ Account (a connection) ─▶ Accounts: two windows of load, slow requests,
-//!                                                                             who holds leases and watch streams
+//!   handler ─▶ UsageRecorder (a request) ─▶ Account (a connection) ─▶ Accounts: two windows of load, slow requests,
+//!                                                                               who holds leases and watch streams
 //! ```
 //!
 //! Totals, users and clients are counted exactly. Under heavy load, the counts by prefix are estimated from a sample of

@@ -1,5 +1,5 @@
-//! Finds the problems with the members' addresses: a member that has moved, and host names that resolve slowly or not at
-//! all.
+//! Finds the problems with the members' addresses: a member that has moved, and host names that resolve slowly or not
+//! at all.
 
 use super::{Findings, Kind, Severity, label};
 use crate::types::NodeId;

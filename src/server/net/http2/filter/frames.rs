@@ -128,8 +128,8 @@ pub(in crate::server::net) mod tests {
         for length in 1..=sent.len() {
             let mut frames = Frames::default();
             let mut found = Vec::new();
-            for mut piece in sent.chunks(length) {
-                found.extend(std::iter::from_fn(|| frames.next(&mut piece)));
+            for mut chunk in sent.chunks(length) {
+                found.extend(std::iter::from_fn(|| frames.next(&mut chunk)));
             }
             let found: Vec<_> = found.iter().map(|f| (f.kind, f.flags, f.stream, f.length)).collect();
             assert_eq!(

@@ -182,9 +182,9 @@ mod tests {
         *,
     };
 
-    fn passed(sent: &[u8], piece: usize) -> Vec<u8> {
+    fn passed(sent: &[u8], chunk: usize) -> Vec<u8> {
         let mut bytes = sent.to_vec();
-        let left = repair_authority(&mut bytes, piece);
+        let left = repair_authority(&mut bytes, chunk);
         bytes.truncate(left);
         bytes
     }
@@ -193,8 +193,8 @@ mod tests {
     /// arrive.
     fn check(sent: &[Vec<u8>], expected: &[Vec<u8>]) {
         let sent = client(sent);
-        for piece in 1..=sent.len() {
-            assert_eq!(passed(&sent, piece), client(expected), "pieces of {piece} bytes");
+        for chunk in 1..=sent.len() {
+            assert_eq!(passed(&sent, chunk), client(expected), "pieces of {chunk} bytes");
         }
     }
 
@@ -247,7 +247,7 @@ mod tests {
     fn other_protocols_pass_as_they_are() {
         for start in ["GET / HTTP/1.1\r\n\r\n", "PRI * HTTP/1.1\r\n\r\n"] {
             let sent = [start.as_bytes(), &frame(HEADERS, END_HEADERS, 1, b"\x41\x00").repeat(3)].concat();
-            assert!((1..=sent.len()).all(|piece| passed(&sent, piece) == sent), "{start}");
+            assert!((1..=sent.len()).all(|chunk| passed(&sent, chunk) == sent), "{start}");
         }
     }
 }

@@ -217,7 +217,7 @@ impl<H: Host> Net<H> {
         self.connections().vanished.insert(address, vanished);
         for socket in self.sockets(|at| at == address) {
             let mut connection = lock(&socket.connection);
-            if vanished && !self.is_calm() && !connection.ends[socket.side].closed {
+            if vanished && !self.is_liveness_phase() && !connection.ends[socket.side].closed {
                 socket.leave_half_open(&mut connection);
             }
             drop(connection);
@@ -315,7 +315,7 @@ impl<H: Host> Socket<H> {
 
     /// Breaks the connection: either resets both ends, or leaves it half open. Does nothing after the fault phase.
     fn interrupt(&self, connection: &mut Connection) {
-        if self.net.is_calm() || connection.half_open {
+        if self.net.is_liveness_phase() || connection.half_open {
             return;
         }
         self.leave_half_open(connection);

@@ -127,7 +127,7 @@ impl<H: Host> AsyncRead for TcpStream<H> {
 impl<H: Host> AsyncWrite for TcpStream<H> {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let Socket { net, connection, side, .. } = &self.socket;
-        let window = if net.is_calm() { WINDOW_MAX } else { self.window };
+        let window = if net.is_liveness_phase() { WINDOW_MAX } else { self.window };
         let segment_bytes = net.segment_bytes(self.socket.remote());
         let mut connection = lock(connection);
         let receiver = &connection.ends[1 - side];

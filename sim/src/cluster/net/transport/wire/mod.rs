@@ -34,7 +34,7 @@ use super::tcp::stream::TcpStream;
 use crate::{
     base::{
         lock::lock,
-        units::{Address, Micros, place_of},
+        units::{Address, Micros, parse_peer_url},
     },
     cluster::{
         net::{
@@ -91,7 +91,7 @@ impl<H: Host> Net<H> {
     }
 
     async fn connect(self, from: Address, url: String, common_name: Option<String>) -> io::Result<Socket> {
-        let (to, port) = place_of(&url).ok_or(io::ErrorKind::HostUnreachable)?;
+        let (to, port) = parse_peer_url(&url).ok_or(io::ErrorKind::HostUnreachable)?;
         if port != CLIENT_PORT {
             self.resolve_peer(from, to).await?;
         }

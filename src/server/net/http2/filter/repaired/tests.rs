@@ -145,10 +145,10 @@ impl Plan {
     }
 }
 
-/// Feeds `sent` through the filter to a hyper server, at most `piece` bytes per read. Returns the path and token of
+/// Feeds `sent` through the filter to a hyper server, at most `chunk` bytes per read. Returns the path and token of
 /// each of the first `count` requests that hyper serves.
-async fn served(sent: Vec<u8>, count: usize, piece: usize) -> Vec<(String, String)> {
-    let (ours, theirs) = tokio::io::duplex(piece);
+async fn served(sent: Vec<u8>, count: usize, chunk: usize) -> Vec<(String, String)> {
+    let (ours, theirs) = tokio::io::duplex(chunk);
     let (seen, mut requests) = mpsc::unbounded_channel();
     let service = service_fn(move |request: Request<Incoming>| {
         let token = request.headers().get("token").and_then(|token| token.to_str().ok()).unwrap_or("none");
@@ -176,7 +176,7 @@ proptest! {
     fn hyper_serves_requests_with_any_authority(
         authorities in vec(authority(), 3),
         plans in vec(plan(), 1..16),
-        piece in prop_oneof![40..200_usize, Just(1 << 16)],
+        chunk in prop_oneof![40..200_usize, Just(1 << 16)],
     ) {
         let mut encoder = Encoder { table: VecDeque::new(), size_max: 4096 };
         let mut frames = vec![frame(4, 0, 0, &[])];
@@ -184,7 +184,7 @@ proptest! {
             frames.extend(plan.frames(stream, &authorities, &mut encoder));
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build()?;
-        let served = runtime.block_on(served(client(&frames), plans.len(), piece));
+        let served = runtime.block_on(served(client(&frames), plans.len(), chunk));
         prop_assert_eq!(served, plans.iter().map(Plan::path_and_token).collect::<Vec<_>>());
     }
 }
@@ -198,9 +198,9 @@ async fn pings_are_counted_wherever_the_bytes_are_cut() {
             let mut repaired = Repaired::new(&sent[..]);
             repaired.count_pings(Duration::from_secs(3600));
             let mut passed = Vec::new();
-            let mut piece = vec![0; length];
-            while let Ok(read @ 1..) = repaired.read(&mut piece).await {
-                passed.extend_from_slice(&piece[..read]);
+            let mut chunk = vec![0; length];
+            while let Ok(read @ 1..) = repaired.read(&mut chunk).await {
+                passed.extend_from_slice(&chunk[..read]);
             }
             assert_eq!((&passed, repaired.too_many_pings()), (&sent, too_many), "pieces of {length} bytes");
         }
