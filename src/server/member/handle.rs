@@ -10,11 +10,11 @@ mod promotion;
 mod relay_target;
 mod removal;
 mod tokens;
+mod transfer;
 
 pub(crate) use features::WeakHandle;
 
 use std::{
-    cmp::Reverse,
     collections::{BTreeMap, BTreeSet},
     future::Future,
     sync::Arc,
@@ -96,40 +96,6 @@ impl<R: Runtime> Handle<R> {
     /// returns the encoded response.
     pub async fn respond_to_member(&self, request: &[u8]) -> Bytes {
         self.shared.integrity.clone().respond(self.clone(), request).await
-    }
-
-    /// Transfers leadership before a stop, if this member leads, so that the cluster need not wait for an election.
-    pub async fn transfer_leadership(&self) {
-        let shared = &self.shared;
-        if *shared.facts.leader.borrow() != Some(shared.me) {
-            return;
-        }
-        let transfer = async {
-            if let Some(transferee) = self.successor().await {
-                // If the transfer fails, the others hold an election.
-                let _ = shared.request(|waiter| Request::Transfer { to: transferee, waiter }).await;
-            }
-        };
-        tokio::select! { biased; () = transfer => {}, () = api::LocalMember::sleep(self, LEADER_TRANSFER_MAX) => {} }
-    }
-
-    /// Returns the connected voter with the highest priority. Among equals, it prefers the longest log, because a
-    /// transferee must catch up first, and then the longest connection.
-    async fn successor(&self) -> Option<NodeId> {
-        let shared = &self.shared;
-        let Ok(Response::Progress(matched)) = shared.request(|waiter| Request::Progress { waiter }).await
-        else {
-            return None;
-        };
-        let priorities = shared.leader_priorities(shared.runtime.clock().now());
-        let view = shared.facts.view();
-        let mut candidates = Vec::new();
-        for id in view.roster.voters().map(|voter| voter.id).filter(|id| *id != shared.me) {
-            let Some(connected_since) = shared.peers.active_since(id) else { continue };
-            let priority = priorities.get(&id).copied().unwrap_or(0);
-            candidates.push((Reverse(priority), Reverse(matched.get(&id)), connected_since, id));
-        }
-        candidates.into_iter().min().map(|(.., id)| id)
     }
 
     /// Closes all v3 watches permanently, which also ends the calls that wait for a lock or an election.
@@ -279,9 +245,6 @@ impl<R: Runtime> Handle<R> {
 /// Scripts and etcd's tests wait exactly that long between starting a member and the next membership change. But a new
 /// member may serve before its peers have dialled it again, which they do every 100 ms.
 const CONNECT_MARGIN_MS: u64 = 500;
-
-/// How long a stopping leader waits for its leadership transfer to complete.
-const LEADER_TRANSFER_MAX: Duration = Duration::from_secs(1);
 
 /// The pause before a request that needs the leader is retried, in milliseconds.
 const LEADER_RETRY_MS: u64 = 100;
