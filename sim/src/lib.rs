@@ -36,7 +36,6 @@ pub mod managed;
 pub mod nemesis;
 pub mod plan;
 mod proxy;
-mod renamed;
 pub mod run;
 pub mod tools;
 

@@ -104,7 +104,8 @@ const LAYERS: &[&str] = &[
 const MADSIM_FILES: &[&str] = &[
     "sim/src/cluster/net/transport/mod.rs",
     "sim/src/cluster/net/transport/tcp/mod.rs",
-    "sim/src/deprecated.rs",
+    "sim/src/deprecated/mod.rs",
+    "sim/src/deprecated/renamed.rs",
     "sim/src/drivers/any_host.rs",
     "sim/src/drivers/mod.rs",
     "sim/src/run/mod.rs",

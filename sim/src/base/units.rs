@@ -1,7 +1,7 @@
 //! Virtual time and network addresses, as the whole simulator uses them, and the conversions between addresses and peer
 //! URLs.
 
-pub use crate::renamed::units::*;
+pub use crate::deprecated::renamed::units::*;
 
 /// A point of virtual time: microseconds since the run began.
 pub type Micros = u64;

@@ -41,7 +41,7 @@ use crate::{
     history::{Call, Op, Outcome, Reply},
 };
 
-pub use crate::renamed::client::*;
+pub use crate::deprecated::renamed::client::*;
 
 /// The request timeout of the clients that check the cluster's liveness.
 pub(crate) const CHECK_TIMEOUT: Micros = 7_000_000;
@@ -135,7 +135,7 @@ impl<H: Host> Client<H> {
     }
 
     /// Returns a clone of the client that sends `metadata` with its unary calls and with the streams of [`super::api`].
-    pub(crate) fn sending(&self, metadata: Metadata) -> Self {
+    pub(crate) fn with_metadata(&self, metadata: Metadata) -> Self {
         Self { metadata, ..self.clone() }
     }
 
@@ -173,7 +173,7 @@ impl<H: Host> Client<H> {
     }
 
     /// Creates a separate, anonymous client with the same timeout and password registry as this one.
-    pub(super) fn other(&self, number: u32) -> Self {
+    pub(super) fn anonymous_client(&self, number: u32) -> Self {
         Self::new(self.cluster.clone(), number, self.patience).knowing(self.passwords.clone())
     }
 
@@ -184,7 +184,7 @@ impl<H: Host> Client<H> {
     }
 
     /// Makes the client authenticate as `user` with the given token, or with a certificate if `token` is `None`.
-    pub(super) fn showing(self, user: Option<String>, token: Option<String>) -> Self {
+    pub(super) fn with_credentials(self, user: Option<String>, token: Option<String>) -> Self {
         let certified = token.is_none();
         *self.session() = Session { user, token, next_login: 0 };
         self.certified(certified)
@@ -252,7 +252,7 @@ impl<H: Host> Client<H> {
         if self.certified || self.cluster.host.now() < self.session().next_login {
             return false;
         }
-        for password in self.passwords.likely(&user) {
+        for password in self.passwords.possible_passwords(&user) {
             let request = pb::AuthenticateRequest { name: user.clone(), password };
             match self.call_once(member, request.into()).await {
                 Outcome::Ok(Reply::Authenticate(reply)) => {
@@ -310,7 +310,7 @@ impl<H: Host> Client<H> {
     /// in nor retries.
     pub async fn call_once(&self, member: Address, call: Call) -> Outcome {
         let pending = self.record_call(member, &call);
-        let response = self.within(self.exchange(member, call, self.proof())).await;
+        let response = self.await_or_time_out(self.exchange(member, call, self.proof())).await;
         self.record_response(pending, response)
     }
 
@@ -320,7 +320,7 @@ impl<H: Host> Client<H> {
         let probe = &self.cluster.probe;
         let client = self.number;
         let name = call.name();
-        let response = self.within(self.exchange(member, call, self.proof())).await;
+        let response = self.await_or_time_out(self.exchange(member, call, self.proof())).await;
         let error = match response {
             Some(Err(status)) => status.message().to_owned(),
             Some(Ok(_)) | None => String::new(),
@@ -341,7 +341,7 @@ impl<H: Host> Client<H> {
 
         let proof = self.proof();
         let exchange = async {
-            let (process, api) = self.reach(member).await?;
+            let (process, api) = self.travel_to_member(member).await?;
             let mut requests = Vec::with_capacity(leases.len());
             for &id in leases {
                 requests.push(self.cluster.note_request(member, &pb::LeaseKeepAliveRequest { id }.into()));
@@ -358,7 +358,7 @@ impl<H: Host> Client<H> {
             self.travel(member, CLIENTS).await;
             renewed
         };
-        let results = match self.within(exchange).await {
+        let results = match self.await_or_time_out(exchange).await {
             Some(Ok(results)) => results,
             Some(Err(status)) => vec![Err(status)],
             None => Vec::new(),
@@ -438,7 +438,7 @@ impl<H: Host> Client<H> {
         outcome
     }
 
-    pub(crate) async fn within<T>(&self, work: impl Future<Output = T>) -> Option<T> {
+    pub(crate) async fn await_or_time_out<T>(&self, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
             done = work => Some(done),
@@ -454,7 +454,7 @@ impl<H: Host> Client<H> {
         call: Call,
         proof: Option<Proof>,
     ) -> Result<Reply, Status> {
-        let (process, api) = self.reach(member).await?;
+        let (process, api) = self.travel_to_member(member).await?;
         let request = self.cluster.note_request(member, &call);
         let arrived = self.cluster.host.now();
         let visit = Visit::begin(&self.cluster, member, Some(&call), self.wants_leader());
@@ -477,20 +477,26 @@ impl<H: Host> Client<H> {
             self.cluster.host.call(process, member, api, call.clone(), proof).await
         };
 
-        rpc.responded(&result);
-        self.judge(member, visit, &call, result.as_ref());
+        rpc.record_response(&result);
+        self.check_response(member, visit, &call, result.as_ref());
         if let Ok(reply) = &result
             && !self.cluster.net.has_relayed(member, arrived)
         {
             self.cluster.observer.response(request, reply);
         }
-        self.cluster.moments.output(member, Output::Answer);
+        self.cluster.moments.report_output(member, Output::Answer);
         self.travel(member, CLIENTS).await;
         result
     }
 
     /// Runs the API oracle on a response at the moment it leaves `member`, and fails the run on a violation.
-    fn judge(&self, member: Address, visit: Option<Visit<H>>, call: &Call, result: Result<&Reply, &Status>) {
+    fn check_response(
+        &self,
+        member: Address,
+        visit: Option<Visit<H>>,
+        call: &Call,
+        result: Result<&Reply, &Status>,
+    ) {
         let cluster = &self.cluster;
         let Some(visit) = visit else {
             Exemption::EndedProcess.count();
@@ -503,7 +509,7 @@ impl<H: Host> Client<H> {
 
         let is_go_client = self.metadata == GO_CLIENT;
         if let Some(wrong) =
-            redirects::wrong(call, is_go_client, &served, visit.time_at_member(), result.err())
+            redirects::violation(call, is_go_client, &served, visit.time_at_member(), result.err())
         {
             cluster.fail(format!("endpoint/redirect at {}: member {member} {wrong}", cluster.time()));
         }
@@ -531,18 +537,21 @@ impl<H: Host> Client<H> {
         F: Future<Output: Send> + Send + 'static,
     {
         let exchange = async {
-            let (process, _) = self.reach(member).await.ok()?;
+            let (process, _) = self.travel_to_member(member).await.ok()?;
             let work = work(self.cluster.handle(member)?);
             let done = run_in(&self.cluster.host, process, async move { Ok(work.await) }).await.ok();
             self.travel(member, CLIENTS).await;
             done
         };
-        self.within(exchange).await.flatten()
+        self.await_or_time_out(exchange).await.flatten()
     }
 
     /// Simulates a request's trip to `member`, and returns the member's process and gRPC services. Fails with
     /// `Unavailable` if the member is down.
-    pub(super) async fn reach(&self, member: Address) -> Result<(Process, Api<SimHandle<H>>), Status> {
+    pub(super) async fn travel_to_member(
+        &self,
+        member: Address,
+    ) -> Result<(Process, Api<SimHandle<H>>), Status> {
         self.travel(CLIENTS, member).await;
         let (process, api) =
             self.cluster.api(member).ok_or_else(|| Status::unavailable(Outcome::UNDELIVERED))?;

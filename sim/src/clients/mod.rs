@@ -29,4 +29,4 @@ mod wanted;
 pub mod worker;
 pub(crate) mod workload;
 
-pub use crate::renamed::clients::*;
+pub use crate::deprecated::renamed::clients::*;

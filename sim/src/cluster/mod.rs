@@ -23,4 +23,4 @@ pub mod threads;
 pub(crate) mod truth;
 pub(crate) mod volume;
 
-pub use crate::renamed::cluster::*;
+pub use crate::deprecated::renamed::cluster::*;

@@ -14,4 +14,4 @@ pub mod streams;
 
 pub use any_host::AnyHost;
 
-pub use crate::renamed::drivers::*;
+pub use crate::deprecated::renamed::drivers::*;

@@ -42,8 +42,8 @@ use serde::{Deserialize, Serialize};
 use self::{
     coverage::Coverage,
     liveness::{
-        CHECK_TIMEOUT, check_removed_are_rejected, disarm_orphaned_alarms, grant_expiring_leases,
-        has_lost_quorum, lead_in_turn, live_voters, prove_alive, query_final_state, send_puts,
+        CHECK_TIMEOUT, check_removed_are_rejected, check_voters_serve, disarm_orphaned_alarms,
+        grant_expiring_leases, has_lost_quorum, lead_in_turn, live_voters, query_final_state, send_puts,
         stop_removed_members, transfer_to_lost_member,
     },
     lost::Lost,
@@ -77,7 +77,7 @@ use crate::{
     proxy,
 };
 
-pub use crate::renamed::run::*;
+pub use crate::deprecated::renamed::run::*;
 
 /// The grace period between the end of the faults and the liveness checks.
 pub const SETTLE: Micros = 30_000_000;
@@ -320,7 +320,8 @@ async fn drive_scenario<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario) {
     if cluster.has(ScenarioOption::FillingDisks) {
         filling_disks::run(cluster, plan).await;
     } else {
-        futures_util::future::join(phases(cluster, scenario), forced::force_new_cluster(cluster, plan)).await;
+        futures_util::future::join(run_phases(cluster, scenario), forced::force_new_cluster(cluster, plan))
+            .await;
     }
     resources::examine(cluster).await;
 }
@@ -331,7 +332,7 @@ fn begin_faults<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario, nemesis: 
     cluster.begin_fault_phase(plan.calm_from);
     if cluster.has(ScenarioOption::Holds) {
         let probe = cluster.probe.clone();
-        holds::begin(cluster.host.clone(), plan.seed, plan.calm_from, move |hold| probe.held(&hold));
+        holds::begin(cluster.host.clone(), plan.seed, plan.calm_from, move |hold| probe.record_pause(&hold));
     }
     if !cluster.has(ScenarioOption::EarlyEnd) {
         archive::begin(cluster, plan);
@@ -363,7 +364,7 @@ fn trace_phase<H: Host>(cluster: &SimCluster<H>, name: &str) {
 }
 
 /// Runs the fault phase, the grace period, and then the checks of the liveness phase.
-async fn phases<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario) {
+async fn run_phases<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario) {
     let plan = &scenario.plan;
     trace_phase(cluster, "storm");
     let end = plan.calm_from + SETTLE + LIVENESS_PHASE_MIN;
@@ -398,7 +399,7 @@ async fn phases<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario) {
         can_elect: !lost.disturbs_elections(plan),
         has_archive: cluster.bucket().is_some(),
     };
-    if cluster.has(ScenarioOption::EarlyEnd) && early_end::comes_to_rest(cluster, plan).await {
+    if cluster.has(ScenarioOption::EarlyEnd) && early_end::wait_until_idle(cluster, plan).await {
         if nemesis.is_done() {
             check_removed_are_rejected(cluster);
             final_checks::run(cluster, plan, &scenario.final_checks(ending(true))).await;
@@ -414,9 +415,10 @@ async fn phases<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario) {
     } else if plan.knobs.quota_bytes == 0 {
         // A cluster with membership changes, lost disks or a full backend may need an operator, so it is not held to
         // this bound.
-        cluster
-            .host
-            .spawn(Process::SIMULATOR, Box::pin(availability::writes_soon(cluster.clone(), plan.clone())));
+        cluster.host.spawn(
+            Process::SIMULATOR,
+            Box::pin(availability::check_writes_soon(cluster.clone(), plan.clone())),
+        );
     }
     cluster.until(plan.calm_from + LEASES_AFTER).await;
     grant_expiring_leases(cluster, plan);
@@ -429,11 +431,11 @@ async fn phases<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario) {
     cluster.until(plan.calm_from + SETTLE).await;
 
     trace_phase(cluster, "judged");
-    examine(cluster, scenario, ending(false), end).await;
+    check_liveness(cluster, scenario, ending(false), end).await;
 }
 
 /// Runs the liveness checks after the grace period, until at least the time `end`, and the final checks.
-async fn examine<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario, ending: Ending, end: Micros) {
+async fn check_liveness<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario, ending: Ending, end: Micros) {
     let plan = &scenario.plan;
     let (disturbing_calls, leaving_calls_alone): (Vec<FinalCheck>, Vec<FinalCheck>) =
         scenario.final_checks(ending).into_iter().partition(|check| check.disturbs_calls());
@@ -443,7 +445,7 @@ async fn examine<H: Host>(cluster: &SimCluster<H>, scenario: &Scenario, ending: 
         client.call(member, pb::LeaseLeasesRequest {}).await;
     }
     if !doomed {
-        prove_alive(cluster, plan).await;
+        check_voters_serve(cluster, plan).await;
         convergence::are_done(cluster).await;
         archive::examine(cluster, plan).await;
         check_removed_are_rejected(cluster);

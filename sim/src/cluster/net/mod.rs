@@ -57,7 +57,7 @@ use crate::{
     plan::link::Link,
 };
 
-pub use crate::renamed::net::*;
+pub use crate::deprecated::renamed::net::*;
 
 /// The requests, other than Raft messages, that a member serves for its peers on the simulated network.
 pub trait Served: Send + Sync {
@@ -91,7 +91,7 @@ struct Endpoint {
     /// The ports on which the member listens for its peers.
     ports: BTreeSet<u16>,
     id: NodeId,
-    since: Micros,
+    attached_at: Micros,
     inbox: mpsc::Sender<PeerEvent>,
     disk: MemDisk,
     snap_dir: PathBuf,
@@ -179,18 +179,18 @@ struct Inner {
     links: BTreeMap<(Address, Address), Link>,
     usual: Link,
     /// For each link (from, to) that was cut, the time at which it was last restored.
-    healed: BTreeMap<(Address, Address), Micros>,
+    healed_at: BTreeMap<(Address, Address), Micros>,
     /// The messages and snapshots that are withheld on each link (from, to) until the link releases them.
-    held: BTreeMap<(Address, Address), Vec<Held>>,
+    withheld: BTreeMap<(Address, Address), Vec<Held>>,
     /// When all links were healed. Traffic sent before that has no more late duplicates, and any delayed part arrives
     /// promptly.
     calm_from: Option<Micros>,
     /// For each link (from, to), the time of the last cut that dropped traffic in flight. Anything sent until then is
     /// lost.
-    lost: BTreeMap<(Address, Address), Micros>,
+    lost_by_cut_until: BTreeMap<(Address, Address), Micros>,
     /// For each address, the time of the last crash that dropped its traffic in flight. Anything sent from there until
     /// then is lost.
-    died: BTreeMap<Address, Micros>,
+    lost_by_crash_until: BTreeMap<Address, Micros>,
     /// Whether the cuts and crashes at one instant drop their traffic in flight: the latest random decision.
     in_flight_decision: InFlightDecision,
     /// A member that is made to appear diverged, and the index above which state hashes in its heartbeats are
@@ -229,8 +229,8 @@ impl Inner {
     /// Returns whether traffic that was sent on this link at the time `sent` has since been dropped by a cut or by its
     /// sender's crash.
     fn has_lost(&self, from: Address, to: Address, sent: Micros) -> bool {
-        let lost_by_cut = self.lost.get(&(from, to)).is_some_and(|until| sent <= *until);
-        let lost_by_crash = self.died.get(&from).is_some_and(|until| sent <= *until);
+        let lost_by_cut = self.lost_by_cut_until.get(&(from, to)).is_some_and(|until| sent <= *until);
+        let lost_by_crash = self.lost_by_crash_until.get(&from).is_some_and(|until| sent <= *until);
         lost_by_cut || lost_by_crash
     }
 
@@ -304,15 +304,15 @@ impl<H: Host> Net<H> {
         let is_released = !link.held;
         let is_cut = !was_cut && link.cut;
         if healed {
-            inner.healed.insert((from, to), now);
+            inner.healed_at.insert((from, to), now);
         }
         if is_cut && self.drops_in_flight(&mut inner) {
-            inner.lost.insert((from, to), now);
+            inner.lost_by_cut_until.insert((from, to), now);
         }
         drop(inner);
 
         if is_released {
-            self.release(from, to);
+            self.release_withheld(from, to);
         }
         self.resume_connections(from, to);
     }
@@ -328,14 +328,14 @@ impl<H: Host> Net<H> {
     }
 
     /// Sends on the traffic that a link has withheld, with random delays that may reorder it.
-    fn release(&self, from: Address, to: Address) {
-        let held = self.lock().held.remove(&(from, to)).unwrap_or_default();
+    fn release_withheld(&self, from: Address, to: Address) {
+        let held = self.lock().withheld.remove(&(from, to)).unwrap_or_default();
         let link = self.link(from, to);
         for held in held {
             let delay = self.delay(link) + self.rng.below(link.spread);
             match held {
                 Held::Message(number, bytes) => self.carry(from, to, number, bytes, delay),
-                Held::Bulk(transfer) => self.carry_bulk(transfer, delay),
+                Held::Bulk(transfer) => self.deliver_snapshot(transfer, delay),
             }
         }
     }
@@ -350,7 +350,7 @@ impl<H: Host> Net<H> {
             }
             net.deliver(from, to, number, &bytes);
         };
-        self.arrive(sent, sent + delay, Box::new(arrive));
+        self.schedule_arrival(sent, sent + delay, Box::new(arrive));
     }
 
     /// Returns the arrival time of traffic that was sent at `sent` and scheduled to arrive at `at`. Once the network
@@ -365,7 +365,7 @@ impl<H: Host> Net<H> {
 
     /// Runs `act` when traffic that was sent at `sent` arrives: at the time `at`, or earlier if the network heals
     /// first.
-    fn arrive(&self, sent: Micros, at: Micros, act: Box<dyn FnOnce() + Send>) {
+    fn schedule_arrival(&self, sent: Micros, at: Micros, act: Box<dyn FnOnce() + Send>) {
         let poll_at = self.host.now() + POLL_INTERVAL;
         if at <= poll_at {
             self.host.at(at, act);
@@ -374,7 +374,7 @@ impl<H: Host> Net<H> {
         let net = self.clone();
         let poll = move || {
             let due = net.due(sent, at).max(poll_at);
-            net.arrive(sent, due, act);
+            net.schedule_arrival(sent, due, act);
         };
         self.host.at(poll_at, Box::new(poll));
     }
@@ -391,7 +391,7 @@ impl<H: Host> Net<H> {
 
     /// With the probability `link.echoes`, schedules `arrive` to deliver a duplicate of the current message much later.
     /// The duplicate is dropped if the network heals first.
-    fn echo(&self, link: Link, arrive: impl FnOnce(&Self) + Send + 'static) {
+    fn maybe_duplicate(&self, link: Link, arrive: impl FnOnce(&Self) + Send + 'static) {
         if !self.rng.chance(link.echoes) {
             return;
         }
@@ -415,7 +415,7 @@ impl<H: Host> Net<H> {
     /// traffic.
     pub fn heal(&self, usual: Link) {
         for (from, to) in self.reset_links(usual) {
-            self.release(from, to);
+            self.release_withheld(from, to);
         }
         self.heal_connections();
     }
@@ -427,12 +427,12 @@ impl<H: Host> Net<H> {
         let inner = &mut *inner;
         for (ends, link) in std::mem::take(&mut inner.links) {
             if link.cut {
-                inner.healed.insert(ends, now);
+                inner.healed_at.insert(ends, now);
             }
         }
         inner.usual = usual;
         inner.calm_from = Some(now);
-        inner.held.keys().copied().collect()
+        inner.withheld.keys().copied().collect()
     }
 
     /// Attaches a member's process to the network, and returns the interface through which it reaches its peers.
@@ -450,7 +450,7 @@ impl<H: Host> Net<H> {
             process,
             ports,
             id: local.id,
-            since: self.host.now(),
+            attached_at: self.host.now(),
             inbox: inbox.clone(),
             disk: disk.clone(),
             snap_dir: local.snap_dir.clone(),
@@ -504,7 +504,7 @@ impl<H: Host> Net<H> {
         }
         let vanished = endpoint.is_some() && self.drops_in_flight(&mut inner);
         if vanished {
-            inner.died.insert(address, self.host.now());
+            inner.lost_by_crash_until.insert(address, self.host.now());
         }
         drop(inner);
         if let Some(ended) = endpoint

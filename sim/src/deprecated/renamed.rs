@@ -23,7 +23,7 @@ pub mod clients {
     /// The old path of [`crate::clients::burst`].
     #[deprecated = "use `clients::burst`"]
     pub mod rush {
-        pub use crate::renamed::rush::*;
+        pub use crate::deprecated::renamed::rush::*;
     }
 }
 
@@ -39,7 +39,7 @@ pub mod cluster {
     /// The old path of [`crate::cluster::simulated`].
     #[deprecated = "use `cluster::simulated`"]
     pub mod world {
-        pub use crate::{cluster::simulated::*, renamed::world::*};
+        pub use crate::{cluster::simulated::*, deprecated::renamed::world::*};
     }
 }
 

@@ -1,6 +1,8 @@
 //! Deprecated aliases that keep the released paths of moved modules working. The crate root re-exports them, and the
 //! simulator itself does not use them. Renamed items are in `renamed`.
 
+pub(crate) mod renamed;
+
 /// Declares deprecated alias modules. `old = folder::new;` creates a module `old` that re-exports everything in
 /// `folder::new`. Further items for that module can follow in braces.
 macro_rules! moved {
@@ -42,14 +44,14 @@ moved! {
     rng = base::rng;
     rule = check::rules;
     runtime = cluster::seams { pub use crate::cluster::pace::Pace; };
-    rush = clients::burst { pub use crate::renamed::rush::*; };
+    rush = clients::burst { pub use crate::deprecated::renamed::rush::*; };
     sessions = clients::sessions;
     shrink = tools::shrink;
     storm = drivers::event_loop;
     stream = clients::stream;
     swarm = plan::swarm;
     workload = clients::worker { pub use crate::clients::names::key; };
-    world = cluster::simulated { pub use crate::renamed::world::*; };
+    world = cluster::simulated { pub use crate::deprecated::renamed::world::*; };
     zoo = tools::zoo;
 }
 
