@@ -54,12 +54,12 @@ pub fn adopt<D: Disk>(disk: &D, database: &Path, snapshot: &Snapshot, body: &Pat
     let v2_rows = v2.to_rows();
     let database_rows = RestoreRows::continued(&database, &members, &snapshot.meta)?;
     let rows = iter::once(Ok(v2_rows)).chain(database_rows);
-    snapshot_body::keep_body(disk, body, rows.map(|batch| checked(batch?, compacted, &name)))
+    snapshot_body::keep_body(disk, body, rows.map(|batch| validate_revision_rows(batch?, compacted, &name)))
 }
 
 /// Returns `batch` unchanged if all its revision rows are valid, and a corruption error naming the file `name`
 /// otherwise. `compacted` is the database's scheduled compaction revision.
-fn checked(batch: Batch, compacted: Revision, name: &str) -> Result<Batch, Fault> {
+fn validate_revision_rows(batch: Batch, compacted: Revision, name: &str) -> Result<Batch, Fault> {
     for write in &batch.writes {
         if let Write::Put(Table::Rev, row, value) = write {
             examine::check(row, value, compacted).map_err(|why| Fault::corrupt(format!("{name}: {why}")))?;

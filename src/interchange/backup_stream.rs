@@ -44,7 +44,7 @@ impl<V: OneMoment> Plan<V> {
     /// Like [`Plan::new`], but faster for a `view` of the backend of `store`: it takes the row lengths from the key
     /// index, and reads only the largest revisions. During a compaction it reads all rows.
     pub(crate) fn of_store(view: V, store: &Store<impl Tables>) -> Result<Self, Fault> {
-        let Layout { opening, bytes } = match store.blank(&view)? {
+        let Layout { opening, bytes } = match store.blank_view(&view)? {
             Some(blank) => measure(&blank)?,
             None => measure(&view)?,
         };
@@ -103,14 +103,14 @@ impl<V: OneMoment> BackupStream<V> {
             self.begun = true;
             return Ok(Some(self.plan.opening.clone()));
         }
-        if self.pages.ended() {
+        if self.pages.has_ended() {
             return Ok(None);
         }
 
         let chunk = self.pages.read(&self.plan.view, bytes_max)?;
         // A client treats the file as complete once it has the announced length, so check before sending the last
         // chunk.
-        let is_last = self.pages.ended() || self.pages.bytes() >= self.plan.bytes;
+        let is_last = self.pages.has_ended() || self.pages.bytes() >= self.plan.bytes;
         if is_last && !self.matches_plan() {
             return Err(Fault::corrupt(
                 "the backend's rows have other lengths than the key index or an earlier read has found: this machine's \
@@ -122,7 +122,7 @@ impl<V: OneMoment> BackupStream<V> {
 
     /// Returns whether the file produced so far has the length and the first pages that were announced.
     fn matches_plan(&self) -> bool {
-        self.pages.bytes() == self.plan.bytes && self.pages.opening() == self.plan.opening
+        self.pages.bytes() == self.plan.bytes && self.pages.first_pages() == self.plan.opening
     }
 }
 
@@ -141,7 +141,7 @@ impl Reader {
         Self { writer: Some(writer), out, rows: RowCursor::default() }
     }
 
-    fn ended(&self) -> bool {
+    fn has_ended(&self) -> bool {
         self.writer.is_none()
     }
 
@@ -167,7 +167,7 @@ impl Reader {
     }
 
     /// Returns the first three pages of the file, which are written last.
-    fn opening(&self) -> Bytes {
+    fn first_pages(&self) -> Bytes {
         Bytes::copy_from_slice(&self.out.lock().opening)
     }
 }

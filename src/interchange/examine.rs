@@ -42,12 +42,12 @@ const REPORTED_MAX: usize = 10;
 /// Validates the keys, leases, users and roles, members, alarms, v2 store and applied index in `tables`. Returns the
 /// findings for each of these parts.
 pub fn examine<T: Tables>(tables: &Arc<T>) -> Vec<Finding> {
-    let mut findings = revisions(tables);
+    let mut findings = examine_revisions(tables);
     let sound = findings.iter().all(|finding| finding.result.is_ok());
     match Book::load(tables) {
         Ok(leases) => {
             if sound {
-                findings.extend(leased(tables, &leases));
+                findings.extend(find_keys_without_lease(tables, &leases));
             }
             findings.push(Finding::of("leases", Ok(leases.len().to_string())));
         }
@@ -77,7 +77,7 @@ fn check_meta(tables: &impl Tables) -> Result<String, Fault> {
 }
 
 /// Validates every revision row in `tables`. Returns findings for the invalid rows, followed by a summary.
-fn revisions(tables: &impl Tables) -> Vec<Finding> {
+fn examine_revisions(tables: &impl Tables) -> Vec<Finding> {
     const PART: &str = "keys";
     let mut count = 0_u64;
     let mut newest = Revision(0);
@@ -136,7 +136,7 @@ pub(super) fn check(row: &[u8], bytes: &[u8], compacted: Revision) -> Result<Rev
 }
 
 /// Finds keys whose lease does not exist. Such keys would never expire.
-fn leased<T: Tables>(tables: &Arc<T>, leases: &Book) -> Vec<Finding> {
+fn find_keys_without_lease<T: Tables>(tables: &Arc<T>, leases: &Book) -> Vec<Finding> {
     const PART: &str = "leased keys";
     let config = StoreOptions { unread_bytes_max: 0, ..StoreOptions::default() };
     let store = match Store::open(tables.clone(), config) {

@@ -96,7 +96,7 @@ impl<T: Tables> ForEtcd<'_, T> {
 
 /// Decodes the request in a log entry. Returns `None` if the entry has none, or if it can't be decoded; such an entry
 /// is passed to etcd unchanged.
-fn request(entry: &Entry) -> Option<state::Request> {
+fn decode_request(entry: &Entry) -> Option<state::Request> {
     match &entry.payload {
         Payload::Command(bytes) => command::decode(bytes).ok(),
         Payload::Empty | Payload::Change(_) => None,
@@ -105,7 +105,7 @@ fn request(entry: &Entry) -> Option<state::Request> {
 
 /// Returns whether `entry` sets a lease checkpoint or starts a downgrade.
 fn is_unsafe_for_etcd(entry: &Entry) -> bool {
-    let Some(request) = request(entry) else { return false };
+    let Some(request) = decode_request(entry) else { return false };
     match request.command {
         Command::LeaseCheckpoint(leases) => leases.iter().any(|(_, remaining)| *remaining > 0),
         Command::SetDowngrade { enabled, .. } => enabled,
@@ -114,7 +114,7 @@ fn is_unsafe_for_etcd(entry: &Entry) -> bool {
 }
 
 fn without_checkpoints(entry: &Entry) -> Entry {
-    let Some(mut request) = request(entry) else { return entry.clone() };
+    let Some(mut request) = decode_request(entry) else { return entry.clone() };
     let Command::LeaseCheckpoint(leases) = &mut request.command else { return entry.clone() };
     for (_, remaining) in leases {
         *remaining = 0;

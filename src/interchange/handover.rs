@@ -154,7 +154,7 @@ pub fn caught_up<D: Disk, B: Backend>(
     if applied < log.start.last.index {
         return Err(stale_backend_error(from));
     }
-    let entries = replay::acknowledged(&log.entries, log.hard_state.commit);
+    let entries = replay::acknowledged_entries(&log.entries, log.hard_state.commit);
     replay::replay(copy.clone(), entries, B::write)?;
     Ok(copy)
 }

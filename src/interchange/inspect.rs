@@ -78,11 +78,11 @@ pub fn inspect<D: Disk>(disk: &D, paths: &Paths) -> Result<Inspection, Fault> {
     }
     for entry in log.entries_after(disk, handed.applied) {
         let entry = entry?;
-        if let Some(problem) = undecodable(&entry) {
+        if let Some(problem) = describe_undecodable(&entry) {
             problems.push(problem);
             break;
         }
-        if let Some(request) = v2_entry(&entry) {
+        if let Some(request) = decode_v2_entry(&entry) {
             v2.apply(entry.index.0, &request, &mut v2::Effects::default());
         }
     }
@@ -91,18 +91,18 @@ pub fn inspect<D: Disk>(disk: &D, paths: &Paths) -> Result<Inspection, Fault> {
     for table in Table::ALL.into_iter().filter(|table| *table != Table::Meta) {
         match check_rows(&mut database, table) {
             Ok(bytes) => data_bytes += bytes,
-            Err(fault) => problems.push(unreadable(&format!("bucket {:?}", table.name()), fault)),
+            Err(fault) => problems.push(unreadable_message(&format!("bucket {:?}", table.name()), fault)),
         }
     }
     let mut has_auth = false;
     match in_one_transaction(&mut database, AuthStore::load) {
         Ok(auth) => has_auth = auth.enabled(),
-        Err(fault) => problems.push(unreadable("users and roles", fault)),
+        Err(fault) => problems.push(unreadable_message("users and roles", fault)),
     }
     let mut alarms = Vec::new();
     match in_one_transaction(&mut database, Alarms::load) {
         Ok(stored) => alarms = stored.get(AlarmKind::None),
-        Err(fault) => problems.push(unreadable("alarms", fault)),
+        Err(fault) => problems.push(unreadable_message("alarms", fault)),
     }
 
     let v2_keys = v2.keys().map(str::to_owned).collect();
@@ -121,12 +121,12 @@ fn read_with_retries<D: Disk>(disk: &D, paths: &Paths) -> Result<EtcdMember<D::F
     read_etcd_member(disk, paths)
 }
 
-fn unreadable(part: &str, fault: Fault) -> String {
+fn unreadable_message(part: &str, fault: Fault) -> String {
     format!("failed to read the {part} of etcd's database: {fault}")
 }
 
 /// Returns a message for the operator if Kontiki can't decode `entry`, and would therefore stop when applying it.
-fn undecodable(entry: &Entry) -> Option<String> {
+fn describe_undecodable(entry: &Entry) -> Option<String> {
     let Payload::Command(bytes) = &entry.payload else { return None };
     let fault = command::decode(bytes).err()?;
     Some(format!(
@@ -195,7 +195,7 @@ fn check_chunk(tables: &impl Tables, table: Table, start: &[u8]) -> Result<Check
     Ok(CheckedChunk { bytes, next_key })
 }
 
-fn v2_entry(entry: &Entry) -> Option<v2::Entry> {
+fn decode_v2_entry(entry: &Entry) -> Option<v2::Entry> {
     let Payload::Command(bytes) = &entry.payload else { return None };
     v2::Entry::decode(bytes)
 }

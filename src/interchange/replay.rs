@@ -14,7 +14,7 @@ const BATCH_ENTRIES: usize = 1_000;
 
 /// Returns the prefix of `entries` to apply to an offline copy of a member. It includes entries after `commit`, up to
 /// the first membership change, because they may have been acknowledged to clients.
-pub(crate) fn acknowledged(entries: &[Entry], commit: Index) -> &[Entry] {
+pub(crate) fn acknowledged_entries(entries: &[Entry], commit: Index) -> &[Entry] {
     for (position, entry) in entries.iter().enumerate() {
         if entry.index > commit && matches!(entry.payload, Payload::Change(_)) {
             return &entries[..position];

@@ -60,7 +60,7 @@ impl<'t, T: Tables> RestoreRows<'t, T> {
 
     /// Returns whether the row in `write` belongs in the new backend; rows that describe the old cluster do not. Also
     /// updates the latest revision and the state hash.
-    fn keep(&mut self, write: &Write) -> bool {
+    fn filter_row(&mut self, write: &Write) -> bool {
         let Write::Put(table, key, value) = write else { return false };
         match table {
             Table::Members | Table::MembersRemoved => return false,
@@ -92,7 +92,7 @@ impl<'t, T: Tables> RestoreRows<'t, T> {
 
     /// Builds the final batch of a restore: the members, the applied index, and the bumped revision if one was
     /// requested.
-    fn last(&mut self) -> Result<Batch, Fault> {
+    fn final_batch(&mut self) -> Result<Batch, Fault> {
         let mut batch = Batch::default();
         if self.bump > 0 {
             let bumped = i64::try_from(self.bump).ok().and_then(|bump| self.newest.main.0.checked_add(bump));
@@ -125,7 +125,7 @@ impl<T: Tables> Iterator for RestoreRows<'_, T> {
         }
         match self.rows.next() {
             Some(Ok(mut batch)) => {
-                batch.writes.retain(|write| self.keep(write));
+                batch.writes.retain(|write| self.filter_row(write));
                 Some(Ok(batch))
             }
             Some(Err(fault)) => {
@@ -134,7 +134,7 @@ impl<T: Tables> Iterator for RestoreRows<'_, T> {
             }
             None => {
                 self.ended = true;
-                Some(self.last())
+                Some(self.final_batch())
             }
         }
     }

@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
 
-use super::replay::{acknowledged, replay};
+use super::replay::{acknowledged_entries, replay};
 use crate::{
     error::Fault,
     mvcc::{self, SCHEDULED},
@@ -52,7 +52,7 @@ impl Salvaged {
         if lost.is_empty() && holes.keys().all(|(table, _)| *table == Table::Rev) {
             let applied = state::position(&tables)?.last.index;
             let entries = consecutive_entries(log, applied.next());
-            replay(tables.clone(), acknowledged(&entries, log.commit), |to, batch| to.write(batch))?;
+            replay(tables.clone(), acknowledged_entries(&entries, log.commit), |to, batch| to.write(batch))?;
         }
         for ((table, after), next) in holes {
             lost.push(describe(table, &after, next));
@@ -60,7 +60,7 @@ impl Salvaged {
 
         let mut revision = mvcc::compaction_revision(&tables, SCHEDULED)?.max(Revision(1));
         tables.scan(Table::Rev, b"", None, &mut |row, _| {
-            revision = revision.max(main_of(row));
+            revision = revision.max(parse_main_revision(row));
             Ok(Scan::Continue)
         })?;
         Ok(Self { applied: state::position(&tables)?.last.index, tables, revision, lost })
@@ -78,7 +78,7 @@ fn consecutive_entries(log: &SalvagedLog, first: Index) -> Vec<Entry> {
     entries
 }
 
-fn main_of(row: &[u8]) -> Revision {
+fn parse_main_revision(row: &[u8]) -> Revision {
     SubRevision::from_key(row).map_or(Revision(0), |(at, _)| at.main)
 }
 
@@ -89,7 +89,7 @@ fn describe(table: Table, after: &[u8], next: Option<Revision>) -> String {
                 Some(next) => format!(" and before revision {next}"),
                 None => String::new(),
             };
-            return format!("changes of keys after revision {}{until}", main_of(after));
+            return format!("changes of keys after revision {}{until}", parse_main_revision(after));
         }
         Table::Auth => "whether authentication is on: check it before clients connect",
         Table::AuthRoles => "roles",
@@ -178,7 +178,11 @@ impl<T: Tables> Tables for Readable<T> {
                 return callback_result;
             }
             // Only revision keys are predictable, so only a scan of revisions can resume after the damage.
-            let next = if table == Table::Rev { self.next_readable(main_of(&last).next()) } else { None };
+            let next = if table == Table::Rev {
+                self.next_readable(parse_main_revision(&last).next())
+            } else {
+                None
+            };
             self.holes().insert((table, last), next);
             let Some(next) = next else { return Ok(()) };
             from = key_of(next.0);

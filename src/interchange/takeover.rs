@@ -60,7 +60,7 @@ const PART: &str = "takeover.part";
 
 /// Returns the paths of etcd's database files: any `*.snap.db` received from a leader, and `db`. Ignores a failure to
 /// list the directory, which other checks report.
-pub(crate) fn databases(disk: &impl Disk, paths: &Paths) -> Vec<PathBuf> {
+pub(crate) fn database_paths(disk: &impl Disk, paths: &Paths) -> Vec<PathBuf> {
     let mut names = disk.list(&paths.snap).unwrap_or_default();
     names.retain(|name| name.ends_with(".snap.db"));
     names.iter().map(String::as_str).chain([SnapDb::NAME]).map(|name| paths.snap.join(name)).collect()
@@ -124,7 +124,7 @@ impl<D: Disk> Takeover<D> {
 
     /// Links or copies etcd's database files into the staged copy of its directory.
     fn stage_databases(&self, link: impl Fn(&Path, &Path) -> io::Result<()>) -> io::Result<()> {
-        for file in databases(&self.disk, &self.from) {
+        for file in database_paths(&self.disk, &self.from) {
             let copy = self.staged.snap.join(file.file_name().unwrap_or_default());
             if link(&file, &copy).is_err() {
                 copy_file(&self.disk, &file, &copy)?;
@@ -221,7 +221,7 @@ impl<D: Disk> Takeover<D> {
         let cannot_remove =
             |error| Fault::io(format!("remove etcd's database from {}", snap.display()), error);
         disk.sync_dir(member).map_err(cannot_remove)?;
-        for file in databases(disk, &self.from) {
+        for file in database_paths(disk, &self.from) {
             if !file.ends_with(SnapDb::NAME) {
                 disk.remove_file(&file).map_err(cannot_remove)?;
             }

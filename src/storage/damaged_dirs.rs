@@ -23,7 +23,7 @@ pub(crate) fn numbers(names: &[String]) -> Vec<u64> {
 }
 
 /// Deletes the member's files from the `damaged-N` directory `dir`. A failure is only logged.
-pub(crate) fn empty(disk: &impl Disk, dir: &Path) {
+pub(crate) fn delete_member_files(disk: &impl Disk, dir: &Path) {
     let member = Paths::new(dir, None).member;
     if !disk.exists(&member).unwrap_or(false) {
         return;
@@ -46,7 +46,7 @@ pub(crate) fn free_up_space(disk: &impl Disk, paths: &Paths, needed: u64, spared
     let names = disk.list(&paths.data).unwrap_or_default();
     for number in numbers(&names) {
         if Some(number) != spared && lacks_space(disk, paths, needed) {
-            empty(disk, &path(&paths.data, number));
+            delete_member_files(disk, &path(&paths.data, number));
         }
     }
 }

@@ -12,7 +12,12 @@ use crate::{error::Fault, types::common_prefix_len};
 /// Compares the page cache with the storage device for up to `bytes_max` bytes at `offset` of an append-only file, and
 /// returns a corruption error if they differ. Returns the number of bytes compared, which is 0 at the end of the file
 /// or if the file was removed.
-pub(crate) fn compare(disk: &impl Disk, path: &Path, offset: u64, bytes_max: usize) -> Result<usize, Fault> {
+pub(crate) fn compare_with_page_cache(
+    disk: &impl Disk,
+    path: &Path,
+    offset: u64,
+    bytes_max: usize,
+) -> Result<usize, Fault> {
     let read_error = |error| Fault::reading(format!("read {}", path.display()), error);
     let file = match disk.open(path, OpenMode::Read) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),

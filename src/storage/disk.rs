@@ -92,7 +92,7 @@ pub trait DiskFile: Send + Sync + 'static {
         while end > 0 {
             let start = end.saturating_sub(CHUNK);
             let read = self.read_at(start, &mut chunk[..(end - start) as usize])?;
-            let used_bytes = used(&chunk[..read]);
+            let used_bytes = len_without_trailing_zeros(&chunk[..read]);
             if used_bytes > 0 {
                 return Ok(start + used_bytes as u64);
             }
@@ -165,7 +165,7 @@ pub fn read_all<F: DiskFile>(file: &F) -> io::Result<Vec<u8>> {
 }
 
 /// Returns the length of `bytes` without trailing zeros.
-pub(super) fn used(bytes: &[u8]) -> usize {
+pub(super) fn len_without_trailing_zeros(bytes: &[u8]) -> usize {
     // A WAL segment is mostly reserved zeros, so whole blocks of them are skipped at once.
     const BLOCK: usize = 1024;
     let zero_blocks = bytes.rchunks_exact(BLOCK).take_while(|block| *block == [0; BLOCK]).count();

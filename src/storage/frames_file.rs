@@ -40,13 +40,13 @@ impl<F: DiskFile> FramesWriter<F> {
     }
 
     /// Appends one frame to the file. `fill` writes the frame's payload into the buffer that it is given.
-    pub fn frame(&mut self, fill: impl FnOnce(&mut BytesMut)) -> Result<(), Fault> {
+    pub fn write_frame(&mut self, fill: impl FnOnce(&mut BytesMut)) -> Result<(), Fault> {
         let frame = framed::frame(&mut self.checksum, fill);
         self.put(&frame)
     }
 
     /// Writes the stream's end marker. Returns the file, which is not synced yet, and the checksum of the whole stream.
-    pub fn end(mut self) -> Result<(F, u32), Fault> {
+    pub fn finish(mut self) -> Result<(F, u32), Fault> {
         self.put(&framed::end(self.checksum))?;
         Ok((self.file, self.checksum))
     }
@@ -68,17 +68,22 @@ pub(crate) struct FramesReader<F> {
     file: F,
     path: PathBuf,
     /// The checksum that the whole stream of frames must have, or `None` if none was recorded.
-    expected: Option<u32>,
+    expected_checksum: Option<u32>,
     offset: u64,
     frames: Frames,
     done: bool,
 }
 
 impl<F: DiskFile> FramesReader<F> {
-    /// Creates a reader of the frames in `file`, which must begin with `magic` and, if `expected` is given, have that
-    /// checksum. `path` is used only in error messages.
-    pub fn new(file: F, path: PathBuf, magic: &'static [u8; MAGIC_BYTES], expected: Option<u32>) -> Self {
-        Self { file, path, expected, offset: 0, frames: Frames::new(magic), done: false }
+    /// Creates a reader of the frames in `file`, which must begin with `magic` and, if `expected_checksum` is given,
+    /// have that checksum. `path` is used only in error messages.
+    pub fn new(
+        file: F,
+        path: PathBuf,
+        magic: &'static [u8; MAGIC_BYTES],
+        expected_checksum: Option<u32>,
+    ) -> Self {
+        Self { file, path, expected_checksum, offset: 0, frames: Frames::new(magic), done: false }
     }
 
     fn read(&mut self) -> Result<Option<Bytes>, Fault> {
@@ -95,7 +100,7 @@ impl<F: DiskFile> FramesReader<F> {
                 .map_err(|e| Fault::reading(format!("read {}", self.path.display()), e))?;
             if length == 0 {
                 let checksum = self.frames.finish().map_err(|broken| self.corrupt(broken))?;
-                if self.expected.is_some_and(|expected| expected != checksum) {
+                if self.expected_checksum.is_some_and(|expected| expected != checksum) {
                     return Err(
                         self.corrupt(Broken("checksum does not match the one recorded in the backend"))
                     );

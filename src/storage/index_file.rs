@@ -90,9 +90,9 @@ fn write_to<T: Tables>(
         if bytes > bytes_max {
             return Err(NotWritten::TooLarge);
         }
-        writer.frame(|out| out.extend_from_slice(&chunk))?;
+        writer.write_frame(|out| out.extend_from_slice(&chunk))?;
     }
-    let (mut file, checksum) = writer.end()?;
+    let (mut file, checksum) = writer.finish()?;
 
     file.sync().map_err(|e| Fault::io(format!("sync {}", path.display()), e))?;
     disk.sync_dir(dir).map_err(|e| Fault::io(format!("sync {}", dir.display()), e))?;

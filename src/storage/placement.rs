@@ -145,8 +145,8 @@ impl<'d, D: Disk> Target<'d, D> {
     /// Returns whether a member may be created in `dir`. It must be missing, or hold only `lost+found`, the member's
     /// other directories, data kept from earlier members, and the leftovers of an interrupted [`Self::fill`].
     fn is_vacant(&self, dir: &Path) -> bool {
-        let Ok(names) = names(self.disk, dir) else { return false };
-        let Ok(stranded) = self.stranded() else { return false };
+        let Ok(names) = list_names(self.disk, dir) else { return false };
+        let Ok(stranded) = self.stranded_files() else { return false };
         names.iter().all(|name| {
             let entry = dir.join(name);
             [LOST_AND_FOUND, Paths::RESTORING, LOCK].contains(&name.as_str())
@@ -174,7 +174,7 @@ impl<'d, D: Disk> Target<'d, D> {
 
     /// Returns the files that an interrupted restore had already moved into place while its database was still staged.
     /// No server has run on them, so they can be removed.
-    fn stranded(&self) -> io::Result<Vec<PathBuf>> {
+    fn stranded_files(&self) -> io::Result<Vec<PathBuf>> {
         // The database is moved last, so a member that has one is complete.
         if self.has_database(&self.paths)? {
             return Ok(Vec::new());
@@ -192,7 +192,7 @@ impl<'d, D: Disk> Target<'d, D> {
             if part == Part::Wal && !self.disk.exists(&dir.join(Paths::RESTORING))? {
                 continue;
             }
-            for name in names(self.disk, dir)? {
+            for name in list_names(self.disk, dir)? {
                 if part.owns(name.trim_end_matches(COPYING)) {
                     stranded.push(dir.join(name));
                 }
@@ -204,7 +204,7 @@ impl<'d, D: Disk> Target<'d, D> {
     /// Cleans up after an interrupted or finished restore. It first removes files that were moved into place without
     /// their database, and then the staging directories, which are needed to recognize those files.
     fn discard(&self) -> io::Result<()> {
-        for file in self.stranded()? {
+        for file in self.stranded_files()? {
             self.disk.remove_file(&file)?;
             sync_parent(self.disk, &file)?;
         }
@@ -225,7 +225,7 @@ impl<'d, D: Disk> Target<'d, D> {
             return Ok(Paths::new(&data_staging, None));
         }
 
-        // This makes `member` if the WAL is in it, so `can_rename_member` may change its result.
+        // Staging the WAL creates `member` if the WAL is in it, so `can_rename_member` must be called again afterwards.
         let wal_staging = self.stage_in(wal)?;
         let root = if self.can_rename_member() { data_staging } else { self.stage_in(member)? };
         Ok(Paths::new(&root, Some(&wal_staging)))
@@ -291,7 +291,7 @@ pub(crate) fn move_member(disk: &impl Disk, from: &Paths, to: &Paths) -> io::Res
 
 /// Deletes a member's WAL segments, and leaves their directory in place.
 pub(crate) fn remove_wal(disk: &impl Disk, paths: &Paths) -> io::Result<()> {
-    for name in names(disk, &paths.wal)?.iter().rev().filter(|name| Part::Wal.owns(name)) {
+    for name in list_names(disk, &paths.wal)?.iter().rev().filter(|name| Part::Wal.owns(name)) {
         remove_durably(disk, &paths.wal.join(name))?;
     }
     Ok(())
@@ -329,7 +329,7 @@ impl Part {
     fn move_files(self, disk: &impl Disk, from: &Paths, to: &Paths) -> io::Result<()> {
         let from = self.dir(from);
         let to = self.dir(to);
-        let mut names = names(disk, from)?;
+        let mut names = list_names(disk, from)?;
         names.retain(|name| self.owns(name));
         // Move the newest segment first, so that a partly moved WAL is not mistaken for a complete, shorter one. Move
         // the database last.
@@ -404,7 +404,7 @@ pub(crate) fn copy_file(disk: &impl Disk, from: &Path, to: &Path) -> io::Result<
 }
 
 /// Returns the names of the entries in `dir`, or an empty list if `dir` does not exist.
-fn names(disk: &impl Disk, dir: &Path) -> io::Result<Vec<String>> {
+fn list_names(disk: &impl Disk, dir: &Path) -> io::Result<Vec<String>> {
     match disk.list(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
         names => names,

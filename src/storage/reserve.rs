@@ -21,7 +21,7 @@ pub(crate) fn bytes_for(rewrite_bytes: u64) -> u64 {
 }
 
 /// Creates the file if it is missing, and makes it hold at least `bytes`.
-pub(crate) fn keep(disk: &impl Disk, paths: &Paths, bytes: u64) -> io::Result<()> {
+pub(crate) fn ensure(disk: &impl Disk, paths: &Paths, bytes: u64) -> io::Result<()> {
     // Allocating again also fills the holes of a sparse copy.
     disk.open(&path(paths), OpenMode::Create)?.allocate(bytes)
 }

@@ -94,10 +94,10 @@ fn write_batches<D: Disk>(
     for batch in batches {
         let batch = batch?;
         if !batch.is_empty() {
-            writer.frame(|out| state::encode_rows(&batch, out))?;
+            writer.write_frame(|out| state::encode_rows(&batch, out))?;
         }
     }
-    let (file, _checksum) = writer.end()?;
+    let (file, _checksum) = writer.finish()?;
     Ok(file)
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn verify(disk: &impl Disk, paths: &Paths, index: Index) -> Result<()
     let path = paths.received(index);
     let mut applied = None;
     // Read on after the index is found, because only the end of the file shows that it is complete.
-    for batch in batches(disk, &path)? {
+    for batch in read_batches(disk, &path)? {
         if let Some(batch_index) = state::index_in(&batch?) {
             applied = Some(batch_index);
         }
@@ -160,7 +160,7 @@ pub(crate) fn install_at_start<B: Backend>(
 
 fn replace<B: Backend>(disk: &impl Disk, paths: &Paths, old: &B, index: Index) -> Result<B, Fault> {
     let path = paths.received(index);
-    let new = old.replace(&mut batches(disk, &path)?)?;
+    let new = old.replace(&mut read_batches(disk, &path)?)?;
     let found = applied_index(&new)?;
     assert!(found == index, "verified snapshot at index {index} has a backend at index {found}");
     disk.remove_file(&path).map_err(|e| Fault::io(format!("remove {}", path.display()), e))?;
@@ -205,7 +205,7 @@ pub(crate) fn tables_missing(disk: &impl Disk, paths: &Paths, base: Index) -> Fa
 }
 
 /// Opens the snapshot body file at `path`, and returns an iterator over its write batches.
-fn batches<D: Disk>(
+fn read_batches<D: Disk>(
     disk: &D,
     path: &Path,
 ) -> Result<impl Iterator<Item = Result<Batch, Fault>> + use<D>, Fault> {

@@ -62,7 +62,7 @@ pub(crate) fn build<B: Backend>(
     backend: &B,
     to: NodeId,
 ) -> Result<Option<B::View>, Fault> {
-    // The snapshot's index is known only after the files are linked, so use 0 until `name` renames the directory.
+    // The snapshot's index is known only after the files are linked, so use 0 until `rename_for_index` is called.
     let dir = outgoing(&paths.backend, to, Index(0));
     let Some(view) = backend.link_files(&dir)? else { return Ok(None) };
     if let Some(name) = SavedIndexName::load(&view)? {
@@ -89,7 +89,12 @@ fn copy_key_index(disk: &impl Disk, paths: &Paths, name: SavedIndexName, dir: &P
 
 /// Renames the snapshot directory that [`build`] made for the peer `to`, so that its name has the snapshot's `index`
 /// and it can be sent. The view returned by `build` must be dropped first.
-pub(crate) fn name(disk: &impl Disk, paths: &Paths, to: NodeId, index: Index) -> Result<(), Fault> {
+pub(crate) fn rename_for_index(
+    disk: &impl Disk,
+    paths: &Paths,
+    to: NodeId,
+    index: Index,
+) -> Result<(), Fault> {
     let built = outgoing(&paths.backend, to, Index(0));
     let named = outgoing(&paths.backend, to, index);
     disk.rename(&built, &named).map_err(|error| Fault::io(format!("rename {}", built.display()), error))

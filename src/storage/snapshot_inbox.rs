@@ -78,7 +78,7 @@ fn inbox_dir(home: &Path) -> PathBuf {
     home.join(format!("{PREFIX}in"))
 }
 
-fn invalid(why: String) -> io::Error {
+fn invalid_data_error(why: String) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, why)
 }
 
@@ -103,8 +103,8 @@ pub(crate) struct Inbox<D: Disk> {
 struct Partial<F> {
     name: String,
     file: F,
-    written: u64,
-    synced: u64,
+    written_bytes: u64,
+    synced_bytes: u64,
     hasher: Xxh3,
 }
 
@@ -126,11 +126,16 @@ impl<D: Disk> Inbox<D> {
     /// files from the inbox.
     pub fn offer(&mut self, offered: Sizes) -> io::Result<Checksums> {
         if offered.len() > FILES_MAX {
-            return Err(invalid(format!("{} files exceed the limit of {FILES_MAX}", offered.len())));
+            return Err(invalid_data_error(format!(
+                "{} files exceed the limit of {FILES_MAX}",
+                offered.len()
+            )));
         }
         for (name, size) in &offered {
             if !is_snapshot_file(name) || *size == 0 {
-                return Err(invalid(format!("{name:.64?} with {size} bytes is not a file of a snapshot")));
+                return Err(invalid_data_error(format!(
+                    "{name:.64?} with {size} bytes is not a file of a snapshot"
+                )));
             }
         }
 
@@ -177,7 +182,7 @@ impl<D: Disk> Inbox<D> {
         }
         let offered_bytes = self.offered.values().copied().fold(0, u64::saturating_add);
         self.clear()?;
-        Err(snapshot_space::shortage(&self.disk, &self.home, offered_bytes))
+        Err(snapshot_space::shortage_error(&self.disk, &self.home, offered_bytes))
     }
 
     /// Hard-links into the inbox any `offered` SST files that this member has from earlier snapshots. If the leader
@@ -230,7 +235,8 @@ impl<D: Disk> Inbox<D> {
 
     fn try_write(&mut self, name: &str, offset: u64, chunk: &[Bytes]) -> io::Result<()> {
         let length = chunk.iter().map(|bytes| bytes.len() as u64).sum();
-        let invalid_chunk = |why| invalid(format!("{length} bytes at offset {offset} of {name:.64?} {why}"));
+        let invalid_chunk =
+            |why| invalid_data_error(format!("{length} bytes at offset {offset} of {name:.64?} {why}"));
         let size = match self.offered.get(name) {
             Some(&size) if offset.saturating_add(length) <= size => size,
             _ => return Err(invalid_chunk("were not offered")),
@@ -244,16 +250,16 @@ impl<D: Disk> Inbox<D> {
             self.partial = None;
             ignore_not_found(self.disk.remove_file(&path))?;
             let file = self.disk.open(&staged, OpenMode::Truncate)?;
-            Partial { name: name.to_owned(), file, written: 0, synced: 0, hasher: Xxh3::new() }
+            Partial { name: name.to_owned(), file, written_bytes: 0, synced_bytes: 0, hasher: Xxh3::new() }
         } else {
             self.partial
-                .take_if(|partial| partial.name == name && partial.written == offset)
+                .take_if(|partial| partial.name == name && partial.written_bytes == offset)
                 .ok_or_else(|| invalid_chunk("do not follow the last piece"))?
         };
 
         // After a failed write, the partial file is not put back, so the sender has to restart it.
         partial.append(chunk, size)?;
-        if partial.written == size {
+        if partial.written_bytes == size {
             self.disk.rename(&staged, &path)?;
             self.complete.insert(partial.name, partial.hasher.digest128());
         } else {
@@ -265,11 +271,13 @@ impl<D: Disk> Inbox<D> {
     /// Checks that all offered snapshot files have arrived, and that their checksums equal the sender's, `expected`.
     pub fn verify(&self, expected: &Checksums) -> io::Result<()> {
         if self.offered.is_empty() || !expected.keys().eq(self.offered.keys()) {
-            return Err(invalid("the checksums are not those of the offered files".into()));
+            return Err(invalid_data_error("the checksums are not those of the offered files".into()));
         }
         for (name, checksum) in expected {
             if self.complete.get(name) != Some(checksum) {
-                return Err(invalid(format!("checksum mismatch: {name} is incomplete or damaged")));
+                return Err(invalid_data_error(format!(
+                    "checksum mismatch: {name} is incomplete or damaged"
+                )));
             }
         }
         Ok(())
@@ -305,19 +313,19 @@ impl<D: Disk> Inbox<D> {
 impl<F: DiskFile> Partial<F> {
     /// Appends `chunk` to the file, whose full length is `size`. Syncs it when it is complete, and at intervals before.
     fn append(&mut self, chunk: &[Bytes], size: u64) -> io::Result<()> {
-        let start = self.written;
+        let start = self.written_bytes;
         for bytes in chunk {
             self.hasher.update(bytes);
-            self.file.write_at(self.written, bytes)?;
-            self.written += bytes.len() as u64;
+            self.file.write_at(self.written_bytes, bytes)?;
+            self.written_bytes += bytes.len() as u64;
         }
 
-        let unsynced_bytes = self.written - self.synced;
-        if self.written == size || unsynced_bytes >= UNSYNCED_MAX.get() {
-            self.synced = self.written;
+        let unsynced_bytes = self.written_bytes - self.synced_bytes;
+        if self.written_bytes == size || unsynced_bytes >= UNSYNCED_MAX.get() {
+            self.synced_bytes = self.written_bytes;
             return self.file.sync();
         }
-        self.file.start_writeback(start, self.written - start);
+        self.file.start_writeback(start, self.written_bytes - start);
         Ok(())
     }
 }

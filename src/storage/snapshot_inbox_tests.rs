@@ -157,7 +157,7 @@ fn crash_during_install_leaves_the_snapshot_installed_or_installable() {
         for disk in crashes(&disk) {
             disk.heal();
             let in_use = || TablesDir::current(&disk, home()).expect("no fault");
-            in_use().tidy(&disk).expect("no fault");
+            in_use().remove_other_generations(&disk).expect("no fault");
             if in_use().path() == home() {
                 assert!(!done, "step {step}: an install is undone");
                 assert_eq!(disk.contents(&home().join("CURRENT")).expect("a file"), b"old");

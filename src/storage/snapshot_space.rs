@@ -39,7 +39,7 @@ pub(crate) fn require(disk: &impl Disk, dir: &Path, bytes: u64) -> io::Result<()
     if let Some(data) = dir.parent().and_then(Path::parent) {
         damaged_dirs::free_up_space(disk, &Paths::new(data, None), needed, None);
     }
-    if fits(disk, dir, bytes) { Ok(()) } else { Err(shortage(disk, dir, bytes)) }
+    if fits(disk, dir, bytes) { Ok(()) } else { Err(shortage_error(disk, dir, bytes)) }
 }
 
 /// Frees the space beyond the end of a growing `file`. XFS sets aside as much again as the file has, and does not count
@@ -54,13 +54,13 @@ pub(crate) fn is_shortage(error: &io::Error) -> bool {
 }
 
 /// Returns the error for a snapshot whose `bytes` don't fit into `dir`.
-pub(crate) fn shortage(disk: &impl Disk, dir: &Path, bytes: u64) -> io::Error {
+pub(crate) fn shortage_error(disk: &impl Disk, dir: &Path, bytes: u64) -> io::Error {
     let needed_bytes = bytes.saturating_add(MARGIN_BYTES);
     let free_bytes = disk.room(dir).unwrap_or(0);
     io::Error::new(io::ErrorKind::StorageFull, Shortage { needed_bytes, dir: dir.to_owned(), free_bytes })
 }
 
-/// Returns the free space that the snapshot needs, if `error` is from [`shortage`].
+/// Returns the free space that the snapshot needs, if `error` is from [`shortage_error`].
 pub(crate) fn needed_bytes(error: &io::Error) -> Option<u64> {
     let shortage = error.get_ref()?.downcast_ref::<Shortage>()?;
     Some(shortage.needed_bytes)

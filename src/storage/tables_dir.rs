@@ -33,7 +33,7 @@ pub(super) struct TablesDir {
 
 /// Parses the generation number `N` from a directory name `tables-N` or `tables-N.new`. Returns `None` for other names,
 /// such as the files of the initial generation.
-fn number_in(name: &str) -> Option<u64> {
+fn parse_generation(name: &str) -> Option<u64> {
     name.strip_suffix(STAGING).unwrap_or(name).strip_prefix(PREFIX)?.parse().ok()
 }
 
@@ -48,7 +48,7 @@ impl TablesDir {
         let number = names
             .iter()
             .filter(|name| !name.ends_with(STAGING))
-            .filter_map(|name| number_in(name))
+            .filter_map(|name| parse_generation(name))
             .max()
             .unwrap_or(0);
         Ok(Self { home: home.to_owned(), number })
@@ -105,7 +105,7 @@ impl TablesDir {
             return ignore_not_found(disk.remove_dir_all(&self.path()));
         }
         // The initial generation's directory also holds the later generations, so only its files can be removed.
-        for name in self.names(disk)?.iter().filter(|name| number_in(name).is_none()) {
+        for name in self.names(disk)?.iter().filter(|name| parse_generation(name).is_none()) {
             ignore_not_found(disk.remove_file(&self.home.join(name)))?;
         }
         Ok(())
@@ -121,13 +121,13 @@ impl TablesDir {
 
     /// Removes all backend generations and staging directories except this generation, which must be the current, open
     /// one.
-    pub fn tidy(&self, disk: &impl Disk) -> io::Result<()> {
+    pub fn remove_other_generations(&self, disk: &impl Disk) -> io::Result<()> {
         assert!(
             Self::current(disk, &self.home)? == *self,
             "current backend directory changed during cleanup"
         );
         for name in self.names(disk)? {
-            match number_in(&name) {
+            match parse_generation(&name) {
                 Some(number) if number == self.number && !name.ends_with(STAGING) => {}
                 Some(_) => ignore_not_found(disk.remove_dir_all(&self.home.join(name)))?,
                 // A name without a number is a file of the initial generation.
@@ -187,7 +187,9 @@ mod tests {
                     disk.crash(|choices| survives % choices);
                     let held = held(&disk);
                     assert!(held == new || held == old && !done, "step {step}: {held:?}");
-                    TablesDir::current(&disk, home()).and_then(|dir| dir.tidy(&disk)).expect("no fault");
+                    TablesDir::current(&disk, home())
+                        .and_then(|dir| dir.remove_other_generations(&disk))
+                        .expect("no fault");
                     assert_eq!(self::held(&disk), held);
                     assert_eq!(disk.list(home()).expect("no fault").len(), 1, "nothing else is left");
                 }

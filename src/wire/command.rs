@@ -9,7 +9,7 @@
 //! `InternalRaftRequest`.
 
 use bytes::Bytes;
-use prost::Message as _;
+use prost::{Message as _, encoding::DecodeContext};
 use serde::Deserialize;
 
 use super::{auth, etcdserverpb as pb, internalpb, kv, nested};
@@ -112,17 +112,17 @@ pub fn decode(bytes: &Bytes) -> Result<Request, Fault> {
         if let Some(request) = decode_deep_txn(bytes) {
             return request;
         }
-        return legacy_request(decode_bare_v2(bytes)?);
+        return decode_legacy_request(decode_bare_v2(bytes)?);
     };
 
     let header = wire.header.clone().unwrap_or_default();
     let id = if wire.id != 0 { wire.id } else { header.id };
     if let Some(legacy) = wire.v2 {
-        let request = legacy_request(legacy)?;
+        let request = decode_legacy_request(legacy)?;
         return Ok(Request { user: header.username, auth_revision: header.auth_revision, ..request });
     }
-    let Some(command) = operation(wire) else {
-        return Err(Fault::corrupt(no_operation(bytes)));
+    let Some(command) = decode_operation(wire) else {
+        return Err(Fault::corrupt(no_operation_message(bytes)));
     };
     Ok(Request { id, user: header.username, auth_revision: header.auth_revision, command })
 }
@@ -166,7 +166,7 @@ fn decode_deep_txn(bytes: &Bytes) -> Option<Result<Request, Fault>> {
 }
 
 /// Converts the operation in an `InternalRaftRequest` to a command. Returns `None` if it has no known operation.
-fn operation(wire: internalpb::InternalRaftRequest) -> Option<Command> {
+fn decode_operation(wire: internalpb::InternalRaftRequest) -> Option<Command> {
     if let Some(range) = wire.range {
         Some(Command::Range(kv::range(range)))
     } else if let Some(put) = wire.put {
@@ -207,12 +207,12 @@ fn operation(wire: internalpb::InternalRaftRequest) -> Option<Command> {
 }
 
 /// Builds the error message for a log entry without a known operation, listing the numbers of its unrecognized fields.
-fn no_operation(bytes: &Bytes) -> String {
+fn no_operation_message(bytes: &Bytes) -> String {
     let mut buf = bytes.clone();
     let mut fields = Vec::new();
     while !buf.is_empty() {
         let Ok((tag, wire)) = prost::encoding::decode_key(&mut buf) else { break };
-        if prost::encoding::skip_field(wire, tag, &mut buf, Default::default()).is_err() {
+        if prost::encoding::skip_field(wire, tag, &mut buf, DecodeContext::default()).is_err() {
             break;
         }
         // These two fields are the request's id and its header.
@@ -271,14 +271,14 @@ struct AttributesJson {
 
 /// Converts a v2 request from the log. etcd 3.5 uses such requests to set the cluster version and members' attributes,
 /// which become v3 commands. Other valid v2 requests become `Command::Nothing`.
-fn legacy_request(legacy: internalpb::LegacyRequest) -> Result<Request, Fault> {
+fn decode_legacy_request(legacy: internalpb::LegacyRequest) -> Result<Request, Fault> {
     let method = legacy.method.as_str();
     let path = legacy.path.as_str();
     let command = match method {
         "SYNC" | "QGET" | "GET" => Command::Nothing,
         "PUT" if path == VERSION_PATH => Command::SetClusterVersion(legacy.val),
         "PUT" if path.starts_with(MEMBERS_PREFIX) && path.ends_with(ATTRIBUTES_SUFFIX) => {
-            attributes(path, &legacy.val)?
+            decode_attributes(path, &legacy.val)?
         }
         "PUT" | "POST" | "DELETE" if V2_PREFIXES.iter().any(|prefix| path.starts_with(prefix)) => {
             Command::Nothing
@@ -295,7 +295,7 @@ fn member_in_path(path: &str) -> Option<NodeId> {
 }
 
 /// Converts the v2 write of a member's attributes, `json`, at `path` to a command.
-fn attributes(path: &str, json: &str) -> Result<Command, Fault> {
+fn decode_attributes(path: &str, json: &str) -> Result<Command, Fault> {
     let Some(id) = member_in_path(path) else {
         return Err(Fault::corrupt(format!("v2 path {path:?} has no member ID")));
     };

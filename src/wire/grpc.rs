@@ -51,7 +51,7 @@ pub(crate) fn unframed(mut body: Bytes, bytes_max: usize) -> Option<Bytes> {
 pub(crate) struct Framing {
     prefix: [u8; PREFIX_BYTES],
     /// How many bytes of the current gRPC message have been consumed, including its prefix.
-    seen: usize,
+    seen_bytes: usize,
 }
 
 /// The gRPC message boundaries that [`Framing::pass`] found in one chunk of a body.
@@ -66,7 +66,7 @@ pub(crate) struct Passed {
 impl Framing {
     /// Returns whether the body so far ends in the middle of a gRPC message or its prefix.
     pub fn is_in_message(&self) -> bool {
-        self.seen > 0
+        self.seen_bytes > 0
     }
 
     /// Consumes the next chunk of the body, and returns the gRPC message boundaries found in it.
@@ -79,14 +79,14 @@ impl Framing {
     pub fn visit(&mut self, mut chunk: &[u8], mut on_part: impl FnMut(&[u8], bool)) -> Passed {
         let mut passed = Passed::default();
         while !chunk.is_empty() {
-            let was_in_prefix = self.seen < PREFIX_BYTES;
+            let was_in_prefix = self.seen_bytes < PREFIX_BYTES;
             if was_in_prefix {
-                let missing = PREFIX_BYTES - self.seen;
+                let missing = PREFIX_BYTES - self.seen_bytes;
                 let (part, rest) = chunk.split_at(chunk.len().min(missing));
-                self.prefix[self.seen..self.seen + part.len()].copy_from_slice(part);
-                self.seen += part.len();
+                self.prefix[self.seen_bytes..self.seen_bytes + part.len()].copy_from_slice(part);
+                self.seen_bytes += part.len();
                 chunk = rest;
-                if self.seen < PREFIX_BYTES {
+                if self.seen_bytes < PREFIX_BYTES {
                     break;
                 }
             }
@@ -97,16 +97,16 @@ impl Framing {
                 passed.last_prefix = Some((flag != 0, length));
             }
 
-            // This also runs if the chunk ends with the prefix, because that completes an empty message.
-            let missing = PREFIX_BYTES + length - self.seen;
+            // Go on even if the chunk has ended with the prefix: an empty message is complete at that point.
+            let missing = PREFIX_BYTES + length - self.seen_bytes;
             let (part, rest) = chunk.split_at(chunk.len().min(missing));
             chunk = rest;
             let is_complete = part.len() == missing;
             if is_complete {
-                self.seen = 0;
+                self.seen_bytes = 0;
                 passed.messages += 1;
             } else {
-                self.seen += part.len();
+                self.seen_bytes += part.len();
             }
             on_part(part, is_complete);
         }
@@ -156,7 +156,7 @@ mod tests {
         for chunk in 1..bytes.len() {
             let mut framing = Framing::default();
             let left = bytes.chunks(chunk).filter_map(|chunk| framing.pass(chunk).last_prefix).last();
-            assert_eq!((left, framing.seen), (Some((false, 2)), 6), "in pieces of {chunk}");
+            assert_eq!((left, framing.seen_bytes), (Some((false, 2)), 6), "in pieces of {chunk}");
         }
         assert_eq!(Framing::default().pass(&bytes[..4]).last_prefix, None);
     }

@@ -129,9 +129,9 @@ pub fn delete_to_wire(request: &DeleteRequest) -> pb::DeleteRangeRequest {
 /// Converts etcd's transaction to Kontiki's.
 pub fn txn(request: pb::TxnRequest) -> TxnRequest {
     TxnRequest {
-        compare: request.compare.into_iter().map(compare).collect(),
-        success: request.success.into_iter().map(op).collect(),
-        failure: request.failure.into_iter().map(op).collect(),
+        compare: request.compare.into_iter().map(compare_from_wire).collect(),
+        success: request.success.into_iter().map(op_from_wire).collect(),
+        failure: request.failure.into_iter().map(op_from_wire).collect(),
     }
 }
 
@@ -144,7 +144,7 @@ pub fn txn_to_wire(request: &TxnRequest) -> pb::TxnRequest {
     }
 }
 
-fn op(op: pb::RequestOp) -> Op {
+fn op_from_wire(op: pb::RequestOp) -> Op {
     match op.request {
         Some(request_op::Request::RequestRange(request)) => Op::Range(range(request)),
         Some(request_op::Request::RequestPut(request)) => Op::Put(put(request)),
@@ -165,7 +165,7 @@ fn op_to_wire(op: &Op) -> pb::RequestOp {
     pb::RequestOp { request }
 }
 
-fn compare(compare: pb::Compare) -> Compare {
+fn compare_from_wire(compare: pb::Compare) -> Compare {
     let result = match compare::CompareResult::try_from(compare.result) {
         Ok(compare::CompareResult::Equal) => CompareResult::Equal,
         Ok(compare::CompareResult::Greater) => CompareResult::Greater,
@@ -176,14 +176,17 @@ fn compare(compare: pb::Compare) -> Compare {
     let target = compare::CompareTarget::try_from(compare.target);
     Compare {
         range: KeyRange::from_wire(compare.key, compare.range_end),
-        target: operand(target.ok(), compare.target_union),
+        target: operand_from_wire(target.ok(), compare.target_union),
         result,
     }
 }
 
 /// Combines a comparison's target field and its operand. As in etcd, an operand of another type than the target counts
 /// as 0 or empty.
-fn operand(target: Option<compare::CompareTarget>, union: Option<compare::TargetUnion>) -> CompareTarget {
+fn operand_from_wire(
+    target: Option<compare::CompareTarget>,
+    union: Option<compare::TargetUnion>,
+) -> CompareTarget {
     use compare::{CompareTarget as Target, TargetUnion as Union};
     match (target, union) {
         (Some(Target::Version), Some(Union::Version(n))) => CompareTarget::Version(n),
@@ -230,7 +233,9 @@ fn compare_to_wire(compare: &Compare) -> pb::Compare {
 /// ignores.
 pub fn watch_request(request: pb::WatchRequest) -> Option<WatchRequest> {
     Some(match request.request_union? {
-        watch_request::RequestUnion::CreateRequest(request) => WatchRequest::Create(watch_create(request)),
+        watch_request::RequestUnion::CreateRequest(request) => {
+            WatchRequest::Create(watch_create_from_wire(request))
+        }
         watch_request::RequestUnion::CancelRequest(request) => {
             WatchRequest::Cancel { id: WatchId(request.watch_id) }
         }
@@ -238,7 +243,7 @@ pub fn watch_request(request: pb::WatchRequest) -> Option<WatchRequest> {
     })
 }
 
-fn watch_create(request: pb::WatchCreateRequest) -> Create {
+fn watch_create_from_wire(request: pb::WatchCreateRequest) -> Create {
     let no_put = request.filters().any(|filter| filter == watch_create_request::FilterType::Noput);
     let no_delete = request.filters().any(|filter| filter == watch_create_request::FilterType::Nodelete);
     // An empty key means the smallest key, also when the range's end is compared with it.
@@ -266,7 +271,7 @@ pub fn watch_response(frame: Frame, header: pb::ResponseHeader) -> pb::WatchResp
         compact_revision: frame.compact_revision.0,
         cancel_reason: frame.cancel_reason.into_owned(),
         fragment: frame.fragment,
-        events: frame.events.into_iter().map(event).collect(),
+        events: frame.events.into_iter().map(event_to_wire).collect(),
     }
 }
 
@@ -284,7 +289,7 @@ pub(crate) fn watch_fragments(mut response: pb::WatchResponse, limit: usize) -> 
         .collect()
 }
 
-fn event(event: WatchEvent) -> mvccpb::Event {
+fn event_to_wire(event: WatchEvent) -> mvccpb::Event {
     let kind = if event.deleted { mvccpb::event::EventType::Delete } else { mvccpb::event::EventType::Put };
     mvccpb::Event {
         r#type: kind.into(),

@@ -77,14 +77,14 @@ const MSG_BOUND_PROP: u64 = 100;
 /// The context that marks a vote request as part of a leadership transfer. The text is etcd's.
 const CONTEXT_TRANSFER: &[u8] = b"CampaignTransfer";
 
-fn term(value: u64) -> Result<Term, WireError> {
+fn decode_term(value: u64) -> Result<Term, WireError> {
     if value > NUMBER_MAX {
         return Err(WireError::OutOfRange { what: "term", value });
     }
     Ok(Term(value))
 }
 
-fn index(value: u64) -> Result<Index, WireError> {
+fn decode_index(value: u64) -> Result<Index, WireError> {
     if value > NUMBER_MAX {
         return Err(WireError::OutOfRange { what: "index", value });
     }
@@ -92,7 +92,7 @@ fn index(value: u64) -> Result<Index, WireError> {
 }
 
 /// Returns `None` for empty `bytes`, because etcd omits an empty protobuf bytes field.
-fn optional(bytes: &Bytes) -> Option<Bytes> {
+fn non_empty(bytes: &Bytes) -> Option<Bytes> {
     if bytes.is_empty() { None } else { Some(bytes.clone()) }
 }
 
@@ -100,10 +100,10 @@ fn optional(bytes: &Bytes) -> Option<Bytes> {
 fn payload_to_wire(payload: &Payload) -> raftpb::Entry {
     let (kind, data) = match payload {
         Payload::Empty => (ENTRY_NORMAL, None),
-        Payload::Command(data) => (ENTRY_NORMAL, optional(data)),
+        Payload::Command(data) => (ENTRY_NORMAL, non_empty(data)),
         Payload::Change(change) => {
             let (kind, data) = encode_change(change);
-            (kind, optional(&data))
+            (kind, non_empty(&data))
         }
     };
     raftpb::Entry { r#type: kind, term: 0, index: 0, data }
@@ -147,7 +147,7 @@ pub fn encode_change(change: &Change) -> (u64, Bytes) {
                 id: *id,
                 r#type: kind_to_wire(step.kind),
                 node_id: step.node.0,
-                context: optional(context),
+                context: non_empty(context),
             };
             (ENTRY_CHANGE, wire.encode_to_vec().into())
         }
@@ -164,7 +164,7 @@ pub fn encode_change(change: &Change) -> (u64, Bytes) {
             let wire = raftpb::ConfChangeV2 {
                 transition: Some(transition),
                 changes: changes.collect(),
-                context: optional(context),
+                context: non_empty(context),
             };
             (ENTRY_CHANGE_V2, wire.encode_to_vec().into())
         }
@@ -205,8 +205,8 @@ impl TryFrom<raftpb::Entry> for Entry {
 
     fn try_from(wire: raftpb::Entry) -> Result<Self, WireError> {
         Ok(Self {
-            term: term(wire.term)?,
-            index: index(wire.index)?,
+            term: decode_term(wire.term)?,
+            index: decode_index(wire.index)?,
             payload: payload_from_wire(wire.r#type, wire.data)?,
         })
     }
@@ -223,7 +223,7 @@ impl TryFrom<raftpb::HardState> for HardState {
 
     fn try_from(wire: raftpb::HardState) -> Result<Self, WireError> {
         let vote = if wire.vote == 0 { None } else { Some(NodeId(wire.vote)) };
-        Ok(Self { term: term(wire.term)?, vote, commit: index(wire.commit)? })
+        Ok(Self { term: decode_term(wire.term)?, vote, commit: decode_index(wire.commit)? })
     }
 }
 
@@ -269,14 +269,14 @@ impl TryFrom<raftpb::SnapshotMetadata> for SnapshotMeta {
     type Error = WireError;
 
     fn try_from(wire: raftpb::SnapshotMetadata) -> Result<Self, WireError> {
-        let last = LogId { term: term(wire.term)?, index: index(wire.index)? };
+        let last = LogId { term: decode_term(wire.term)?, index: decode_index(wire.index)? };
         Ok(Self { last, config: wire.conf_state.try_into()? })
     }
 }
 
 impl From<&Snapshot> for raftpb::Snapshot {
     fn from(snapshot: &Snapshot) -> Self {
-        Self { data: optional(&snapshot.data), metadata: (&snapshot.meta).into() }
+        Self { data: non_empty(&snapshot.data), metadata: (&snapshot.meta).into() }
     }
 }
 
@@ -302,7 +302,7 @@ impl TryFrom<walpb::Snapshot> for SnapshotMeta {
     type Error = WireError;
 
     fn try_from(wire: walpb::Snapshot) -> Result<Self, WireError> {
-        let last = LogId { term: term(wire.term)?, index: index(wire.index)? };
+        let last = LogId { term: decode_term(wire.term)?, index: decode_index(wire.index)? };
         Ok(Self { last, config: wire.conf_state.unwrap_or_default().try_into()? })
     }
 }
@@ -376,13 +376,13 @@ fn body_to_wire(body: &Body, wire: raftpb::Message) -> raftpb::Message {
         }
         Body::Heartbeat { commit, context, state } => raftpb::Message {
             commit: commit.0,
-            context: optional(context),
+            context: non_empty(context),
             state_index: state.map(|state| state.index.0),
             state_hash: state.map(|state| state.hash),
             ..with_type(T::MsgHeartbeat)
         },
         Body::HeartbeatReply { context, state } => raftpb::Message {
-            context: optional(context),
+            context: non_empty(context),
             state_index: state.map(|state| state.index.0),
             state_hash: state.map(|state| state.hash),
             ..with_type(T::MsgHeartbeatResp)
@@ -404,7 +404,7 @@ fn body_to_wire(body: &Body, wire: raftpb::Message) -> raftpb::Message {
 
 /// Wraps a read-index request's `context` in an entry, which is how etcd's read-index requests and responses carry it.
 fn context_entry(context: &Bytes) -> raftpb::Entry {
-    raftpb::Entry { data: optional(context), ..Default::default() }
+    raftpb::Entry { data: non_empty(context), ..Default::default() }
 }
 
 impl TryFrom<raftpb::Message> for Message {
@@ -414,14 +414,14 @@ impl TryFrom<raftpb::Message> for Message {
         Ok(Self {
             from: NodeId(wire.from),
             to: NodeId(wire.to),
-            term: term(wire.term)?,
+            term: decode_term(wire.term)?,
             body: body_from_wire(wire)?,
         })
     }
 }
 
 /// Converts the `type` field of a message. A proposal that is bound to a term counts as a `MsgProp`.
-fn message_type(value: u64) -> Result<raftpb::MessageType, WireError> {
+fn decode_message_type(value: u64) -> Result<raftpb::MessageType, WireError> {
     // raft 3.6 uses 19 to 22 for messages to and from its storage threads.
     if (19..=22).contains(&value) {
         return Err(WireError::Local(value));
@@ -439,8 +439,8 @@ fn message_type(value: u64) -> Result<raftpb::MessageType, WireError> {
 
 fn body_from_wire(wire: raftpb::Message) -> Result<Body, WireError> {
     use raftpb::MessageType as T;
-    let kind = message_type(wire.r#type)?;
-    let at = LogId { term: term(wire.log_term)?, index: index(wire.index)? };
+    let kind = decode_message_type(wire.r#type)?;
+    let at = LogId { term: decode_term(wire.log_term)?, index: decode_index(wire.index)? };
     match kind {
         T::MsgHup | T::MsgBeat | T::MsgUnreachable | T::MsgSnapStatus | T::MsgCheckQuorum => {
             Err(WireError::Local(wire.r#type))
@@ -451,10 +451,10 @@ fn body_from_wire(wire: raftpb::Message) -> Result<Body, WireError> {
         }
         T::MsgApp => {
             let entries = decode_consecutive(at.index, wire.entries)?;
-            Ok(Body::Append { prev: at, entries, commit: index(wire.commit)? })
+            Ok(Body::Append { prev: at, entries, commit: decode_index(wire.commit)? })
         }
         T::MsgAppResp if wire.reject => {
-            let hint = LogId { term: at.term, index: index(wire.reject_hint)? };
+            let hint = LogId { term: at.term, index: decode_index(wire.reject_hint)? };
             Ok(Body::AppendRejected { prev: at.index, hint })
         }
         T::MsgAppResp => Ok(Body::AppendAccepted { matched: at.index }),
@@ -475,13 +475,14 @@ fn body_from_wire(wire: raftpb::Message) -> Result<Body, WireError> {
             Ok(Body::Snapshot(snapshot.try_into()?))
         }
         T::MsgHeartbeat => Ok(Body::Heartbeat {
-            commit: index(wire.commit)?,
-            state: state_hash(&wire)?,
+            commit: decode_index(wire.commit)?,
+            state: decode_state_hash(&wire)?,
             context: wire.context.unwrap_or_default(),
         }),
-        T::MsgHeartbeatResp => {
-            Ok(Body::HeartbeatReply { state: state_hash(&wire)?, context: wire.context.unwrap_or_default() })
-        }
+        T::MsgHeartbeatResp => Ok(Body::HeartbeatReply {
+            state: decode_state_hash(&wire)?,
+            context: wire.context.unwrap_or_default(),
+        }),
         T::MsgTransferLeader => Ok(Body::TransferLeader { target: NodeId(wire.from) }),
         T::MsgTimeoutNow => Ok(Body::TimeoutNow),
         T::MsgReadIndex => Ok(Body::ReadIndex { context: context_of(wire.entries) }),
@@ -511,10 +512,10 @@ fn context_of(entries: Vec<raftpb::Entry>) -> Bytes {
     entries.into_iter().next().and_then(|entry| entry.data).unwrap_or_default()
 }
 
-fn state_hash(wire: &raftpb::Message) -> Result<Option<StateHash>, WireError> {
+fn decode_state_hash(wire: &raftpb::Message) -> Result<Option<StateHash>, WireError> {
     let Some(state_index) = wire.state_index else { return Ok(None) };
     let Some(hash) = wire.state_hash else { return Ok(None) };
-    Ok(Some(StateHash { index: index(state_index)?, hash }))
+    Ok(Some(StateHash { index: decode_index(state_index)?, hash }))
 }
 
 #[cfg(test)]

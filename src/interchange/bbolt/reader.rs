@@ -114,7 +114,7 @@ impl<F: DiskFile> Database<F> {
     fn find_buckets(&mut self) -> Result<(), Fault> {
         let mut buckets = BTreeMap::new();
         self.walk(&Tree::At(self.meta.root), b"", &mut |row| {
-            let tree = bucket(&row).map_err(|why| self.broken(bucket_text(row.key), why))?;
+            let tree = parse_bucket(&row).map_err(|why| self.corruption_fault(bucket_text(row.key), why))?;
             buckets.insert(row.key.to_vec(), tree);
             Ok(Scan::Continue)
         })?;
@@ -139,7 +139,7 @@ impl<F: DiskFile> Database<F> {
             let file = &self.name;
             let bucket = bucket_text(name);
             let mut leaves = Leaves { database: self, path: Vec::new(), pages_left: self.meta.pages };
-            let mut next = Some(leaves.first(tree, b"")?);
+            let mut next = Some(leaves.seek(tree, b"")?);
             while let Some(leaf) = next {
                 if leaves.path.iter().any(|(branch, _)| branch.count < 2) {
                     return Ok(Some(format!(
@@ -166,7 +166,9 @@ impl<F: DiskFile> Database<F> {
         let Some(tree) = self.buckets.get(bucket) else { return Ok(()) };
         self.walk(tree, start, &mut |found| {
             if found.bucket {
-                return Err(self.broken(bucket_text(bucket), "nested bucket, which etcd never creates"));
+                return Err(
+                    self.corruption_fault(bucket_text(bucket), "nested bucket, which etcd never creates")
+                );
             }
             row(found.key, found.value)
         })
@@ -179,7 +181,7 @@ impl<F: DiskFile> Database<F> {
         row: &mut dyn FnMut(Row<'_>) -> Result<Scan, Fault>,
     ) -> Result<(), Fault> {
         let mut leaves = Leaves { database: self, path: Vec::new(), pages_left: self.meta.pages };
-        let mut next = Some(leaves.first(tree, start)?);
+        let mut next = Some(leaves.seek(tree, start)?);
         let mut last_key: Option<Vec<u8>> = None;
         while let Some(leaf) = next {
             let first = leaf.lower_bound(start);
@@ -187,7 +189,9 @@ impl<F: DiskFile> Database<F> {
                 let found = leaf.row(at);
                 let previous_key = if at > first { Some(leaf.key(at - 1)) } else { last_key.as_deref() };
                 if previous_key.is_some_and(|previous| previous >= found.key) {
-                    return Err(self.broken(format!("the key {:02x?}", found.key), "keys are out of order"));
+                    return Err(
+                        self.corruption_fault(format!("the key {:02x?}", found.key), "keys are out of order")
+                    );
                 }
                 if row(found)? == Scan::Stop {
                     return Ok(());
@@ -202,26 +206,26 @@ impl<F: DiskFile> Database<F> {
     }
 
     /// Reads and validates the page `id`, including its overflow pages.
-    fn page(&self, id: u64) -> Result<Page, Fault> {
+    fn read_page(&self, id: u64) -> Result<Page, Fault> {
         // Pages 0 and 1 are the meta pages.
         if id < 2 || id >= self.meta.pages {
-            return Err(self.broken_page(id, "page ID is out of range"));
+            return Err(self.corrupt_page_fault(id, "page ID is out of range"));
         }
 
         let mut bytes = Vec::new();
         self.read_page_up_to(id, self.meta.page_bytes, &mut bytes)?;
-        let header = Header::read(&bytes).map_err(|why| self.broken_page(id, why))?;
+        let header = Header::read(&bytes).map_err(|why| self.corrupt_page_fault(id, why))?;
         if header.id != id {
-            return Err(self.broken_page(id, "page ID mismatch"));
+            return Err(self.corrupt_page_fault(id, "page ID mismatch"));
         }
         if header.overflow > 0 {
             if header.overflow >= self.meta.pages - id {
-                return Err(self.broken_page(id, "page extends past the end of the file"));
+                return Err(self.corrupt_page_fault(id, "page extends past the end of the file"));
             }
             let length = (1 + header.overflow) * self.meta.page_bytes;
             self.read_page_up_to(id, length, &mut bytes)?;
         }
-        Page::new(bytes.into()).map_err(|why| self.broken_page(id, why))
+        Page::new(bytes.into()).map_err(|why| self.corrupt_page_fault(id, why))
     }
 
     /// Extends `bytes`, which holds the start of the page `id`, to the first `length` bytes of that page.
@@ -231,16 +235,16 @@ impl<F: DiskFile> Database<F> {
         let offset = id * self.meta.page_bytes + from as u64;
         match self.file.read_at(offset, &mut bytes[from..]) {
             Ok(read) if from + read == bytes.len() => Ok(()),
-            Ok(_) => Err(self.broken_page(id, "page is past the end of the file")),
+            Ok(_) => Err(self.corrupt_page_fault(id, "page is past the end of the file")),
             Err(error) => Err(Fault::io(format!("read {}", self.name), error)),
         }
     }
 
-    fn broken_page(&self, id: u64, why: PageError) -> Fault {
-        self.broken(format!("page {id}"), why)
+    fn corrupt_page_fault(&self, id: u64, why: PageError) -> Fault {
+        self.corruption_fault(format!("page {id}"), why)
     }
 
-    fn broken(&self, location: String, why: PageError) -> Fault {
+    fn corruption_fault(&self, location: String, why: PageError) -> Fault {
         Fault::corrupt(format!("{} is corrupt at {location}: {why}", self.name))
     }
 }
@@ -257,7 +261,7 @@ fn bucket_text(name: &[u8]) -> String {
 }
 
 /// Parses an element of the root bucket as a bucket header, and returns the root of that bucket's tree.
-fn bucket(row: &Row<'_>) -> Result<Tree, PageError> {
+fn parse_bucket(row: &Row<'_>) -> Result<Tree, PageError> {
     if !row.bucket || row.value.len() < BUCKET_HEADER {
         return Err("not a bucket");
     }
@@ -282,7 +286,7 @@ struct Leaves<'d, F> {
 
 impl<F: DiskFile> Leaves<'_, F> {
     /// Positions the cursor at the leaf of `tree` that contains `key`, or would contain it, and returns that leaf.
-    fn first(&mut self, tree: &Tree, key: &[u8]) -> Result<Page, Fault> {
+    fn seek(&mut self, tree: &Tree, key: &[u8]) -> Result<Page, Fault> {
         match tree {
             Tree::At(root) => self.descend(*root, key),
             Tree::Inline(page) => Ok(page.clone()),
@@ -292,10 +296,10 @@ impl<F: DiskFile> Leaves<'_, F> {
     fn descend(&mut self, mut id: u64, key: &[u8]) -> Result<Page, Fault> {
         loop {
             if self.pages_left == 0 || self.path.len() == DEPTH_MAX {
-                return Err(self.database.broken_page(id, "page references form a cycle"));
+                return Err(self.database.corrupt_page_fault(id, "page references form a cycle"));
             }
             self.pages_left -= 1;
-            let page = self.database.page(id)?;
+            let page = self.database.read_page(id)?;
             if page.leaf {
                 return Ok(page);
             }

@@ -112,7 +112,7 @@ impl Page {
 
     fn encode(&self, id: u64, flags: u16, out: &mut Vec<u8>) {
         out.clear();
-        page_header(out, id, flags, self.elements.len() as u16, (self.pages() - 1) as u32);
+        write_page_header(out, id, flags, self.elements.len() as u16, (self.pages() - 1) as u32);
         let mut data_offset = ELEMENT * self.elements.len();
         for (index, element) in self.elements.iter().enumerate() {
             // Positions are counted from the element's own start.
@@ -162,7 +162,7 @@ impl<F: DiskFile> Pages<F> {
     }
 }
 
-fn page_header(out: &mut Vec<u8>, id: u64, flags: u16, count: u16, overflow: u32) {
+fn write_page_header(out: &mut Vec<u8>, id: u64, flags: u16, count: u16, overflow: u32) {
     out.extend(id.to_le_bytes());
     out.extend(flags.to_le_bytes());
     out.extend(count.to_le_bytes());
@@ -243,11 +243,11 @@ impl<F: DiskFile> Writer<F> {
 
         let Pages { mut file, next, .. } = self.pages;
         let mut freelist = Vec::with_capacity(PAGE);
-        page_header(&mut freelist, 2, FREELIST, 0, 0);
+        write_page_header(&mut freelist, 2, FREELIST, 0, 0);
         freelist.resize(PAGE, 0);
         file.write_at(2 * PAGE as u64, &freelist)?;
         for txid in 0..2 {
-            let meta = meta_page(txid, root, next);
+            let meta = encode_meta_page(txid, root, next);
             file.write_at(txid * PAGE as u64, &meta)?;
         }
         file.sync()?;
@@ -255,7 +255,7 @@ impl<F: DiskFile> Writer<F> {
     }
 }
 
-fn meta_page(txid: u64, root: u64, high_water: u64) -> Vec<u8> {
+fn encode_meta_page(txid: u64, root: u64, high_water: u64) -> Vec<u8> {
     let mut meta = Vec::with_capacity(64);
     let flags = 0;
     let root_sequence = 0;
@@ -269,7 +269,7 @@ fn meta_page(txid: u64, root: u64, high_water: u64) -> Vec<u8> {
     meta.extend(fnv1a(&meta).to_le_bytes());
 
     let mut page = Vec::with_capacity(PAGE);
-    page_header(&mut page, txid, META, 0, 0);
+    write_page_header(&mut page, txid, META, 0, 0);
     page.extend(meta);
     page.resize(PAGE, 0);
     page

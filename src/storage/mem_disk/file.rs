@@ -84,7 +84,7 @@ impl DiskFile for MemFile {
     }
 
     fn set_len(&mut self, len: u64) -> io::Result<()> {
-        self.disk.reporting(DiskEvent::Resized, || self.change(len, |file| file.set_len(len)))
+        self.disk.run_and_report(DiskEvent::Resized, || self.change(len, |file| file.set_len(len)))
     }
 
     fn allocate(&mut self, len: u64) -> io::Result<()> {
@@ -96,7 +96,7 @@ impl DiskFile for MemFile {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.disk.reporting(DiskEvent::Synced(self.node), || {
+        self.disk.run_and_report(DiskEvent::Synced(self.node), || {
             self.disk.announce_sync(self.node);
             self.with(|inner| inner.sync_file(self.node))
         })

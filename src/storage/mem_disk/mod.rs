@@ -267,7 +267,7 @@ fn power_off() -> io::Error {
 }
 
 /// Splits a path into its component names. On the in-memory disk, the working directory is the root.
-fn parts(path: &Path) -> io::Result<Vec<String>> {
+fn path_components(path: &Path) -> io::Result<Vec<String>> {
     let mut parts = Vec::new();
     for component in path.components() {
         match component {
@@ -337,7 +337,7 @@ impl Inner {
 
     fn find(&self, path: &Path) -> io::Result<NodeNumber> {
         let mut current = ROOT;
-        for part in parts(path)? {
+        for part in path_components(path)? {
             let next = match self.nodes.get(&current) {
                 Some(Node::Dir(dir)) => dir.names.get(&part).copied(),
                 Some(Node::File(_)) | None => None,
@@ -366,7 +366,7 @@ impl Inner {
 
     /// Returns the node number of the directory that contains `path`, and the last component of `path`.
     fn parent(&self, path: &Path) -> io::Result<(NodeNumber, String)> {
-        let mut names = parts(path)?;
+        let mut names = path_components(path)?;
         let name = names
             .pop()
             .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidInput, "path has no file name"))?;
@@ -397,7 +397,7 @@ impl Inner {
 
     fn make_dirs(&mut self, path: &Path) -> io::Result<()> {
         let mut current = ROOT;
-        for part in parts(path)? {
+        for part in path_components(path)? {
             let existing = self.dir(current)?.names.get(&part).copied();
             current = match existing {
                 Some(number) => number,
@@ -411,7 +411,7 @@ impl Inner {
                 }
             };
         }
-        // This fails if the last component is a file.
+        // Fail if the last component is a file.
         self.dir(current)?;
         Ok(())
     }
@@ -518,19 +518,19 @@ impl Disk for MemDisk {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.reporting(DiskEvent::Renamed(to), || self.inner().change(|inner| inner.rename(from, to)))
+        self.run_and_report(DiskEvent::Renamed(to), || self.inner().change(|inner| inner.rename(from, to)))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        self.reporting(DiskEvent::Removed, || self.inner().change(|inner| inner.remove_file(path)))
+        self.run_and_report(DiskEvent::Removed, || self.inner().change(|inner| inner.remove_file(path)))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.reporting(DiskEvent::Removed, || self.inner().change(|inner| inner.remove_dir_all(path)))
+        self.run_and_report(DiskEvent::Removed, || self.inner().change(|inner| inner.remove_dir_all(path)))
     }
 
     fn sync_dir(&self, path: &Path) -> io::Result<()> {
-        self.reporting(DiskEvent::DirSynced(path), || {
+        self.run_and_report(DiskEvent::DirSynced(path), || {
             let mut inner = self.inner();
             inner.check_power()?;
             let number = inner.find(path)?;

@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use super::{NodeNumber, SECTOR};
-use crate::storage::disk::used;
+use crate::storage::disk::len_without_trailing_zeros;
 
 type Sector = Arc<[u8; SECTOR as usize]>;
 
@@ -18,9 +18,9 @@ pub(super) struct FileNode {
     /// each sector.
     lens: Vec<u64>,
     dirty: BTreeMap<u64, Vec<Sector>>,
-    /// The end offset of the furthest write of nonzero data. `synced` is its value at the last successful sync.
-    written: u64,
-    synced: u64,
+    /// The end offset of the furthest write of nonzero data. `synced_end` is its value at the last successful sync.
+    written_end: u64,
+    synced_end: u64,
     /// The length of the file's prefix that was known to be durable at the latest write; see
     /// [`super::MemDisk::vouched`]. `vouched_durable` is the value that survives a crash.
     pub(super) vouched: u64,
@@ -63,7 +63,7 @@ impl FileNode {
     /// beyond the end of the file.
     pub(super) fn used_len(&self) -> u64 {
         for (number, bytes) in self.sectors.iter().rev() {
-            let used_bytes = used(&bytes[..]);
+            let used_bytes = len_without_trailing_zeros(&bytes[..]);
             if used_bytes > 0 {
                 return number * SECTOR + used_bytes as u64;
             }
@@ -100,8 +100,8 @@ impl FileNode {
         let end = offset + bytes.len() as u64;
         // Zeros written ahead of the WAL's end are not part of the log, and carry no durable offset.
         if bytes.iter().any(|byte| *byte != 0) {
-            self.vouched = self.synced.min(offset);
-            self.written = self.written.max(end);
+            self.vouched = self.synced_end.min(offset);
+            self.written_end = self.written_end.max(end);
         }
 
         while at < end {
@@ -131,7 +131,8 @@ impl FileNode {
 
     pub(super) fn set_len(&mut self, len: u64) {
         if len < self.len {
-            for offset in [&mut self.written, &mut self.synced, &mut self.vouched, &mut self.vouched_durable]
+            for offset in
+                [&mut self.written_end, &mut self.synced_end, &mut self.vouched, &mut self.vouched_durable]
             {
                 *offset = len.min(*offset);
             }
@@ -169,23 +170,23 @@ impl FileNode {
         if let Some(len) = self.lens.drain(..).next_back() {
             self.durable_len = len;
         }
-        self.synced = self.written;
+        self.synced_end = self.written_end;
         self.vouched_durable = self.vouched;
     }
 
     /// Durably overwrites the bytes at `offset` to simulate corruption. This is not a write by the process, so the
-    /// `written`, `synced` and `vouched` offsets do not change.
+    /// offsets `written_end`, `synced_end` and `vouched` do not change.
     pub(super) fn damage(&mut self, offset: u64, bytes: &[u8]) {
-        let written = self.written;
-        let synced = self.synced;
+        let written_end = self.written_end;
+        let synced_end = self.synced_end;
         let vouched = self.vouched;
         let vouched_durable = self.vouched_durable;
 
         self.write(offset, bytes);
         self.sync();
 
-        self.written = written;
-        self.synced = synced;
+        self.written_end = written_end;
+        self.synced_end = synced_end;
         self.vouched = vouched;
         self.vouched_durable = vouched_durable;
     }
@@ -194,7 +195,7 @@ impl FileNode {
     pub(super) fn fail_sync(&mut self) {
         self.dirty.clear();
         self.lens.clear();
-        self.written = self.synced;
+        self.written_end = self.synced_end;
     }
 
     pub(super) fn crash(&mut self, choose: &mut impl FnMut(u64) -> u64) {
@@ -237,7 +238,7 @@ impl FileNode {
         self.sectors = self.durable.clone();
         self.len = len;
         self.lens.clear();
-        self.written = self.synced;
+        self.written_end = self.synced_end;
         self.vouched = self.vouched_durable;
         self.lock = None;
     }

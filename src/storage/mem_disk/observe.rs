@@ -76,7 +76,7 @@ impl MemDisk {
 
     /// Runs the disk `operation` and, if it succeeds, passes `event` to the disk's observer.
     #[track_caller]
-    pub(super) fn reporting(
+    pub(super) fn run_and_report(
         &self,
         event: DiskEvent<'_>,
         operation: impl FnOnce() -> io::Result<()>,

@@ -15,7 +15,7 @@ use rocksdb::{
 };
 
 use super::{
-    files::{self, damaged},
+    files::{self, corruption_fault},
     flush_size::FlushSize,
     layout::{Extent, Layout},
     options::{RocksOptions, db_options, family_options},
@@ -87,13 +87,16 @@ impl Database {
         let mut options = db_options(&shared.options);
         options.create_if_missing(true);
         options.create_missing_column_families(true);
-        Self::opened(path, Db::open_cf_descriptors(&options, path, shared.families()))
+        Self::from_open_result(path, Db::open_cf_descriptors(&options, path, shared.families()))
     }
 
     /// Opens an existing database for writing.
     pub fn open(path: &Path, shared: &SharedOptions) -> Result<Self, Fault> {
         files::check_current(path)?;
-        Self::opened(path, Db::open_cf_descriptors(&db_options(&shared.options), path, shared.families()))
+        Self::from_open_result(
+            path,
+            Db::open_cf_descriptors(&db_options(&shared.options), path, shared.families()),
+        )
     }
 
     /// Opens the database in `path` read-only, without writing anything, not even a lock file. Returns `None` if `path`
@@ -107,7 +110,7 @@ impl Database {
         let options = db_options(&shared.options);
         match Db::open_cf_descriptors_read_only(&options, path, shared.families(), false) {
             Err(error) if has_no_data && lacks_a_table(&error) => Ok(None),
-            opened => Self::opened(path, opened).map(Some),
+            opened => Self::from_open_result(path, opened).map(Some),
         }
     }
 
@@ -128,10 +131,10 @@ impl Database {
         let mut family = Options::default();
         family.set_disable_auto_compactions(true);
         let families = Table::ALL.map(|table| (table.name(), family.clone()));
-        Self::opened(path, Db::open_cf_with_opts(&options, path, families))
+        Self::from_open_result(path, Db::open_cf_with_opts(&options, path, families))
     }
 
-    fn opened(path: &Path, db: Result<Db, rocksdb::Error>) -> Result<Self, Fault> {
+    fn from_open_result(path: &Path, db: Result<Db, rocksdb::Error>) -> Result<Self, Fault> {
         let db = db.map_err(|error| fault("open", path, error))?;
         Ok(Self { db, path: path.to_owned(), flush_size: Mutex::default() })
     }
@@ -197,7 +200,8 @@ impl Database {
         // that an error which comes meanwhile is not reported without its cause.
         let error_count = self.db.property_int_value(properties::BACKGROUND_ERRORS);
 
-        // This call returns the error at once if there is one. Otherwise there is no need to wait.
+        // `wait_for_compact` returns a background error at once. Only that error is of interest, so use a minimal
+        // timeout.
         let mut options = WaitForCompactOptions::default();
         options.set_timeout(1);
         if let Err(error) = self.db.wait_for_compact(&options)
@@ -234,7 +238,7 @@ impl Database {
     }
 
     /// Returns the total size in bytes of the database's SST files, which are compressed, and its memtables.
-    pub fn allocated(&self) -> Result<u64, Fault> {
+    pub fn sst_bytes(&self) -> Result<u64, Fault> {
         Ok(self.sum(properties::LIVE_SST_FILES_SIZE)? + self.memtable_bytes()?)
     }
 
@@ -373,7 +377,7 @@ fn fault(doing: &str, path: &Path, error: rocksdb::Error) -> Fault {
     let dir = path.display();
     let text = error.to_string();
     if is_damage(&error.kind(), &text) {
-        damaged(path, &text)
+        corruption_fault(path, &text)
     } else if is_locked(&text) {
         Fault::Refused(format!("{dir} is in use by another process ({text}). Stop that process first."))
     } else {

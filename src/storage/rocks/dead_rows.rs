@@ -39,7 +39,7 @@ pub(super) struct DeadRows {
     /// The sum of the samples' sizes.
     bytes: u64,
     /// The size of the rows that were deleted since the last sample.
-    unsampled: u64,
+    unsampled_bytes: u64,
 }
 
 impl DeadRows {
@@ -73,12 +73,12 @@ impl DeadRows {
     /// Counts a deleted row of `bytes` bytes in a store of `store_bytes`. Returns the size of the sample that is due at
     /// this row, if one is.
     pub fn count(&mut self, bytes: u64, store_bytes: u64) -> Option<u64> {
-        self.unsampled += bytes;
+        self.unsampled_bytes += bytes;
         let quantum = QUANTUM_MIN.max(store_bytes / QUANTA_MAX);
-        if self.unsampled < quantum {
+        if self.unsampled_bytes < quantum {
             return None;
         }
-        Some(std::mem::take(&mut self.unsampled))
+        Some(std::mem::take(&mut self.unsampled_bytes))
     }
 
     /// Adds a sample of `bytes` at `key`, and puts its row into `batch`.

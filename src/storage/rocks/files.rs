@@ -19,12 +19,12 @@ use crate::{
 };
 
 /// Builds the corruption error for a backend at `path` that has a missing or damaged file.
-pub(super) fn damaged(path: &Path, why: &str) -> Fault {
+pub(super) fn corruption_fault(path: &Path, why: &str) -> Fault {
     Fault::corrupt(format!("{}: the backend is corrupt ({why})", path.display()))
 }
 
 /// Returns a function that converts an error of the operation `doing` on `path` to a `Fault`.
-fn failed(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
+fn io_fault_mapper(doing: &str, path: &Path) -> impl Fn(io::Error) -> Fault + use<> {
     let what = format!("{doing} {}", path.display());
     move |error| Fault::io(what.clone(), error)
 }
@@ -34,13 +34,13 @@ pub(super) fn table_files(dir: &Path) -> Result<Vec<String>, Fault> {
     match OsDisk.list(dir) {
         Ok(names) => Ok(names.into_iter().filter(|name| name.ends_with(".sst")).collect()),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
-        Err(error) => Err(failed("list", dir)(error)),
+        Err(error) => Err(io_fault_mapper("list", dir)(error)),
     }
 }
 
 /// Returns the names of RocksDB's `CURRENT` and `MANIFEST-*` files in `dir`.
 pub(super) fn manifests(dir: &Path) -> Result<Vec<String>, Fault> {
-    let mut names = OsDisk.list(dir).map_err(failed("list", dir))?;
+    let mut names = OsDisk.list(dir).map_err(io_fault_mapper("list", dir))?;
     names.retain(|name| name == "CURRENT" || name.starts_with("MANIFEST-"));
     Ok(names)
 }
@@ -48,9 +48,9 @@ pub(super) fn manifests(dir: &Path) -> Result<Vec<String>, Fault> {
 /// Fails with [`Fault::Corrupt`] if `CURRENT`, which names the MANIFEST, is missing.
 pub(super) fn check_current(dir: &Path) -> Result<(), Fault> {
     let current = dir.join("CURRENT");
-    let exists = current.try_exists().map_err(failed("stat", &current))?;
+    let exists = current.try_exists().map_err(io_fault_mapper("stat", &current))?;
     if !exists {
-        return Err(damaged(dir, &format!("{} is missing", current.display())));
+        return Err(corruption_fault(dir, &format!("{} is missing", current.display())));
     }
     Ok(())
 }
@@ -102,7 +102,7 @@ pub(super) fn keep_if_manifest_is_cut(dir: &Path, aside: &Path) -> Result<(), Fa
         return Ok(());
     }
     let names = table_files(dir)?;
-    link_into_new_dir(dir, aside, &names).map_err(failed("preserve the SST files in", aside))?;
+    link_into_new_dir(dir, aside, &names).map_err(io_fault_mapper("preserve the SST files in", aside))?;
     tracing::warn!(
         path = %aside.display(),
         "the backend's MANIFEST ends inside a record; its SST files are preserved here, and can be removed \
@@ -125,9 +125,10 @@ fn link_into_new_dir(from: &Path, to: &Path, names: &[String]) -> io::Result<()>
 
 /// Creates a symbolic link in the directory `to` for each SST file in `dir`.
 pub(super) fn link_table_files(dir: &Path, to: &Path) -> Result<(), Fault> {
-    let dir = std::path::absolute(dir).map_err(failed("resolve", dir))?;
+    let dir = std::path::absolute(dir).map_err(io_fault_mapper("resolve", dir))?;
     for name in table_files(&dir)? {
-        std::os::unix::fs::symlink(dir.join(&name), to.join(&name)).map_err(failed("link in", to))?;
+        std::os::unix::fs::symlink(dir.join(&name), to.join(&name))
+            .map_err(io_fault_mapper("link in", to))?;
     }
     Ok(())
 }
@@ -138,7 +139,7 @@ pub(super) fn lock_shared(dir: &Path) -> Result<Option<File>, Fault> {
     let path = dir.join("LOCK");
     let file = match File::open(&path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(failed("open", &path))?,
+        opened => opened.map_err(io_fault_mapper("open", &path))?,
     };
     match fcntl_lock(&file, FlockOperation::NonBlockingLockShared) {
         Ok(()) => Ok(Some(file)),
@@ -148,6 +149,6 @@ pub(super) fn lock_shared(dir: &Path) -> Result<Option<File>, Fault> {
         ))),
         // No server can run on a file system without locks.
         Err(errno) if means_no_locks(errno) => Ok(None),
-        Err(error) => Err(failed("lock", &path)(error.into())),
+        Err(error) => Err(io_fault_mapper("lock", &path)(error.into())),
     }
 }

@@ -110,7 +110,7 @@ impl RocksBackend {
         };
         let backend = Self::writable(database, location, shared, Arc::default())?;
         // The database is open and locked, so no other process uses this directory.
-        if let Err(error) = backend.inner.location.tidy(&OsDisk) {
+        if let Err(error) = backend.inner.location.remove_other_generations(&OsDisk) {
             tracing::warn!(%error, "failed to remove the old backend from {}", path.display());
         }
         Ok(backend)
@@ -125,7 +125,7 @@ impl RocksBackend {
         match Database::open_read_only(&dir, &shared)? {
             Some(database) => Ok(Some(Self::read_only(database, location, shared))),
             None if dir == path => Ok(None),
-            None => Err(files::damaged(&dir, "the SST files are missing")),
+            None => Err(files::corruption_fault(&dir, "the SST files are missing")),
         }
     }
 
@@ -224,7 +224,7 @@ impl RocksBackend {
         if !usage::is_upgraded(database)? {
             return Ok(None);
         }
-        Ok(Some(database.allocated()?))
+        Ok(Some(database.sst_bytes()?))
     }
 
     /// Clears the mark that says that an earlier release, whose quota counted compressed bytes, wrote this backend.
@@ -423,7 +423,7 @@ impl Backend for RocksBackend {
     }
 
     fn size(&self) -> Result<u64, Fault> {
-        let allocated = self.inner.database().allocated()?;
+        let allocated = self.inner.database().sst_bytes()?;
         Ok(allocated.max(self.size_in_use()?))
     }
 
@@ -439,7 +439,7 @@ impl Backend for RocksBackend {
     }
 
     fn file_bytes(&self) -> Result<u64, Fault> {
-        self.inner.database().allocated()
+        self.inner.database().sst_bytes()
     }
 
     fn unflushed_bytes(&self) -> Result<u64, Fault> {

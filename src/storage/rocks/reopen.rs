@@ -7,7 +7,7 @@ use rocksdb::ReadOptions;
 use super::{
     RocksBackend, RocksOptions,
     database::{Database, SharedOptions},
-    files::damaged,
+    files::corruption_fault,
 };
 use crate::{
     error::Fault,
@@ -31,7 +31,7 @@ impl RocksBackend {
         let options =
             RocksOptions { block_cache_max: 1 << 20, open_files_max: 32, ..RocksOptions::default() };
         let Some(reopened) = Database::open_read_only(self.path(), &SharedOptions::new(&options))? else {
-            return Err(damaged(self.path(), "the SST files are missing"));
+            return Err(corruption_fault(self.path(), "the SST files are missing"));
         };
 
         for table in Table::ALL.into_iter().filter(|table| *table != Table::Rev) {

@@ -43,9 +43,9 @@ pub(super) struct Situation<'a> {
     pub live: u64,
     pub dead: u64,
     /// The uncompressed size of the rows that were deleted since the last [`Step::MergeDeletions`].
-    pub unmerged: u64,
+    pub unmerged_bytes: u64,
     /// The space that a flush of the memtables needs.
-    pub unflushed: u64,
+    pub unflushed_bytes: u64,
     /// The free space on the disk.
     pub free_bytes: u64,
     /// The number of files that RocksDB may keep open.
@@ -54,15 +54,15 @@ pub(super) struct Situation<'a> {
 
 impl Situation<'_> {
     /// Estimates the size on disk of rows that have `bytes` uncompressed.
-    fn on_disk(&self, bytes: u64) -> u64 {
-        let stored = u128::from(self.layout.bytes() + self.unflushed);
+    fn estimate_disk_bytes(&self, bytes: u64) -> u64 {
+        let stored = u128::from(self.layout.bytes() + self.unflushed_bytes);
         let uncompressed = u128::from(self.live + self.dead).max(stored).max(1);
         (u128::from(bytes) * stored / uncompressed) as u64
     }
 
     /// Returns the size that chunks are meant to have.
     pub fn chunk_bytes(&self) -> u64 {
-        chunk_bytes(self.on_disk(self.live))
+        chunk_bytes(self.estimate_disk_bytes(self.live))
     }
 
     /// Returns the free space that is kept for a step. A merge needs more than two chunks only after a backlog, or with
@@ -79,7 +79,7 @@ impl Situation<'_> {
                 continue;
             }
             let can_split = file.bytes <= self.usable_bytes();
-            if can_split && self.spare() < 4 * file.bytes {
+            if can_split && self.spare_bytes() < 4 * file.bytes {
                 return Some(file);
             }
         }
@@ -87,8 +87,8 @@ impl Situation<'_> {
     }
 
     /// Returns the free space above the low mark.
-    pub fn spare(&self) -> u64 {
-        self.free_bytes.saturating_sub(low_mark(self.unflushed, self.step_bytes()))
+    pub fn spare_bytes(&self) -> u64 {
+        self.free_bytes.saturating_sub(low_mark(self.unflushed_bytes, self.step_bytes()))
     }
 
     /// Returns the space that the disk can lend to dead rows: the part of `spare` that a received snapshot would not
@@ -96,13 +96,13 @@ impl Situation<'_> {
     /// more rewrites.
     fn dead_bytes_max(&self, spare: u64) -> u64 {
         let beside_a_snapshot = spare.saturating_sub(self.layout.bytes());
-        beside_a_snapshot.max(spare.min(self.on_disk(self.live) / 8))
+        beside_a_snapshot.max(spare.min(self.estimate_disk_bytes(self.live) / 8))
     }
 
     /// Returns the free space that a step may use. It stays clear of the full mark.
     pub fn usable_bytes(&self) -> u64 {
         // Any step may begin with a flush.
-        self.free_bytes.saturating_sub(2 * FULL_BYTES + self.unflushed)
+        self.free_bytes.saturating_sub(2 * FULL_BYTES + self.unflushed_bytes)
     }
 
     /// Returns whether the disk has space for what any step may begin with: a flush, and a merge of the flushed files.
@@ -111,7 +111,7 @@ impl Situation<'_> {
         let merged_bytes = if flushed.is_empty() { 0 } else { self.layout.merge_bytes() };
         // One deletion of many keys makes a memtable and a file of any size. Such a file may overlap nothing now, but
         // the step's own flush can change that, and it is then copied.
-        let sizes = flushed.iter().map(|file| file.bytes).chain([self.unflushed]);
+        let sizes = flushed.iter().map(|file| file.bytes).chain([self.unflushed_bytes]);
         let oversized_bytes: u64 = sizes.filter(|bytes| *bytes > 2 * self.chunk_bytes()).sum();
         self.usable_bytes() > merged_bytes.max(oversized_bytes)
     }
@@ -124,7 +124,7 @@ impl Situation<'_> {
         if !self.has_space_to_begin() {
             return None;
         }
-        let spare = self.spare();
+        let spare = self.spare_bytes();
         if let Some(step) = self.keep_levels_small(&fits) {
             return Some(step);
         }
@@ -139,7 +139,7 @@ impl Situation<'_> {
 
         // A merge rewrites the pending files, so it waits for enough deletions to pay for that.
         let unmerged_max = self.chunk_bytes().min(self.live).min(spare / 4).max(DEAD_BYTES_MIN);
-        if self.unmerged >= unmerged_max && self.layout.merge_bytes() < self.usable_bytes() {
+        if self.unmerged_bytes >= unmerged_max && self.layout.merge_bytes() < self.usable_bytes() {
             return Some(Step::MergeDeletions);
         }
 
@@ -198,9 +198,9 @@ impl Situation<'_> {
             return None;
         }
 
-        let is_half_dead = 2 * self.on_disk(dead) >= chunk.bytes;
-        let needs_the_space =
-            self.on_disk(self.dead) > self.dead_bytes_max(spare) && GAIN_FRACTION_MIN * dead >= chunk.bytes;
+        let is_half_dead = 2 * self.estimate_disk_bytes(dead) >= chunk.bytes;
+        let needs_the_space = self.estimate_disk_bytes(self.dead) > self.dead_bytes_max(spare)
+            && GAIN_FRACTION_MIN * dead >= chunk.bytes;
         if is_half_dead || needs_the_space { Some(chunk) } else { None }
     }
 
@@ -246,8 +246,8 @@ mod tests {
             layout,
             live,
             dead: all_dead,
-            unmerged: 0,
-            unflushed: 0,
+            unmerged_bytes: 0,
+            unflushed_bytes: 0,
             free_bytes,
             open_files_max: 512,
         };
@@ -324,8 +324,8 @@ mod tests {
                 layout: &layout,
                 live,
                 dead: 0,
-                unmerged: 0,
-                unflushed: 0,
+                unmerged_bytes: 0,
+                unflushed_bytes: 0,
                 free_bytes,
                 open_files_max: 512,
             };

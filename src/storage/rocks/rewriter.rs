@@ -96,7 +96,7 @@ impl Rewriter {
     pub fn defragment(&self, database: &Database, done: Done) -> Result<(), Fault> {
         let free_bytes = free_bytes(database);
         let flush_bytes = database.unflushed()?;
-        let step_bytes = self.step_bytes().min(database.allocated()?);
+        let step_bytes = self.step_bytes().min(database.sst_bytes()?);
         let needed = FULL_BYTES + flush_bytes + step_bytes;
         if free_bytes < needed {
             return Err(Fault::Refused(format!(
@@ -161,7 +161,7 @@ struct Worker {
     chunk_options: options::ChunkOptions,
     /// RocksDB's sequence number at the last [`Step::MergeDeletions`].
     merged_sequence: u64,
-    /// The value of [`Usage::deleted`] at that step.
+    /// The value of [`Usage::deleted_bytes`] at that step.
     merged_bytes: u64,
     /// The key from which large files may still be split. One with a single huge row would be split for ever.
     unsplit_from: Bytes,
@@ -263,8 +263,8 @@ impl Worker {
             layout: &self.layout,
             live: self.usage.bytes(),
             dead: self.usage.dead_bytes(),
-            unmerged: self.usage.deleted() - self.merged_bytes,
-            unflushed: self.database.unflushed()?,
+            unmerged_bytes: self.usage.deleted_bytes() - self.merged_bytes,
+            unflushed_bytes: self.database.unflushed()?,
             free_bytes,
             open_files_max: u64::try_from(self.options.open_files_max).unwrap_or(u64::from(u32::MAX)),
         })
@@ -273,7 +273,7 @@ impl Worker {
     /// Returns whether the disk has space for the result of rewriting `chunk`.
     fn fits(&self, chunk: &Extent, situation: &Situation<'_>) -> bool {
         // The old files would stay, so a low member would only lose more space.
-        if situation.spare() == 0 && self.has_linked_file(&chunk.span) {
+        if situation.spare_bytes() == 0 && self.has_linked_file(&chunk.span) {
             return false;
         }
         let usable_bytes = situation.usable_bytes();
@@ -334,7 +334,7 @@ impl Worker {
     }
 
     fn merge_deletions(&mut self, free_bytes: u64) -> Result<(), Fault> {
-        self.merged_bytes = self.usage.deleted();
+        self.merged_bytes = self.usage.deleted_bytes();
         self.merged_sequence = self.database.db.latest_sequence_number();
         self.database.flush()?;
         self.list_files()?;

@@ -31,7 +31,7 @@ struct Count {
     rows: u64,
     /// The size in bytes of deleted revisions that still occupy space in the SST files. Release 0.5 and earlier keep
     /// only this sum, and no samples of where they lie.
-    deleted: u64,
+    deleted_bytes: u64,
     /// Whether the backend was written by an earlier release whose quota counted compressed bytes.
     upgraded: bool,
 }
@@ -39,7 +39,7 @@ struct Count {
 impl Count {
     /// Reads the size counter from the database. Returns `None` if it is missing, or is stale because it belongs to a
     /// different applied index.
-    fn stored(database: &Database) -> Result<Option<Self>, Fault> {
+    fn read_stored(database: &Database) -> Result<Option<Self>, Fault> {
         // Read the counter and the applied index from the same RocksDB snapshot.
         let view = database.db.snapshot();
         let read_error = |error| database.fault("read", error);
@@ -54,7 +54,7 @@ impl Count {
 
     /// Returns the stored size counter if it is current, and otherwise recomputes it by scanning all rows.
     fn load(database: &Database) -> Result<Self, Fault> {
-        if let Some(count) = Self::stored(database)? {
+        if let Some(count) = Self::read_stored(database)? {
             return Ok(count);
         }
 
@@ -70,20 +70,20 @@ impl Count {
 
         let index_row = database.get(Table::Meta, INDEX_KEY, &ReadOptions::default())?;
         let applied = decode_index(index_row.as_deref());
-        let deleted = database.sum(properties::LIVE_SST_FILES_SIZE)?.saturating_sub(rows);
-        Ok(Self { applied, rows, deleted, upgraded: rows > 0 })
+        let deleted_bytes = database.sum(properties::LIVE_SST_FILES_SIZE)?.saturating_sub(rows);
+        Ok(Self { applied, rows, deleted_bytes, upgraded: rows > 0 })
     }
 
     fn encode(self) -> Vec<u8> {
-        [self.applied, self.rows, self.deleted, self.upgraded.into()].map(u64::to_be_bytes).concat()
+        [self.applied, self.rows, self.deleted_bytes, self.upgraded.into()].map(u64::to_be_bytes).concat()
     }
 
     fn decode(mut row: &[u8]) -> Option<Self> {
         let applied = row.try_get_u64().ok()?;
         let rows = row.try_get_u64().ok()?;
-        let deleted = row.try_get_u64().ok()?;
+        let deleted_bytes = row.try_get_u64().ok()?;
         let upgraded = row.try_get_u64().ok()? != 0;
-        Some(Self { applied, rows, deleted, upgraded })
+        Some(Self { applied, rows, deleted_bytes, upgraded })
     }
 }
 
@@ -101,7 +101,7 @@ pub(super) fn measure(database: &Database) -> Result<u64, Fault> {
 /// Returns whether the database was written by an earlier release whose quota counted compressed bytes. A missing or
 /// stale size counter is taken to mean that it was.
 pub(super) fn is_upgraded(database: &Database) -> Result<bool, Fault> {
-    Ok(Count::stored(database)?.is_none_or(|count| count.upgraded))
+    Ok(Count::read_stored(database)?.is_none_or(|count| count.upgraded))
 }
 
 /// Maintains the size counter of a database that is open for writing. All writes must go through it to keep the counter
@@ -118,25 +118,25 @@ pub(super) struct Usage {
     rows: AtomicU64,
     /// The samples of the dead rows. To hold both locks, take that of `count` first.
     dead: Mutex<DeadRows>,
-    /// See [`Usage::deleted`].
-    deleted: AtomicU64,
+    /// See [`Usage::deleted_bytes`].
+    deleted_bytes: AtomicU64,
 }
 
 impl Usage {
     pub fn open(database: &Database) -> Result<Self, Fault> {
         let count = Count::load(database)?;
         let dead = DeadRows::load(database)?;
-        let unsampled = count.deleted.saturating_sub(dead.bytes());
+        let unsampled = count.deleted_bytes.saturating_sub(dead.bytes());
         let usage = Self {
             count: Mutex::new(count),
             last_revision: Mutex::new(database.last_key(Table::Rev)?.unwrap_or_default()),
             rows: AtomicU64::new(count.rows),
-            deleted: AtomicU64::new(dead.bytes() + unsampled),
+            deleted_bytes: AtomicU64::new(dead.bytes() + unsampled),
             dead: Mutex::new(dead),
         };
         if unsampled > 0 {
             usage.spread_over_files(database, unsampled)?;
-        } else if Count::stored(database)?.is_none() {
+        } else if Count::read_stored(database)?.is_none() {
             usage.commit(database, WriteBatch::default(), |_, _| {})?;
         }
         Ok(usage)
@@ -151,7 +151,7 @@ impl Usage {
                 let share = u128::from(bytes) * u128::from(file.bytes) / u128::from(layout.bytes().max(1));
                 dead.add(file.span.end().clone(), share as u64, 0, database, batch);
             }
-            count.deleted = dead.bytes();
+            count.deleted_bytes = dead.bytes();
         })
     }
 
@@ -161,8 +161,8 @@ impl Usage {
 
     /// Returns the size in bytes of the revisions that were dead when the database was opened, or have been deleted
     /// since. It never decreases.
-    pub fn deleted(&self) -> u64 {
-        self.deleted.load(Ordering::Relaxed)
+    pub fn deleted_bytes(&self) -> u64 {
+        self.deleted_bytes.load(Ordering::Relaxed)
     }
 
     /// Returns the size in bytes of the deleted revisions that no rewrite of SST files has freed yet.
@@ -185,7 +185,7 @@ impl Usage {
         self.commit(database, WriteBatch::default(), |count, batch| {
             let mut dead = lock(&self.dead);
             dead.remove(is_freed, database, batch);
-            count.deleted = dead.bytes();
+            count.deleted_bytes = dead.bytes();
         })
     }
 
@@ -205,7 +205,7 @@ impl Usage {
     /// batch deletes, which saves reading them. Concurrent batches must not change the same row. Returns the size in
     /// bytes of the rows that were added or removed.
     pub fn write(&self, database: &Database, batch: &Batch, known: &Lengths) -> Result<u64, Fault> {
-        let appended = self.appended(batch);
+        let appended = self.appended_bytes(batch);
         let mut added = appended.unwrap_or(0);
         let mut removed = 0;
         let mut deleted_revisions = Vec::new();
@@ -228,17 +228,17 @@ impl Usage {
         }
 
         let applied = state::index_in(batch);
-        let deleted = deleted_revisions.iter().map(|(_, bytes)| bytes).sum();
+        let deleted_bytes = deleted_revisions.iter().map(|(_, bytes)| bytes).sum();
         self.commit(database, database.encode(batch), |count, batch| {
             if let Some(applied) = applied {
                 count.applied = applied.0;
             }
             count.rows = (count.rows + added).saturating_sub(removed);
             if !deleted_revisions.is_empty() {
-                count.deleted = self.sample(deleted_revisions, database, batch);
+                count.deleted_bytes = self.sample(deleted_revisions, database, batch);
             }
         })?;
-        self.deleted.fetch_add(deleted, Ordering::Relaxed);
+        self.deleted_bytes.fetch_add(deleted_bytes, Ordering::Relaxed);
         Ok(added + removed)
     }
 
@@ -259,7 +259,7 @@ impl Usage {
 
     /// If `batch` only appends to the revision table in key order, as applying log entries does, returns the size in
     /// bytes of the appended rows and records the new last key. Otherwise returns `None`.
-    fn appended(&self, batch: &Batch) -> Option<u64> {
+    fn appended_bytes(&self, batch: &Batch) -> Option<u64> {
         let mut last_revision = lock(&self.last_revision);
         let mut last = &*last_revision;
         let mut bytes = 0;

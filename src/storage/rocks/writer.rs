@@ -34,14 +34,19 @@ pub(super) struct Writer {
     pub rewriter: Rewriter,
     stalls_when_full: bool,
     /// The bytes that were written or deleted since the last check.
-    changed: AtomicU64,
+    changed_bytes_since_check: AtomicU64,
 }
 
 impl Writer {
     pub fn start(database: &Arc<Database>, shared: &SharedOptions) -> Result<Self, Fault> {
         let usage = Arc::new(Usage::open(database)?);
         let rewriter = Rewriter::start(database.clone(), usage.clone(), shared.options)?;
-        Ok(Self { usage, rewriter, stalls_when_full: shared.stalls_when_full, changed: AtomicU64::new(0) })
+        Ok(Self {
+            usage,
+            rewriter,
+            stalls_when_full: shared.stalls_when_full,
+            changed_bytes_since_check: AtomicU64::new(0),
+        })
     }
 
     pub fn write(&self, database: &Database, batch: &Batch, deleted: &Lengths) -> Result<(), Fault> {
@@ -49,13 +54,13 @@ impl Writer {
         if flushed_bytes >= CHECK_AFTER_BYTES {
             // Another thread may request a flush while this batch is written, and would not know its size.
             self.wait_for_space(database, flushed_bytes)?;
-        } else if self.changed.load(Relaxed) >= CHECK_AFTER_BYTES {
+        } else if self.changed_bytes_since_check.load(Relaxed) >= CHECK_AFTER_BYTES {
             let may_flush_soon =
                 database.memtable_bytes()? + CHECK_AFTER_BYTES >= self.rewriter.memtable_bytes_max();
             if may_flush_soon {
                 self.wait_for_space(database, 0)?;
             }
-            self.changed.store(0, Relaxed);
+            self.changed_bytes_since_check.store(0, Relaxed);
         }
 
         let changed_bytes = self.usage.write(database, batch, deleted)?;
@@ -63,7 +68,8 @@ impl Writer {
         if saved_bytes > 0 {
             lock(&database.flush_size).note_saving(saved_bytes, database.memtable_bytes()?);
         }
-        let changed_since_check = self.changed.fetch_add(changed_bytes, Relaxed) + changed_bytes;
+        let changed_since_check =
+            self.changed_bytes_since_check.fetch_add(changed_bytes, Relaxed) + changed_bytes;
         if changed_since_check >= CHECK_AFTER_BYTES {
             self.rewriter.wake();
         }

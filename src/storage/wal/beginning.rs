@@ -86,7 +86,7 @@ fn search(disk: &impl Disk, dir: &Path, names: &[Name], applied: Index) -> Optio
                 return if index > applied { Some(FirstCommand::Pending) } else { None };
             }
         }
-        is_torn = reader.offset < reader.used().ok()?;
+        is_torn = reader.offset < reader.used_len().ok()?;
         chain = reader.chain;
     }
 

@@ -112,9 +112,9 @@ pub(crate) fn forget_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
 /// Call this before the WAL is opened for writing, because closing a segment releases this process's lock on it.
 pub(crate) fn check_end(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let Some(end) = MarkedEnd::read(disk, paths)? else { return Ok(()) };
-    let mut damage = end.missing(disk)?;
+    let mut damage = end.describe_missing_data(disk)?;
     if damage.is_none() {
-        damage = end.unreadable(disk)?;
+        damage = end.describe_unreadable_record(disk)?;
     }
     let Some(what) = damage else { return Ok(()) };
 
@@ -154,7 +154,7 @@ pub(crate) fn is_replaced_by_etcd(disk: &impl Disk, paths: &Paths) -> Result<boo
     }
 
     // Kontiki's records may follow a damaged one.
-    let used = reader.used()?;
+    let used = reader.used_len()?;
     Ok(reader.furthest_durable(used)? == 0)
 }
 
@@ -163,7 +163,7 @@ pub(crate) fn is_replaced_by_etcd(disk: &impl Disk, paths: &Paths) -> Result<boo
 /// ones.
 pub(super) fn missing_end(disk: &impl Disk, paths: &Paths) -> Result<Option<String>, Fault> {
     let Some(end) = MarkedEnd::read(disk, paths)? else { return Ok(None) };
-    end.missing(disk)
+    end.describe_missing_data(disk)
 }
 
 fn fault(path: &Path, error: io::Error) -> Fault {
@@ -207,7 +207,7 @@ impl MarkedEnd {
 
     /// Returns a description of the loss if WAL data that were synced before the last batch are gone, because a segment
     /// is missing, truncated or zeroed.
-    fn missing(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
+    fn describe_missing_data(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
         let Extent { seq, durable } = self.before;
         let shown = self.segment.display();
         if self.seq < seq {
@@ -237,7 +237,7 @@ impl MarkedEnd {
 
     /// Returns a description of the damage if a synced record in the newest WAL segment can't be read. As in etcd, a
     /// record of the last batch that looks partly written is tolerated.
-    fn unreadable(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
+    fn describe_unreadable_record(&self, disk: &impl Disk) -> Result<Option<String>, Fault> {
         let Some(Extent { seq, durable }) = self.after else { return Ok(None) };
         if seq != self.seq {
             return Ok(None);

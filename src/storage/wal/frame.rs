@@ -89,7 +89,7 @@ impl Damage {
 }
 
 /// Returns the WAL's running CRC-32C, `chain`, extended by the `data` of one more record.
-pub(super) fn extend(chain: u32, data: &[u8]) -> u32 {
+pub(super) fn extend_crc(chain: u32, data: &[u8]) -> u32 {
     crc32c::crc32c_append(chain, data)
 }
 
@@ -135,7 +135,7 @@ impl Encoder {
         assert!(offset.is_multiple_of(8), "WAL frame offset {offset} is not 8-byte aligned");
         let is_durable_valid = durable.is_none_or(|durable| durable <= offset);
         assert!(is_durable_valid, "WAL record at {offset} claims {durable:?} synced bytes before it");
-        self.chain = extend(self.chain, data.unwrap_or_default());
+        self.chain = extend_crc(self.chain, data.unwrap_or_default());
 
         // The header is filled in below, when the record's length is known.
         let head = self.out.len();
@@ -171,11 +171,11 @@ impl Encoder {
     /// Asserts that the record just encoded, at offset `head` in the buffer, decodes to `written` as it will in
     /// recovery. Recovery would treat an undecodable record as a torn tail, and drop it.
     fn check_last(&self, head: usize, written: Record<'_>) {
-        let Ok(Some(Frame { body, end })) = frame(&self.out, head) else {
+        let Ok(Some(Frame { body, end })) = split_frame(&self.out, head) else {
             panic!("encoded WAL frame does not parse");
         };
         assert!(end == self.out.len(), "parsed WAL frame ends at the wrong offset");
-        let read = parse(body).map(|fields| checked(fields, self.seq, self.start as usize + head));
+        let read = parse(body).map(|fields| validate_record(fields, self.seq, self.start as usize + head));
         assert!(read == Some(Ok(written)), "WAL record does not decode to what was encoded");
     }
 }
@@ -220,7 +220,7 @@ pub(super) struct Frame<'a> {
 
 /// Splits off the WAL frame at `offset` in `bytes`. Returns `None` if nothing was written there: the length field is
 /// zero, or the file ends.
-pub(super) fn frame(bytes: &[u8], offset: usize) -> Result<Option<Frame<'_>>, Damage> {
+pub(super) fn split_frame(bytes: &[u8], offset: usize) -> Result<Option<Frame<'_>>, Damage> {
     let rest = bytes.get(offset..).unwrap_or_default();
     if rest.is_empty() {
         return Ok(None);
@@ -318,7 +318,7 @@ fn parse(mut buf: &[u8]) -> Option<Fields<'_>> {
 
 /// Converts the parsed `fields` to a `Record`. If they include Kontiki's per-record checksum, fails unless it is valid
 /// for this `offset` in the segment `seq`.
-fn checked(fields: Fields<'_>, seq: u64, offset: usize) -> Result<Record<'_>, &'static str> {
+fn validate_record(fields: Fields<'_>, seq: u64, offset: usize) -> Result<Record<'_>, &'static str> {
     let kind = Kind::from_number(fields.kind).ok_or("unknown record type")?;
     let crc = u32::try_from(fields.crc).map_err(|_| "record checksum is out of range")?;
     let author = match fields.check {
@@ -358,7 +358,7 @@ impl<'a> Reader<'a> {
     /// Returns the next WAL record with its offset, as (offset, record), or `None` at the end of the written data.
     pub fn next(&mut self) -> Result<Option<(usize, Record<'a>)>, Damage> {
         let offset = self.offset;
-        let Some(Frame { body, end }) = frame(self.bytes, offset)? else {
+        let Some(Frame { body, end }) = split_frame(self.bytes, offset)? else {
             return Ok(None);
         };
         let record = match self.decode(body, offset) {
@@ -374,7 +374,7 @@ impl<'a> Reader<'a> {
     /// Parses the `body` of the frame at `offset`, and verifies both of its checksums.
     fn decode(&mut self, body: &'a [u8], offset: usize) -> Result<Record<'a>, &'static str> {
         let fields = parse(body).ok_or("failed to parse record")?;
-        let record = checked(fields, self.seq, self.base + offset)?;
+        let record = validate_record(fields, self.seq, self.base + offset)?;
         self.verify(record)
     }
 
@@ -385,7 +385,7 @@ impl<'a> Reader<'a> {
             (Kind::Crc, Some(chain)) if chain != record.crc => return Err(WRONG),
             (Kind::Crc, _) => record.crc,
             // etcd accepts a log without its first record. The chain then starts at 0.
-            (_, chain) => extend(chain.unwrap_or(0), record.data.unwrap_or_default()),
+            (_, chain) => extend_crc(chain.unwrap_or(0), record.data.unwrap_or_default()),
         };
         if chain != record.crc {
             return Err(WRONG);
@@ -412,8 +412,8 @@ impl<'a> Reader<'a> {
 
 /// Parses the WAL record at the start of `bytes` without verifying the running CRC, and returns it with the length of
 /// its frame. `bytes` must come from `offset` in the segment `seq`. Returns `None` if there is no valid record.
-pub(super) fn unverified(bytes: &[u8], seq: u64, offset: usize) -> Option<(Record<'_>, usize)> {
-    let Ok(Some(Frame { body, end })) = frame(bytes, 0) else { return None };
-    let record = checked(parse(body)?, seq, offset).ok()?;
+pub(super) fn parse_unverified(bytes: &[u8], seq: u64, offset: usize) -> Option<(Record<'_>, usize)> {
+    let Ok(Some(Frame { body, end })) = split_frame(bytes, 0) else { return None };
+    let record = validate_record(parse(body)?, seq, offset).ok()?;
     Some((record, end))
 }

@@ -80,7 +80,7 @@ impl Opening {
                 }
             }
             // Only zeros may follow the last record.
-            if reader.offset < reader.used().ok()? {
+            if reader.offset < reader.used_len().ok()? {
                 return None;
             }
             chain = reader.chain;

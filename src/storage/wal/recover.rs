@@ -118,7 +118,7 @@ fn corrupt(dir: &Path, name: Name, offset: u64, last: Index, what: &str) -> Faul
     ))
 }
 
-fn undecodable(what: &str, error: impl std::fmt::Display) -> String {
+fn undecodable_message(what: &str, error: impl std::fmt::Display) -> String {
     format!("failed to decode {what} ({error})")
 }
 
@@ -180,7 +180,7 @@ impl Findings {
     pub fn identity(&self) -> Result<Identity, Fault> {
         let bytes = self.metadata.as_deref().unwrap_or_default();
         let wire = walpb::Metadata::decode(bytes)
-            .map_err(|error| Fault::corrupt(undecodable("the WAL metadata", error)))?;
+            .map_err(|error| Fault::corrupt(undecodable_message("the WAL metadata", error)))?;
         Ok(Identity { node: NodeId(wire.node_id), cluster: ClusterId(wire.cluster_id) })
     }
 
@@ -217,7 +217,7 @@ impl SegmentScan<'_> {
     fn run(&mut self, mut reader: SegmentReader<impl DiskFile>, is_tail: bool) -> Result<u32, Fault> {
         assert!(self.found.torn.is_none(), "WAL segment follows a torn write");
         // Get the length before reading the records, because a running member may append meanwhile.
-        let used = reader.used()?;
+        let used = reader.used_len()?;
         let mut damage = loop {
             let offset = reader.offset;
             match reader.next()? {
@@ -295,16 +295,17 @@ impl SegmentScan<'_> {
             Kind::Entry => {
                 // The second pass decodes the payload and refuses what raft can't work with.
                 let wire = raftpb::Entry::decode(data)
-                    .map_err(|error| self.corrupt(offset, &undecodable("an entry", error)))?;
+                    .map_err(|error| self.corrupt(offset, &undecodable_message("an entry", error)))?;
                 self.found.last = Index(wire.index);
             }
             Kind::State => {
                 self.found.hard = decode_hard_state(data)
-                    .map_err(|error| self.corrupt(offset, &undecodable("a hard state", error)))?;
+                    .map_err(|error| self.corrupt(offset, &undecodable_message("a hard state", error)))?;
             }
             Kind::Snapshot => {
-                let snapshot = decode_snapshot_record(data)
-                    .map_err(|error| self.corrupt(offset, &undecodable("a snapshot record", error)))?;
+                let snapshot = decode_snapshot_record(data).map_err(|error| {
+                    self.corrupt(offset, &undecodable_message("a snapshot record", error))
+                })?;
                 self.found.last = self.found.last.max(snapshot.last.index);
                 self.found.snapshot_records.push(snapshot);
             }
@@ -332,7 +333,7 @@ struct Replay {
 impl Replay {
     /// Replays an entry record that is stored at `location`. As in Raft, it replaces any entry at its index, and all
     /// later ones. Fails if it leaves a gap.
-    fn entry(&mut self, entry: &Entry, location: Location) -> Result<(), String> {
+    fn replay_entry(&mut self, entry: &Entry, location: Location) -> Result<(), String> {
         if entry.index <= self.start.index {
             self.entries.clear();
             self.start_term = if entry.index == self.start.index { Some(entry.term) } else { None };
@@ -351,7 +352,7 @@ impl Replay {
     /// Replays the record of a snapshot that ends at `last`, if it is the one that recovery starts from. If the log did
     /// not contain the snapshot's last entry, the snapshot replaced the whole log, so the entries collected so far are
     /// dropped.
-    fn snapshot(&mut self, last: LogId) -> Result<(), String> {
+    fn replay_snapshot(&mut self, last: LogId) -> Result<(), String> {
         if last.index != self.start.index {
             return Ok(());
         }
@@ -402,17 +403,17 @@ fn replay<D: Disk>(disk: &D, dir: &Path, found: &Findings, start: LogId) -> Resu
             let data = record.data.unwrap_or_default();
             match record.kind {
                 Kind::Entry => {
-                    let entry =
-                        decode_entry(data).map_err(|error| corrupt_here(&undecodable("an entry", error)))?;
+                    let entry = decode_entry(data)
+                        .map_err(|error| corrupt_here(&undecodable_message("an entry", error)))?;
                     let bytes = (reader.offset - offset) as u32;
                     let location = Location { term: entry.term, segment, offset, bytes, chain };
-                    replay.entry(&entry, location).map_err(|what| corrupt_here(&what))?;
+                    replay.replay_entry(&entry, location).map_err(|what| corrupt_here(&what))?;
                 }
                 Kind::Snapshot => {
                     let wire = walpb::Snapshot::decode(data)
-                        .map_err(|error| corrupt_here(&undecodable("a snapshot record", error)))?;
+                        .map_err(|error| corrupt_here(&undecodable_message("a snapshot record", error)))?;
                     let snapshot = LogId { term: Term(wire.term), index: Index(wire.index) };
-                    replay.snapshot(snapshot).map_err(|what| corrupt_here(&what))?;
+                    replay.replay_snapshot(snapshot).map_err(|what| corrupt_here(&what))?;
                 }
                 Kind::Metadata | Kind::State | Kind::Crc => {}
             }

@@ -102,7 +102,7 @@ fn segment_identity(disk: &impl Disk, dir: &Path, name: Name) -> Option<Identity
     None
 }
 
-fn undecodable(error: impl std::fmt::Display) -> String {
+fn undecodable_message(error: impl std::fmt::Display) -> String {
     format!("failed to decode a record ({error})")
 }
 
@@ -138,7 +138,7 @@ impl SalvagedLog {
 
     fn read_segment(&mut self, disk: &impl Disk, path: &Path, seq: u64) -> Result<(), Fault> {
         let mut reader = SegmentReader::open(disk, path, seq, None)?;
-        let used = reader.used()?;
+        let used = reader.used_len()?;
         let path = path.display();
         if used == 0 {
             self.add_gap(format!("{path} is empty"));
@@ -166,13 +166,13 @@ impl SalvagedLog {
         let data = record.data.unwrap_or_default();
         match record.kind {
             Kind::Crc | Kind::Metadata => {}
-            Kind::Entry => self.add_entry(decode_entry(data).map_err(undecodable)?),
+            Kind::Entry => self.add_entry(decode_entry(data).map_err(undecodable_message)?),
             Kind::State => {
-                let state = raftpb::HardState::decode(data).map_err(undecodable)?;
+                let state = raftpb::HardState::decode(data).map_err(undecodable_message)?;
                 self.commit = self.commit.max(Index(state.commit));
             }
             Kind::Snapshot => {
-                let snapshot = walpb::Snapshot::decode(data).map_err(undecodable)?;
+                let snapshot = walpb::Snapshot::decode(data).map_err(undecodable_message)?;
                 let last = LogId { term: Term(snapshot.term), index: Index(snapshot.index) };
                 // A received snapshot has replaced the log.
                 if self.entries.get(&last.index).is_none_or(|entry| entry.term != last.term) {

@@ -55,7 +55,7 @@ impl<F: DiskFile> SegmentReader<F> {
     }
 
     /// Returns the segment file's length in bytes without its trailing zeros.
-    pub fn used(&self) -> Result<usize, Fault> {
+    pub fn used_len(&self) -> Result<usize, Fault> {
         let BufferedFile { file, path, .. } = &self.file;
         let used = file.used_len().map_err(|error| fault(path, error))?;
         Ok(used as usize)
@@ -82,7 +82,7 @@ impl<F: DiskFile> SegmentReader<F> {
     pub fn skip_damage(&mut self, end: usize) -> Result<Option<Kind>, Fault> {
         let damaged = self.offset;
         for at in (damaged..end).step_by(8) {
-            if let Some((record, length)) = self.file.unverified(self.seq, at)? {
+            if let Some((record, length)) = self.file.parse_unverified(self.seq, at)? {
                 self.offset = at + length;
                 self.chain = Some(record.crc);
                 let is_kind_known = at == damaged && record.author == Author::Kontiki;
@@ -97,16 +97,16 @@ impl<F: DiskFile> SegmentReader<F> {
     /// place unless the damage spans exactly one record and Kontiki wrote the following one.
     pub fn skip_damaged_record(&mut self) -> Result<Option<Record<'_>>, Fault> {
         let bytes = self.file.frame_at(self.offset)?;
-        let Ok(Some(damaged)) = frame::frame(bytes, 0) else { return Ok(None) };
+        let Ok(Some(damaged)) = frame::split_frame(bytes, 0) else { return Ok(None) };
         let next = self.offset + damaged.end;
         // A damaged length may lead past intact records.
         for at in (self.offset + 8..next).step_by(8) {
-            if self.file.unverified(self.seq, at)?.is_some() {
+            if self.file.parse_unverified(self.seq, at)?.is_some() {
                 return Ok(None);
             }
         }
 
-        let Some((record, length)) = self.file.unverified(self.seq, next)? else { return Ok(None) };
+        let Some((record, length)) = self.file.parse_unverified(self.seq, next)? else { return Ok(None) };
         if record.author != Author::Kontiki {
             return Ok(None);
         }
@@ -119,8 +119,8 @@ impl<F: DiskFile> SegmentReader<F> {
     /// trailing zero is not enough, because it may be part of the checksum.
     pub fn is_at_unfinished_record(&mut self) -> Result<bool, Fault> {
         let bytes = self.file.frame_at(self.offset)?;
-        let Ok(Some(Frame { body, end })) = frame::frame(bytes, 0) else { return Ok(false) };
-        Ok(body.ends_with(&[0; 2]) && self.used()? <= self.offset + end)
+        let Ok(Some(Frame { body, end })) = frame::split_frame(bytes, 0) else { return Ok(false) };
+        Ok(body.ends_with(&[0; 2]) && self.used_len()? <= self.offset + end)
     }
 
     /// Returns the highest durable offset in any Kontiki record that begins between the current position and `end`,
@@ -128,7 +128,7 @@ impl<F: DiskFile> SegmentReader<F> {
     pub fn furthest_durable(&mut self, end: usize) -> Result<u64, Fault> {
         let mut furthest = 0;
         for at in (self.offset..end).step_by(8) {
-            if let Some((record, _)) = self.file.unverified(self.seq, at)?
+            if let Some((record, _)) = self.file.parse_unverified(self.seq, at)?
                 && let Some(durable) = record.durable
             {
                 furthest = durable.max(furthest);
@@ -179,11 +179,11 @@ impl<F: DiskFile> BufferedFile<F> {
     }
 
     /// Tries to parse a WAL record at the arbitrary offset `at` of the segment `seq`, without verifying the running CRC
-    /// (see [`frame::unverified`]). Returns the record and the length of its frame.
-    fn unverified(&mut self, seq: u64, at: usize) -> Result<Option<(Record<'_>, usize)>, Fault> {
+    /// (see [`frame::parse_unverified`]). Returns the record and the length of its frame.
+    fn parse_unverified(&mut self, seq: u64, at: usize) -> Result<Option<(Record<'_>, usize)>, Fault> {
         if !frame::may_be_record(self.bytes_at(at, HEAD_BYTES)?) {
             return Ok(None);
         }
-        Ok(frame::unverified(self.frame_at(at)?, seq, at))
+        Ok(frame::parse_unverified(self.frame_at(at)?, seq, at))
     }
 }

@@ -92,7 +92,7 @@ impl Suffix {
         let mut chain = None;
         for name in segment::newest_run(&names) {
             let mut reader = SegmentReader::open(disk, &name.path(&paths.wal), name.seq, chain).ok()?;
-            let used = reader.used().ok()?;
+            let used = reader.used_len().ok()?;
             if used == 0 {
                 return None;
             }

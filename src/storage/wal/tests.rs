@@ -149,7 +149,7 @@ fn etcd_wal_uses_durable_offsets_after_its_first_open() {
     let disk = etcds(&fixture("wal-0.wal"));
     let contents = |disk: &MemDisk| {
         let bytes = disk.contents(&path).expect("it is there");
-        bytes[..crate::storage::disk::used(&bytes)].to_vec()
+        bytes[..crate::storage::disk::len_without_trailing_zeros(&bytes)].to_vec()
     };
     let etcds = contents(&disk);
     let (wal, found) = Wal::open(disk.clone(), &dir(), options()).expect("open");
@@ -369,7 +369,7 @@ fn used_length_excludes_trailing_zeros() {
     for len in [0, 1, 63, 64, 65, 200] {
         for zeros in [0, 1, 63, 64, 65, 200] {
             let bytes = [vec![1; len], vec![0; zeros]].concat();
-            assert_eq!(crate::storage::disk::used(&bytes), len);
+            assert_eq!(crate::storage::disk::len_without_trailing_zeros(&bytes), len);
         }
     }
 }

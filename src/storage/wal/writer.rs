@@ -60,10 +60,10 @@ pub struct Wal<D: Disk> {
     /// The number of bytes at the start of the current WAL segment that are synced.
     durable: u64,
     /// The offset in the current WAL segment up to which zeros have been written ahead, to make later syncs faster.
-    zeroed: u64,
+    zeroed_offset: u64,
     chain: u32,
     /// The number of bytes of records appended since the WAL was opened.
-    written: u64,
+    written_bytes: u64,
     hard: HardState,
     /// The index of the last entry written to the WAL, or of a later snapshot record.
     last: Index,
@@ -132,12 +132,12 @@ impl<D: Disk> Wal<D> {
             tail_bytes_max,
             offset: head.end(),
             durable: head.end(),
-            zeroed: 0,
+            zeroed_offset: 0,
             chain: head.chain,
             hard: HardState::default(),
             last: Index(0),
             snapshot: Index(0),
-            written: 0,
+            written_bytes: 0,
             poison: None,
         })
     }
@@ -188,12 +188,12 @@ impl<D: Disk> Wal<D> {
             tail,
             offset: found.end,
             durable: found.end,
-            zeroed: 0,
+            zeroed_offset: 0,
             chain: found.chain,
             hard: log.summary.hard_state,
             last: log.last(),
             snapshot: newest_snapshot.unwrap_or_default(),
-            written: 0,
+            written_bytes: 0,
             poison: None,
         };
         // Recovery has read the segments through handles of its own, and closing those has released the locks.
@@ -280,7 +280,7 @@ impl<D: Disk> Wal<D> {
     /// # Panics
     /// If the entries are not consecutive, leave a gap after the last one written, or replace a committed one.
     pub fn append(&mut self, entries: &[Entry], hard: Option<HardState>, sync: bool) -> Result<(), Fault> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let mut batch = self.encoder();
         let bytes: usize = entries.iter().map(|entry| entry.payload.size() + RECORD_OVERHEAD).sum();
         batch.out.reserve(bytes + RECORD_OVERHEAD);
@@ -357,7 +357,7 @@ impl<D: Disk> Wal<D> {
         meta: &SnapshotMeta,
         hard: Option<HardState>,
     ) -> Result<(), Fault> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let mut hard = hard.unwrap_or(self.hard);
         hard.commit = hard.commit.max(meta.last.index);
         let mut batch = self.encoder();
@@ -399,9 +399,9 @@ impl<D: Disk> Wal<D> {
 
     /// Syncs the WAL, which makes all appended records durable.
     pub fn sync(&mut self) -> Result<(), Fault> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let synced = self.tail.sync();
-        self.poisoning("syncing", synced)?;
+        self.poison_on_error("syncing", synced)?;
         assert!(self.durable <= self.offset, "WAL truncated below its synced offset");
         self.durable = self.offset;
         Ok(())
@@ -413,8 +413,8 @@ impl<D: Disk> Wal<D> {
     /// Preallocated blocks also read as zeros. But the first write to one changes the file's metadata, so its sync has
     /// to wait for the file system's journal.
     pub(crate) fn write_zeros_ahead(&mut self, bytes: u64) -> Result<(), Fault> {
-        self.usable()?;
-        let start = self.zeroed.max(self.offset);
+        self.check_not_poisoned()?;
+        let start = self.zeroed_offset.max(self.offset);
         let end = (start + ZEROS_BYTES.get()).min(self.tail_bytes_max);
         let needed_end = end.min(self.offset + bytes);
         if start >= needed_end {
@@ -424,9 +424,9 @@ impl<D: Disk> Wal<D> {
         for at in (start..end).step_by(ZERO_PAGE.len()) {
             let len = ZERO_PAGE.len().min((end - at) as usize);
             let written = self.tail.write_at(at, &ZERO_PAGE[..len]);
-            self.poisoning("writing", written)?;
+            self.poison_on_error("writing", written)?;
         }
-        self.zeroed = end;
+        self.zeroed_offset = end;
         self.sync()
     }
 
@@ -437,15 +437,15 @@ impl<D: Disk> Wal<D> {
 
     /// Returns the number of bytes of records appended since the WAL was opened.
     pub fn written(&self) -> u64 {
-        self.written
+        self.written_bytes
     }
 
     /// Starts a new WAL segment, and returns its first index. After a checkpoint at or beyond that index, the earlier
     /// segments are no longer needed.
     pub(crate) fn begin_segment(&mut self) -> Result<Index, Fault> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         let cut = self.cut();
-        self.poisoning("cutting", cut)?;
+        self.poison_on_error("cutting", cut)?;
         Ok(self.name.index)
     }
 
@@ -465,7 +465,7 @@ impl<D: Disk> Wal<D> {
     }
 
     /// Fails if an earlier write has poisoned the WAL.
-    fn usable(&self) -> Result<(), Fault> {
+    fn check_not_poisoned(&self) -> Result<(), Fault> {
         match &self.poison {
             None => Ok(()),
             Some(why) => Err(Fault::io(
@@ -477,7 +477,7 @@ impl<D: Disk> Wal<D> {
 
     /// Converts the `result` of the file operation `what` to a `Fault`. On error, it also poisons the WAL so that all
     /// later writes fail, because the contents on disk are then unknown.
-    fn poisoning<T>(&mut self, what: &str, result: std::io::Result<T>) -> Result<T, Fault> {
+    fn poison_on_error<T>(&mut self, what: &str, result: std::io::Result<T>) -> Result<T, Fault> {
         result.map_err(|error| {
             let path = self.name.path(&self.dir);
             self.poison = Some(error.to_string());
@@ -497,8 +497,8 @@ impl<D: Disk> Wal<D> {
         assert_eq!(batch.seq, self.name.seq, "WAL batch was encoded for another segment");
         assert!(self.poison.is_none(), "WAL write after a failed write");
         let written = self.tail.write_at(self.offset, &batch.out);
-        self.poisoning("writing", written)?;
-        self.written += batch.out.len() as u64;
+        self.poison_on_error("writing", written)?;
+        self.written_bytes += batch.out.len() as u64;
         self.offset = batch.end();
         self.chain = batch.chain;
         Ok(())
@@ -509,7 +509,7 @@ impl<D: Disk> Wal<D> {
             return Ok(());
         }
         let cut = self.cut();
-        self.poisoning("cutting", cut)
+        self.poison_on_error("cutting", cut)
     }
 
     /// Finishes the current WAL segment and starts the next one, which gets its final name only after its header is
@@ -545,7 +545,7 @@ impl<D: Disk> Wal<D> {
         self.name = name;
         self.offset = head.end();
         self.durable = head.end();
-        self.zeroed = 0;
+        self.zeroed_offset = 0;
         self.chain = head.chain;
         Ok(())
     }

@@ -116,7 +116,7 @@ impl<D: Disk> Wal<D> {
     pub fn purge(&mut self) -> Result<usize, Fault> {
         let surplus = self.surplus(Index(0), 0)?;
         surplus.unlink(&self.disk)?;
-        self.poisoning("syncing the directory of", surplus.sync_dir(&self.disk))?;
+        self.poison_on_error("syncing the directory of", surplus.sync_dir(&self.disk))?;
         Ok(surplus.names.len())
     }
 
@@ -124,7 +124,7 @@ impl<D: Disk> Wal<D> {
     /// space, it spares up to `bytes_max` bytes of segments with entries from the index `first` on, for the continuous
     /// backup.
     pub(crate) fn surplus(&self, first: Index, bytes_max: u64) -> Result<Surplus, Fault> {
-        self.usable()?;
+        self.check_not_poisoned()?;
         if self.options.wals_max == 0 {
             return Ok(Surplus::default());
         }
