@@ -49,35 +49,35 @@ impl Opened {
     }
 
     /// Returns the timeline whose name or number is `name`. Fails unless exactly one timeline matches.
-    pub fn named(&self, name: &str) -> Result<&Timeline, Failure> {
+    pub fn find_timeline(&self, name: &str) -> Result<&Timeline, Failure> {
         let found: Vec<_> =
             self.catalog.all().filter(|timeline| is_name_or_number(name, timeline.id)).collect();
         match found[..] {
             [timeline] => Ok(timeline),
             _ => Err(Failure::args(format!(
                 "--timeline {name:?} does not name one timeline; {}",
-                self.names()
+                self.describe_timelines()
             ))),
         }
     }
 
     /// Returns a list with the one timeline whose name or number is `name`, or all timelines if `name` is empty.
-    pub fn chosen(&self, name: &str) -> Result<Vec<&Timeline>, Failure> {
+    pub fn select_timelines(&self, name: &str) -> Result<Vec<&Timeline>, Failure> {
         if name.is_empty() {
             return Ok(self.catalog.all().collect());
         }
-        Ok(vec![self.named(name)?])
+        Ok(vec![self.find_timeline(name)?])
     }
 
     /// Returns the timeline and the target to restore, tracing `target` through the timeline `name` and its ancestors.
     /// If `name` is empty, fails unless `target` has exactly one candidate timeline.
-    pub fn meant(&self, name: &str, target: Target) -> Result<(&Timeline, Target), Failure> {
+    pub fn resolve_target(&self, name: &str, target: Target) -> Result<(&Timeline, Target), Failure> {
         if !name.is_empty() {
-            return Ok(self.catalog.trace(self.named(name)?, target));
+            return Ok(self.catalog.trace(self.find_timeline(name)?, target));
         }
         match self.catalog.candidates(target)[..] {
             [timeline] => Ok((timeline, target)),
-            ref several => Err(choose_among(
+            ref several => Err(ambiguity_failure(
                 &format!("more than one history in {} could be meant", self.url),
                 several.iter().copied(),
             )),
@@ -85,7 +85,7 @@ impl Opened {
     }
 
     /// Returns the phrase "the archive has …" with the names of all timelines, for use in an error message.
-    pub fn names(&self) -> String {
+    pub fn describe_timelines(&self) -> String {
         let names: Vec<_> = self.catalog.all().map(|timeline| timeline.id.to_string()).collect();
         format!("the archive has {}", names.join(", "))
     }
@@ -137,12 +137,12 @@ fn is_name_or_number(text: &str, id: TimelineId) -> bool {
 
 /// Returns an error that gives the reason `why` and asks the user to choose among `timelines`, listing the `--timeline`
 /// flag for each.
-pub fn choose_among<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timeline>) -> Failure {
+pub fn ambiguity_failure<'a>(why: &str, timelines: impl IntoIterator<Item = &'a Timeline>) -> Failure {
     let lines: String = timelines.into_iter().map(choice_line).collect();
     Failure::new(Exit::Error, format!("{why}. Choose one:{lines}"))
 }
 
-/// Describes `timeline` as one of the choices of [`choose_among`]. The text begins with a newline.
+/// Describes `timeline` as one of the choices of [`ambiguity_failure`]. The text begins with a newline.
 fn choice_line(timeline: &Timeline) -> String {
     let origin = match (timeline.parent(), timeline.snapshots.first()) {
         (Some(parent), _) => format!("branched from {} at {}", parent.timeline, parent.at),
@@ -163,7 +163,7 @@ fn choice_line(timeline: &Timeline) -> String {
 }
 
 /// Returns the caveat, if any, which warns that the restored data may belong to either of two clusters.
-pub fn mixture(caveats: &[Caveat]) -> Option<&Caveat> {
+pub fn find_mixed_history_caveat(caveats: &[Caveat]) -> Option<&Caveat> {
     caveats.iter().find(|caveat| matches!(caveat, Caveat::TwoHistories(_)))
 }
 

@@ -44,7 +44,7 @@ pub fn secret_keys(flags: &Flags) -> Result<BackupKeys, Failure> {
 /// Returns the key with which `snapshot save` encrypts, or `None` without the flag.
 pub fn public_key(flags: &Flags) -> Result<Option<PublicKey>, Failure> {
     // An empty value, as from an unset variable, is an error here: it must not give a plain backup.
-    if !flags.given(NAME) {
+    if !flags.is_given(NAME) {
         return Ok(None);
     }
     let path = words::path(flags.text(NAME));
@@ -70,7 +70,7 @@ pub fn new_key(flags: &Flags) -> Outcome {
 
 /// Returns `file` if it is a plain snapshot. If it is encrypted, returns a decrypted copy, which has no name in the
 /// file system. `name` is how messages refer to the snapshot.
-pub fn decrypted(file: OsFile, name: &str, flags: &Flags) -> Result<OsFile, Failure> {
+pub fn decrypt_if_encrypted(file: OsFile, name: &str, flags: &Flags) -> Result<OsFile, Failure> {
     let keys = secret_keys(flags)?;
     // The caller reports a file that can't be read, in etcd's words.
     let Ok(start) = read_chunk(&file, 0, HEADER_BYTES_MAX as u64) else { return Ok(file) };
@@ -90,11 +90,11 @@ pub fn decrypted(file: OsFile, name: &str, flags: &Flags) -> Result<OsFile, Fail
         Ok(()) => Ok(plain),
         Err(DecryptError::Read(error)) => Err(Fault::io(format!("read {name}"), error).into()),
         Err(DecryptError::Write(error)) => Err(cannot_store_copy(name, &directory, &go::io_text(&error))),
-        Err(DecryptError::Damaged) => Err(damaged(name, key)),
+        Err(DecryptError::Damaged) => Err(damaged_failure(name, key)),
     }
 }
 
-fn damaged(name: &str, key: KeyId) -> Failure {
+fn damaged_failure(name: &str, key: KeyId) -> Failure {
     Fault::corrupt(format!("{name} is damaged or truncated: it fails to decrypt with its key, {key}")).into()
 }
 

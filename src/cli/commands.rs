@@ -6,7 +6,7 @@ use clap::{Arg, ArgAction, Command, CommandFactory as _, builder::PossibleValues
 
 use super::{
     Role, bench,
-    completion::{self, described},
+    completion::{self, to_clap_command},
     ctl,
     fail::{self, Failure},
     flags::{Flag, Value},
@@ -44,11 +44,11 @@ fn run_own(line: &[String]) -> Option<i32> {
         "init" | "cert" => init::main(line),
         "version" => run_server(&[&["--version".to_owned()], rest].concat()),
         "completion" if rest.iter().any(|word| word == "--help" || word == "-h") => print_help(&[]),
-        "completion" => fail::code(completion::print_script(all_commands(), rest)),
+        "completion" => fail::exit_code(completion::print_script(all_commands(), rest)),
         _ => {
             let ToolCommand { tool, name } = tool_command(line)?;
             let text = format!("{name:?} is a command of {tool}: run `kontiki {tool} {name}`");
-            fail::code(Err(Failure::error(text)))
+            fail::exit_code(Err(Failure::error(text)))
         }
     };
     Some(exit_code)
@@ -84,7 +84,8 @@ struct ToolCommand {
 fn tool_command(line: &[String]) -> Option<ToolCommand> {
     let ctl_name = command_name(&ctl::tree::PROGRAM, line);
     let ctl_name_length = ctl_name.as_ref().map_or(0, String::len);
-    // Prefer the longer match: for `archive list`, `ctl` matches only the first word.
+    // Prefer the tool that matches more of the line, and so returns the longer name. For `archive list`, `ctl` matches
+    // only `archive`.
     if let Some(name) = command_name(&utl::tree::PROGRAM, line)
         && name.len() > ctl_name_length
     {
@@ -93,10 +94,13 @@ fn tool_command(line: &[String]) -> Option<ToolCommand> {
     Some(ToolCommand { tool: "ctl", name: ctl_name? })
 }
 
+/// Returns the full name of the subcommand of `program` that `line` selects. Returns `None` unless `line` begins with
+/// that subcommand or with one of [`CLIENT_FLAGS`].
 fn command_name<A>(program: &Program<A>, line: &[String]) -> Option<String> {
     let first = line.first()?.split('=').next()?;
     let found = program.find(line).ok()?;
-    // A later word may be the value of a server's flag, as in `-data-dir backup`.
+    // The first word must be the command: a later one may be the value of a server's flag, as in `-data-dir backup`.
+    // Commands may be abbreviated, so a prefix of the name is enough.
     let begins_with_command = found.path.get(1)?.name.starts_with(first);
     if begins_with_command || CLIENT_FLAGS.contains(&first) { Some(found.name()) } else { None }
 }
@@ -108,12 +112,12 @@ fn all_commands() -> Command {
         .disable_help_subcommand(true)
         .args(server_flags())
         .arg(check.action(ArgAction::SetTrue))
-        .subcommands(init::tree::PROGRAM.root.children.iter().map(described))
-        .subcommands(proxy::tree::PROGRAM.root.children.iter().map(described))
+        .subcommands(init::tree::PROGRAM.root.children.iter().map(to_clap_command))
+        .subcommands(proxy::tree::PROGRAM.root.children.iter().map(to_clap_command))
         .subcommands([
             own_command("managed").args(server_flags()),
-            described(ctl::tree::PROGRAM.root).name("ctl"),
-            described(utl::tree::PROGRAM.root).name("utl"),
+            to_clap_command(ctl::tree::PROGRAM.root).name("ctl"),
+            to_clap_command(utl::tree::PROGRAM.root).name("utl"),
             bench::options::BenchOptions::command().name("bench"),
             own_command("completion").arg(Arg::new("shell").value_parser([
                 "bash",
@@ -133,10 +137,10 @@ fn own_command(name: &'static str) -> Command {
 
 /// Describes the server's flags that have an effect.
 fn server_flags() -> impl Iterator<Item = Arg> {
-    help::sections().flat_map(|(_, flags)| flags).map(argument)
+    help::sections().flat_map(|(_, flags)| flags).map(to_clap_arg)
 }
 
-fn argument(flag: &Flag<Settings>) -> Arg {
+fn to_clap_arg(flag: &Flag<Settings>) -> Arg {
     let argument = Arg::new(flag.name).long(flag.name).help(flag.help);
     match flag.value {
         Value::Choice(choices, _) => {

@@ -18,7 +18,7 @@ pub const ABOUT: &str = "Prints the completion script for a shell";
 
 /// Prints the completion script of `program` for the shell that the positional argument names.
 pub fn print<A>(program: &'static Command<A>, flags: &Flags) -> Outcome {
-    print_script(described(program), &flags.args)
+    print_script(to_clap_command(program), &flags.args)
 }
 
 /// Prints the script that completes `command`, for the shell that `args` names.
@@ -75,17 +75,17 @@ pub fn respond<A>(program: &Program<A>, line: &[String]) -> Option<Outcome> {
 }
 
 /// Converts `command`, with its flags and subcommands, into a clap `Command` for generating completion scripts.
-pub fn described<A>(command: &'static Command<A>) -> clap::Command {
-    let own = command.flags.iter().map(argument);
-    let shared = command.shared.iter().map(|flag| argument(flag).global(true));
+pub fn to_clap_command<A>(command: &'static Command<A>) -> clap::Command {
+    let own = command.flags.iter().map(to_clap_arg);
+    let shared = command.shared.iter().map(|flag| to_clap_arg(flag).global(true));
     clap::Command::new(command.name)
         .about(command.about)
         .disable_help_subcommand(true)
         .args(own.chain(shared))
-        .subcommands(command.children.iter().filter(|child| !child.about.is_empty()).map(described))
+        .subcommands(command.children.iter().filter(|child| !child.about.is_empty()).map(to_clap_command))
 }
 
-fn argument(flag: &Flag) -> Arg {
+fn to_clap_arg(flag: &Flag) -> Arg {
     let argument = Arg::new(flag.name).long(flag.name).short(flag.short).help(flag.about);
     match (flag.kind, flag.name) {
         (Kind::Bool, _) => argument.action(ArgAction::SetTrue),

@@ -143,7 +143,7 @@ impl<'de> Visitor<'de> for EntryVisitor {
                 Yaml::Null | Yaml::Sequence(_) | Yaml::Mapping(_) | Yaml::Tagged(_) => continue,
             };
             if key == "<<" {
-                section.extend(merged(entry).map_err(A::Error::custom)?);
+                section.extend(merge_key_entries(entry).map_err(A::Error::custom)?);
             } else {
                 section.insert(key, entry);
             }
@@ -187,13 +187,13 @@ impl<'de> Visitor<'de> for EntryVisitor {
 
 /// Returns the keys that YAML's merge key `<<` inserts, given its value `entry`: a mapping, or a list of mappings in
 /// which earlier ones take precedence.
-fn merged(entry: Entry) -> Result<BTreeMap<String, Entry>, serde_yaml_ng::Error> {
+fn merge_key_entries(entry: Entry) -> Result<BTreeMap<String, Entry>, serde_yaml_ng::Error> {
     match entry {
         Entry::Section(keys) => Ok(keys),
         Entry::Value(Yaml::Sequence(list)) => {
             let mut all = BTreeMap::new();
             for section in list.into_iter().rev() {
-                all.extend(merged(Entry::deserialize(section)?)?);
+                all.extend(merge_key_entries(Entry::deserialize(section)?)?);
             }
             Ok(all)
         }

@@ -1,5 +1,5 @@
 //! The error type of the command-line tools: a message for standard error, and one of etcdctl's exit codes. Commands
-//! return an `Outcome`, and `code` turns it into the exit code of the process.
+//! return an `Outcome`, and `exit_code` turns it into the exit code of the process.
 
 use std::io;
 
@@ -38,7 +38,7 @@ pub struct Failure {
     pub text: Option<String>,
     /// The exit code of a child process that the command ran. If set, the tool exits with this code instead of `exit`.
     pub program: Option<i32>,
-    /// Whether the failure was caused by corrupt data. If so, `text` has no recovery advice yet, and `advised` can
+    /// Whether the failure was caused by corrupt data. If so, `text` has no recovery advice yet, and `with_advice` can
     /// append it.
     pub is_corrupt: bool,
 }
@@ -65,7 +65,7 @@ impl Failure {
     }
 
     /// Appends the recovery `advice` to the message if the failure was caused by corrupt data.
-    pub fn advised(self, advice: Advice) -> Self {
+    pub fn with_advice(self, advice: Advice) -> Self {
         if !self.is_corrupt {
             return self;
         }
@@ -103,7 +103,7 @@ pub fn block_on<T>(command: impl Future<Output = Result<T, Failure>>) -> Result<
 
 /// Returns the process exit code for a command's outcome, after printing the failure's message, if any, to standard
 /// error.
-pub fn code(outcome: Outcome) -> i32 {
+pub fn exit_code(outcome: Outcome) -> i32 {
     match outcome {
         Ok(()) => Exit::Success as i32,
         Err(failure) => {

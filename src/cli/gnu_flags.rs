@@ -115,9 +115,9 @@ impl Flags {
                 flags.before_dash = Some(flags.args.len());
                 flags.args.extend(rest.by_ref().cloned());
             } else if let Some(long) = word.strip_prefix("--") {
-                flags.long(long, &mut rest)?;
+                flags.parse_long(long, &mut rest)?;
             } else if word.len() > 1 && word.starts_with('-') {
-                flags.shorts(&word[1..], &mut rest)?;
+                flags.parse_shorts(&word[1..], &mut rest)?;
             } else {
                 flags.args.push(word.clone());
             }
@@ -125,7 +125,11 @@ impl Flags {
         Ok(flags)
     }
 
-    fn long<'a>(&mut self, text: &str, rest: &mut impl Iterator<Item = &'a String>) -> Result<(), Refused> {
+    fn parse_long<'a>(
+        &mut self,
+        text: &str,
+        rest: &mut impl Iterator<Item = &'a String>,
+    ) -> Result<(), Refused> {
         let (name, value) = match text.split_once('=') {
             Some((name, value)) => (name, Some(value.to_string())),
             None => (text, None),
@@ -151,7 +155,7 @@ impl Flags {
         self.set(flag, &value).map_err(Refused::Text)
     }
 
-    fn shorts<'a>(
+    fn parse_shorts<'a>(
         &mut self,
         bundle: &str,
         rest: &mut impl Iterator<Item = &'a String>,
@@ -215,7 +219,7 @@ impl Flags {
     }
 
     /// Returns whether the flag `name` was set explicitly.
-    pub fn given(&self, name: &str) -> bool {
+    pub fn is_given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
 
@@ -234,7 +238,7 @@ impl Flags {
     }
 
     /// Returns the value of the boolean flag `name`.
-    pub fn on(&self, name: &str) -> bool {
+    pub fn is_on(&self, name: &str) -> bool {
         go::parse_bool(self.text(name)).unwrap_or(false)
     }
 
@@ -249,7 +253,7 @@ impl Flags {
     }
 
     /// Returns one value for each occurrence of the repeatable flag `name`. Values are not split at commas.
-    pub fn each(&self, name: &str) -> Vec<String> {
+    pub fn occurrences(&self, name: &str) -> Vec<String> {
         self.values.iter().filter(|(flag, _)| *flag == name).map(|(_, value)| value.clone()).collect()
     }
 
@@ -310,11 +314,11 @@ mod tests {
         .expect("a good line");
         assert_eq!(flags.args, ["a", "b", "-k"]);
         assert_eq!(flags.before_dash, Some(2));
-        assert!(flags.on("interactive"));
+        assert!(flags.is_on("interactive"));
         assert_eq!((flags.text("write-out"), flags.int("rev")), ("json", 16));
         assert_eq!(flags.list("endpoints"), ["x", "y", "z"]);
         assert_eq!(flags.duration("dial-timeout"), Duration::from_secs(2));
-        assert!(!flags.given("dial-timeout"));
+        assert!(!flags.is_given("dial-timeout"));
     }
 
     #[test]

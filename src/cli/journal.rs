@@ -28,7 +28,7 @@ impl Journal {
     /// stderr, so that logging never stalls the server.
     pub fn write(&self, line: &[u8], level: Level) -> io::Result<()> {
         match &self.0 {
-            Some(socket) if socket.send(&entry(line, level)).is_ok() => Ok(()),
+            Some(socket) if socket.send(&encode_entry(line, level)).is_ok() => Ok(()),
             Some(_) | None => io::stderr().write_all(line),
         }
     }
@@ -43,7 +43,7 @@ fn connect(path: &Path) -> io::Result<UnixDatagram> {
 
 /// Encodes a log line in the journal's native protocol. The message is length-prefixed, so its contents can't inject
 /// other fields.
-fn entry(line: &[u8], level: Level) -> Vec<u8> {
+fn encode_entry(line: &[u8], level: Level) -> Vec<u8> {
     let priority = match level {
         Level::ERROR => 3,
         Level::WARN => 4,

@@ -59,7 +59,7 @@ impl LogFile {
 
     fn rotate(&mut self, rotation: LogRotation, now: Duration) -> io::Result<()> {
         let pattern = RotatedNames::of(&self.path);
-        match fs::rename(&self.path, self.path.with_file_name(pattern.at(now))) {
+        match fs::rename(&self.path, self.path.with_file_name(pattern.name_at(now))) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             // The file may already have been moved by another process.
             Ok(()) | Err(_) => {}
@@ -75,8 +75,8 @@ impl LogFile {
         };
         let all_names =
             fs::read_dir(dir)?.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect();
-        let mut rotated_names = pattern.older(all_names);
-        for outdated in pattern.outdated(&rotated_names, rotation, now) {
+        let mut rotated_names = pattern.rotated_names(all_names);
+        for outdated in pattern.outdated_names(&rotated_names, rotation, now) {
             fs::remove_file(self.path.with_file_name(&outdated))?;
             rotated_names.retain(|name| *name != outdated);
         }
@@ -137,14 +137,14 @@ impl RotatedNames {
         Self { prefix: format!("{stem}-"), suffix }
     }
 
-    fn at(&self, since: Duration) -> String {
+    fn name_at(&self, since: Duration) -> String {
         let time = rfc3339(since).replace(':', "-");
         format!("{}{}{}", self.prefix, time.trim_end_matches('Z'), self.suffix)
     }
 
     /// Returns the file names in `names` that belong to rotated files of this log, newest first.
-    fn older(&self, mut names: Vec<String>) -> Vec<String> {
-        let length = self.at(Duration::ZERO).len();
+    fn rotated_names(&self, mut names: Vec<String>) -> Vec<String> {
+        let length = self.name_at(Duration::ZERO).len();
         names.retain(|name| {
             let name = name.strip_suffix(ZIPPED).unwrap_or(name);
             name.len() == length && name.starts_with(&self.prefix) && name.ends_with(&self.suffix)
@@ -156,13 +156,13 @@ impl RotatedNames {
 
     /// Returns the rotated files that exceed the count or age limit of `rotation`, and should be deleted. `older` lists
     /// all rotated files, newest first.
-    fn outdated(&self, older: &[String], rotation: LogRotation, now: Duration) -> Vec<String> {
+    fn outdated_names(&self, older: &[String], rotation: LogRotation, now: Duration) -> Vec<String> {
         // A limit of 0 means no limit, and no name sorts before the empty one.
         let oldest_allowed = match rotation.days_max {
             0 => String::new(),
             days => {
                 let age_max = DAY.saturating_mul(u32::try_from(days).unwrap_or(u32::MAX));
-                self.at(now.saturating_sub(age_max))
+                self.name_at(now.saturating_sub(age_max))
             }
         };
         let count_max = if rotation.backups_max == 0 { usize::MAX } else { rotation.backups_max };
@@ -189,8 +189,11 @@ mod tests {
     #[test]
     fn rotated_files_expire_by_count_and_by_age() {
         let names = RotatedNames::of(Path::new("/var/log/etcd.log"));
-        assert_eq!(names.at(Duration::from_millis(1_795_226_710_824)), "etcd-2026-11-21T02-05-10.824.log");
-        let days = |days: u32| names.at(days * DAY);
+        assert_eq!(
+            names.name_at(Duration::from_millis(1_795_226_710_824)),
+            "etcd-2026-11-21T02-05-10.824.log"
+        );
+        let days = |days: u32| names.name_at(days * DAY);
         let others = ["etcd.log", "etcd-notes.log", "other-2026-11-21T02-05-10.824.log"].map(str::to_owned);
         let all = [vec![days(1), days(4), days(2), days(3)], others.to_vec()].concat();
         for (backups_max, days_max, gone) in
@@ -198,7 +201,11 @@ mod tests {
         {
             let rotation = LogRotation { backups_max, days_max, ..LogRotation::default() };
             let gone: Vec<_> = gone.into_iter().map(days).collect();
-            assert_eq!(names.outdated(&names.older(all.clone()), rotation, 5 * DAY), gone, "{rotation:?}");
+            assert_eq!(
+                names.outdated_names(&names.rotated_names(all.clone()), rotation, 5 * DAY),
+                gone,
+                "{rotation:?}"
+            );
         }
     }
 

@@ -46,7 +46,7 @@ pub fn start(logging: &Logging) -> io::Result<SetLevel> {
 /// Installs the global logger, like [`start`]. If the server uses a `config_file`, each warning or error that mentions
 /// a flag gets a `hint` field that names the corresponding key in that file.
 pub(super) fn start_for_server(logging: &Logging, config_file: Option<&str>) -> io::Result<SetLevel> {
-    let initial_level = level_of(&logging.level).unwrap_or(LevelFilter::INFO);
+    let initial_level = parse_level(&logging.level).unwrap_or(LevelFilter::INFO);
     let (filter, filter_handle) = reload::Layer::new(targets(initial_level));
     let rotation = logging.file_rotation().map_err(io::Error::other)?;
     let outputs =
@@ -60,7 +60,7 @@ pub(super) fn start_for_server(logging: &Logging, config_file: Option<&str>) -> 
     tracing_subscriber::registry().with(filter).with(lines).init();
 
     Ok(Arc::new(move |name| {
-        let Some(level) = level_of(name) else { return false };
+        let Some(level) = parse_level(name) else { return false };
         filter_handle.reload(targets(level)).is_ok()
     }))
 }
@@ -75,7 +75,7 @@ fn targets(level: LevelFilter) -> Targets {
 }
 
 /// Parses one of etcd's log level names, such as `warn`. Returns `None` for an unknown name.
-fn level_of(name: &str) -> Option<LevelFilter> {
+fn parse_level(name: &str) -> Option<LevelFilter> {
     Some(match name.to_ascii_lowercase().as_str() {
         "debug" => LevelFilter::DEBUG,
         "info" => LevelFilter::INFO,
@@ -191,7 +191,7 @@ where
         if let Some(file) = self.config_file.as_ref()
             && *event.metadata().level() <= Level::WARN
         {
-            let text = format!("{message} {}", object(&others));
+            let text = format!("{message} {}", format_json_object(&others));
             if let Some(hint) = overridden::hint(file, &text) {
                 others.push(("hint".into(), json!(hint)));
             }
@@ -202,11 +202,11 @@ where
                 [("level", level), ("ts", time.as_str()), ("caller", caller), ("msg", message.as_str())];
             let mut all: Vec<_> = head.into_iter().map(|(name, text)| (name.into(), json!(text))).collect();
             all.append(&mut others);
-            object(&all)
+            format_json_object(&all)
         } else if others.is_empty() {
             format!("{time}\t{level}\t{caller}\t{message}")
         } else {
-            format!("{time}\t{level}\t{caller}\t{message}\t{}", object(&others))
+            format!("{time}\t{level}\t{caller}\t{message}\t{}", format_json_object(&others))
         };
         writeln!(out, "{}", without_userinfo(&line))
     }
@@ -214,7 +214,7 @@ where
 
 /// Formats log fields as a JSON object, keeping their order. Underscores in names become dashes, as in etcd's
 /// `remote-peer-id`.
-fn object(fields: &[(Cow<'static, str>, Value)]) -> String {
+fn format_json_object(fields: &[(Cow<'static, str>, Value)]) -> String {
     let mut text = String::from("{");
     for (i, (name, value)) in fields.iter().enumerate() {
         let comma = if i == 0 { "" } else { "," };

@@ -61,7 +61,7 @@ impl PrivateFile {
 
 impl Drop for PrivateFile {
     fn drop(&mut self) {
-        // This fails if the file has got its name.
+        // The temporary file no longer exists if it has been renamed, so ignore the error.
         let _ = fs::remove_file(&self.part);
     }
 }

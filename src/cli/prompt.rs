@@ -32,7 +32,7 @@ fn prompt_without_echo(prompt: &str) -> std::io::Result<Option<String>> {
     out.flush()?;
     let line = {
         let quiet = Quiet::begin();
-        line(&mut std::io::stdin().lock(), quiet.is_some())?
+        read_line(&mut std::io::stdin().lock(), quiet.is_some())?
     };
     writeln!(out)?;
     Ok(line)
@@ -55,14 +55,14 @@ pub fn confirm(question: &str) -> bool {
     if write!(std::io::stderr(), "{question} [y/N] ").is_err() {
         return false;
     }
-    let Ok(Some(response)) = line(&mut std::io::stdin().lock(), false) else { return false };
+    let Ok(Some(response)) = read_line(&mut std::io::stdin().lock(), false) else { return false };
     matches!(response.trim().to_lowercase().as_str(), "y" | "yes")
 }
 
 /// Reads a password from standard input without a prompt: the first line, without the white space around it. Fails if
 /// a pipe gives an empty one, as it does when the command before it has failed.
 pub fn piped_password() -> Result<String, Failure> {
-    let line = line(&mut std::io::stdin().lock(), false)
+    let line = read_line(&mut std::io::stdin().lock(), false)
         .map_err(|error| Failure::args(format!("failed to read the password: {error}")))?
         .unwrap_or_default();
     // Windows' tools may write a byte order mark.
@@ -82,7 +82,7 @@ pub fn piped_password() -> Result<String, Failure> {
 /// Reads one line byte by byte, so that the following bytes remain for the next reader. If `edited` is true, the input
 /// is a terminal with line editing turned off, and the editing keys are handled here. Returns `None` if the user
 /// presses Ctrl-C.
-fn line(input: &mut impl Read, edited: bool) -> std::io::Result<Option<String>> {
+fn read_line(input: &mut impl Read, edited: bool) -> std::io::Result<Option<String>> {
     let mut line = Vec::new();
     let mut byte = [0];
     while input.read(&mut byte)? == 1 {
@@ -130,13 +130,13 @@ mod tests {
     use super::*;
 
     fn read(text: &str, edited: bool) -> Option<String> {
-        line(&mut text.as_bytes(), edited).expect("bytes can be read")
+        read_line(&mut text.as_bytes(), edited).expect("bytes can be read")
     }
 
     #[test]
     fn reading_a_line_leaves_the_rest_of_the_input() {
         let mut input = &b"one\ntwo\n"[..];
-        assert_eq!(line(&mut input, false).expect("bytes").as_deref(), Some("one"));
+        assert_eq!(read_line(&mut input, false).expect("bytes").as_deref(), Some("one"));
         assert_eq!(input, b"two\n");
         assert_eq!(read("pw\r\n", false).as_deref(), Some("pw"));
         assert_eq!(read("", false).as_deref(), Some(""));

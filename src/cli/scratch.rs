@@ -34,16 +34,16 @@ pub struct Scratch {
 impl Scratch {
     /// Creates a scratch directory with a unique name in `dir`, and removes any abandoned scratch directories in `dir`.
     pub fn within(dir: &Path) -> Result<Self, Failure> {
-        Self::unique(dir, PREFIX)
+        Self::create_unique(dir, PREFIX)
     }
 
     /// Creates a uniquely named scratch directory in `dir` for the data of the learner that `ctl trial` runs. Like
     /// [`Self::within`], it removes abandoned ones.
     pub fn for_trial(dir: &Path) -> Result<Self, Failure> {
-        Self::unique(dir, TRIAL_PREFIX)
+        Self::create_unique(dir, TRIAL_PREFIX)
     }
 
-    fn unique(dir: &Path, prefix: &str) -> Result<Self, Failure> {
+    fn create_unique(dir: &Path, prefix: &str) -> Result<Self, Failure> {
         remove_abandoned(dir);
         if let Ok(scratch) = Self::create_with_random_name(dir, prefix) {
             return Ok(scratch);
@@ -82,7 +82,7 @@ impl Scratch {
 
     /// Takes ownership of the scratch directory at `path` if the process that created it has exited. Returns `None` if
     /// it can't be locked.
-    fn abandoned(path: PathBuf) -> Option<Self> {
+    fn claim_if_abandoned(path: PathBuf) -> Option<Self> {
         let lock = File::options().read(true).write(true).open(path.join(LOCK)).ok()?;
         lock.try_lock().ok()?;
         if is_removed(&lock).ok()? {
@@ -136,7 +136,7 @@ pub fn remove_abandoned(dir: &Path) {
         let is_unique = id.is_some_and(|id| u64::from_str_radix(id, 16).is_ok());
         if (is_unique || name.ends_with(SUFFIX)) && is_own_directory(&dir.join(name)) {
             // Dropping a `Scratch` removes its directory.
-            drop(Scratch::abandoned(dir.join(name)));
+            drop(Scratch::claim_if_abandoned(dir.join(name)));
         }
     }
 }

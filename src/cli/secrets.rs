@@ -15,7 +15,7 @@ const SECRET_FLAGS: [&str; 4] = ["discovery", "discovery-password", "discovery-t
 const SECRET_WORDS: [&str; 8] = ["AUTH", "CRED", "KEY", "PASS", "PWD", "SECRET", "TOKEN", "USER"];
 
 /// Returns the value of `flag` as it may be logged: unchanged, or a placeholder if it may contain a secret.
-pub(super) fn of_flag<'v>(flag: &str, value: &'v str) -> &'v str {
+pub(super) fn redact_flag_value<'v>(flag: &str, value: &'v str) -> &'v str {
     // The query string of a backup URL may hold a signature.
     let may_have_signature = flag == "backup-url" && value.contains(['?', '#']);
     hide_if(SECRET_FLAGS.contains(&flag) || may_have_signature, value)

@@ -355,7 +355,7 @@ fn read_env(settings: &mut Settings, env: &BTreeMap<String, String>) -> Result<V
             continue;
         }
 
-        let shown = secrets::of_flag(flag.name, value);
+        let shown = secrets::redact_flag_value(flag.name, value);
         let why_ignored = unlike_etcd::why_ignored(flag.name);
         // Backup scripts set such variables for themselves, and etcd starts with them.
         if flag.name.starts_with("backup-") && !has_backup {

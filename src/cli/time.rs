@@ -17,17 +17,17 @@ const EXAMPLES: &str = "2026-03-01T14:30:00Z, 2026-03-01T15:30:00+01:00, @177237
 pub fn parse(flag: &str, text: &str) -> Result<UnixMillis, Failure> {
     let upper = text.trim().trim_matches(['"', '\'']).to_ascii_uppercase();
     let since_1970 = if let Some(seconds) = upper.strip_prefix('@') {
-        unix_seconds(seconds)
+        parse_unix_seconds(seconds)
     } else if upper.find('.') == Some(10) {
         // Some clients log Unix seconds with a fraction; accept those without `@`.
-        unix_seconds(&upper)
+        parse_unix_seconds(&upper)
     } else if let Some(span) = upper.strip_suffix(" AGO")
         && !text.contains("M ")
     {
         // A capital M is rejected, because other tools use it for months.
-        duration(span).and_then(|span| clock::now().checked_sub(span))
+        parse_duration(span).and_then(|span| clock::now().checked_sub(span))
     } else if let Some((local, zone)) = split_zone(&upper) {
-        let Some(offset) = offset(&zone) else {
+        let Some(offset) = parse_offset(&zone) else {
             return Err(not_a_time(flag, text, &zone_advice(local)));
         };
         (local.assume_offset(offset) - OffsetDateTime::UNIX_EPOCH).try_into().ok()
@@ -55,16 +55,16 @@ fn zone_advice(local: PrimitiveDateTime) -> String {
 }
 
 /// Parses a number of seconds, which may have a fraction but no unit.
-fn unix_seconds(text: &str) -> Option<Duration> {
+fn parse_unix_seconds(text: &str) -> Option<Duration> {
     // Without this check, `5M` would be read as `5MS`.
     if text.parse::<f64>().is_err() {
         return None;
     }
-    duration(&format!("{text}S"))
+    parse_duration(&format!("{text}S"))
 }
 
 /// Parses an upper-cased duration: either Go's syntax, as in `1H30M`, or a number with one unit, as in `2 DAYS`.
-fn duration(text: &str) -> Option<Duration> {
+fn parse_duration(text: &str) -> Option<Duration> {
     let unit_start = text.find(|c: char| !c.is_ascii_digit())?;
     let (number, unit) = text.split_at(unit_start);
     if number.is_empty() {
@@ -107,11 +107,11 @@ fn split_zone(text: &str) -> Option<(PrimitiveDateTime, Vec<&str>)> {
             _ => zone.push(word),
         }
     }
-    let local = date(&day.join(" "))?.with_time(time_of_day(&time)?);
+    let local = parse_date(&day.join(" "))?.with_time(time_of_day(&time)?);
     Some((local, zone))
 }
 
-fn date(text: &str) -> Option<Date> {
+fn parse_date(text: &str) -> Option<Date> {
     let weekdays = ["MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN"];
     let text = weekdays.iter().find_map(|day| text.strip_prefix(day)).unwrap_or(text);
     let formats = [
@@ -133,7 +133,7 @@ fn time_of_day(text: &str) -> Option<Time> {
     formats.iter().find_map(|format| Time::parse(text, format).ok())
 }
 
-fn offset(zone: &[&str]) -> Option<UtcOffset> {
+fn parse_offset(zone: &[&str]) -> Option<UtcOffset> {
     let format =
         format_description!("[offset_hour sign:mandatory][optional [[optional [:]][offset_minute]]]");
     match zone {

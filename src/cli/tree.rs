@@ -152,7 +152,7 @@ impl<A> Program<A> {
                 }
                 // For an unknown subcommand, select the group, which prints its usage.
                 None if found.path.len() > 1 => return Ok(found),
-                None => return Err(self.unknown(&word)),
+                None => return Err(self.unknown_command_message(&word)),
             }
         }
     }
@@ -173,7 +173,7 @@ impl<A> Program<A> {
         }
     }
 
-    fn unknown(&self, word: &str) -> String {
+    fn unknown_command_message(&self, word: &str) -> String {
         let program = self.root.name;
         let mut text = format!("unknown command {} for \"{program}\"", go::quote(word.as_bytes()));
         let lower = word.to_lowercase();
@@ -184,7 +184,7 @@ impl<A> Program<A> {
             // Many words are within two edits of a short added name. Allow fewer edits, since etcdctl suggests nothing
             // for them.
             let edits_max = if ADDED.contains(&name) { 2.min(name.len() / 2) } else { 2 };
-            if distance(name, &lower) <= edits_max || name.starts_with(&lower) {
+            if edit_distance(name, &lower) <= edits_max || name.starts_with(&lower) {
                 suggestions.push(name);
             }
         }
@@ -204,7 +204,7 @@ impl<A> Program<A> {
 }
 
 /// Returns the Levenshtein edit distance between `a` and `b`.
-fn distance(a: &str, b: &str) -> usize {
+fn edit_distance(a: &str, b: &str) -> usize {
     let b: Vec<char> = b.chars().collect();
     let mut row: Vec<usize> = (0..=b.len()).collect();
     for (i, x) in a.chars().enumerate() {
@@ -262,7 +262,7 @@ pub fn usage<A>(found: &Found<A>) -> String {
 
 /// Prints the error `text` and the command's usage for an invalid command line. Returns a failure with the same text,
 /// so the error is printed a second time at exit.
-pub fn misused<A>(found: &Found<A>, text: String) -> Failure {
+pub fn report_usage_error<A>(found: &Found<A>, text: String) -> Failure {
     diag!("Error: {text}\n{}", usage(found));
     Failure::new(Exit::Error, text)
 }

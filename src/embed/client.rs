@@ -63,7 +63,7 @@ macro_rules! services {
 impl Client {
     /// Reads a key with a linearizable read. Returns `None` if the key does not exist.
     pub async fn get(&self, key: impl AsRef<[u8]>) -> Result<Option<KeyValue>, Status> {
-        let range = RangeRequest { key: copy(key), ..RangeRequest::default() };
+        let range = RangeRequest { key: to_bytes(key), ..RangeRequest::default() };
         let response = self.kv().range(self.request(range)).await?.into_inner();
         let Some(encoded) = response.kvs.first() else { return Ok(None) };
         let kv =
@@ -73,7 +73,7 @@ impl Client {
 
     /// Writes a key. Returns the revision of the write.
     pub async fn put(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<i64, Status> {
-        let put = PutRequest { key: copy(key), value: copy(value), ..PutRequest::default() };
+        let put = PutRequest { key: to_bytes(key), value: to_bytes(value), ..PutRequest::default() };
         let response = self.kv().put(self.request(put)).await?.into_inner();
         let header = response.header.ok_or_else(|| Status::internal("the response has no header"))?;
         Ok(header.revision)
@@ -81,7 +81,7 @@ impl Client {
 
     /// Deletes a key. Returns whether it existed.
     pub async fn delete(&self, key: impl AsRef<[u8]>) -> Result<bool, Status> {
-        let delete = DeleteRangeRequest { key: copy(key), ..DeleteRangeRequest::default() };
+        let delete = DeleteRangeRequest { key: to_bytes(key), ..DeleteRangeRequest::default() };
         let response = self.kv().delete_range(self.request(delete)).await?.into_inner();
         Ok(response.deleted > 0)
     }
@@ -125,6 +125,6 @@ impl Client {
     }
 }
 
-fn copy(bytes: impl AsRef<[u8]>) -> Bytes {
+fn to_bytes(bytes: impl AsRef<[u8]>) -> Bytes {
     Bytes::copy_from_slice(bytes.as_ref())
 }

@@ -189,7 +189,7 @@ async fn wait<T>(state: &watch::Receiver<State>, reached: impl Fn(&State) -> Opt
     }
     match &state.ended {
         Some(Err(error)) => Err(error.clone()),
-        Some(Ok(())) | None => Err(embedded::panicked().into()),
+        Some(Ok(())) | None => Err(embedded::panic_fault().into()),
     }
 }
 

@@ -33,13 +33,14 @@ use crate::{
         Handle, Running,
         api::{Api, Destination},
         managed::{Manager, Transport},
+        startup::Startup,
     },
     state::QuotaChange,
     storage::{Disk, MemBackend, Paths, wal},
 };
 
 pub async fn start<R: Runtime>(runtime: R, settings: Settings) -> Result<Running<R>, StopReason> {
-    Running::start(runtime, settings, Default::default()).await
+    Running::start(runtime, settings, Startup::default()).await
 }
 
 pub async fn stopped<R: Runtime>(running: &mut Running<R>) -> StopReason {

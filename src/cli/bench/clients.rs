@@ -41,16 +41,23 @@ pub struct Shared {
     /// When the benchmark run began.
     pub start: Instant,
     /// The number of tickets issued so far. A client takes one ticket before each operation.
-    tickets: AtomicU64,
+    claimed_operations: AtomicU64,
     /// The number of operations that have finished, successfully or not, for the progress bar.
-    pub ended: AtomicU64,
+    pub finished_operations: AtomicU64,
 }
 
 impl Shared {
     /// Creates the state that the clients share. The benchmark's measured time starts with this call.
     pub fn new(options: BenchOptions, keys: Arc<Keys>, value: Bytes) -> Self {
         let start = Instant::now();
-        Self { options, keys, value, start, tickets: AtomicU64::new(0), ended: AtomicU64::new(0) }
+        Self {
+            options,
+            keys,
+            value,
+            start,
+            claimed_operations: AtomicU64::new(0),
+            finished_operations: AtomicU64::new(0),
+        }
     }
 
     fn common(&self) -> &Common {
@@ -59,8 +66,8 @@ impl Shared {
 
     /// Claims the next operation, waits until it is due under `--rate`, and returns its scheduled time. Returns `None`
     /// once `--total` or `--duration` is reached.
-    pub async fn ticket(&self) -> Option<Instant> {
-        let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
+    pub async fn claim_operation(&self) -> Option<Instant> {
+        let ticket = self.claimed_operations.fetch_add(1, Ordering::Relaxed);
         let due = match self.common().rate {
             0 => Instant::now(),
             rate => {
@@ -77,18 +84,18 @@ impl Shared {
     }
 
     /// Records an operation's latency, measured from `due`, or its error in `tally`. Pauses briefly after an error.
-    pub async fn note(
+    pub async fn record_outcome(
         &self,
         tally: &mut Tally,
         kind: &'static str,
         due: Instant,
         outcome: Result<(), Status>,
     ) {
-        self.ended.fetch_add(1, Ordering::Relaxed);
+        self.finished_operations.fetch_add(1, Ordering::Relaxed);
         match outcome {
-            Ok(()) => tally.done(kind, due.elapsed()),
+            Ok(()) => tally.record_success(kind, due.elapsed()),
             Err(status) => {
-                tally.failed(status.message().to_string());
+                tally.record_failure(status.message().to_string());
                 tokio::time::sleep(FAILURE_PAUSE).await;
             }
         }
@@ -97,12 +104,12 @@ impl Shared {
 
 /// Runs one client of the `put`, `txn-put`, `range` or `mixed` workload, and returns its statistics. `number` is the
 /// client's index, which seeds its random choices.
-pub async fn key_values(shared: Arc<Shared>, channel: Channel, number: u64) -> Tally {
+pub async fn run_kv_client(shared: Arc<Shared>, channel: Channel, number: u64) -> Tally {
     let shared = &*shared;
     let mut client = KvClient::new(channel.clone());
     let mut random = Random::new(number + 1);
     let mut tally = Tally::new();
-    while let Some(due) = shared.ticket().await {
+    while let Some(due) = shared.claim_operation().await {
         let (kind, outcome) = match shared.options.load {
             Load::TxnPut { txn_ops } => ("txn-put", txn_put(shared, &mut client, txn_ops, &mut random).await),
             Load::Range { range_keys, serializable } => {
@@ -116,7 +123,7 @@ pub async fn key_values(shared: Arc<Shared>, channel: Channel, number: u64) -> T
                 ("put", put(&mut client, key, shared.value.clone()).await)
             }
         };
-        shared.note(&mut tally, kind, due, outcome).await;
+        shared.record_outcome(&mut tally, kind, due, outcome).await;
     }
     tally
 }
@@ -187,13 +194,13 @@ pub async fn fill(keys: Arc<Keys>, value: Bytes, channels: &[Channel]) -> Result
 pub async fn keep_alive(shared: Arc<Shared>, channel: Channel) -> Tally {
     let mut tally = Tally::new();
     let mut client = LeaseClient::new(channel);
-    if let Err(status) = renewals(&shared, &mut client, &mut tally).await {
-        tally.failed(status.message().to_string());
+    if let Err(status) = renew_lease_repeatedly(&shared, &mut client, &mut tally).await {
+        tally.record_failure(status.message().to_string());
     }
     tally
 }
 
-async fn renewals(
+async fn renew_lease_repeatedly(
     shared: &Shared,
     client: &mut LeaseClient<Channel>,
     tally: &mut Tally,
@@ -205,7 +212,7 @@ async fn renewals(
     // latency.
     let mut stream = None;
     let mut unopened_receiver = Some(receiver);
-    while let Some(due) = shared.ticket().await {
+    while let Some(due) = shared.claim_operation().await {
         sender.send(request).await.map_err(|_| stream_closed())?;
         if let Some(receiver) = unopened_receiver.take() {
             stream = Some(client.lease_keep_alive(ReceiverStream::new(receiver)).await?.into_inner());
@@ -219,7 +226,7 @@ async fn renewals(
             Some(_) => Err(Status::not_found("the lease expired")),
             None => return Err(stream_closed()),
         };
-        shared.note(tally, "renewal", due, outcome).await;
+        shared.record_outcome(tally, "renewal", due, outcome).await;
     }
     client.lease_revoke(pb::LeaseRevokeRequest { id }).await.map(drop)
 }

@@ -102,7 +102,7 @@ pub async fn run_client(shared: Arc<Shared>, channel: Channel, number: u64, comp
     };
     let compacts = number == 0 && compact_every > 0;
     let mut tally = Tally::new();
-    while let Some(due) = shared.ticket().await {
+    while let Some(due) = shared.claim_operation().await {
         let (operation, outcome) = match client.random.below(200) {
             _ if compacts && client.is_compaction_due(compact_every) => ("compact", client.compact().await),
             0 => ("list", client.list().await),
@@ -111,7 +111,7 @@ pub async fn run_client(shared: Arc<Shared>, channel: Channel, number: u64, comp
             10..110 => ("write", client.write().await),
             _ => ("get", client.get().await),
         };
-        shared.note(&mut tally, operation, due, outcome).await;
+        shared.record_outcome(&mut tally, operation, due, outcome).await;
     }
     tally
 }

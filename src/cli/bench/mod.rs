@@ -105,19 +105,22 @@ async fn measure(options: BenchOptions) -> Result<Report, String> {
     let own_before = usage(&["self".into()]);
     let load = options.name();
     let shared = Arc::new(Shared::new(options, keys, value));
-    let bar = progress(shared.clone());
+    let bar = spawn_progress_bar(shared.clone());
     let tally = match shared.options.load {
-        Load::Watch => watch_load(&shared, &channels).await?,
-        Load::Kubernetes { compact_every } => kubernetes_load(&shared, &channels, compact_every).await?,
+        Load::Watch => run_watch_workload(&shared, &channels).await?,
+        Load::Kubernetes { compact_every } => {
+            run_kubernetes_workload(&shared, &channels, compact_every).await?
+        }
         Load::KeepAlive => {
             let clients = (0..common.clients)
-                .map(|client| clients::keep_alive(shared.clone(), share(&channels, client)));
-            gather(clients).await
+                .map(|client| clients::keep_alive(shared.clone(), channel_for_client(&channels, client)));
+            run_clients(clients).await
         }
         Load::Put | Load::TxnPut { .. } | Load::Range { .. } | Load::Mixed { .. } => {
-            let clients = (0..common.clients)
-                .map(|client| clients::key_values(shared.clone(), share(&channels, client), client as u64));
-            gather(clients).await
+            let clients = (0..common.clients).map(|client| {
+                clients::run_kv_client(shared.clone(), channel_for_client(&channels, client), client as u64)
+            });
+            run_clients(clients).await
         }
     };
     let elapsed = shared.start.elapsed();
@@ -164,18 +167,18 @@ fn root_cause(mut error: &dyn std::error::Error) -> &dyn std::error::Error {
 }
 
 /// Returns the connection that the client with the index `client` uses.
-fn share(channels: &[Channel], client: usize) -> Channel {
+fn channel_for_client(channels: &[Channel], client: usize) -> Channel {
     channels[client % channels.len()].clone()
 }
 
 /// Runs the benchmark clients concurrently, and returns the sum of their latency and error statistics.
-async fn gather(clients: impl Iterator<Item = impl Future<Output = Tally> + Send + 'static>) -> Tally {
+async fn run_clients(clients: impl Iterator<Item = impl Future<Output = Tally> + Send + 'static>) -> Tally {
     let mut tasks: JoinSet<Tally> = clients.collect();
     let mut sum = Tally::new();
     while let Some(tally) = tasks.join_next().await {
         match tally {
             Ok(tally) => sum.merge(tally),
-            Err(error) => sum.failed(error.to_string()),
+            Err(error) => sum.record_failure(error.to_string()),
         }
     }
     sum
@@ -183,10 +186,10 @@ async fn gather(clients: impl Iterator<Item = impl Future<Output = Tally> + Send
 
 /// Runs the `watch` workload. All watches are created before the first write, and each finishes when it has received an
 /// event for every successful write.
-async fn watch_load(shared: &Arc<Shared>, channels: &[Channel]) -> Result<Tally, String> {
+async fn run_watch_workload(shared: &Arc<Shared>, channels: &[Channel]) -> Result<Tally, String> {
     let mut watches = Vec::new();
     for client in 0..shared.options.common.clients {
-        let opened = watchers::open_watch(shared, share(channels, client)).await;
+        let opened = watchers::open_watch(shared, channel_for_client(channels, client)).await;
         watches.push(opened.map_err(|status| status.message().to_string())?);
     }
     let (count_sender, expected_count) = watch::channel(None);
@@ -194,7 +197,7 @@ async fn watch_load(shared: &Arc<Shared>, channels: &[Channel]) -> Result<Tally,
         .into_iter()
         .map(|watch| watchers::count_events(shared.clone(), watch, expected_count.clone()))
         .collect();
-    let events = tokio::spawn(gather(counters.into_iter()));
+    let events = tokio::spawn(run_clients(counters.into_iter()));
 
     let (written, mut tally) = watchers::write_watched(shared.clone(), channels[0].clone()).await;
     // If all watches have failed, no receiver is left.
@@ -204,27 +207,32 @@ async fn watch_load(shared: &Arc<Shared>, channels: &[Channel]) -> Result<Tally,
 }
 
 /// Runs the `kubernetes` workload, which ends early if the watches of a connection fail.
-async fn kubernetes_load(
+async fn run_kubernetes_workload(
     shared: &Arc<Shared>,
     channels: &[Channel],
     compact_every: u32,
 ) -> Result<Tally, String> {
     let mut watches: JoinSet<_> = channels.iter().cloned().map(kubernetes::watch_all_kinds).collect();
     let clients = (0..shared.options.common.clients).map(|client| {
-        kubernetes::run_client(shared.clone(), share(channels, client), client as u64, compact_every)
+        kubernetes::run_client(
+            shared.clone(),
+            channel_for_client(channels, client),
+            client as u64,
+            compact_every,
+        )
     });
     tokio::select! {
-        biased;
-        tally = gather(clients) => Ok(tally),
-        Some(ended) = watches.join_next() => {
-            let Err(status) = ended.map_err(|error| error.to_string())?;
-            Err(status.message().to_string())
+            biased;
+            tally = run_clients(clients) => Ok(tally),
+            Some(joined) = watches.join_next() => {
+    let Err(status) = joined.map_err(|error| error.to_string())?;
+                Err(status.message().to_string())
+            }
         }
-    }
 }
 
 /// Spawns a task that draws a progress bar for the run. Returns `None` if standard error is not a terminal.
-fn progress(shared: Arc<Shared>) -> Option<JoinHandle<()>> {
+fn spawn_progress_bar(shared: Arc<Shared>) -> Option<JoinHandle<()>> {
     const EVERY: Duration = Duration::from_millis(200);
     if !std::io::stderr().is_terminal() {
         return None;
@@ -240,10 +248,10 @@ fn progress(shared: Arc<Shared>) -> Option<JoinHandle<()>> {
     Some(tokio::spawn(async move {
         loop {
             tokio::time::sleep(EVERY).await;
-            let ended = shared.ended.load(Ordering::Relaxed);
+            let finished_operations = shared.finished_operations.load(Ordering::Relaxed);
             let elapsed = shared.start.elapsed();
-            bar.set_position(if timed { elapsed.as_millis() as u64 } else { ended });
-            bar.set_message(format!("{:.0} ops/s", ended as f64 / elapsed.as_secs_f64()));
+            bar.set_position(if timed { elapsed.as_millis() as u64 } else { finished_operations });
+            bar.set_message(format!("{:.0} ops/s", finished_operations as f64 / elapsed.as_secs_f64()));
         }
     }))
 }

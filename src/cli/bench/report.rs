@@ -25,13 +25,13 @@ impl Tally {
     }
 
     /// Records the latency of a successful operation of the given kind, such as `put`.
-    pub fn done(&mut self, kind: &'static str, latency: Duration) {
-        let histogram = self.kinds.entry(kind).or_insert_with(empty);
+    pub fn record_success(&mut self, kind: &'static str, latency: Duration) {
+        let histogram = self.kinds.entry(kind).or_insert_with(empty_histogram);
         histogram.saturating_record(latency.as_nanos() as u64);
     }
 
     /// Records a failed operation under its error message `text`.
-    pub fn failed(&mut self, text: String) {
+    pub fn record_failure(&mut self, text: String) {
         *self.errors.entry(text).or_default() += 1;
     }
 
@@ -39,7 +39,7 @@ impl Tally {
     pub fn merge(&mut self, other: Self) {
         for (kind, histogram) in other.kinds {
             // This can't fail, because all histograms have the same bounds.
-            let _ = self.kinds.entry(kind).or_insert_with(empty).add(histogram);
+            let _ = self.kinds.entry(kind).or_insert_with(empty_histogram).add(histogram);
         }
         for (text, count) in other.errors {
             *self.errors.entry(text).or_default() += count;
@@ -52,7 +52,7 @@ impl Tally {
     }
 }
 
-fn empty() -> Histogram<u32> {
+fn empty_histogram() -> Histogram<u32> {
     Histogram::new_with_bounds(1_000, LATENCY_MAX.as_nanos() as u64, 2).expect("invalid histogram bounds")
 }
 
@@ -215,9 +215,9 @@ mod tests {
     fn report() -> Report {
         let mut tally = Tally::new();
         let mut other = Tally::new();
-        (1..=99).for_each(|ms| tally.done("put", Duration::from_millis(ms)));
-        other.done("put", Duration::from_millis(100));
-        other.failed("etcdserver: no leader".into());
+        (1..=99).for_each(|ms| tally.record_success("put", Duration::from_millis(ms)));
+        other.record_success("put", Duration::from_millis(100));
+        other.record_failure("etcdserver: no leader".into());
         tally.merge(other);
         let servers = Some(Usage { cpu_seconds: 0.5, rss: 1_000_000, rss_peak: 2_000_000 });
         let elapsed = Duration::from_secs(2);

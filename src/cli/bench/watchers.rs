@@ -22,7 +22,7 @@ use crate::{
 const LAST_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the one key that the `watch` workload writes and watches.
-fn watched(shared: &Shared) -> Bytes {
+fn watched_key(shared: &Shared) -> Bytes {
     shared.keys.get(0)
 }
 
@@ -32,16 +32,17 @@ pub async fn write_watched(shared: Arc<Shared>, channel: Channel) -> (u64, Tally
     let mut client = KvClient::new(channel);
     let mut tally = Tally::new();
     let mut written = 0;
-    while let Some(due) = shared.ticket().await {
+    while let Some(due) = shared.claim_operation().await {
         let mut value = BytesMut::with_capacity(shared.value.len().max(8));
         value.put_u64(due.duration_since(shared.start).as_nanos() as u64);
         value.put_slice(shared.value.get(8..).unwrap_or_default());
-        let request = pb::PutRequest { key: watched(&shared), value: value.freeze(), ..Default::default() };
+        let request =
+            pb::PutRequest { key: watched_key(&shared), value: value.freeze(), ..Default::default() };
         match client.put(request).await {
             Ok(_) => written += 1,
-            Err(status) => tally.failed(status.message().to_string()),
+            Err(status) => tally.record_failure(status.message().to_string()),
         }
-        shared.ended.fetch_add(1, Ordering::Relaxed);
+        shared.finished_operations.fetch_add(1, Ordering::Relaxed);
     }
     (written, tally)
 }
@@ -51,7 +52,7 @@ pub type OpenWatch = (tonic::Streaming<pb::WatchResponse>, oneshot::Sender<()>);
 
 /// Opens a watch on the benchmark's watched key, and waits until the server confirms its creation.
 pub async fn open_watch(shared: &Shared, channel: Channel) -> Result<OpenWatch, Status> {
-    let create = pb::WatchCreateRequest { key: watched(shared), ..Default::default() };
+    let create = pb::WatchCreateRequest { key: watched_key(shared), ..Default::default() };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let (requests, guard) = held_open(request);
     let mut client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
@@ -94,18 +95,18 @@ pub async fn count_events(
             message = stream.message() => message,
             Ok(()) = expected_count.changed() => continue,
             () = timeout => {
-                tally.failed("some events did not arrive".into());
+                tally.record_failure("some events did not arrive".into());
                 return tally;
             }
         };
         let response = match message {
             Ok(Some(response)) => response,
             Ok(None) => {
-                tally.failed("watch stream closed".into());
+                tally.record_failure("watch stream closed".into());
                 return tally;
             }
             Err(status) => {
-                tally.failed(status.message().to_string());
+                tally.record_failure(status.message().to_string());
                 return tally;
             }
         };
@@ -115,7 +116,7 @@ pub async fn count_events(
             let kv = event.kv.as_ref().and_then(|raw| raw.decode_kv().ok()).unwrap_or_default();
             let due_nanos = (&kv.value[..]).try_get_u64().unwrap_or(0);
             let due = shared.start + Duration::from_nanos(due_nanos);
-            tally.done("event", due.elapsed());
+            tally.record_success("event", due.elapsed());
         }
     }
 }

@@ -28,7 +28,7 @@ pub async fn snapshot(context: Context) -> Outcome {
             "archive snapshot takes no arguments: the member writes to its --backup-url",
         ));
     }
-    let has_timeout = context.flags.given("command-timeout");
+    let has_timeout = context.flags.is_given("command-timeout");
     let session = context.connect().await?;
     // Send a short request first, so that an unreachable endpoint fails within the command timeout.
     session.member_list(false).await?;

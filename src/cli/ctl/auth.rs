@@ -9,7 +9,7 @@ use super::{
 };
 use crate::{error::Refusal, wire::etcdserverpb as pb};
 
-fn no_args(context: &Context, command: &str) -> Result<(), Failure> {
+fn require_no_args(context: &Context, command: &str) -> Result<(), Failure> {
     match context.flags.args.as_slice() {
         [] => Ok(()),
         _ => Err(Failure::args(format!("{command} command does not accept any arguments"))),
@@ -18,12 +18,12 @@ fn no_args(context: &Context, command: &str) -> Result<(), Failure> {
 
 /// Runs `auth enable`. If the user `root` lacks the role `root`, first creates the role and grants it.
 pub async fn enable(context: Context) -> Outcome {
-    no_args(&context, "auth enable")?;
+    require_no_args(&context, "auth enable")?;
     let session = context.connect().await?;
     loop {
         match session.call(Retry::Once, pb::AuthEnableRequest {}).await {
             Ok(_) => return super::emit("Authentication Enabled\n".to_owned().into()),
-            Err(error) if error.says(Refusal::RootRoleMissing) => {}
+            Err(error) if error.is_refusal(Refusal::RootRoleMissing) => {}
             Err(error) => return Err(error.into()),
         }
         session.call(Retry::Once, pb::AuthRoleAddRequest { name: "root".into() }).await?;
@@ -33,14 +33,14 @@ pub async fn enable(context: Context) -> Outcome {
 }
 
 pub async fn disable(context: Context) -> Outcome {
-    no_args(&context, "auth disable")?;
+    require_no_args(&context, "auth disable")?;
     let session = context.connect().await?;
     session.call(Retry::Once, pb::AuthDisableRequest {}).await?;
     super::emit("Authentication Disabled\n".to_owned().into())
 }
 
 pub async fn status(context: Context) -> Outcome {
-    no_args(&context, "auth status")?;
+    require_no_args(&context, "auth status")?;
     let session = context.connect().await?;
     let response = session.call(Retry::Repeatable, pb::AuthStatusRequest {}).await?;
     session.print(&Reply::AuthStatus(response))

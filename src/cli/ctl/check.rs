@@ -136,9 +136,9 @@ impl Check {
             other => return Err(Failure::new(Exit::BadFeature, format!("unknown load option {other}"))),
         };
         let prefix = words::bytes(flags.text("prefix"));
-        let is_default = !flags.given("prefix");
-        let compact = flags.on("auto-compact");
-        let defrag = flags.on("auto-defrag");
+        let is_default = !flags.is_given("prefix");
+        let compact = flags.is_on("auto-compact");
+        let defrag = flags.is_on("auto-defrag");
 
         let session = context.connect().await?;
         let (key, range_end) = range(&prefix);
@@ -231,7 +231,7 @@ impl Check {
             for endpoint in self.session.settings.endpoints.iter() {
                 let shown = go::quote(endpoint.as_bytes());
                 emit(format!("Defragmenting {shown}\n").into())?;
-                let client = self.session.client.only(endpoint);
+                let client = self.session.client.for_endpoint(endpoint);
                 client.call(Some(CLEANUP_MAX), Retry::Once, pb::DefragmentRequest {}).await?;
                 emit(format!("Defragmented {shown}\n").into())?;
             }
@@ -241,10 +241,10 @@ impl Check {
 
     /// Returns the resident memory of the first endpoint's process in bytes, read from `/metrics`. `when` is "before"
     /// or "after", for the error message.
-    async fn memory(&self, when: &str) -> Result<f64, Failure> {
+    async fn fetch_resident_bytes(&self, when: &str) -> Result<f64, Failure> {
         let endpoint = self.session.settings.endpoints.first().expect("session has no endpoints");
         let why = match self.session.settings.security.get(endpoint, "/metrics").await {
-            Ok(metrics) => match resident_bytes(&metrics) {
+            Ok(metrics) => match parse_resident_bytes(&metrics) {
                 Some(bytes) => return Ok(bytes),
                 None => "could not find: process_resident_memory_bytes".to_owned(),
             },
@@ -257,7 +257,7 @@ impl Check {
 }
 
 /// Returns the process's resident memory from a page of Prometheus `metrics`.
-fn resident_bytes(metrics: &str) -> Option<f64> {
+fn parse_resident_bytes(metrics: &str) -> Option<f64> {
     let number = metrics.lines().find_map(|line| line.strip_prefix("process_resident_memory_bytes "))?;
     number.trim().parse().ok()
 }
@@ -298,7 +298,7 @@ pub async fn perf(context: Context) -> Outcome {
 pub async fn datascale(context: Context) -> Outcome {
     let check = Check::begin(context, &DATASCALE, "").await?;
     let sizes = Sizes { key: 512, value: 512 };
-    let before = check.memory("before").await?;
+    let before = check.fetch_resident_bytes("before").await?;
     let keys = check.amount;
     let clients = check.clients.len();
     let bytes = sizes.key + sizes.value;
@@ -313,7 +313,7 @@ pub async fn datascale(context: Context) -> Outcome {
     progress.finish(writes_done())?;
 
     // A failure to read the memory is returned only below, so that the test keys are deleted first.
-    let after = check.memory("after").await;
+    let after = check.fetch_resident_bytes("after").await;
     let revision = check.delete().await?;
     check.compact_and_defrag(Some(revision)).await?;
 

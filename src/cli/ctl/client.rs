@@ -21,7 +21,7 @@ use tonic::{Code, Request, Status, metadata::AsciiMetadataValue};
 use super::{
     globals::Settings,
     log::{self, Logger},
-    status::classified,
+    status::with_grpc_go_code,
 };
 use crate::{
     cli::{
@@ -76,7 +76,7 @@ impl CallError {
     }
 
     /// Returns whether the server rejected the call with the etcd error `refusal`, judging by the error message.
-    pub fn says(&self, refusal: Refusal) -> bool {
+    pub fn is_refusal(&self, refusal: Refusal) -> bool {
         matches!(self, Self::Status(status) if Refusal::of_text(status.message()) == Some(refusal))
     }
 
@@ -87,14 +87,14 @@ impl CallError {
             // The limits on the size of a message: gRPC's own, and tonic's.
             Code::ResourceExhausted => status.message().contains("larger than max"),
             Code::OutOfRange => status.message().contains("message length too large"),
-            _ => self.says(Refusal::RequestTooLarge),
+            _ => self.is_refusal(Refusal::RequestTooLarge),
         }
     }
 }
 
 impl From<Status> for CallError {
     fn from(status: Status) -> Self {
-        let status = classified(status);
+        let status = with_grpc_go_code(status);
         match status.code() {
             Code::DeadlineExceeded => Self::Deadline,
             // This is tonic's error when the deadline that was sent along has passed.
@@ -190,13 +190,14 @@ impl Client {
     }
 
     /// Returns a client that calls only `endpoint` and shares this client's auth token.
-    pub fn only(&self, endpoint: &str) -> Self {
+    pub fn for_endpoint(&self, endpoint: &str) -> Self {
         let reach = Reach { endpoints: vec![endpoint.into()], ..self.pool.reach().clone() };
         Self { pool: Pool::open(reach), ..self.clone() }
     }
 
-    /// Like [`Self::only`], but the client also calls a member that accepts connections and is still starting up.
-    pub fn only_eager(&self, endpoint: &str) -> Self {
+    /// Like [`Self::for_endpoint`], but the client also calls a member that accepts connections and is still starting
+    /// up.
+    pub fn for_endpoint_eager(&self, endpoint: &str) -> Self {
         let reach = Reach { endpoints: vec![endpoint.into()], ..self.pool.reach().clone() };
         Self { pool: Pool::open_eager(reach), ..self.clone() }
     }
@@ -207,7 +208,7 @@ impl Client {
     }
 
     /// Sets the logger under which this client logs failed attempts.
-    pub fn logged_as(self, logger: Logger) -> Self {
+    pub fn with_logger(self, logger: Logger) -> Self {
         Self { logger, ..self }
     }
 
@@ -228,13 +229,13 @@ impl Client {
         let deadline = Some(Instant::now() + self.pool.reach().dial_timeout);
         let message = request.encode_to_vec().into();
         let path = pb::AuthenticateRequest::PATH;
-        let result = self.tries(deadline, Retry::Once, path, &message, &mut 0, first).await;
+        let result = self.call_with_retries(deadline, Retry::Once, path, &message, &mut 0, first).await;
         let token = match result {
             Ok(encoded) => {
-                let response: pb::AuthenticateResponse = decoded(encoded)?;
+                let response: pb::AuthenticateResponse = decode_response(encoded)?;
                 AsciiMetadataValue::try_from(response.token).ok()
             }
-            Err(error) if error.says(Refusal::AuthNotEnabled) => None,
+            Err(error) if error.is_refusal(Refusal::AuthNotEnabled) => None,
             Err(error) => return Err(error),
         };
         *lock(&self.login) = Login { token, maybe_stale: false };
@@ -258,17 +259,17 @@ impl Client {
     }
 
     /// Marks a picked channel as broken, so that it is opened again before its next use.
-    pub fn broken(&self, picked: &Picked) {
+    pub fn mark_broken(&self, picked: &Picked) {
         lock(&self.login).maybe_stale = true;
         self.pool.broken(picked);
     }
 
     /// Converts the error `status` of a call on the channel `picked` to a [`CallError`], and marks the channel as
     /// broken if its connection failed.
-    pub fn failed(&self, picked: &Picked, status: Status) -> CallError {
+    pub fn handle_failure(&self, picked: &Picked, status: Status) -> CallError {
         let transport = is_transport(&status);
         if transport {
-            self.broken(picked);
+            self.mark_broken(picked);
         }
         match CallError::from(status) {
             // tonic has several codes for a broken connection; grpc-go reports all of them as `Unavailable`.
@@ -310,7 +311,7 @@ impl Client {
         message: M,
     ) -> Result<M::Response, CallError> {
         let response = self.call_encoded(timeout, retry, M::PATH, message.encode_to_vec().into()).await?;
-        decoded(response)
+        decode_response(response)
     }
 
     /// Runs `attempt` at one more endpoint every `HEDGE_DELAY`, and returns the first result that is not a transient
@@ -356,12 +357,12 @@ impl Client {
     /// Returns whether `error` is temporary or specific to one endpoint, so that another attempt of a hedged request
     /// may succeed.
     fn is_transient(&self, error: &CallError) -> bool {
-        if error.says(Refusal::NotSupportedForLearner) {
+        if error.is_refusal(Refusal::NotSupportedForLearner) {
             return self.pool.reach().endpoints.len() > 1;
         }
         matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled)
-            || error.says(Refusal::TooManyRequests)
-            || (error.says(Refusal::AuthOldRevision) && self.settings.user.is_some())
+            || error.is_refusal(Refusal::TooManyRequests)
+            || (error.is_refusal(Refusal::AuthOldRevision) && self.settings.user.is_some())
     }
 
     /// Sends a unary request to one endpoint after another until one responds (see [`Self::hedged`]). The request may
@@ -373,7 +374,7 @@ impl Client {
     /// Makes one attempt of a call at `picked`, without a timeout.
     pub async fn call_at<M: Unary>(&self, picked: Picked, message: &M) -> Result<M::Response, CallError> {
         match self.attempt(None, M::PATH, message.encode_to_vec().into(), Some(picked)).await {
-            Ok(response) => decoded(response),
+            Ok(response) => decode_response(response),
             Err(FailedAttempt { error, .. }) => {
                 self.log_failure(0, &error);
                 Err(error)
@@ -395,13 +396,14 @@ impl Client {
         let mut attempt = 0;
         let mut issuer = None;
         loop {
-            let result = self.tries(deadline, retry, path, &message, &mut attempt, issuer.take()).await;
+            let result =
+                self.call_with_retries(deadline, retry, path, &message, &mut attempt, issuer.take()).await;
             match result {
                 Err(error) if self.is_stale(&error) && attempt < TRIES_MAX => {
                     // The retry goes to the endpoint that issues the new token, because the others may not accept it.
                     issuer = self.pick().now_or_never();
                     self.log_in_at(issuer.clone()).await?;
-                    self.pause(attempt).await;
+                    self.back_off(attempt).await;
                 }
                 Ok(response) => {
                     self.check_size("grpc: received", &response, response_max)?;
@@ -426,15 +428,15 @@ impl Client {
     /// Returns whether `error` means that the auth token is missing or outdated, so that logging in again may fix it.
     pub fn is_stale(&self, error: &CallError) -> bool {
         // Authorization may have been turned on since this client asked for a token.
-        let nameless = self.settings.user.is_some() && error.says(Refusal::UserEmpty);
-        let stale = nameless || STALE_TOKEN.iter().any(|refusal| error.says(*refusal));
+        let nameless = self.settings.user.is_some() && error.is_refusal(Refusal::UserEmpty);
+        let stale = nameless || STALE_TOKEN.iter().any(|refusal| error.is_refusal(*refusal));
         // A token that the user gave can't be renewed.
         stale && self.settings.token.is_none()
     }
 
     /// Sends the encoded request until it succeeds, or fails with an error after which a retry is useless or unsafe.
     /// `attempt` counts the failed attempts. The first attempt goes to the endpoint `first`, if given.
-    async fn tries(
+    async fn call_with_retries(
         &self,
         deadline: Option<Instant>,
         retry: Retry,
@@ -458,7 +460,7 @@ impl Client {
 
             // Another endpoint may be a voter.
             let reached_learner =
-                self.pool.reach().endpoints.len() > 1 && error.says(Refusal::NotSupportedForLearner);
+                self.pool.reach().endpoints.len() > 1 && error.is_refusal(Refusal::NotSupportedForLearner);
             let is_redirected =
                 matches!(&error, CallError::Status(status) if status.message() == redirect::TEXT);
             let may_repeat = retry == Retry::Repeatable && error.code() == Code::Unavailable;
@@ -466,13 +468,13 @@ impl Client {
             if !should_retry || *attempt >= TRIES_MAX {
                 return Err(error);
             }
-            self.pause(*attempt).await;
+            self.back_off(*attempt).await;
         }
     }
 
     /// Sleeps for `TRY_PAUSE` after each round of attempts, as etcd's client does. A round has as many attempts as a
     /// majority of the endpoints.
-    async fn pause(&self, attempt: u32) {
+    async fn back_off(&self, attempt: u32) {
         let quorum = majority(self.pool.reach().endpoints.len()) as u32;
         if attempt.is_multiple_of(quorum) {
             tokio::time::sleep(TRY_PAUSE).await;
@@ -502,7 +504,7 @@ impl Client {
             let result = unary::call(picked.channel.clone(), path, request, self.decoded_bytes_max).await;
             result.map_err(|status| {
                 let unsent = is_unsent(&status);
-                FailedAttempt { error: self.failed(&picked, status), unsent }
+                FailedAttempt { error: self.handle_failure(&picked, status), unsent }
             })
         };
         match deadline {
@@ -532,7 +534,7 @@ impl Client {
     }
 }
 
-fn decoded<A: Message + Default>(response: Bytes) -> Result<A, CallError> {
+fn decode_response<A: Message + Default>(response: Bytes) -> Result<A, CallError> {
     A::decode(response).map_err(|error| Status::internal(error.to_string()).into())
 }
 

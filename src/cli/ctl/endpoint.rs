@@ -16,12 +16,12 @@ use super::{
 use crate::wire::etcdserverpb::{self as pb, alarm_request::AlarmAction};
 
 pub async fn status(context: Context) -> Outcome {
-    let cluster = context.flags.on("cluster");
+    let cluster = context.flags.is_on("cluster");
     let session = context.connect().await?;
     let mut results = Vec::new();
     let mut failed = false;
     for endpoint in endpoints(&session, cluster).await? {
-        match status_of(&session, &session.client.only(&endpoint)).await {
+        match status_of(&session, &session.client.for_endpoint(&endpoint)).await {
             Ok(status) => results.push((endpoint, status)),
             Err(error) => {
                 diag!("Failed to get the status of endpoint {endpoint} ({error})");
@@ -34,14 +34,14 @@ pub async fn status(context: Context) -> Outcome {
 }
 
 pub async fn hash_kv(context: Context) -> Outcome {
-    let cluster = context.flags.on("cluster");
+    let cluster = context.flags.is_on("cluster");
     let revision = context.flags.int("rev");
     let session = context.connect().await?;
     let mut results = Vec::new();
     let mut outcome = Ok(());
     for endpoint in endpoints(&session, cluster).await? {
         let timeout = Some(session.settings.command_timeout);
-        let client = session.client.only(&endpoint);
+        let client = session.client.for_endpoint(&endpoint);
         let request = pb::HashKvRequest { revision };
         match client.call(timeout, Retry::Repeatable, request).await {
             Ok(hash) => results.push((endpoint, hash)),
@@ -57,7 +57,7 @@ pub async fn hash_kv(context: Context) -> Outcome {
 
 /// Runs `endpoint health`: checks all endpoints concurrently, and prints the results in the order in which they arrive.
 pub async fn health(context: Context) -> Outcome {
-    let cluster = context.flags.on("cluster");
+    let cluster = context.flags.is_on("cluster");
     let session = if cluster { context.connect().await? } else { context.open().await? };
     let endpoints = endpoints(&session, cluster).await?;
     let mut checks: FuturesUnordered<_> =
@@ -73,7 +73,7 @@ pub async fn health(context: Context) -> Outcome {
 
 /// Checks the health of `endpoint`. An endpoint is healthy if it serves a linearizable read and no alarm is active.
 async fn check(session: &Session, endpoint: String) -> Health {
-    let client = session.client.only(&endpoint).logged_as(Logger::Single);
+    let client = session.client.for_endpoint(&endpoint).with_logger(Logger::Single);
     if let Err(error) = client.log_in().await {
         return Health { endpoint, took: None, error: Some(error.to_string()) };
     }

@@ -66,7 +66,7 @@ pub const WATCH_KEY: &str = "ETCDCTL_WATCH_KEY";
 /// The environment variable that gives `watch` the end of the key range that starts at [`WATCH_KEY`].
 pub const WATCH_RANGE_END: &str = "ETCDCTL_WATCH_RANGE_END";
 
-fn variable(flag: &str) -> String {
+fn variable_name(flag: &str) -> String {
     format!("{PREFIX}{}", flag.to_uppercase().replace('-', "_"))
 }
 
@@ -86,11 +86,11 @@ enum Env {
 
 /// Sets each global flag that was not given from its `ETCDCTL_*` variable, skipping values of the wrong type. Returns
 /// the conflicting and the unknown variables, except for the unknown ones in `ignore`.
-fn apply(flags: &mut Flags, environment: &[(String, String)], ignore: &[&str]) -> Vec<Env> {
+fn apply_environment(flags: &mut Flags, environment: &[(String, String)], ignore: &[&str]) -> Vec<Env> {
     let mut notes = Vec::new();
-    let given: Vec<&str> = flags_with_variables().filter(|name| flags.given(name)).collect();
+    let given: Vec<&str> = flags_with_variables().filter(|name| flags.is_given(name)).collect();
     for (key, value) in environment.iter().filter(|(key, _)| key.starts_with(PREFIX)) {
-        match flags_with_variables().find(|name| variable(name) == *key) {
+        match flags_with_variables().find(|name| variable_name(name) == *key) {
             Some(name) if given.contains(&name) => notes.push(Env::Conflict(key.clone())),
             Some(name) if !value.is_empty() => {
                 flags.set_from(name, value);
@@ -110,7 +110,7 @@ pub async fn resolve(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Bo
     let environment: Vec<(String, String)> = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
         .collect();
-    for note in apply(flags, &environment, ignore) {
+    for note in apply_environment(flags, &environment, ignore) {
         match note {
             Env::Conflict(key) => {
                 log::fatal_conflict(&key);
@@ -119,7 +119,7 @@ pub async fn resolve(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Bo
             Env::Unknown(pair) => log::unknown_variable(&pair),
         }
     }
-    if flags.on("debug") {
+    if flags.is_on("debug") {
         diag!("{}", debug_text(flags).trim_end());
     }
 
@@ -129,7 +129,7 @@ pub async fn resolve(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Bo
 
     let domain = flags.text("discovery-srv");
     let suffix = flags.text("discovery-srv-name");
-    let discovered = endpoints::discover(domain, suffix, flags.on("insecure-discovery")).await;
+    let discovered = endpoints::discover(domain, suffix, flags.is_on("insecure-discovery")).await;
     let mut endpoints = discovered.map_err(|error| Failure::new(Exit::Error, error))?;
     if endpoints.is_empty() {
         endpoints = flags.list("endpoints");
@@ -158,7 +158,7 @@ pub async fn resolve(flags: &mut Flags, ignore: &[&str]) -> Result<(Settings, Bo
         user,
         token,
     };
-    Ok((settings, output::printer(format, flags.on("hex"))))
+    Ok((settings, output::printer(format, flags.is_on("hex"))))
 }
 
 /// Returns `--auth-jwt-token` as a header value, or `None` if the flag is empty.
@@ -188,21 +188,21 @@ const UNLIMITED: Duration = Duration::from_secs(u32::MAX as u64);
 /// without a scheme use TLS.
 fn security(flags: &Flags) -> Result<Security, Failure> {
     let names = ["cert", "key", "cacert"];
-    if let Some(name) = names.into_iter().find(|name| flags.given(name) && flags.text(name).is_empty()) {
+    if let Some(name) = names.into_iter().find(|name| flags.is_given(name) && flags.text(name).is_empty()) {
         return Err(Failure::args(format!("empty string is passed to --{name} option")));
     }
     let [cert, key, trusted_ca] = names.map(|name| flags.text(name).to_owned());
     // Members found by SRV discovery must have certificates for that domain, unless discovery is insecure.
-    let server_name = if flags.on("insecure-discovery") { "" } else { flags.text("discovery-srv") };
+    let server_name = if flags.is_on("insecure-discovery") { "" } else { flags.text("discovery-srv") };
     let files = TlsFiles {
         cert,
         key,
         trusted_ca,
-        trust_any: flags.on("insecure-skip-tls-verify"),
+        trust_any: flags.is_on("insecure-skip-tls-verify"),
         server_name: server_name.into(),
         ..TlsFiles::default()
     };
-    Security::of_files(files, !flags.on("insecure-transport")).map_err(Failure::args)
+    Security::of_files(files, !flags.is_on("insecure-transport")).map_err(Failure::args)
 }
 
 /// Returns the user name and password, or `None` if either is empty. The password is `password` if that is set,
@@ -233,16 +233,16 @@ fn debug_text(flags: &Flags) -> String {
     let mut out = String::new();
     for flag in GLOBAL_FLAGS {
         // etcdctl 3.5 has no `--max-*` flags, so they are printed only if given.
-        if flag.name.starts_with("max-") && !flags.given(flag.name) {
+        if flag.name.starts_with("max-") && !flags.is_given(flag.name) {
             continue;
         }
         let value = match flag.kind {
             Kind::List => format!("[{}]", flags.list(flag.name).join(",")),
             Kind::Duration => go::format_duration(flags.duration(flag.name)),
-            Kind::Bool => flags.on(flag.name).to_string(),
+            Kind::Bool => flags.is_on(flag.name).to_string(),
             Kind::Text | Kind::Int => flags.text(flag.name).to_string(),
         };
-        let _ = writeln!(out, "{}={value}", variable(flag.name));
+        let _ = writeln!(out, "{}={value}", variable_name(flag.name));
     }
     out
 }
@@ -263,7 +263,7 @@ mod tests {
     #[test]
     fn environment_sets_flags_that_were_not_given() {
         let mut flags = flags(&["--hex"]);
-        let notes = apply(
+        let notes = apply_environment(
             &mut flags,
             &env(&[
                 ("ETCDCTL_WRITE_OUT", "json"),
@@ -281,12 +281,16 @@ mod tests {
     #[test]
     fn a_flag_and_its_variable_conflict() {
         let mut flags = flags(&["--endpoints=a:1"]);
-        let notes = apply(&mut flags, &env(&[("ETCDCTL_ENDPOINTS", "b:2"), ("ETCDCTL_NOSUCH", "x")]), &[]);
+        let notes = apply_environment(
+            &mut flags,
+            &env(&[("ETCDCTL_ENDPOINTS", "b:2"), ("ETCDCTL_NOSUCH", "x")]),
+            &[],
+        );
         assert_eq!(
             notes,
             [Env::Conflict("ETCDCTL_ENDPOINTS".into()), Env::Unknown("ETCDCTL_NOSUCH=x".into())]
         );
-        assert_eq!(apply(&mut flags, &env(&[(WATCH_KEY, "k")]), &[WATCH_KEY]), []);
+        assert_eq!(apply_environment(&mut flags, &env(&[(WATCH_KEY, "k")]), &[WATCH_KEY]), []);
     }
 
     #[test]

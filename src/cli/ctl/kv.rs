@@ -32,8 +32,8 @@ const PUT_ARGS: &str = "put command needs 1 argument and input from stdin or 2 a
 
 /// Returns the key and the range end, from the arguments, `--prefix` and `--from-key`.
 fn range_of(flags: &Flags) -> Result<(Bytes, Bytes), Failure> {
-    let prefix = flags.on("prefix");
-    let from_key = flags.on("from-key");
+    let prefix = flags.is_on("prefix");
+    let from_key = flags.is_on("from-key");
     let key = words::bytes(&flags.args[0]);
     if let Some(end) = flags.args.get(1) {
         if prefix || from_key {
@@ -55,7 +55,7 @@ fn range_of(flags: &Flags) -> Result<(Bytes, Bytes), Failure> {
 }
 
 /// Returns `true` for `--consistency=s` (serializable) and `false` for `--consistency=l` (linearizable).
-pub fn serializable(flags: &Flags) -> Result<bool, Failure> {
+pub fn is_serializable(flags: &Flags) -> Result<bool, Failure> {
     match flags.text("consistency") {
         "l" => Ok(false),
         "s" => Ok(true),
@@ -73,16 +73,16 @@ pub fn range_request(flags: &Flags) -> Result<pb::RangeRequest, Failure> {
             "get command needs one argument as key and an optional argument as range_end",
         ));
     }
-    if flags.on("prefix") && flags.on("from-key") {
+    if flags.is_on("prefix") && flags.is_on("from-key") {
         return Err(Failure::args(ONE_OF));
     }
-    if flags.on("keys-only") && flags.on("count-only") {
+    if flags.is_on("keys-only") && flags.is_on("count-only") {
         return Err(Failure::args(
             "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
         ));
     }
 
-    let serializable = serializable(flags)?;
+    let serializable = is_serializable(flags)?;
     let (key, range_end) = range_of(flags)?;
     let order = match flags.text("order").to_uppercase().as_str() {
         "" => SortOrder::None,
@@ -110,8 +110,8 @@ pub fn range_request(flags: &Flags) -> Result<pb::RangeRequest, Failure> {
         sort_order: order as i32,
         sort_target: target as i32,
         serializable,
-        keys_only: flags.on("keys-only"),
-        count_only: flags.on("count-only"),
+        keys_only: flags.is_on("keys-only"),
+        count_only: flags.is_on("count-only"),
         min_mod_revision: flags.int("min-mod-rev"),
         max_mod_revision: flags.int("max-mod-rev"),
         min_create_revision: flags.int("min-create-rev"),
@@ -122,8 +122,8 @@ pub fn range_request(flags: &Flags) -> Result<pb::RangeRequest, Failure> {
 /// Builds the Put request from the flags and arguments of a `put` command. Reads the value from `stdin` if it is not an
 /// argument.
 pub fn put_request(flags: &Flags, stdin: Stdin<'_>) -> Result<pb::PutRequest, Failure> {
-    let ignore_value = flags.on("ignore-value");
-    let ignore_lease = flags.on("ignore-lease");
+    let ignore_value = flags.is_on("ignore-value");
+    let ignore_lease = flags.is_on("ignore-lease");
     let Some(key) = flags.args.first() else { return Err(Failure::args(PUT_ARGS)) };
     if ignore_value && flags.args.len() > 1 {
         return Err(Failure::args("put command needs only 1 argument when 'ignore-value' is set"));
@@ -147,7 +147,7 @@ pub fn put_request(flags: &Flags, stdin: Stdin<'_>) -> Result<pb::PutRequest, Fa
         key: words::bytes(key),
         value,
         lease,
-        prev_kv: flags.on("prev-kv"),
+        prev_kv: flags.is_on("prev-kv"),
         ignore_value,
         ignore_lease,
     })
@@ -156,7 +156,7 @@ pub fn put_request(flags: &Flags, stdin: Stdin<'_>) -> Result<pb::PutRequest, Fa
 /// Builds the DeleteRange request from the flags and arguments of a `del` command.
 pub fn delete_request(flags: &Flags) -> Result<pb::DeleteRangeRequest, Failure> {
     let (key, range_end) = changed_range(flags, "del")?;
-    Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: flags.on("prev-kv") })
+    Ok(pb::DeleteRangeRequest { key, range_end, prev_kv: flags.is_on("prev-kv") })
 }
 
 /// Returns the key and range end for a command that modifies keys, such as `del`. Unlike `get`, it rejects extra
@@ -167,7 +167,7 @@ pub fn changed_range(flags: &Flags, command: &str) -> Result<(Bytes, Bytes), Fai
             "{command} command needs one argument as key and an optional argument as range_end"
         )));
     }
-    if flags.on("prefix") && flags.on("from-key") {
+    if flags.is_on("prefix") && flags.is_on("from-key") {
         return Err(Failure::args(ONE_OF));
     }
     range_of(flags)
@@ -176,8 +176,8 @@ pub fn changed_range(flags: &Flags, command: &str) -> Result<(Bytes, Bytes), Fai
 pub async fn get(context: Context) -> Outcome {
     let request = range_request(&context.flags)?;
     let count_only = request.count_only;
-    let value_only = context.flags.on("print-value-only");
-    let stream = context.flags.on("stream");
+    let value_only = context.flags.is_on("print-value-only");
+    let stream = context.flags.is_on("stream");
     let session = context.connect().await?;
     let response = if stream {
         let timeout = session.settings.command_timeout;
@@ -232,7 +232,7 @@ pub async fn compaction(context: Context) -> Outcome {
         return Err(Failure::args("compaction command needs 1 argument"));
     };
     let revision = go::parse_int(revision, 10).map_err(|why| Failure::new(Exit::Error, why))?;
-    let request = pb::CompactionRequest { revision, physical: context.flags.on("physical") };
+    let request = pb::CompactionRequest { revision, physical: context.flags.is_on("physical") };
     let session = context.connect().await?;
     session.call(Retry::Once, request).await?;
     super::emit(format!("compacted revision {revision}\n").into())

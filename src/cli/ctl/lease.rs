@@ -25,16 +25,16 @@ const FIRST_RENEWAL: Duration = Duration::from_secs(6);
 /// The pause before a failed stream or request is retried, in `lease keep-alive`, `lock` and `elect`.
 pub(super) const REOPEN_PAUSE: Duration = Duration::from_millis(500);
 
-fn lease_id(text: &str) -> Result<i64, Failure> {
+fn parse_lease_id(text: &str) -> Result<i64, Failure> {
     go::parse_int(text, 16)
         .map_err(|why| Failure::args(format!("bad lease ID arg ({why}), expecting ID in Hex")))
 }
 
 /// Parses the command's only argument as a hexadecimal lease id. Fails with the message `missing` unless there is
 /// exactly one argument.
-fn only_id(context: &Context, missing: &str) -> Result<i64, Failure> {
+fn parse_id_argument(context: &Context, missing: &str) -> Result<i64, Failure> {
     match context.flags.args.as_slice() {
-        [id] => lease_id(id),
+        [id] => parse_lease_id(id),
         _ => Err(Failure::args(missing)),
     }
 }
@@ -59,7 +59,7 @@ pub async fn grant(context: Context) -> Outcome {
 }
 
 pub async fn revoke(context: Context) -> Outcome {
-    let id = only_id(&context, "lease revoke command needs 1 argument")?;
+    let id = parse_id_argument(&context, "lease revoke command needs 1 argument")?;
     let session = context.connect().await?;
     let response = session
         .call(Retry::Repeatable, pb::LeaseRevokeRequest { id })
@@ -69,8 +69,8 @@ pub async fn revoke(context: Context) -> Outcome {
 }
 
 pub async fn time_to_live(context: Context) -> Outcome {
-    let id = only_id(&context, "lease timetolive command needs lease ID as argument")?;
-    let keys = context.flags.on("keys");
+    let id = parse_id_argument(&context, "lease timetolive command needs lease ID as argument")?;
+    let keys = context.flags.is_on("keys");
     let session = context.connect().await?;
     let response = session
         .client
@@ -91,8 +91,8 @@ pub async fn list(context: Context) -> Outcome {
 }
 
 pub async fn keep_alive(context: Context) -> Outcome {
-    let id = only_id(&context, "lease keep-alive command needs lease ID as argument")?;
-    let once = context.flags.on("once");
+    let id = parse_id_argument(&context, "lease keep-alive command needs lease ID as argument")?;
+    let once = context.flags.is_on("once");
     let session = context.connect().await?;
     if once {
         let renewal = renew_once(&session.client, id).await.map_err(bad_connection)?;
@@ -123,7 +123,7 @@ async fn renew_at(client: &Client, picked: Picked, id: i64) -> Result<Renewal, C
             Ok(stream) => stream.into_inner().message().await,
             Err(status) => Err(status),
         };
-    match result.map_err(|status| client.failed(&picked, status))? {
+    match result.map_err(|status| client.handle_failure(&picked, status))? {
         Some(response) if response.ttl > 0 => Ok(Renewal { sent_at, response }),
         Some(_) => Err(Status::from(Refusal::LeaseNotFound).into()),
         None => Err(Status::unavailable("the stream ended without a response").into()),

@@ -13,7 +13,7 @@ use crate::{
     wire::etcdserverpb::{self as pb, alarm_request::AlarmAction, downgrade_request::DowngradeAction},
 };
 
-fn no_args(context: &Context, command: &str) -> Outcome {
+fn require_no_args(context: &Context, command: &str) -> Outcome {
     match context.flags.args.as_slice() {
         [] => Ok(()),
         _ => Err(Failure::args(format!("alarm {command} command accepts no arguments"))),
@@ -21,7 +21,7 @@ fn no_args(context: &Context, command: &str) -> Outcome {
 }
 
 pub async fn alarm_list(context: Context) -> Outcome {
-    no_args(&context, "list")?;
+    require_no_args(&context, "list")?;
     let session = context.connect().await?;
     let any = pb::AlarmMember::default();
     let response = alarm(&session, &session.client, AlarmAction::Get, any).await?;
@@ -30,7 +30,7 @@ pub async fn alarm_list(context: Context) -> Outcome {
 
 /// Runs `alarm disarm`, which lists the active alarms and deactivates them one by one.
 pub async fn alarm_disarm(context: Context) -> Outcome {
-    no_args(&context, "disarm")?;
+    require_no_args(&context, "disarm")?;
     let session = context.connect().await?;
     let any = pb::AlarmMember::default();
     let listed = alarm(&session, &session.client, AlarmAction::Get, any).await?;
@@ -48,11 +48,11 @@ pub async fn defrag(context: Context) -> Outcome {
         let text = "--data-dir is not supported: a stopped member's directory needs no defragmentation";
         return Err(Failure::new(Exit::BadFeature, text));
     }
-    let cluster = context.flags.on("cluster");
+    let cluster = context.flags.is_on("cluster");
     let session = context.connect().await?;
     let mut failed = false;
     for endpoint in requests::endpoints(&session, cluster).await? {
-        let client = session.client.only(&endpoint);
+        let client = session.client.for_endpoint(&endpoint);
         let timeout = Some(session.settings.command_timeout);
         match client.call(timeout, Retry::Once, pb::DefragmentRequest {}).await {
             Ok(_) => super::emit(format!("Finished defragmenting etcd member[{endpoint}]\n").into())?,
@@ -74,7 +74,7 @@ pub async fn move_leader(context: Context) -> Outcome {
     let target_id = go::parse_uint(target, 16).map_err(Failure::args)?;
     let session = context.connect().await?;
     for endpoint in &session.settings.endpoints {
-        let client = session.client.only(endpoint);
+        let client = session.client.for_endpoint(endpoint);
         let status = requests::status_of(&session, &client).await?;
         let id = status.header.as_ref().map_or(0, |header| header.member_id);
         if id != status.leader {

@@ -5,13 +5,13 @@ use super::{
     Context,
     client::Retry,
     fail::{Exit, Failure, Outcome},
-    kv::serializable,
+    kv::is_serializable,
     output::{Format, Reply},
 };
 use crate::{go, membership::urls::Url, wire::etcdserverpb as pb};
 
 /// Parses the command's only argument as a hexadecimal member id.
-fn member_id(context: &Context) -> Result<u64, Failure> {
+fn parse_id_argument(context: &Context) -> Result<u64, Failure> {
     match context.flags.args.as_slice() {
         [id] => go::parse_uint(id, 16)
             .map_err(|why| Failure::args(format!("bad member ID arg ({why}), expecting ID in Hex"))),
@@ -21,7 +21,7 @@ fn member_id(context: &Context) -> Result<u64, Failure> {
 
 /// Validates a comma-separated list of peer URLs as etcd does, and returns the URLs as written, without normalizing
 /// them.
-fn peer_urls(text: &str) -> Result<Vec<String>, Failure> {
+fn parse_peer_urls(text: &str) -> Result<Vec<String>, Failure> {
     Url::parse_list(text).map_err(|why| Failure::new(Exit::Error, why.to_string()))?;
     Ok(text.split(',').map(str::to_owned).collect())
 }
@@ -36,9 +36,9 @@ pub async fn add(context: Context) -> Outcome {
     if given.is_empty() {
         return Err(Failure::args("member peer urls not provided"));
     }
-    let is_learner = context.flags.on("learner");
+    let is_learner = context.flags.is_on("learner");
     let session = context.connect().await?;
-    let request = pb::MemberAddRequest { peer_ur_ls: peer_urls(&given)?, is_learner };
+    let request = pb::MemberAddRequest { peer_ur_ls: parse_peer_urls(&given)?, is_learner };
     let response = session.call(Retry::Once, request).await?;
     let id = response.member.as_ref().map_or(0, |member| member.id);
     let mut members = response.members.clone();
@@ -70,33 +70,33 @@ fn startup_env(name: &str, id: u64, members: &[pb::Member], urls: &str) -> Strin
 }
 
 pub async fn remove(context: Context) -> Outcome {
-    let id = member_id(&context)?;
+    let id = parse_id_argument(&context)?;
     let session = context.connect().await?;
     let response = session.call(Retry::Once, pb::MemberRemoveRequest { id }).await?;
     session.print(&Reply::MemberRemove(id, response))
 }
 
 pub async fn update(context: Context) -> Outcome {
-    let id = member_id(&context)?;
+    let id = parse_id_argument(&context)?;
     let given = context.flags.text("peer-urls").to_string();
     if given.is_empty() {
         return Err(Failure::args("member peer urls not provided"));
     }
     let session = context.connect().await?;
-    let request = pb::MemberUpdateRequest { id, peer_ur_ls: peer_urls(&given)? };
+    let request = pb::MemberUpdateRequest { id, peer_ur_ls: parse_peer_urls(&given)? };
     let response = session.call(Retry::Once, request).await?;
     session.print(&Reply::MemberUpdate(id, response))
 }
 
 pub async fn promote(context: Context) -> Outcome {
-    let id = member_id(&context)?;
+    let id = parse_id_argument(&context)?;
     let session = context.connect().await?;
     let response = session.call(Retry::Once, pb::MemberPromoteRequest { id }).await?;
     session.print(&Reply::MemberPromote(id, response))
 }
 
 pub async fn list(context: Context) -> Outcome {
-    let linearizable = !serializable(&context.flags)?;
+    let linearizable = !is_serializable(&context.flags)?;
     let session = context.connect().await?;
     let response = session.member_list(linearizable).await?;
     session.print(&Reply::MemberList(response))
@@ -114,9 +114,12 @@ mod tests {
             ("http://host", "URL address does not have the form \"host:port\": http://host"),
             ("http://host:1/path", "URL must not contain a path: http://host:1/path"),
         ] {
-            assert_eq!(peer_urls(url), Err(Failure::new(Exit::Error, why)), "{url}");
+            assert_eq!(parse_peer_urls(url), Err(Failure::new(Exit::Error, why)), "{url}");
         }
-        assert_eq!(peer_urls("http://b:2,HTTP://a:1"), Ok(vec!["http://b:2".into(), "HTTP://a:1".into()]));
+        assert_eq!(
+            parse_peer_urls("http://b:2,HTTP://a:1"),
+            Ok(vec!["http://b:2".into(), "HTTP://a:1".into()])
+        );
     }
 
     #[test]

@@ -64,19 +64,19 @@ pub async fn make_mirror(context: Context) -> Outcome {
         return Err(Failure::args("make-mirror takes one destination argument"));
     };
     let flags = &context.flags;
-    if flags.on("no-dest-prefix") && !flags.text("dest-prefix").is_empty() {
+    if flags.is_on("no-dest-prefix") && !flags.text("dest-prefix").is_empty() {
         let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
         return Err(Failure::args(text));
     }
 
     let prefix = words::bytes(flags.text("prefix"));
     let mut destination_prefix = words::bytes(flags.text("dest-prefix"));
-    if destination_prefix.is_empty() && !flags.on("no-dest-prefix") {
+    if destination_prefix.is_empty() && !flags.is_on("no-dest-prefix") {
         destination_prefix = prefix.clone();
     }
     let files = ["dest-cert", "dest-key", "dest-cacert"].map(|name| flags.text(name));
     let security =
-        Security::new(files, false, !flags.on("dest-insecure-transport")).map_err(Failure::args)?;
+        Security::new(files, false, !flags.is_on("dest-insecure-transport")).map_err(Failure::args)?;
     let user = globals::user(flags.text("dest-user"), flags.text("dest-password"), || {
         prompt::password("Destination Password: ")
     })?;
@@ -178,7 +178,7 @@ impl Mirror {
         request.metadata_mut().insert("hasleader", AsciiMetadataValue::from_static("true"));
         let mut client = WatchClient::new(picked.channel.clone()).max_decoding_message_size(usize::MAX);
         let Ok(stream) = client.watch(request).await else {
-            self.source.client.broken(&picked);
+            self.source.client.mark_broken(&picked);
             return Ok(());
         };
 
@@ -191,7 +191,7 @@ impl Mirror {
             }
             self.copy_events(response).await?;
         }
-        self.source.client.broken(&picked);
+        self.source.client.mark_broken(&picked);
         Ok(())
     }
 

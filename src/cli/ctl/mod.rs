@@ -79,7 +79,7 @@ pub fn main(line: &[String]) -> i32 {
             Err(Failure::silent(Exit::Error))
         }
     };
-    fail::code(outcome)
+    fail::exit_code(outcome)
 }
 
 fn run(line: &[String]) -> Outcome {
@@ -109,13 +109,13 @@ fn run(line: &[String]) -> Outcome {
         Some(Action::Completion) => completion::print(tree::PROGRAM.root, &flags),
         Some(Action::SnapshotStatus) => snapshot::status(&flags),
         Some(Action::SnapshotRestore) => snapshot::restore(&flags),
-        Some(action) => fail::block_on(act(action, Context { flags })),
+        Some(action) => fail::block_on(dispatch(action, Context { flags })),
     }
 }
 
 /// Returns the future that runs the command `action`. Each command's future is boxed; otherwise the compiler would
 /// merge them all into one huge function.
-fn act(action: Action, context: Context) -> Pin<Box<dyn Future<Output = Outcome>>> {
+fn dispatch(action: Action, context: Context) -> Pin<Box<dyn Future<Output = Outcome>>> {
     match action {
         Action::Get => Box::pin(kv::get(context)),
         Action::Put => Box::pin(kv::put(context)),

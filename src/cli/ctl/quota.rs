@@ -80,7 +80,7 @@ impl LimitChange {
         parse: fn(&str) -> Option<u64>,
         example: &str,
     ) -> Result<Self, Failure> {
-        if !context.flags.given(flag) {
+        if !context.flags.is_given(flag) {
             return Ok(Self::Keep);
         }
         let text = context.flags.text(flag);

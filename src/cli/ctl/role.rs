@@ -24,7 +24,7 @@ const OPEN: &[u8] = b"\0";
 
 /// Returns the command's only argument, a role or user name. Fails with the message `missing` unless there is exactly
 /// one argument.
-pub fn only(context: &Context, missing: &str) -> Result<String, Failure> {
+pub fn single_argument(context: &Context, missing: &str) -> Result<String, Failure> {
     match context.flags.args.as_slice() {
         [name] => words::utf8(name).map_err(Failure::args),
         _ => Err(Failure::args(missing)),
@@ -32,7 +32,7 @@ pub fn only(context: &Context, missing: &str) -> Result<String, Failure> {
 }
 
 pub async fn add(context: Context) -> Outcome {
-    let name = only(&context, "role add command requires role name as its argument")?;
+    let name = single_argument(&context, "role add command requires role name as its argument")?;
     let session = context.connect().await?;
     let text = format!("Role {name} created");
     let response = session.client.call(None, Retry::Once, pb::AuthRoleAddRequest { name }).await?;
@@ -40,7 +40,7 @@ pub async fn add(context: Context) -> Outcome {
 }
 
 pub async fn delete(context: Context) -> Outcome {
-    let role = only(&context, "role delete command requires role name as its argument")?;
+    let role = single_argument(&context, "role delete command requires role name as its argument")?;
     let session = context.connect().await?;
     let text = format!("Role {role} deleted");
     let response = session.client.call(None, Retry::Once, pb::AuthRoleDeleteRequest { role }).await?;
@@ -48,7 +48,7 @@ pub async fn delete(context: Context) -> Outcome {
 }
 
 pub async fn get(context: Context) -> Outcome {
-    let role = only(&context, "role get command requires role name as its argument")?;
+    let role = single_argument(&context, "role get command requires role name as its argument")?;
     let session = context.connect().await?;
     show(&session, role).await
 }
@@ -71,8 +71,8 @@ pub async fn list(context: Context) -> Outcome {
 
 /// Returns the key and the range end of a permission. Arguments after an empty key are ignored.
 fn range_of(flags: &Flags, words: &[String]) -> Result<(Bytes, Bytes), Failure> {
-    let prefix = flags.on("prefix");
-    let from_key = flags.on("from-key");
+    let prefix = flags.is_on("prefix");
+    let from_key = flags.is_on("from-key");
     let key = words::bytes(&words[0]);
     if !key.is_empty()
         && let Some(end) = words.get(1)

@@ -46,7 +46,7 @@ pub async fn save(context: Context) -> Outcome {
         return Err(Failure::args("snapshot save expects one argument"));
     };
     let path = path.clone();
-    let has_timeout = context.flags.given("command-timeout");
+    let has_timeout = context.flags.is_given("command-timeout");
     let key = backup_key::public_key(&context.flags)?;
     backup_key::check_is_no_key_file(Path::new(&path), &context.flags)?;
     if path == "-" && std::io::stdout().is_terminal() {
@@ -56,7 +56,7 @@ pub async fn save(context: Context) -> Outcome {
     let session = context.connect().await?;
     let [endpoint] = session.settings.endpoints.as_slice() else {
         let endpoints = session.settings.endpoints.join(" ");
-        return Err(failed(format!(
+        return Err(save_failure(format!(
             "snapshot must be requested to one selected node, not multiple [{endpoints}]"
         )));
     };
@@ -69,16 +69,16 @@ pub async fn save(context: Context) -> Outcome {
         tokio::time::timeout(limit, fetched).await.unwrap_or_else(|_| Err(CallError::Deadline.to_string()))
     };
     if path == "-" {
-        return download(Output::Stdout).await.map_err(failed);
+        return download(Output::Stdout).await.map_err(save_failure);
     }
 
     let target = OsDisk
         .path_for_new_file(Path::new(&path))
-        .map_err(|error| failed(format!("could not open {path} ({})", go::io_text(&error))))?;
+        .map_err(|error| save_failure(format!("could not open {path} ({})", go::io_text(&error))))?;
     let part = format!("{}.part", target.display());
-    let file = OsDisk
-        .open(Path::new(&part), OpenMode::Truncate)
-        .map_err(|error| failed(format!("could not open {part} (open {part}: {})", go::io_text(&error))))?;
+    let file = OsDisk.open(Path::new(&part), OpenMode::Truncate).map_err(|error| {
+        save_failure(format!("could not open {part} (open {part}: {})", go::io_text(&error)))
+    })?;
     log::info(None, "created temporary db file", &[("path", &part)]);
 
     let fetched = download(Output::File { file, offset: 0 }).await;
@@ -86,14 +86,14 @@ pub async fn save(context: Context) -> Outcome {
     if let Err(text) = saved {
         // If this fails, the file stays, but its `.part` suffix marks it as incomplete.
         let _ = OsDisk.remove_file(Path::new(&part));
-        return Err(failed(text));
+        return Err(save_failure(text));
     }
     log::info(None, "saved", &[("path", &path)]);
     emit(format!("Snapshot saved at {path}\n").into())
 }
 
 /// Returns the failure of a snapshot that could not be saved.
-fn failed(text: String) -> Failure {
+fn save_failure(text: String) -> Failure {
     Failure::new(Exit::Interrupted, text)
 }
 
@@ -108,7 +108,7 @@ fn rename_durably(part: &str, target: &Path, path: &str) -> Result<(), String> {
 }
 
 /// Logs that the snapshot stream failed with `status`, and returns the text of the error.
-fn call_failed(status: tonic::Status) -> String {
+fn log_stream_failure(status: tonic::Status) -> String {
     let text = CallError::from(status).to_string();
     log::warn(Some("client"), "failed to receive from snapshot stream; closing", &[("error", &text)]);
     text
@@ -132,10 +132,11 @@ async fn fetch(session: &Session, endpoint: &str, mut writer: SnapshotWriter) ->
     });
     let step = meter.step("saving the snapshot", 0);
     let request = session.client.request(pb::SnapshotRequest {});
-    let response = MaintenanceClient::new(picked.channel).snapshot(request).await.map_err(call_failed)?;
+    let response =
+        MaintenanceClient::new(picked.channel).snapshot(request).await.map_err(log_stream_failure)?;
     let mut stream = response.into_inner();
     let mut size = 0;
-    while let Some(message) = stream.message().await.map_err(call_failed)? {
+    while let Some(message) = stream.message().await.map_err(log_stream_failure)? {
         size += message.blob.len() as u64;
         writer.write(message.blob)?;
         meter.set(size, size + message.remaining_bytes);

@@ -10,7 +10,7 @@ const HTTP_ERROR: &str = "unexpected HTTP status code received from server";
 
 /// Returns `status` with the code that grpc-go would use, if it was caused by a proxy's HTTP error page or by a stream
 /// closed without trailers. The code determines whether the call is retried. Other statuses are unchanged.
-pub fn classified(status: Status) -> Status {
+pub fn with_grpc_go_code(status: Status) -> Status {
     if status.code() == Code::Unknown && status.message().contains("missing grpc-status trailer") {
         return Status::unavailable("the stream was closed without a status");
     }
@@ -47,7 +47,7 @@ mod tests {
             ("200 OK", Code::Internal),
         ] {
             let text = format!("invalid compression flag: 60 while receiving response with status: {http}");
-            assert_eq!(classified(Status::internal(text)).code(), code, "{http}");
+            assert_eq!(with_grpc_go_code(Status::internal(text)).code(), code, "{http}");
         }
     }
 }

@@ -39,7 +39,7 @@ pub async fn txn(context: Context) -> Outcome {
     if !context.flags.args.is_empty() {
         return Err(Failure::args("txn command does not accept argument"));
     }
-    let request = read(&mut std::io::stdin().lock(), context.flags.on("interactive"))?;
+    let request = read(&mut std::io::stdin().lock(), context.flags.is_on("interactive"))?;
     let session = context.connect().await?;
     let response = session.client.call(None, Retry::Once, request).await?;
     session.print(&Reply::Txn(response))
@@ -50,16 +50,19 @@ pub async fn txn(context: Context) -> Outcome {
 fn read(input: &mut dyn BufRead, prompt: bool) -> Result<pb::TxnRequest, Failure> {
     let print_heading = |text: &str| if prompt { super::emit(format!("{text}:\n").into()) } else { Ok(()) };
     print_heading("compares")?;
-    let compare = block(input, parse_compare)?;
+    let compare = read_block(input, parse_compare)?;
     print_heading("success requests (get, put, del)")?;
-    let success = block(input, parse_op)?;
+    let success = read_block(input, parse_op)?;
     print_heading("failure requests (get, put, del)")?;
-    let failure = block(input, parse_op)?;
+    let failure = read_block(input, parse_op)?;
     Ok(pb::TxnRequest { compare, success, failure })
 }
 
 /// Reads lines from `input` up to the next empty line, and parses each with `parse`. Fails if the input ends first.
-fn block<T>(input: &mut dyn BufRead, parse: impl Fn(&str) -> Result<T, Failure>) -> Result<Vec<T>, Failure> {
+fn read_block<T>(
+    input: &mut dyn BufRead,
+    parse: impl Fn(&str) -> Result<T, Failure>,
+) -> Result<Vec<T>, Failure> {
     let mut items = Vec::new();
     loop {
         let mut line = Vec::new();
@@ -81,20 +84,20 @@ fn block<T>(input: &mut dyn BufRead, parse: impl Fn(&str) -> Result<T, Failure>)
 /// the value or another comparison, which is an error.
 fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
     let Some((target, rest)) = line.split_once('(') else {
-        return Err(bad(format!("malformed comparison: {line}")));
+        return Err(invalid_input(format!("malformed comparison: {line}")));
     };
-    let ComparisonParts { key, op, value } = scan(rest);
+    let ComparisonParts { key, op, value } = parse_comparison_parts(rest);
     let Some((value, rest)) = value else {
         let key = go::quote(&key);
-        return Err(bad(format!("malformed comparison: {line}; got {target}({key}) {op} \"\"")));
+        return Err(invalid_input(format!("malformed comparison: {line}; got {target}({key}) {op} \"\"")));
     };
     if rest.starts_with(char::is_alphanumeric) || rest.contains('"') {
-        return Err(bad(format!("malformed comparison: {line} (text follows the value)")));
+        return Err(invalid_input(format!("malformed comparison: {line} (text follows the value)")));
     }
 
     let number = |base| {
         let text = String::from_utf8_lossy(&value);
-        go::parse_int(&text, base).map_err(|_| bad(format!("invalid txn compare request: {line}")))
+        go::parse_int(&text, base).map_err(|_| invalid_input(format!("invalid txn compare request: {line}")))
     };
     let (target, union) = match target {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
@@ -103,7 +106,7 @@ fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(Bytes::from(value))),
         // Hexadecimal, as `lease grant` prints an id; 0 for no lease.
         "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
-        other => return Err(bad(format!("malformed comparison: {line} (unknown target {other})"))),
+        other => return Err(invalid_input(format!("malformed comparison: {line} (unknown target {other})"))),
     };
     let result = match op {
         "=" => CompareResult::Equal,
@@ -123,7 +126,7 @@ fn parse_compare(line: &str) -> Result<pb::Compare, Failure> {
 }
 
 /// Returns the failure for a line of input that is invalid.
-fn bad(text: String) -> Failure {
+fn invalid_input(text: String) -> Failure {
     Failure::new(Exit::BadInput, text)
 }
 
@@ -137,7 +140,7 @@ struct ComparisonParts<'a> {
 }
 
 /// Parses `"KEY") OP "VALUE"`, the part of a comparison after the opening parenthesis.
-fn scan(text: &str) -> ComparisonParts<'_> {
+fn parse_comparison_parts(text: &str) -> ComparisonParts<'_> {
     let Some((key, rest)) = words::unquote(text.trim_start()) else { return ComparisonParts::default() };
     let Some(rest) = rest.strip_prefix(')').filter(|rest| rest.starts_with(char::is_whitespace)) else {
         return ComparisonParts { key, ..Default::default() };
@@ -149,7 +152,7 @@ fn scan(text: &str) -> ComparisonParts<'_> {
 
 /// Parses one `get`, `put` or `del` operation of a transaction, which has the same syntax as on the command line.
 fn parse_op(line: &str) -> Result<pb::RequestOp, Failure> {
-    let invalid = |kind: &str| bad(format!("invalid txn {kind}: {line}"));
+    let invalid = |kind: &str| invalid_input(format!("invalid txn {kind}: {line}"));
     let mut words = split_words(line.trim_end())?;
     // Trailing non-ASCII white space may belong to the last word, but must not become a separate word, which would be
     // read as a range end.
@@ -182,7 +185,7 @@ fn parse_op(line: &str) -> Result<pb::RequestOp, Failure> {
 
 /// Splits a line at ASCII white space. Quotes keep a word together: `"…"` with Go's escapes, or `'…'`.
 pub fn split_words(line: &str) -> Result<Vec<String>, Failure> {
-    let syntax_error = |why: &str| bad(format!("invalid syntax: {line} ({why})"));
+    let syntax_error = |why: &str| invalid_input(format!("invalid syntax: {line} ({why})"));
     let mut words = Vec::new();
     let mut rest = line.trim_ascii_start();
     while !rest.is_empty() {

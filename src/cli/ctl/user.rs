@@ -7,7 +7,7 @@ use super::{
     fail::{Failure, Outcome},
     output::Reply,
     prompt,
-    role::{self, only},
+    role::{self, single_argument},
 };
 use crate::{
     cli::words,
@@ -20,7 +20,7 @@ use crate::{
 fn new_user(context: &Context, word: &str) -> Result<(String, String), Failure> {
     let flags = &context.flags;
     let given = flags.text("new-user-password");
-    if flags.on("no-password") {
+    if flags.is_on("no-password") {
         return Ok((word.to_owned(), String::new()));
     }
     if !given.is_empty() {
@@ -32,15 +32,15 @@ fn new_user(context: &Context, word: &str) -> Result<(String, String), Failure> 
             Err(Failure::args("empty password after the colon; --no-password adds a user who has none"))
         }
         Some((name, password)) => Ok((name.to_owned(), password.to_owned())),
-        None if flags.on("interactive") => Ok((word.to_owned(), prompt::new_password(word)?)),
+        None if flags.is_on("interactive") => Ok((word.to_owned(), prompt::new_password(word)?)),
         None => Ok((word.to_owned(), prompt::piped_password()?)),
     }
 }
 
 pub async fn add(context: Context) -> Outcome {
-    let word = only(&context, "user add command requires user name as its argument")?;
+    let word = single_argument(&context, "user add command requires user name as its argument")?;
     let (name, password) = new_user(&context, &word)?;
-    let options = Some(UserAddOptions { no_password: context.flags.on("no-password") });
+    let options = Some(UserAddOptions { no_password: context.flags.is_on("no-password") });
     let session = context.connect().await?;
     let request = pb::AuthUserAddRequest { name: name.clone(), password, options, ..Default::default() };
     let response = session.client.call(None, Retry::Once, request).await?;
@@ -48,7 +48,7 @@ pub async fn add(context: Context) -> Outcome {
 }
 
 pub async fn delete(context: Context) -> Outcome {
-    let name = only(&context, "user delete command requires user name as its argument")?;
+    let name = single_argument(&context, "user delete command requires user name as its argument")?;
     let session = context.connect().await?;
     let request = pb::AuthUserDeleteRequest { name: name.clone() };
     let response = session.client.call(None, Retry::Once, request).await?;
@@ -58,8 +58,8 @@ pub async fn delete(context: Context) -> Outcome {
 /// Runs `user get`, which prints a user's roles. With `--detail`, it also fetches and prints the permissions of each
 /// role.
 pub async fn get(context: Context) -> Outcome {
-    let name = only(&context, "user get command requires user name as its argument")?;
-    let detail = context.flags.on("detail");
+    let name = single_argument(&context, "user get command requires user name as its argument")?;
+    let detail = context.flags.is_on("detail");
     let session = context.connect().await?;
     let request = pb::AuthUserGetRequest { name: name.clone() };
     let response = session.client.call(None, Retry::Repeatable, request).await?;
@@ -84,8 +84,8 @@ pub async fn list(context: Context) -> Outcome {
 }
 
 pub async fn passwd(context: Context) -> Outcome {
-    let name = only(&context, "user passwd command requires user name as its argument")?;
-    let password = if context.flags.on("interactive") {
+    let name = single_argument(&context, "user passwd command requires user name as its argument")?;
+    let password = if context.flags.is_on("interactive") {
         prompt::new_password(&name)?
     } else {
         prompt::piped_password()?

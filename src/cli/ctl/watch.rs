@@ -28,7 +28,7 @@ use super::{
     globals::{WATCH_KEY, WATCH_RANGE_END},
     lock::exit_text,
     output::Reply,
-    status::classified,
+    status::with_grpc_go_code,
     tree, txn,
 };
 use crate::{
@@ -69,7 +69,7 @@ struct Watcher {
 
 /// Parses the flags and arguments of a `watch` command. `key` and `range_end` are the values of `ETCDCTL_WATCH_KEY` and
 /// `ETCDCTL_WATCH_RANGE_END`, which are used if the arguments name no key.
-fn spec(flags: &Flags, key: &str, range_end: &str) -> Result<WatchSpec, String> {
+fn parse_watch_spec(flags: &Flags, key: &str, range_end: &str) -> Result<WatchSpec, String> {
     let split = flags.before_dash.unwrap_or(flags.args.len());
     let (words, command) = flags.args.split_at(split);
     if key.is_empty() && !range_end.is_empty() {
@@ -92,7 +92,7 @@ fn spec(flags: &Flags, key: &str, range_end: &str) -> Result<WatchSpec, String> 
         ([_, ..], _) => return Err("bad number of arguments (found conflicting environment key)".into()),
     };
     let key = words::bytes(key);
-    let range_end = match (end, flags.on("prefix")) {
+    let range_end = match (end, flags.is_on("prefix")) {
         (Some(_), true) => return Err("`range_end` and `--prefix` are mutually exclusive".into()),
         (Some(end), false) => words::bytes(end),
         (None, true) => prefix_end(&key),
@@ -103,8 +103,8 @@ fn spec(flags: &Flags, key: &str, range_end: &str) -> Result<WatchSpec, String> 
         key,
         range_end,
         start_revision: flags.int("rev"),
-        progress_notify: flags.on("progress-notify"),
-        prev_kv: flags.on("prev-kv"),
+        progress_notify: flags.is_on("progress-notify"),
+        prev_kv: flags.is_on("prev-kv"),
         ..Default::default()
     };
     Ok(WatchSpec { request, command: command.to_vec() })
@@ -116,15 +116,15 @@ fn variable(name: &str) -> String {
 
 pub async fn watch(context: Context) -> Outcome {
     let ignore = [WATCH_KEY, WATCH_RANGE_END];
-    if context.flags.on("interactive") {
+    if context.flags.is_on("interactive") {
         let session = context.connect_ignoring(&ignore).await?;
-        return interactive(session).await;
+        return run_interactive(session).await;
     }
-    let spec =
-        spec(&context.flags, &variable(WATCH_KEY), &variable(WATCH_RANGE_END)).map_err(Failure::args)?;
+    let spec = parse_watch_spec(&context.flags, &variable(WATCH_KEY), &variable(WATCH_RANGE_END))
+        .map_err(Failure::args)?;
     let session = context.connect_ignoring(&ignore).await?;
     let mut hub = Hub::new(session);
-    hub.watch(spec);
+    hub.add_watch(spec);
     while !hub.watchers.is_empty() {
         hub.step().await?;
     }
@@ -133,7 +133,7 @@ pub async fn watch(context: Context) -> Outcome {
 
 /// Runs `watch --interactive`: executes the commands `watch …` and `progress` from standard input while printing
 /// events. The end of the input is an error, as in etcdctl.
-async fn interactive(session: Session) -> Outcome {
+async fn run_interactive(session: Session) -> Outcome {
     let (sender, mut lines) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut input = BufReader::new(tokio::io::stdin()).split(b'\n');
@@ -157,8 +157,8 @@ async fn interactive(session: Session) -> Outcome {
             return Err(Failure::new(Exit::BadInput, "error reading watch request line: EOF"));
         };
         match read_line(&line)? {
-            Line::Watch(spec) => hub.watch(*spec),
-            Line::Progress => hub.progress(),
+            Line::Watch(spec) => hub.add_watch(*spec),
+            Line::Progress => hub.request_progress(),
             Line::Bad(text) => diag!("Invalid command{text}"),
         }
     }
@@ -188,7 +188,7 @@ fn read_line(line: &str) -> Result<Line, Failure> {
                 Refused::Text(text) => Failure::args(text),
                 Refused::Help => Failure::args("pflag: help requested"),
             })?;
-            Ok(match spec(&flags, &key, &variable(WATCH_RANGE_END)) {
+            Ok(match parse_watch_spec(&flags, &key, &variable(WATCH_RANGE_END)) {
                 Ok(spec) => Line::Watch(Box::new(spec)),
                 Err(why) => Line::Bad(format!(" {line} ({why})")),
             })
@@ -254,7 +254,7 @@ impl Hub {
         Self { session, watchers: Vec::new(), progress_due: false, stream: Stream::Closed }
     }
 
-    fn watch(&mut self, spec: WatchSpec) {
+    fn add_watch(&mut self, spec: WatchSpec) {
         let watcher = Watcher { spec, id: None };
         if let Stream::Open { requests, pending, .. } = &mut self.stream {
             // A closed channel means a broken stream, which `step` opens again.
@@ -264,7 +264,7 @@ impl Hub {
         self.watchers.push(watcher);
     }
 
-    fn progress(&mut self) {
+    fn request_progress(&mut self) {
         match &self.stream {
             // A closed channel means a broken stream, and the progress request is then dropped.
             Stream::Open { requests, .. } => _ = requests.send(progress_request()),
@@ -283,7 +283,7 @@ impl Hub {
                 return Ok(());
             }
         };
-        match result.map_err(classified) {
+        match result.map_err(with_grpc_go_code) {
             Ok(Some(response)) => self.dispatch(response).await,
             Ok(None) => self.reopen().await,
             Err(status) if is_transient(&status) => self.reopen().await,
@@ -320,7 +320,7 @@ impl Hub {
 
     async fn reopen(&mut self) -> Outcome {
         if let Stream::Open { picked, .. } = std::mem::replace(&mut self.stream, Stream::Closed) {
-            self.session.client.broken(&picked);
+            self.session.client.mark_broken(&picked);
         }
         tokio::time::sleep(REOPEN_PAUSE).await;
         Ok(())
@@ -442,7 +442,7 @@ mod tests {
     fn parse_line(line: &str, key: &str, end: &str) -> Result<WatchSpec, String> {
         let words: Vec<String> = line.split_whitespace().map(String::from).collect();
         let known: Vec<_> = tree::find(&["watch".to_string()]).expect("a command").flags().collect();
-        spec(&Flags::parse(known, &words).expect("a good line"), key, end)
+        parse_watch_spec(&Flags::parse(known, &words).expect("a good line"), key, end)
     }
 
     #[test]

@@ -5,8 +5,8 @@ use hyper::Method;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use super::{
-    client::{Error, Request, Response, decode, refusal},
-    errors::bare,
+    client::{Error, Request, Response, decode, decode_error_response},
+    errors::report_bare,
     globals::{self, Session},
     http::canonical_path,
     line::Call,
@@ -77,7 +77,7 @@ impl Change {
 pub async fn switch(call: &Call, enable: bool) -> Outcome {
     let (method, state) = if enable { (Method::PUT, "Enabled") } else { (Method::DELETE, "Disabled") };
     let mut session = without_arguments(call).await?;
-    send(&mut session, &request(method, "enable", "")).await.map_err(bare)?;
+    send(&mut session, &request(method, "enable", "")).await.map_err(report_bare)?;
     emit(format!("Authentication {state}\n").into())
 }
 
@@ -87,14 +87,14 @@ pub async fn user_list(call: &Call) -> Outcome {
         users: Option<Vec<User>>,
     }
     let mut session = without_arguments(call).await?;
-    let Users { users } = get(&mut session, "users", "").await.map_err(bare)?;
+    let Users { users } = get(&mut session, "users", "").await.map_err(report_bare)?;
     let lines: String = users.unwrap_or_default().into_iter().map(|user| user.user + "\n").collect();
     emit(lines.into())
 }
 
 pub async fn user_get(call: &Call) -> Outcome {
     let (mut session, name) = with_name(call, "username").await?;
-    let User { user, roles } = get(&mut session, "users", name).await.map_err(bare)?;
+    let User { user, roles } = get(&mut session, "users", name).await.map_err(report_bare)?;
     let roles: Vec<_> = roles.unwrap_or_default().into_iter().map(|role| role.role).collect();
     // etcdctl prints one more space for each role.
     emit(format!("User: {user}\nRoles: {}{}\n", " ".repeat(roles.len()), roles.join(" ")).into())
@@ -103,22 +103,22 @@ pub async fn user_get(call: &Call) -> Outcome {
 pub async fn user_add(call: &Call) -> Outcome {
     let (mut session, name) = with_name(call, "username").await?;
     let (user, password) = &globals::name_and_password(name, "New password: ")?;
-    let password = &words::utf8(password).map_err(bare)?;
+    let password = &words::utf8(password).map_err(report_bare)?;
     put_user(&mut session, &UserUpdate { user, password, ..UserUpdate::default() }).await?;
     emit(format!("User {user} created\n").into())
 }
 
 pub async fn user_passwd(call: &Call) -> Outcome {
     let (mut session, user) = with_name(call, "username").await?;
-    let password = &globals::password("New password: ")?;
+    let password = &globals::prompt_password("New password: ")?;
     put_user(&mut session, &UserUpdate { user, password, ..UserUpdate::default() }).await?;
     emit("Password updated\n".to_owned().into())
 }
 
 pub async fn user_roles(call: &Call, change: Change) -> Outcome {
-    let roles = call.flags.each("roles");
+    let roles = call.flags.occurrences("roles");
     if roles.is_empty() {
-        return Err(bare("No roles specified; please use `--roles`"));
+        return Err(report_bare("No roles specified; please use `--roles`"));
     }
     let (mut session, user) = with_name(call, "username").await?;
     let (grant, revoke) = change.fields(&roles[..]);
@@ -128,7 +128,7 @@ pub async fn user_roles(call: &Call, change: Change) -> Outcome {
 
 pub async fn user_remove(call: &Call) -> Outcome {
     let (mut session, name) = with_name(call, "username").await?;
-    send(&mut session, &request(Method::DELETE, "users", name)).await.map_err(bare)?;
+    send(&mut session, &request(Method::DELETE, "users", name)).await.map_err(report_bare)?;
     emit(format!("User {name} removed\n").into())
 }
 
@@ -138,14 +138,14 @@ pub async fn role_list(call: &Call) -> Outcome {
         roles: Option<Vec<Role>>,
     }
     let mut session = without_arguments(call).await?;
-    let Roles { roles } = get(&mut session, "roles", "").await.map_err(bare)?;
+    let Roles { roles } = get(&mut session, "roles", "").await.map_err(report_bare)?;
     let lines: String = roles.unwrap_or_default().into_iter().map(|role| role.role + "\n").collect();
     emit(lines.into())
 }
 
 pub async fn role_get(call: &Call) -> Outcome {
     let (mut session, name) = with_name(call, "role name").await?;
-    let Role { role, permissions, .. } = get(&mut session, "roles", name).await.map_err(bare)?;
+    let Role { role, permissions, .. } = get(&mut session, "roles", name).await.map_err(report_bare)?;
     let read = indented_lines(&permissions.kv.read.unwrap_or_default());
     let write = indented_lines(&permissions.kv.write.unwrap_or_default());
     emit(format!("Role: {role}\nKV Read:\n{read}KV Write:\n{write}").into())
@@ -158,10 +158,10 @@ fn indented_lines(paths: &[String]) -> String {
 pub async fn role_add(call: &Call) -> Outcome {
     let (mut session, name) = with_name(call, "role name").await?;
     if get::<Role>(&mut session, "roles", name).await.is_ok() {
-        return Err(bare(format_args!("Role {name} already exists")));
+        return Err(report_bare(format_args!("Role {name} already exists")));
     }
     let role = Role { role: name.into(), ..Role::default() };
-    send(&mut session, &request(Method::PUT, "roles", name).json(&role)).await.map_err(bare)?;
+    send(&mut session, &request(Method::PUT, "roles", name).json(&role)).await.map_err(report_bare)?;
     emit(format!("Role {name} created\n").into())
 }
 
@@ -169,15 +169,15 @@ pub async fn role_paths(call: &Call, change: Change) -> Outcome {
     let (grant, revoke) = change.fields(permissions(call)?);
     let (mut session, name) = with_name(call, "role name").await?;
     // etcdctl reads the role first, so a missing role is reported with the error of that read.
-    get::<Role>(&mut session, "roles", name).await.map_err(bare)?;
+    get::<Role>(&mut session, "roles", name).await.map_err(report_bare)?;
     let update = Role { role: name.into(), grant, revoke, ..Role::default() };
-    send(&mut session, &request(Method::PUT, "roles", name).json(&update)).await.map_err(bare)?;
+    send(&mut session, &request(Method::PUT, "roles", name).json(&update)).await.map_err(report_bare)?;
     emit(format!("Role {name} updated\n").into())
 }
 
 pub async fn role_remove(call: &Call) -> Outcome {
     let (mut session, name) = with_name(call, "role name").await?;
-    send(&mut session, &request(Method::DELETE, "roles", name)).await.map_err(bare)?;
+    send(&mut session, &request(Method::DELETE, "roles", name)).await.map_err(report_bare)?;
     emit(format!("Role {name} removed\n").into())
 }
 
@@ -185,18 +185,21 @@ pub async fn role_remove(call: &Call) -> Outcome {
 fn permissions(call: &Call) -> Result<Permissions, Failure> {
     let path = call.flags.text("path");
     if path.is_empty() {
-        return Err(bare("No path specified; please use `--path`"));
+        return Err(report_bare("No path specified; please use `--path`"));
     }
     if canonical_path(path) != path {
-        return Err(bare(format_args!("Not canonical path; please use `--path={}`", canonical_path(path))));
+        return Err(report_bare(format_args!(
+            "Not canonical path; please use `--path={}`",
+            canonical_path(path)
+        )));
     }
-    let (read, write) = match ["read", "write", "readwrite"].map(|name| call.flags.on(name)) {
+    let (read, write) = match ["read", "write", "readwrite"].map(|name| call.flags.is_on(name)) {
         [true, false, false] => (true, false),
         [false, true, false] => (false, true),
         [false, false, true] => (true, true),
-        _ => return Err(bare("Please specify exactly one of --read, --write or --readwrite")),
+        _ => return Err(report_bare("Please specify exactly one of --read, --write or --readwrite")),
     };
-    let path = words::utf8(path).map_err(bare)?;
+    let path = words::utf8(path).map_err(report_bare)?;
     let mut paths = Paths::default();
     if read {
         paths.read = Some(vec![path.clone()]);
@@ -209,7 +212,7 @@ fn permissions(call: &Call) -> Result<Permissions, Failure> {
 
 async fn without_arguments(call: &Call) -> Result<Session, Failure> {
     if !call.flags.args.is_empty() {
-        return Err(bare("No arguments accepted"));
+        return Err(report_bare("No arguments accepted"));
     }
     connect(call).await
 }
@@ -217,7 +220,9 @@ async fn without_arguments(call: &Call) -> Result<Session, Failure> {
 /// Connects for a command that takes exactly one argument, and returns the session and that argument. `what` describes
 /// the argument in the error message, such as "username".
 async fn with_name<'a>(call: &'a Call, what: &str) -> Result<(Session, &'a str), Failure> {
-    let [name] = &call.flags.args[..] else { return Err(bare(format_args!("Please provide a {what}"))) };
+    let [name] = &call.flags.args[..] else {
+        return Err(report_bare(format_args!("Please provide a {what}")));
+    };
     Ok((connect(call).await?, name))
 }
 
@@ -234,7 +239,7 @@ fn request(method: Method, collection: &str, name: &str) -> Request {
 
 async fn put_user(session: &mut Session, update: &UserUpdate<'_>) -> Outcome {
     let put = request(Method::PUT, "users", update.user).json(update);
-    send(session, &put).await.map_err(bare)?;
+    send(session, &put).await.map_err(report_bare)?;
     Ok(())
 }
 
@@ -245,5 +250,5 @@ async fn get<T: DeserializeOwned>(session: &mut Session, collection: &str, name:
 
 async fn send(session: &mut Session, request: &Request) -> Result<Response, Error> {
     let response = session.send(request).await?;
-    if response.status().is_success() { Ok(response) } else { Err(refusal(&response)) }
+    if response.status().is_success() { Ok(response) } else { Err(decode_error_response(&response)) }
 }

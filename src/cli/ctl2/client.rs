@@ -20,7 +20,7 @@ const REDIRECTS_MAX: usize = 10;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// All endpoints failed.
-    #[error("client: etcd cluster is unavailable or misconfigured{}", numbered("; ", .0))]
+    #[error("client: etcd cluster is unavailable or misconfigured{}", format_numbered_errors("; ", .0))]
     Cluster(Vec<http::Error>),
     /// The request failed on one endpoint, and was not retried because it must not be sent twice.
     #[error(transparent)]
@@ -41,7 +41,7 @@ pub enum Error {
 }
 
 /// Formats the errors of the endpoints as lines of the form `error #N: …`, each preceded by `prefix`.
-pub fn numbered(prefix: &str, errors: &[http::Error]) -> String {
+pub fn format_numbered_errors(prefix: &str, errors: &[http::Error]) -> String {
     errors.iter().enumerate().map(|(at, error)| format!("{prefix}error #{at}: {error}\n")).collect()
 }
 
@@ -87,7 +87,7 @@ pub fn decode<T: DeserializeOwned>(response: &Response) -> Result<T, Error> {
 
 /// Converts an error response of the v2 API for members, users or roles into an `Error`. Falls back to the HTTP status
 /// if the body has no message.
-pub fn refusal(response: &Response) -> Error {
+pub fn decode_error_response(response: &Response) -> Error {
     #[derive(Deserialize)]
     struct Refusal {
         message: String,
@@ -115,13 +115,13 @@ pub struct Client {
     options: Options,
     endpoints: Vec<Endpoint>,
     /// The index in `endpoints` of the endpoint that the next request tries first.
-    pinned: Cell<usize>,
+    preferred_endpoint: Cell<usize>,
 }
 
 impl Client {
     pub fn new(mut endpoints: Vec<Endpoint>, options: Options) -> Self {
         endpoints.shuffle(&mut rand::rng());
-        Self { options, endpoints, pinned: Cell::new(0) }
+        Self { options, endpoints, preferred_endpoint: Cell::new(0) }
     }
 
     /// Returns a client with the same options for `endpoints`. If the set of endpoints is unchanged, the client keeps
@@ -150,12 +150,12 @@ impl Client {
     pub async fn send(&self, request: &Request) -> Result<Response, Error> {
         let mut errors = Vec::new();
         for _ in &self.endpoints {
-            match self.send_to(&self.endpoints[self.pinned.get()], request).await {
+            match self.send_to(&self.endpoints[self.preferred_endpoint.get()], request).await {
                 Ok(response) => return Ok(response),
                 Err(error) if request.once => return Err(Error::Endpoint(error)),
                 Err(error) => errors.push(error),
             }
-            self.pinned.set((self.pinned.get() + 1) % self.endpoints.len());
+            self.preferred_endpoint.set((self.preferred_endpoint.get() + 1) % self.endpoints.len());
         }
         Err(Error::Cluster(errors))
     }

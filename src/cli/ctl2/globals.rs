@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{
     client::{Client, Error, Options, Request, Response, decode},
-    errors::{SERVER_ERROR, bare, detailed, labelled},
+    errors::{SERVER_ERROR, report_bare, report_detailed, report_labelled},
     http::{Endpoint, Transport},
     line::Call,
     tree::DEFAULT_ENDPOINTS,
@@ -41,7 +41,7 @@ pub struct Member {
 }
 
 /// Decodes the member list from the response to a request for [`MEMBERS`].
-pub fn members(response: &Response) -> Result<Vec<Member>, Error> {
+pub fn decode_members(response: &Response) -> Result<Vec<Member>, Error> {
     #[derive(Deserialize)]
     struct Members {
         members: Option<Vec<Member>>,
@@ -69,7 +69,7 @@ impl Session {
 
     pub async fn members(&mut self) -> Result<Vec<Member>, Error> {
         let response = self.send(&Request::new(Method::GET, MEMBERS)).await?;
-        members(&response)
+        decode_members(&response)
     }
 }
 
@@ -77,12 +77,12 @@ impl Session {
 pub fn name_and_password(text: &str, question: &str) -> Result<(String, String), Failure> {
     match text.split_once(':') {
         Some((name, password)) => Ok((name.into(), password.into())),
-        None => Ok((text.into(), password(question)?)),
+        None => Ok((text.into(), prompt_password(question)?)),
     }
 }
 
 /// Prompts for a password, and trims the surrounding white space, as etcdctl does.
-pub fn password(question: &str) -> Result<String, Failure> {
+pub fn prompt_password(question: &str) -> Result<String, Failure> {
     Ok(prompt::password(question)?.trim().to_owned())
 }
 
@@ -91,14 +91,14 @@ impl Call {
     /// unset or empty.
     fn setting(&self, name: &str) -> Option<String> {
         let text = self.global.text(name);
-        if self.global.given(name) && !text.is_empty() {
+        if self.global.is_given(name) && !text.is_empty() {
             return Some(text.to_owned());
         }
         variable(name)
     }
 
     fn accepts_insecure_discovery(&self) -> bool {
-        self.global.on("insecure-discovery") || variable("insecure-discovery").is_some()
+        self.global.is_on("insecure-discovery") || variable("insecure-discovery").is_some()
     }
 
     async fn endpoints(&self) -> Result<Vec<Endpoint>, String> {
@@ -131,8 +131,8 @@ impl Call {
     /// Creates a client for the endpoints given by flags, environment variables or DNS discovery, without syncing them
     /// with the member list.
     pub async fn client(&self) -> Result<Client, Failure> {
-        let endpoints = self.endpoints().await.map_err(bare)?;
-        let transport = self.transport().map_err(bare)?;
+        let endpoints = self.endpoints().await.map_err(report_bare)?;
+        let transport = self.transport().map_err(report_bare)?;
         let user = match self.setting("username") {
             Some(text) => Some(name_and_password(&text, "Password: ")?),
             None => None,
@@ -141,7 +141,7 @@ impl Call {
             transport,
             user: user.filter(|(name, _)| !name.is_empty()),
             header_timeout: self.global.duration("timeout"),
-            debug: self.global.on("debug"),
+            debug: self.global.is_on("debug"),
         };
         Ok(Client::new(endpoints, options))
     }
@@ -150,7 +150,7 @@ impl Call {
     /// client URLs that the members advertise.
     pub async fn connect(&self) -> Result<Session, Failure> {
         let mut client = self.client().await?;
-        if !self.global.on("no-sync") {
+        if !self.global.is_on("no-sync") {
             self.debug(format_args!("start to sync cluster using endpoints({})", client.endpoints(",")));
             client = self.sync(client).await?;
             self.debug(format_args!("got endpoints({}) after sync", client.endpoints(",")));
@@ -165,7 +165,7 @@ impl Call {
         let mut session = Session { client, remaining_time: self.global.duration("total-timeout") };
         let members = match session.members().await {
             Ok(members) => members,
-            Err(error) if error.is_unreachable() => return Err(detailed(Exit::BadConnection, &error)),
+            Err(error) if error.is_unreachable() => return Err(report_detailed(Exit::BadConnection, &error)),
             Err(_) => return Ok(session.client),
         };
         let urls = members.iter().flat_map(|member| &member.client_urls);
@@ -174,7 +174,7 @@ impl Call {
                 diag!("etcd cluster has no published client endpoints.");
                 let given = session.client.endpoints(",");
                 diag!("Try '--no-sync' if you want to access non-published client endpoints({given}).");
-                Err(labelled(SERVER_ERROR, "client: no endpoints available"))
+                Err(report_labelled(SERVER_ERROR, "client: no endpoints available"))
             }
             Ok(endpoints) => Ok(session.client.with_endpoints(endpoints)),
             Err(_) => Ok(session.client),
@@ -186,7 +186,7 @@ impl Call {
     }
 
     fn debug(&self, line: std::fmt::Arguments<'_>) {
-        if self.global.on("debug") {
+        if self.global.is_on("debug") {
             diag!("{line}");
         }
     }

@@ -9,8 +9,8 @@ use tokio::time::{sleep, timeout};
 
 use super::{
     client::Request,
-    errors::{NOT_HEALTHY, SERVER_ERROR, failed, labelled},
-    globals::{MEMBERS, Member, members},
+    errors::{NOT_HEALTHY, SERVER_ERROR, report_keys_error, report_labelled},
+    globals::{MEMBERS, Member, decode_members},
     http::{self, Endpoint, Form, Transport},
     line::Call,
 };
@@ -25,15 +25,15 @@ const PERIOD: Duration = Duration::from_secs(10);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn cluster_health(call: &Call) -> Outcome {
-    let transport = call.transport().map_err(|error| labelled(SERVER_ERROR, error))?;
+    let transport = call.transport().map_err(|error| report_labelled(SERVER_ERROR, error))?;
     let client = call.client().await?;
     call.debug_endpoints(&client);
     let listed = client.send(&Request::new(Method::GET, MEMBERS)).await;
-    let members = match listed.and_then(|response| members(&response)) {
+    let members = match listed.and_then(|response| decode_members(&response)) {
         Ok(members) => members,
         Err(error) => {
-            say("cluster may be unhealthy: failed to list members".into())?;
-            return Err(failed(error));
+            print_line("cluster may be unhealthy: failed to list members".into())?;
+            return Err(report_keys_error(error));
         }
     };
 
@@ -50,16 +50,16 @@ pub async fn cluster_health(call: &Call) -> Outcome {
             0 => "unavailable",
             _ => "degraded",
         };
-        say(format!("cluster is {state}"))?;
-        if !call.flags.on("forever") {
+        print_line(format!("cluster is {state}"))?;
+        if !call.flags.is_on("forever") {
             return if all_healthy { Ok(()) } else { Err(Failure::silent(NOT_HEALTHY)) };
         }
-        say("\nnext check after 10 second...\n".into())?;
+        print_line("\nnext check after 10 second...\n".into())?;
         sleep(PERIOD).await;
     }
 }
 
-fn say(line: String) -> Outcome {
+fn print_line(line: String) -> Outcome {
     emit((line + "\n").into())
 }
 
@@ -71,16 +71,16 @@ async fn check(transport: &Transport, member: &Member) -> Result<bool, Failure> 
         match is_healthy(transport, url).await {
             Ok(healthy) => {
                 let state = if healthy { "healthy" } else { "unhealthy" };
-                say(format!("member {id} is {state}: got {state} result from {url}"))?;
+                print_line(format!("member {id} is {state}: got {state} result from {url}"))?;
                 return Ok(healthy);
             }
-            Err(error) => say(format!("failed to check the health of member {id} on {url}: {error}"))?,
+            Err(error) => print_line(format!("failed to check the health of member {id} on {url}: {error}"))?,
         }
     }
     if client_urls.is_empty() {
-        say(format!("member {id} is unreachable: no available published client urls"))?;
+        print_line(format!("member {id} is unreachable: no available published client urls"))?;
     } else {
-        say(format!("member {id} is unreachable: [{}] are all unreachable", client_urls.join(" ")))?;
+        print_line(format!("member {id} is unreachable: [{}] are all unreachable", client_urls.join(" ")))?;
     }
     Ok(false)
 }

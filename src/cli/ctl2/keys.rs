@@ -9,7 +9,7 @@ use serde::Serialize;
 
 use super::{
     client::Request,
-    errors::{bare, failed, labelled},
+    errors::{report_bare, report_keys_error, report_labelled},
     globals::Session,
     http::{Body, Form, encode_form},
     keys_api::{Reply, request},
@@ -30,7 +30,7 @@ pub async fn get(call: &Call) -> Outcome {
     let session = call.connect().await?;
     let reply = send(session, &read_request(call, key(call)?)).await?;
     if reply.node.dir {
-        return Err(bare(format_args!("{}: is a directory", reply.node.key)));
+        return Err(report_bare(format_args!("{}: is a directory", reply.node.key)));
     }
     print(call, &reply)
 }
@@ -44,7 +44,7 @@ pub async fn ls(call: &Call) -> Outcome {
     }
     let mut out = String::new();
     let nodes = if reply.node.dir { &reply.node.nodes[..] } else { std::slice::from_ref(&reply.node) };
-    let dir_suffix = if call.flags.on("p") { "/" } else { "" };
+    let dir_suffix = if call.flags.is_on("p") { "/" } else { "" };
     list(nodes, dir_suffix, &mut out);
     emit(out.into())
 }
@@ -67,7 +67,7 @@ pub async fn set(call: &Call, exists: Option<bool>) -> Outcome {
     warn_of_surplus(&call.flags);
 
     let form = Form::from([("value", value)]);
-    let write = if call.flags.on("in-order") {
+    let write = if call.flags.is_on("in-order") {
         request(Method::POST, key, [])
     } else {
         put_request(key, exists, conditions(call, "swap-with-value", "swap-with-index"))
@@ -97,10 +97,10 @@ pub async fn remove(call: &Call, dir: bool) -> Outcome {
     }
 
     let mut query = conditions(call, "with-value", "with-index");
-    if dir || call.flags.on("dir") {
+    if dir || call.flags.is_on("dir") {
         query.push(("dir", "true".into()));
     }
-    if call.flags.on("recursive") {
+    if call.flags.is_on("recursive") {
         query.push(("recursive", "true".into()));
     }
     let delete = Request { once: true, ..request(Method::DELETE, key, query) };
@@ -109,22 +109,25 @@ pub async fn remove(call: &Call, dir: bool) -> Outcome {
 }
 
 async fn send(mut session: Session, request: &Request) -> Result<Reply, Failure> {
-    let response = session.send(request).await.map_err(failed)?;
-    Reply::of(&response).map_err(failed)
+    let response = session.send(request).await.map_err(report_keys_error)?;
+    Reply::of(&response).map_err(report_keys_error)
 }
 
 /// Fails if a key or value to be written is not valid UTF-8, because the v2 API would return the invalid bytes as
 /// U+FFFD.
 fn check_utf8(bytes: &[u8]) -> Outcome {
     if std::str::from_utf8(bytes).is_err() {
-        return Err(labelled(Exit::BadArgs, "the v2 API keeps only keys and values that are valid UTF-8"));
+        return Err(report_labelled(
+            Exit::BadArgs,
+            "the v2 API keeps only keys and values that are valid UTF-8",
+        ));
     }
     Ok(())
 }
 
 /// Returns the key, which is the command's first argument. Fails if it is missing.
 pub fn key(call: &Call) -> Result<&str, Failure> {
-    call.flags.args.first().map(String::as_str).ok_or_else(|| labelled(Exit::BadArgs, "key required"))
+    call.flags.args.first().map(String::as_str).ok_or_else(|| report_labelled(Exit::BadArgs, "key required"))
 }
 
 /// Returns the value to write: the command's second argument, or else all of standard input.
@@ -135,13 +138,13 @@ fn value(call: &Call) -> Result<Bytes, Failure> {
     let mut value = Vec::new();
     match std::io::stdin().read_to_end(&mut value) {
         Ok(1..) => Ok(value.into()),
-        Ok(0) | Err(_) => Err(labelled(Exit::BadArgs, "value required")),
+        Ok(0) | Err(_) => Err(report_labelled(Exit::BadArgs, "value required")),
     }
 }
 
 fn read_request(call: &Call, key: &str) -> Request {
     let fields = [("recursive", "recursive"), ("sorted", "sort"), ("quorum", "quorum")];
-    request(Method::GET, key, fields.map(|(field, flag)| (field, call.flags.on(flag).to_string())))
+    request(Method::GET, key, fields.map(|(field, flag)| (field, call.flags.is_on(flag).to_string())))
 }
 
 fn put_request(key: &str, exists: Option<bool>, mut query: Vec<(&'static str, String)>) -> Request {

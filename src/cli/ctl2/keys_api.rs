@@ -51,13 +51,13 @@ impl Reply {
         let Event { action, node, prev_node } =
             serde_json::from_slice(response.body()).map_err(|_| Error::InvalidJson)?;
         let index = response.headers().get("x-etcd-index").and_then(|text| text.to_str().ok()?.parse().ok());
-        Ok(Self { action, node: tree(node, 0)?, prev_node, index: index.unwrap_or(0) })
+        Ok(Self { action, node: decode_tree(node, 0)?, prev_node, index: index.unwrap_or(0) })
     }
 }
 
 /// Decodes a v2 node and its descendants one level at a time, because serde_json's recursion limit allows only 63
 /// nested directories in one call.
-fn tree(json: &RawValue, depth: usize) -> Result<Node, Error> {
+fn decode_tree(json: &RawValue, depth: usize) -> Result<Node, Error> {
     #[derive(Deserialize)]
     struct Level<'a> {
         #[serde(borrow, default)]
@@ -71,7 +71,7 @@ fn tree(json: &RawValue, depth: usize) -> Result<Node, Error> {
         )));
     }
     let Level { nodes, mut node } = serde_json::from_str(json.get()).map_err(|_| Error::InvalidJson)?;
-    node.nodes = nodes.into_iter().map(|child| tree(child, depth + 1)).collect::<Result<_, _>>()?;
+    node.nodes = nodes.into_iter().map(|child| decode_tree(child, depth + 1)).collect::<Result<_, _>>()?;
     Ok(node)
 }
 

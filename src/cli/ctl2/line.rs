@@ -38,8 +38,8 @@ pub fn parse(line: &[String]) -> Parsed {
     loop {
         path.push(command);
         let flags = match read_flags(command, &words) {
-            Ok(flags) if flags.on("help") => return Parsed::Help(path),
-            Ok(flags) if flags.on("version") => return Parsed::Version,
+            Ok(flags) if flags.is_on("help") => return Parsed::Help(path),
+            Ok(flags) if flags.is_on("version") => return Parsed::Version,
             Ok(flags) => flags,
             Err(error) => return Parsed::Misused(path, error),
         };

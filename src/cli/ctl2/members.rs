@@ -6,8 +6,8 @@ use hyper::{Method, StatusCode};
 use serde_json::json;
 
 use super::{
-    client::{Error, Request, Response, decode, refusal},
-    errors::bare,
+    client::{Error, Request, Response, decode, decode_error_response},
+    errors::report_bare,
     globals::{MEMBERS, Member, Session},
     line::Call,
 };
@@ -22,15 +22,15 @@ use crate::{
 
 pub async fn list(call: &Call) -> Outcome {
     if !call.flags.args.is_empty() {
-        return Err(bare("No arguments accepted"));
+        return Err(report_bare("No arguments accepted"));
     }
     let mut session = call.connect().await?;
-    let members = session.members().await.map_err(bare)?;
+    let members = session.members().await.map_err(report_bare)?;
     let request = Request::new(Method::GET, format!("{MEMBERS}/leader"));
     let leader: Member = send(&mut session, &request, &[])
         .await
         .and_then(|response| decode(&response))
-        .map_err(|error| bare(format_args!("Failed to get leader:  {error}")))?;
+        .map_err(|error| report_bare(format_args!("Failed to get leader:  {error}")))?;
 
     let mut lines = String::new();
     for Member { id, name, peer_urls, client_urls } in &members {
@@ -49,16 +49,16 @@ pub async fn list(call: &Call) -> Outcome {
 
 pub async fn add(call: &Call) -> Outcome {
     let [name, url] = &call.flags.args[..] else {
-        return Err(bare("Provide a name and a single member peerURL"));
+        return Err(report_bare("Provide a name and a single member peerURL"));
     };
     let mut session = call.connect().await?;
     let request = with_peer_urls(Request::new(Method::POST, MEMBERS), std::slice::from_ref(url))?;
-    let response = send(&mut session, &request, &[StatusCode::CONFLICT]).await.map_err(bare)?;
-    let added: Member = decode(&response).map_err(bare)?;
+    let response = send(&mut session, &request, &[StatusCode::CONFLICT]).await.map_err(report_bare)?;
+    let added: Member = decode(&response).map_err(report_bare)?;
     emit(format!("Added member named {name} with ID {} to cluster\n", added.id).into())?;
 
     let mut cluster = Vec::new();
-    for member in session.members().await.map_err(bare)? {
+    for member in session.members().await.map_err(report_bare)? {
         let name = if member.id == added.id { name } else { &member.name };
         cluster.extend(member.peer_urls.iter().map(|url| format!("{name}={url}")));
     }
@@ -73,19 +73,18 @@ pub async fn add(call: &Call) -> Outcome {
 }
 
 pub async fn remove(call: &Call) -> Outcome {
-    let [id] = &call.flags.args[..] else { return Err(bare("Provide a single member ID")) };
+    let [id] = &call.flags.args[..] else { return Err(report_bare("Provide a single member ID")) };
     let mut session = call.connect().await?;
-    let members = session
-        .members()
-        .await
-        .map_err(|error| bare(format_args!("Error while verifying ID against known members: {error}")))?;
+    let members = session.members().await.map_err(|error| {
+        report_bare(format_args!("Error while verifying ID against known members: {error}"))
+    })?;
     for Member { name, id, .. } in members.iter().filter(|member| member.name == *id) {
         diag!(
             "Found a member named {name}; if this is correct, please use its ID, eg:\n\tetcdctl member remove {id}"
         );
     }
     if !members.iter().any(|member| member.id == *id) {
-        return Err(bare(format_args!("Couldn't find a member in the cluster with an ID of {id}.")));
+        return Err(report_bare(format_args!("Couldn't find a member in the cluster with an ID of {id}.")));
     }
 
     let request = Request::new(Method::DELETE, format!("{MEMBERS}/{id}"));
@@ -103,19 +102,21 @@ pub async fn remove(call: &Call) -> Outcome {
 
 pub async fn update(call: &Call) -> Outcome {
     let [id, urls] = &call.flags.args[..] else {
-        return Err(bare(
+        return Err(report_bare(
             "Provide an ID and a list of comma separated peerURL (0xabcd http://example.com,http://example1.com)",
         ));
     };
     let mut session = call.connect().await?;
     let urls: Vec<_> = urls.split(',').map(String::from).collect();
     let request = with_peer_urls(Request::new(Method::PUT, format!("{MEMBERS}/{id}")), &urls)?;
-    send(&mut session, &request, &[StatusCode::NOT_FOUND, StatusCode::CONFLICT]).await.map_err(bare)?;
+    send(&mut session, &request, &[StatusCode::NOT_FOUND, StatusCode::CONFLICT])
+        .await
+        .map_err(report_bare)?;
     emit(format!("Updated member with ID {id} in cluster\n").into())
 }
 
 fn with_peer_urls(request: Request, urls: &[String]) -> Result<Request, Failure> {
-    let peer_urls = urls::normalize(urls).map_err(bare)?;
+    let peer_urls = urls::normalize(urls).map_err(report_bare)?;
     Ok(request.json(&json!({ "peerURLs": peer_urls })))
 }
 
@@ -125,7 +126,7 @@ async fn send(session: &mut Session, request: &Request, explained: &[StatusCode]
     let response = session.send(request).await?;
     match response.status() {
         status if status.is_success() => Ok(response),
-        status if explained.contains(&status) => Err(refusal(&response)),
+        status if explained.contains(&status) => Err(decode_error_response(&response)),
         status => Err(Error::Status(status)),
     }
 }

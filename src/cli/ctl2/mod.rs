@@ -24,7 +24,7 @@ use futures_util::FutureExt as _;
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::{
-    errors::bare,
+    errors::report_bare,
     line::{Call, Parsed},
     tree::Action,
 };
@@ -47,13 +47,13 @@ pub(super) fn run(line: &[String]) -> Outcome {
         Parsed::Misused(path, error) => {
             let mark = if path.last().is_some_and(|command| command.action.is_some()) { ':' } else { '.' };
             emit(format!("Incorrect Usage{mark} {error}\n\n{}", tree::usage(&path)).into())?;
-            Err(bare(error))
+            Err(report_bare(error))
         }
-        Parsed::Run(action, call) => fail::block_on(act(action, &call)),
+        Parsed::Run(action, call) => fail::block_on(dispatch(action, &call)),
     }
 }
 
-async fn act(action: Action, call: &Call) -> Outcome {
+async fn dispatch(action: Action, call: &Call) -> Outcome {
     let command = match action {
         Action::Backup => return backup(call),
         Action::ClusterHealth => health::cluster_health(call).boxed_local(),
@@ -83,11 +83,11 @@ async fn act(action: Action, call: &Call) -> Outcome {
     };
 
     let is_watch = matches!(action, Action::Watch | Action::ExecWatch);
-    if !is_watch && !call.flags.on("forever") {
+    if !is_watch && !call.flags.is_on("forever") {
         return command.await;
     }
     // SIGINT is the normal way to end a watch or a `--forever` command.
-    let mut interrupt = signal(SignalKind::interrupt()).map_err(bare)?;
+    let mut interrupt = signal(SignalKind::interrupt()).map_err(report_bare)?;
     tokio::select! {
         biased;
         _ = interrupt.recv() => Ok(()),

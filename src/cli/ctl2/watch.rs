@@ -7,7 +7,7 @@ use hyper::Method;
 
 use super::{
     client::{Client, Error},
-    errors::{failed, labelled},
+    errors::{report_keys_error, report_labelled},
     keys,
     keys_api::{Reply, request},
     line::Call,
@@ -31,7 +31,7 @@ struct Watcher<'a> {
 impl<'a> Watcher<'a> {
     fn new(call: &Call, client: Client, key: &'a str) -> Self {
         let after = call.flags.int("after-index").cast_unsigned();
-        Self { client, key, recursive: call.flags.on("recursive"), after }
+        Self { client, key, recursive: call.flags.is_on("recursive"), after }
     }
 
     async fn next(&mut self) -> Result<Reply, Failure> {
@@ -46,7 +46,7 @@ impl<'a> Watcher<'a> {
             match self.client.send(&wait).await.and_then(|response| Reply::of(&response)) {
                 // The server closed the long poll without an event, so poll again.
                 Err(Error::EmptyBody) => {}
-                Err(error) => return Err(failed(error)),
+                Err(error) => return Err(report_keys_error(error)),
                 Ok(reply) => {
                     self.after = reply.node.modified_index;
                     return Ok(reply);
@@ -68,7 +68,7 @@ pub async fn watch(call: &Call) -> Outcome {
             emit(format!("[{}] {}\n", reply.action.name(), reply.node.key).into())?;
         }
         keys::print(call, &reply)?;
-        if !call.flags.on("forever") {
+        if !call.flags.is_on("forever") {
             return Ok(());
         }
     }
@@ -84,7 +84,7 @@ pub async fn exec_watch(call: &Call) -> Outcome {
         [key, _, program, args @ ..] if has_separator => (key, program, args),
         // Without `--`, the key is the last word.
         [program, args @ .., key] if !has_separator => (key, program, args),
-        _ => return Err(labelled(Exit::BadArgs, "key and command to exec required")),
+        _ => return Err(report_labelled(Exit::BadArgs, "key and command to exec required")),
     };
 
     let mut watcher = Watcher::new(call, client, key);

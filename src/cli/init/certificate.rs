@@ -114,12 +114,12 @@ pub fn now() -> OffsetDateTime {
 }
 
 pub fn new_key() -> Result<KeyPair, Failure> {
-    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(certificate_failure)
 }
 
 /// Returns the PEM of a new CA's certificate.
 pub fn new_ca(common_name: &str, key: &KeyPair) -> Result<String, Failure> {
-    Ok(ca_parameters(common_name).self_signed(key).map_err(failed)?.pem())
+    Ok(ca_parameters(common_name).self_signed(key).map_err(certificate_failure)?.pem())
 }
 
 /// A CA with its key.
@@ -167,10 +167,10 @@ impl Signer {
         for host in &subject.hosts {
             parameters.subject_alt_names.push(match host {
                 Host::Address(address) => SanType::IpAddress(*address),
-                Host::Name(name) => SanType::DnsName(name.as_str().try_into().map_err(failed)?),
+                Host::Name(name) => SanType::DnsName(name.as_str().try_into().map_err(certificate_failure)?),
             });
         }
-        Ok(parameters.signed_by(key, &self.issuer).map_err(failed)?.pem())
+        Ok(parameters.signed_by(key, &self.issuer).map_err(certificate_failure)?.pem())
     }
 }
 
@@ -193,6 +193,6 @@ fn parameters(lifetime: Duration) -> CertificateParams {
     parameters
 }
 
-fn failed(error: rcgen::Error) -> Failure {
+fn certificate_failure(error: rcgen::Error) -> Failure {
     Failure::error(format!("failed to generate a certificate: {error}"))
 }

@@ -23,7 +23,7 @@ const NO_RESTART: &str = "Kontiki loads them without a restart.";
 
 /// Runs `cert renew`.
 pub fn renew(flags: &Flags, path: &Path) -> Outcome {
-    let lifetime = if flags.given("days") { Some(lifetime(flags)?) } else { None };
+    let lifetime = if flags.is_given("days") { Some(lifetime(flags)?) } else { None };
     let directory = Directory::open(path)?;
     let mut holders = directory.holders()?;
     for name in &flags.args {

@@ -26,13 +26,13 @@ use super::{
     emit,
     fail::{self, Failure, Outcome},
     gnu_flags::{Flags, Refused},
-    tree::{misused, usage},
+    tree::{report_usage_error, usage},
     words,
 };
 
 /// Runs a command line that begins with `init` or `cert`, and returns the exit code.
 pub fn main(line: &[String]) -> i32 {
-    fail::code(run(line))
+    fail::exit_code(run(line))
 }
 
 fn run(line: &[String]) -> Outcome {
@@ -43,12 +43,12 @@ fn run(line: &[String]) -> Outcome {
     let flags = match Flags::parse(found.flags(), &found.line) {
         Ok(flags) => flags,
         Err(Refused::Help) => return emit(usage(&found).into()),
-        Err(Refused::Text(text)) => return Err(misused(&found, text)),
+        Err(Refused::Text(text)) => return Err(report_usage_error(&found, text)),
     };
     let Some(action) = found.command().action else {
         return match flags.args.first() {
             None => emit(usage(&found).into()),
-            Some(word) => Err(misused(&found, format!("unknown command {word:?}"))),
+            Some(word) => Err(report_usage_error(&found, format!("unknown command {word:?}"))),
         };
     };
     if flags.text("dir").is_empty() {
@@ -61,7 +61,7 @@ fn run(line: &[String]) -> Outcome {
         (Action::Client, 1) => create::client(&flags, path),
         (Action::Renew, _) => maintain::renew(&flags, path),
         (Action::RotateCa, 2) => maintain::rotate_ca(&flags, path),
-        _ => Err(misused(&found, format!("{} takes {}", found.name(), found.command().form))),
+        _ => Err(report_usage_error(&found, format!("{} takes {}", found.name(), found.command().form))),
     }
 }
 

@@ -5,7 +5,7 @@ use std::fmt::{Display, Write};
 
 use base64::{Engine, engine::general_purpose::STANDARD};
 
-use super::{Format, Printed, Printer, Reply, Unsupported, is_delete, kv};
+use super::{Format, Printed, Printer, Reply, Unsupported, decode_kv, is_delete};
 use crate::wire::{RawKeyValue, etcdserverpb as pb, mvccpb};
 
 /// Prints the `json` format.
@@ -26,7 +26,7 @@ impl Printer for Json {
             Reply::Del(response) => del(response),
             Reply::Txn(response) => txn(response),
             Reply::Watch(response) => watch(response),
-            Reply::Grant(r) => flat(&r.header)
+            Reply::Grant(r) => object_with_flat_header(&r.header)
                 .always("ID", r.id)
                 .always("TTL", r.ttl)
                 .always("Error", string(&r.error))
@@ -35,9 +35,11 @@ impl Printer for Json {
             Reply::TimeToLive(response, keys) => time_to_live(response, *keys),
             Reply::Leases(response) => {
                 let leases = array(&response.leases, |lease| Object::new().always("id", lease.id).end());
-                flat(&response.header).always("leases", leases).end()
+                object_with_flat_header(&response.header).always("leases", leases).end()
             }
-            Reply::KeepAlive(r) => flat(&r.header).always("ID", r.id).always("TTL", r.ttl).end(),
+            Reply::KeepAlive(r) => {
+                object_with_flat_header(&r.header).always("ID", r.id).always("TTL", r.ttl).end()
+            }
             Reply::MemberList(response) if self.hex => hex_member_list(response),
             Reply::MemberList(response) => members(Object::new().header(&response.header), &response.members),
             Reply::MemberAdd(r) => {
@@ -165,7 +167,7 @@ impl Object {
 
     fn header(self, header: &Option<pb::ResponseHeader>) -> Self {
         match header {
-            Some(_) => self.always("header", flat(header).end()),
+            Some(_) => self.always("header", object_with_flat_header(header).end()),
             None => self,
         }
     }
@@ -178,7 +180,7 @@ impl Object {
 
 /// Starts a JSON object with the fields of the response header at its top level, which is how etcdctl prints lease
 /// responses.
-fn flat(header: &Option<pb::ResponseHeader>) -> Object {
+fn object_with_flat_header(header: &Option<pb::ResponseHeader>) -> Object {
     let header = header.unwrap_or_default();
     Object::new()
         .number("cluster_id", header.cluster_id)
@@ -188,7 +190,7 @@ fn flat(header: &Option<pb::ResponseHeader>) -> Object {
 }
 
 fn key_value(raw: &RawKeyValue) -> String {
-    let kv = kv(raw);
+    let kv = decode_kv(raw);
     Object::new()
         .bytes("key", &kv.key)
         .number("create_revision", kv.created.0)
@@ -253,7 +255,7 @@ fn event(event: &mvccpb::Event) -> String {
 
 fn watch(response: &pb::WatchResponse) -> String {
     Object::new()
-        .always("Header", flat(&response.header).end())
+        .always("Header", object_with_flat_header(&response.header).end())
         .always("Events", array(&response.events, event))
         .always("CompactRevision", response.compact_revision)
         .always("Canceled", response.canceled)
@@ -268,7 +270,7 @@ fn time_to_live(response: &pb::LeaseTimeToLiveResponse, with_keys: bool) -> Stri
     } else {
         "null".into()
     };
-    flat(&response.header)
+    object_with_flat_header(&response.header)
         .always("id", response.id)
         .always("ttl", response.ttl)
         .always("granted-ttl", response.granted_ttl)

@@ -208,7 +208,7 @@ pub fn printer(format: Format, hex: bool) -> Box<dyn Printer> {
 
 /// Decodes an encoded key-value pair from a response. Returns an empty pair if decoding fails, because a client can't
 /// do anything better.
-fn kv(raw: &RawKeyValue) -> KeyValue {
+fn decode_kv(raw: &RawKeyValue) -> KeyValue {
     raw.decode_kv().unwrap_or_default()
 }
 

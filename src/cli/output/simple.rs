@@ -3,7 +3,7 @@
 
 use std::fmt::Write;
 
-use super::{Format, Health, Printed, Printer, Reply, Unsupported, alarm_text, is_delete, kv};
+use super::{Format, Health, Printed, Printer, Reply, Unsupported, alarm_text, decode_kv, is_delete};
 use crate::{
     go,
     types::prefix_end,
@@ -80,7 +80,7 @@ impl Printer for Simple {
 
 impl Simple {
     /// Appends a key or value and a newline to `out`, hex-escaped if `--hex` is set.
-    fn line(&self, bytes: &[u8], out: &mut Vec<u8>) {
+    fn write_line(&self, bytes: &[u8], out: &mut Vec<u8>) {
         if self.hex {
             out.extend(bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()));
         } else {
@@ -89,18 +89,18 @@ impl Simple {
         out.push(b'\n');
     }
 
-    fn pair(&self, raw: &RawKeyValue, value_only: bool, out: &mut Vec<u8>) {
-        let kv = kv(raw);
+    fn write_pair(&self, raw: &RawKeyValue, value_only: bool, out: &mut Vec<u8>) {
+        let kv = decode_kv(raw);
         if !value_only {
-            self.line(&kv.key, out);
+            self.write_line(&kv.key, out);
         }
-        self.line(&kv.value, out);
+        self.write_line(&kv.value, out);
     }
 
     fn range(&self, response: &pb::RangeResponse, value_only: bool) -> Vec<u8> {
         let mut out = Vec::new();
         for raw in &response.kvs {
-            self.pair(raw, value_only, &mut out);
+            self.write_pair(raw, value_only, &mut out);
         }
         out
     }
@@ -108,7 +108,7 @@ impl Simple {
     fn put(&self, response: &pb::PutResponse) -> Vec<u8> {
         let mut out = b"OK\n".to_vec();
         if let Some(raw) = &response.prev_kv {
-            self.pair(raw, false, &mut out);
+            self.write_pair(raw, false, &mut out);
         }
         out
     }
@@ -116,7 +116,7 @@ impl Simple {
     fn del(&self, response: &pb::DeleteRangeResponse) -> Vec<u8> {
         let mut out = format!("{}\n", response.deleted).into_bytes();
         for raw in &response.prev_kvs {
-            self.pair(raw, false, &mut out);
+            self.write_pair(raw, false, &mut out);
         }
         out
     }
@@ -142,10 +142,10 @@ impl Simple {
         for event in &response.events {
             out.extend_from_slice(if is_delete(event) { b"DELETE\n" } else { b"PUT\n" });
             if let Some(raw) = &event.prev_kv {
-                self.pair(raw, false, &mut out);
+                self.write_pair(raw, false, &mut out);
             }
             if let Some(raw) = &event.kv {
-                self.pair(raw, false, &mut out);
+                self.write_pair(raw, false, &mut out);
             }
         }
         out

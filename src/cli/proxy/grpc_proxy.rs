@@ -3,7 +3,7 @@
 
 use std::{convert::Infallible, path::Path, sync::Arc, time::Duration};
 
-use super::{discover, refused};
+use super::{discover, report_refusal};
 use crate::{
     cli::{fail::Failure, gnu_flags::Flags, words},
     membership::urls::Url,
@@ -32,16 +32,16 @@ fn check(flags: &Flags) -> Result<(), Failure> {
     let prefix = flags.text("resolver-prefix");
     let ttl = flags.int("resolver-ttl");
     if !prefix.is_empty() && ttl < 1 {
-        return Err(refused(format!("invalid resolver-ttl {ttl}")));
+        return Err(report_refusal(format!("invalid resolver-ttl {ttl}")));
     }
     if prefix.is_empty() && ttl > 0 {
-        return Err(refused(format!("invalid resolver-prefix {prefix:?}")));
+        return Err(report_refusal(format!("invalid resolver-prefix {prefix:?}")));
     }
     if !prefix.is_empty() && flags.text("advertise-client-url").is_empty() {
-        return Err(refused("invalid advertise-client-url \"\""));
+        return Err(report_refusal("invalid advertise-client-url \"\""));
     }
-    if flags.on("auto-tls") && flags.int("self-signed-cert-validity") < 1 {
-        return Err(refused(TlsError::Validity));
+    if flags.is_on("auto-tls") && flags.int("self-signed-cert-validity") < 1 {
+        return Err(report_refusal(TlsError::Validity));
     }
     Ok(())
 }
@@ -55,7 +55,7 @@ fn client_tls(flags: &Flags) -> Result<Option<Arc<Tls>>, Failure> {
         max_version: flags.text("tls-max-version").into(),
         self_signed_years: flags.int("self-signed-cert-validity").unsigned_abs(),
     };
-    rules.check().map_err(refused)?;
+    rules.check().map_err(report_refusal)?;
 
     let files = TlsFiles {
         cert: flags.text("cert-file").into(),
@@ -64,21 +64,21 @@ fn client_tls(flags: &Flags) -> Result<Option<Arc<Tls>>, Failure> {
         crl: flags.text("client-crl-file").into(),
         ..TlsFiles::default()
     };
-    files.check().map_err(refused)?;
+    files.check().map_err(report_refusal)?;
     let files = if files.is_given() {
         files
     } else if !files.trusted_ca.is_empty() {
-        return Err(refused("--trusted-ca-file needs --cert-file and --key-file"));
-    } else if flags.on("auto-tls") {
+        return Err(report_refusal("--trusted-ca-file needs --cert-file and --key-file"));
+    } else if flags.is_on("auto-tls") {
         let host = flags.text("listen-addr").rsplit_once(':').map_or("", |(host, _)| host);
         let folder = Path::new(flags.text("data-dir")).join("fixtures").join("proxy");
-        self_signed(&folder, vec![host.into()], rules.self_signed_years).map_err(refused)?
+        self_signed(&folder, vec![host.into()], rules.self_signed_years).map_err(report_refusal)?
     } else {
         return Ok(None);
     };
 
     let tls = Tls::new(files, rules);
-    tls.load().map_err(refused)?;
+    tls.load().map_err(report_refusal)?;
     Ok(Some(Arc::new(tls)))
 }
 
@@ -89,41 +89,41 @@ async fn reach(flags: &Flags) -> Result<Reach, Failure> {
         endpoints = flags.list("endpoints");
     }
     if endpoints.is_empty() {
-        return Err(refused("etcdclient: no available endpoints"));
+        return Err(report_refusal("etcdclient: no available endpoints"));
     }
 
     let cert = flags.text("cert");
     if !cert.is_empty() {
-        without_name(cert).map_err(refused)?;
+        without_name(cert).map_err(report_refusal)?;
     }
     let files = [cert, flags.text("key"), flags.text("cacert")];
-    let trust_any = flags.on("insecure-skip-tls-verify");
+    let trust_any = flags.is_on("insecure-skip-tls-verify");
     Ok(Reach {
         endpoints,
-        security: Security::new(files, trust_any, trust_any).map_err(refused)?,
+        security: Security::new(files, trust_any, trust_any).map_err(report_refusal)?,
         dial_timeout: DIAL_TIMEOUT,
         keepalive_time: flags.duration("dial-keepalive-time"),
         keepalive_timeout: flags.duration("dial-keepalive-timeout"),
-        keepalive_idle: flags.on("permit-without-stream"),
+        keepalive_idle: flags.is_on("permit-without-stream"),
     })
 }
 
 async fn listen(url: &Url, secure: Option<Secure>) -> Result<Port, Failure> {
     let listener = Listener::bind(url, false)
         .await
-        .map_err(|error| refused(format!("listen tcp {}: {error}", url.address())))?;
+        .map_err(|error| report_refusal(format!("listen tcp {}: {error}", url.address())))?;
     Ok(Port { listener, plain: secure.is_none(), secure: secure.map(Arc::new), names_are_users: false })
 }
 
 /// Opens the listener for the `--metrics-addr` URL, with TLS if the URL's scheme requires it.
 async fn listen_for_metrics(url: &str, tls: Option<Arc<Tls>>) -> Result<Port, Failure> {
-    let url = Url::parse(url).map_err(refused)?;
+    let url = Url::parse(url).map_err(report_refusal)?;
     let secure = match (url.scheme().is_tls(), tls) {
         (false, _) => None,
         // As in etcd, a metrics port checks that a certificate is valid for the client's address.
         (true, Some(tls)) => Some(Secure::new(tls, "client", true)),
         (true, None) => {
-            return Err(refused(format!(
+            return Err(report_refusal(format!(
                 "cannot listen on TLS for {}: KeyFile and CertFile are not presented; \
                  --metrics-addr needs --cert-file and --key-file, or --auto-tls",
                 url.address()
@@ -143,7 +143,7 @@ fn size_limit(flags: &Flags, name: &str, unset: usize) -> usize {
 
 /// Returns the key prefix in the flag `name`, which must be valid UTF-8.
 fn key_prefix(flags: &Flags, name: &str) -> Result<String, Failure> {
-    words::utf8(flags.text(name)).map_err(|why| refused(format!("--{name}: {why}")))
+    words::utf8(flags.text(name)).map_err(|why| report_refusal(format!("--{name}: {why}")))
 }
 
 /// Returns the duration in the flag `name`, or `None` if it is zero.
@@ -155,8 +155,8 @@ fn optional_duration(flags: &Flags, name: &str) -> Option<Duration> {
 pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
     check(flags)?;
     let tls = client_tls(flags)?;
-    let url =
-        Url::parse(&format!("http://{}", flags.text("listen-addr").replace('%', "%25"))).map_err(refused)?;
+    let url = Url::parse(&format!("http://{}", flags.text("listen-addr").replace('%', "%25")))
+        .map_err(report_refusal)?;
     let port = listen(&url, tls.clone().map(|tls| Secure::new(tls, "client", false))).await?;
     let metrics = match flags.text("metrics-addr") {
         "" => None,
@@ -172,12 +172,12 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
         ttl: flags.int("resolver-ttl"),
         request_bytes_max: size_limit(flags, "max-send-bytes", SEND_BYTES_UNSET),
         answer_bytes_max: size_limit(flags, "max-recv-bytes", usize::MAX),
-        profiles: flags.on("enable-pprof"),
+        profiles: flags.is_on("enable-pprof"),
     };
     let experimental = Experimental {
-        ordering: flags.on("experimental-serializable-ordering"),
+        ordering: flags.is_on("experimental-serializable-ordering"),
         leasing_prefix: key_prefix(flags, "experimental-leasing-prefix")?,
-        logging: flags.on("experimental-enable-grpc-logging"),
+        logging: flags.is_on("experimental-enable-grpc-logging"),
     };
     let requires_client_certificates = !flags.text("trusted-ca-file").is_empty();
     let proxy = Proxy::start_with(options, &experimental, requires_client_certificates).await;
@@ -195,5 +195,5 @@ pub async fn start(flags: &Flags) -> Result<Infallible, Failure> {
     tracing::info!(address = flags.text("listen-addr"), "started gRPC proxy");
     notify("READY=1");
     serve_grpc(port, Slots::unshared(options.connections_max), proxy, options, std::future::pending()).await;
-    Err(refused("listener closed unexpectedly"))
+    Err(report_refusal("listener closed unexpectedly"))
 }

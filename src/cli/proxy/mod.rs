@@ -17,7 +17,7 @@ use super::{
     fail::{self, Exit, Failure, Outcome},
     gnu_flags::{Flags, Refused},
     ignore_unused_signals, logging, stop_on_panic,
-    tree::{misused, usage},
+    tree::{report_usage_error, usage},
 };
 use crate::{
     membership::urls::Scheme,
@@ -34,7 +34,7 @@ use crate::{
 
 /// Runs a `gateway` or `grpc-proxy` command line, and returns the exit code. `line` does not include the program name.
 pub fn main(line: &[String]) -> i32 {
-    fail::code(run(line))
+    fail::exit_code(run(line))
 }
 
 fn run(line: &[String]) -> Outcome {
@@ -42,12 +42,12 @@ fn run(line: &[String]) -> Outcome {
     let flags = match Flags::parse(found.flags(), &found.line) {
         Ok(flags) => flags,
         Err(Refused::Help) => return emit(usage(&found).into()),
-        Err(Refused::Text(text)) => return Err(misused(&found, text)),
+        Err(Refused::Text(text)) => return Err(report_usage_error(&found, text)),
     };
     let Some(action) = found.command().action else { return emit(usage(&found).into()) };
 
     ignore_unused_signals();
-    let level = if flags.on("debug") { "debug" } else { "info" };
+    let level = if flags.is_on("debug") { "debug" } else { "info" };
     let logging = Logging { level: level.into(), ..Logging::default() };
     logging::start(&logging).map_err(|error| Failure::new(Exit::Error, error.to_string()))?;
     stop_on_panic();
@@ -87,7 +87,7 @@ async fn start(action: Action, flags: &Flags) -> Failure {
 
 /// Prints `text` to standard error without an `Error:` prefix, as etcd's proxies do, and returns a failure with exit
 /// code 1.
-fn refused(text: impl std::fmt::Display) -> Failure {
+fn report_refusal(text: impl std::fmt::Display) -> Failure {
     diag!("{text}");
     Failure::silent(Exit::Error)
 }
@@ -109,10 +109,10 @@ async fn discover(flags: &Flags) -> Result<Vec<Endpoint>, Failure> {
     if domain.is_empty() {
         return Ok(Vec::new());
     }
-    let found = srv::endpoints(domain, flags.text("discovery-srv-name")).await.map_err(refused)?;
+    let found = srv::endpoints(domain, flags.text("discovery-srv-name")).await.map_err(report_refusal)?;
 
     tracing::info!(srv_server = domain, endpoints = url_list(&found), "discovered cluster from SRV");
-    if flags.on("insecure-discovery") {
+    if flags.is_on("insecure-discovery") {
         return Ok(found);
     }
 

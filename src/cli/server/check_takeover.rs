@@ -74,7 +74,7 @@ pub fn main(args: &[String]) -> i32 {
     }
     let config = settings.map(|settings| settings.config);
     // If standard output is closed, the exit code still gives the result.
-    let _ = std::io::stdout().write_all(text(&report, config.as_ref()).as_bytes());
+    let _ = std::io::stdout().write_all(format_report(&report, config.as_ref()).as_bytes());
     i32::from(!report.problems.is_empty())
 }
 
@@ -90,7 +90,7 @@ fn run_preflight(config: &Config, extensions: &Extensions) -> std::io::Result<Re
     Ok(report)
 }
 
-fn text(report: &Report, config: Option<&Config>) -> String {
+fn format_report(report: &Report, config: Option<&Config>) -> String {
     let warnings = report.warnings.iter().map(|text| format!("warning: {text}\n"));
     let problems = report.problems.iter().map(|text| format!("problem: {text}\n"));
     let data = match config {

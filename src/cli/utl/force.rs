@@ -22,7 +22,7 @@ const POLL: Duration = Duration::from_millis(100);
 
 pub fn force_new_cluster(flags: &Flags) -> Outcome {
     let name = flags.text("data-dir");
-    let cancels = flags.on("cancel");
+    let cancels = flags.is_on("cancel");
     let timeout = flags.duration("timeout");
     let data = Path::new(name);
     let cannot_send = |error| Fault::io(format!("sending a request through {name}"), error);

@@ -30,7 +30,7 @@ pub fn restore(path: &str, member: &NewMember, meter: &Meter) -> Result<bool, Fa
     if SnapDb::of_file(&open(path)?) == SnapDb::Etcd {
         return Ok(false);
     }
-    let Some(paths) = member_around(Path::new(path)) else { return Ok(false) };
+    let Some(paths) = find_enclosing_member(Path::new(path)) else { return Ok(false) };
     let is_running = matches!(RocksBackend::lock_shared(&paths.backend), Err(Fault::Refused(_)));
     let mut tries_left = if is_running { TRIES_WHILE_RUNNING } else { 1 };
     loop {
@@ -43,7 +43,7 @@ pub fn restore(path: &str, member: &NewMember, meter: &Meter) -> Result<bool, Fa
 }
 
 /// Returns the paths of the member whose `snap/db` is `file`, or `None` if no backend or WAL is beside that file.
-fn member_around(file: &Path) -> Option<Paths> {
+fn find_enclosing_member(file: &Path) -> Option<Paths> {
     // `snap` may be a symbolic link that leads out of the member's directory, and `file` one that leads into it.
     let spellings: [Option<PathBuf>; 2] = [std::path::absolute(file).ok(), file.canonicalize().ok()];
     for file in spellings.into_iter().flatten() {
@@ -71,15 +71,15 @@ fn try_restore(
     meter: &Meter,
 ) -> Result<bool, Failure> {
     let opened = if is_running { Stopped::open_unlocked(paths) } else { Stopped::open(paths) };
-    let source = opened.map_err(|fault| unreadable(path, fault))?;
+    let source = opened.map_err(|fault| unreadable_failure(path, fault))?;
     let tables = match source.acknowledged() {
         Ok(tables) => tables,
         // The backend is gone, and the WAL can't rebuild it. So the file has all that is left.
         Err(_) if !paths.backend.exists() => return Ok(false),
-        Err(fault) => return Err(unreadable(path, fault)),
+        Err(fault) => return Err(unreadable_failure(path, fault)),
     };
     let file = open(path)?;
-    let supersedes_file = supersedes(&tables, file).map_err(|fault| unreadable(path, fault))?;
+    let supersedes_file = supersedes(&tables, file).map_err(|fault| unreadable_failure(path, fault))?;
     if !supersedes_file {
         return Ok(false);
     }
@@ -92,7 +92,7 @@ fn try_restore(
         RocksBackend::open(dir, &RocksOptions::for_loading(source.bytes()))
     });
     match result {
-        Err(fault @ Fault::Corrupt(_)) => return Err(unreadable(path, fault)),
+        Err(fault @ Fault::Corrupt(_)) => return Err(unreadable_failure(path, fault)),
         result => result?,
     }
     diag!(
@@ -121,7 +121,7 @@ fn supersedes(tables: &Arc<Overlay>, file: OsFile) -> Result<bool, Fault> {
 
 /// Returns the error for a member's directory whose latest data can't be read. Restoring the file instead would lose
 /// acknowledged writes that `utl salvage` may save.
-fn unreadable(path: &str, fault: Fault) -> Failure {
+fn unreadable_failure(path: &str, fault: Fault) -> Failure {
     let cause = Failure::from(fault).text.unwrap_or_default();
     Failure::error(format!(
         "{path} may lack recent writes, and the member's data beside it can't be read: {cause}. Stop the member, run \

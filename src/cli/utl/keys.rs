@@ -27,10 +27,10 @@ struct Sum {
     /// values.
     keys: u64,
     bytes: u64,
-    /// The number of stored revisions of keys with the prefix, including deletions. `stored` is their total size in
-    /// bytes.
+    /// The number of stored revisions of keys with the prefix, including deletions. `stored_bytes` is their total size
+    /// in bytes.
     revisions: u64,
-    stored: u64,
+    stored_bytes: u64,
 }
 
 /// Accumulates the totals for each key prefix while the stored revisions are scanned.
@@ -44,9 +44,9 @@ struct Sums {
 }
 
 impl Sums {
-    /// Adds one stored revision of a key, which takes `stored` bytes, to the totals of `prefix`. Revisions must be
+    /// Adds one stored revision of a key, which takes `stored_bytes`, to the totals of `prefix`. Revisions must be
     /// added in ascending order.
-    fn add(&mut self, prefix: &[u8], kv: &KvRef<'_>, tombstone: bool, stored: u64) {
+    fn add(&mut self, prefix: &[u8], kv: &KvRef<'_>, tombstone: bool, stored_bytes: u64) {
         let position = match self.indices.get(prefix) {
             Some(position) => *position,
             None => {
@@ -62,7 +62,7 @@ impl Sums {
 
         let sum = &mut self.sums[position];
         sum.revisions += 1;
-        sum.stored += stored;
+        sum.stored_bytes += stored_bytes;
         if let Some((_, previous_bytes)) = previous {
             sum.keys -= 1;
             sum.bytes -= previous_bytes;
@@ -80,7 +80,7 @@ impl Sums {
             .into_iter()
             .map(|(prefix, position)| (prefix, self.sums[position].clone()))
             .collect();
-        all.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.stored));
+        all.sort_by_key(|(_, sum)| std::cmp::Reverse(sum.stored_bytes));
         all
     }
 }
@@ -97,14 +97,14 @@ fn prefix<'k>(key: &'k [u8], separator: &[u8], depth: usize) -> &'k [u8] {
     &key[..end]
 }
 
-fn sums(tables: &impl Tables, separator: &[u8], depth: usize) -> Result<Vec<(Vec<u8>, Sum)>, Fault> {
+fn sum_by_prefix(tables: &impl Tables, separator: &[u8], depth: usize) -> Result<Vec<(Vec<u8>, Sum)>, Fault> {
     let mut sums = Sums::default();
     tables.scan(Table::Rev, b"", None, &mut |row, bytes| {
         let undecodable = || Fault::corrupt(format!("failed to decode revision {row:02x?}"));
         let (_, tombstone) = SubRevision::from_key(row).ok_or_else(undecodable)?;
         let kv = KvRef::decode(bytes).map_err(|_| undecodable())?;
-        let stored = (row.len() + bytes.len()) as u64;
-        sums.add(prefix(kv.key, separator, depth), &kv, tombstone, stored);
+        let stored_bytes = (row.len() + bytes.len()) as u64;
+        sums.add(prefix(kv.key, separator, depth), &kv, tombstone, stored_bytes);
         Ok(Scan::Continue)
     })?;
     Ok(sums.sorted())
@@ -112,14 +112,14 @@ fn sums(tables: &impl Tables, separator: &[u8], depth: usize) -> Result<Vec<(Vec
 
 pub fn keys(flags: &Flags) -> Outcome {
     // The table is the default, because this command is about comparing columns.
-    let format = if flags.given("write-out") { format(flags)? } else { Format::Table };
+    let format = if flags.is_given("write-out") { format(flags)? } else { Format::Table };
     let separator = flags.text("separator");
     let depth = usize::try_from(flags.int("depth")).unwrap_or(0);
     if separator.is_empty() {
         return Err(Failure::args("--separator must not be empty"));
     }
     let source = Source::open(flags)?;
-    let rows: Vec<_> = sums(&source, &words::bytes(separator), depth)?
+    let rows: Vec<_> = sum_by_prefix(&source, &words::bytes(separator), depth)?
         .iter()
         .map(|(prefix, sum)| {
             [
@@ -127,7 +127,7 @@ pub fn keys(flags: &Flags) -> Outcome {
                 Cell::number(sum.keys),
                 Cell::size(sum.bytes),
                 Cell::number(sum.revisions),
-                Cell::size(sum.stored),
+                Cell::size(sum.stored_bytes),
             ]
         })
         .collect();
@@ -180,7 +180,7 @@ mod tests {
         put(5, "a/2", "", true);
         put(6, "b/1", "", false);
         tables.write(batch).expect("it is in memory");
-        let sums = sums(&tables, b"/", 1).expect("it can be read");
+        let sums = sum_by_prefix(&tables, b"/", 1).expect("it can be read");
         let figures: Vec<_> = sums
             .iter()
             .map(|(prefix, sum)| (prefix.as_slice(), sum.keys, sum.bytes, sum.revisions))

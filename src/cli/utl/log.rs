@@ -39,7 +39,7 @@ fn read(dir: &Path) -> Result<wal::Recovered, Failure> {
 fn find_wal(flags: &Flags) -> Result<Paths, Failure> {
     let path = Path::new(&flags.args[0]);
     let paths = member_paths(flags, path)?;
-    if flags.given("wal-dir") || wal::exists(&OsDisk, &paths.wal)? {
+    if flags.is_given("wal-dir") || wal::exists(&OsDisk, &paths.wal)? {
         return Ok(paths);
     }
     if !wal::exists(&OsDisk, path)? {
@@ -67,7 +67,7 @@ pub fn log(flags: &Flags) -> Outcome {
     if is_archive(&flags.args[0]) {
         return block_on(archived::log(flags, format, &filter));
     }
-    if let Some(name) = ["since", "timeline", "temp-dir"].into_iter().find(|name| flags.given(name)) {
+    if let Some(name) = ["since", "timeline", "temp-dir"].into_iter().find(|name| flags.is_given(name)) {
         return Err(Failure::args(format!("--{name} is for an archive, and {} is none", flags.args[0])));
     }
 

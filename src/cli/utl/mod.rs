@@ -31,7 +31,7 @@ use super::{
     fail::{self, Exit, Failure, Outcome},
     gnu_flags::{Flags, Refused},
     output::{Format, Printed, Unsupported},
-    tree::{API_VERSION, VERSION, misused, usage},
+    tree::{API_VERSION, VERSION, report_usage_error, usage},
     words,
 };
 use crate::{
@@ -43,9 +43,9 @@ use crate::{
 /// Runs a `utl` command line, and returns the exit code. `line` does not include the program name.
 pub fn main(line: &[String]) -> i32 {
     if let Some(outcome) = completion::respond(&PROGRAM, line) {
-        return fail::code(outcome);
+        return fail::exit_code(outcome);
     }
-    fail::code(run(line))
+    fail::exit_code(run(line))
 }
 
 /// Rejects any path among the arguments and flags that is not valid UTF-8. The commands handle paths as strings, so
@@ -74,13 +74,17 @@ pub(super) fn run(line: &[String]) -> Outcome {
     let flags = match Flags::parse(found.flags(), &found.line) {
         Ok(flags) => flags,
         Err(Refused::Help) => return emit(usage(&found).into()),
-        Err(Refused::Text(text)) => return Err(misused(&found, text)),
+        Err(Refused::Text(text)) => return Err(report_usage_error(&found, text)),
     };
     let Some(action) = found.command().action else { return emit(usage(&found).into()) };
-    let missing: Vec<_> =
-        action.required().iter().filter(|name| !flags.given(name)).map(|name| format!("{name:?}")).collect();
+    let missing: Vec<_> = action
+        .required()
+        .iter()
+        .filter(|name| !flags.is_given(name))
+        .map(|name| format!("{name:?}"))
+        .collect();
     if !missing.is_empty() {
-        return Err(misused(&found, format!("required flag(s) {} not set", missing.join(", "))));
+        return Err(report_usage_error(&found, format!("required flag(s) {} not set", missing.join(", "))));
     }
     check_paths(&flags)?;
     OsDisk::restrict_umask();
@@ -102,7 +106,7 @@ pub(super) fn run(line: &[String]) -> Outcome {
         | Action::Log
             if flags.args.len() != 1 =>
         {
-            Err(misused(&found, format!("accepts 1 arg(s), received {}", flags.args.len())))
+            Err(report_usage_error(&found, format!("accepts 1 arg(s), received {}", flags.args.len())))
         }
         Action::ArchiveList => archive::list(&flags),
         Action::ArchiveVerify => archive::verify(&flags),
@@ -118,11 +122,11 @@ pub(super) fn run(line: &[String]) -> Outcome {
         Action::Backup => offline::backup(&flags),
         Action::Salvage => salvage::salvage(&flags),
         Action::Survivors if flags.args.is_empty() => {
-            Err(misused(&found, "requires at least 1 arg(s), only received 0".into()))
+            Err(report_usage_error(&found, "requires at least 1 arg(s), only received 0".into()))
         }
         Action::Survivors => survivors::survivors(&flags),
         Action::ForceNewCluster if !flags.args.is_empty() => {
-            Err(misused(&found, format!("accepts 0 arg(s), received {}", flags.args.len())))
+            Err(report_usage_error(&found, format!("accepts 0 arg(s), received {}", flags.args.len())))
         }
         Action::ForceNewCluster => force::force_new_cluster(&flags),
         Action::Migrate => offline::migrate(&flags),
@@ -130,7 +134,7 @@ pub(super) fn run(line: &[String]) -> Outcome {
         Action::Completion => completion::print(PROGRAM.root, &flags),
         Action::Help => help(&flags),
     };
-    outcome.map_err(|failure| if reads_member { failure.advised(Advice::Replace) } else { failure })
+    outcome.map_err(|failure| if reads_member { failure.with_advice(Advice::Replace) } else { failure })
 }
 
 /// Returns whether the command reads a member's data directory, so that the advice to replace a damaged member fits. It

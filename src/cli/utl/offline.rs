@@ -186,7 +186,7 @@ pub fn backup(flags: &Flags) -> Outcome {
     let mut tries_left = BACKUP_TRIES;
     loop {
         tries_left -= 1;
-        match copy_member(&paths, &member, flags.on("with-v3")) {
+        match copy_member(&paths, &member, flags.is_on("with-v3")) {
             Ok(()) => return Ok(()),
             // A running member may remove a file that is about to be read.
             Err(_) if tries_left > 0 => {}

@@ -53,7 +53,7 @@ pub fn salvage(flags: &Flags) -> Outcome {
     check_wal_belongs(&paths)?;
     let log = wal::salvage(&OsDisk, &paths)?;
     let mut damage = log.damage.clone();
-    let Some(saved) = best(&paths, &log, &scratch.path, &mut damage) else {
+    let Some(saved) = salvage_best_state(&paths, &log, &scratch.path, &mut damage) else {
         return Err(failed(format!(
             "nothing can be salvaged from {}:\n{}",
             data.display(),
@@ -72,7 +72,7 @@ pub fn salvage(flags: &Flags) -> Outcome {
     if let Err(fault) = warn_of_alarms(&saved.tables) {
         diag!("Warning: failed to read the alarms: {fault}.");
     }
-    emit(report(output, &saved, &log, &damage).into())
+    emit(format_report(output, &saved, &log, &damage).into())
 }
 
 fn check_is_new(output: &Path) -> Outcome {
@@ -94,7 +94,12 @@ fn check_wal_belongs(paths: &Paths) -> Result<(), Fault> {
 
 /// Returns the best state that can be recovered from the backend, from the WAL alone, or from the SST files without
 /// their MANIFEST. The highest revision wins, and on a tie, a state without lost data. Errors are added to `damage`.
-fn best(paths: &Paths, log: &SalvagedLog, scratch: &Path, damage: &mut Vec<String>) -> Option<Salvaged> {
+fn salvage_best_state(
+    paths: &Paths,
+    log: &SalvagedLog,
+    scratch: &Path,
+    damage: &mut Vec<String>,
+) -> Option<Salvaged> {
     let opened = RocksBackend::open_read_only(&paths.backend, &Default::default());
     let backend_is_unopenable = opened.is_err();
     let manifest = RocksBackend::check_manifest(&paths.backend);
@@ -118,7 +123,7 @@ fn best(paths: &Paths, log: &SalvagedLog, scratch: &Path, damage: &mut Vec<Strin
         if manifest_is_damaged || backend_is_unopenable {
             // If an intact MANIFEST names a file that RocksDB can't open, the rows of that file are lost.
             let lacks_a_file = !manifest_is_damaged && RocksBackend::fails_at_a_table_file(&paths.backend);
-            attempts.push(repaired(paths, log, scratch, lacks_a_file));
+            attempts.push(salvage_repaired_backend(paths, log, scratch, lacks_a_file));
         }
     }
 
@@ -136,7 +141,12 @@ fn best(paths: &Paths, log: &SalvagedLog, scratch: &Path, damage: &mut Vec<Strin
         .min_by_key(|saved| std::cmp::Reverse((saved.revision, saved.lost.is_empty(), saved.applied)))
 }
 
-fn repaired(paths: &Paths, log: &SalvagedLog, scratch: &Path, lacks_a_file: bool) -> Result<Salvaged, Fault> {
+fn salvage_repaired_backend(
+    paths: &Paths,
+    log: &SalvagedLog,
+    scratch: &Path,
+    lacks_a_file: bool,
+) -> Result<Salvaged, Fault> {
     let (tables, unreadable) = RocksBackend::open_repaired(&paths.backend, scratch)?;
     let mut files: Vec<String> = unreadable.iter().map(|name| format!("SST file {name}")).collect();
     if lacks_a_file && files.is_empty() {
@@ -159,17 +169,17 @@ fn has_all_history(paths: &Paths, log: &SalvagedLog) -> bool {
     log.entries.contains_key(&Index(1)) && !restored
 }
 
-fn report(output: &Path, saved: &Salvaged, log: &SalvagedLog, damage: &[String]) -> String {
+fn format_report(output: &Path, saved: &Salvaged, log: &SalvagedLog, damage: &[String]) -> String {
     let Salvaged { applied, revision, .. } = saved;
     let mut out = String::new();
-    list(&mut out, "Damaged: ", damage.iter().cloned());
+    append_list(&mut out, "Damaged: ", damage.iter().cloned());
     let _ = writeln!(out, "Backup saved at {}: revision {revision}, index {applied}.", output.display());
-    list(&mut out, "Lost: ", saved.lost.iter().cloned());
+    append_list(&mut out, "Lost: ", saved.lost.iter().cloned());
     let last = log.last_index().max(*applied);
     if last > *applied {
         let _ = writeln!(out, "Lost: WAL entries {} to {last}.", applied.next());
         let readable = log.entries.range(applied.next()..).map(|(_, entry)| log::summary(entry));
-        list(&mut out, "  readable, but not applied: ", readable);
+        append_list(&mut out, "  readable, but not applied: ", readable);
     }
     if log.open_end {
         let _ = writeln!(out, "Lost: WAL entries after {last}, if there were any.");
@@ -195,7 +205,7 @@ fn report(output: &Path, saved: &Salvaged, log: &SalvagedLog, damage: &[String])
     out
 }
 
-fn list(out: &mut String, label: &str, mut lines: impl Iterator<Item = String>) {
+fn append_list(out: &mut String, label: &str, mut lines: impl Iterator<Item = String>) {
     for line in lines.by_ref().take(LISTED_MAX) {
         let _ = writeln!(out, "{label}{line}");
     }

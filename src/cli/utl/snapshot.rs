@@ -163,7 +163,7 @@ pub(super) fn new_member(flags: &Flags) -> Result<NewMember, Failure> {
 pub(super) fn described_member(flags: &Flags) -> Result<NewMember, Failure> {
     let bump = u64::try_from(flags.int("bump-revision"))
         .map_err(|_| Failure::args("--bump-revision must not be negative"))?;
-    if (bump > 0) != flags.on("mark-compacted") {
+    if (bump > 0) != flags.is_on("mark-compacted") {
         return Err(Failure::args("--mark-compacted required if --revision-bump > 0"));
     }
     let initial = initial_members(flags)?;
@@ -232,7 +232,7 @@ fn time_and_age(unix_seconds: u64) -> String {
 /// that its storage version is supported.
 fn open_checked(path: &str, flags: &Flags, meter: &Meter) -> Result<Database<Counted<OsFile>>, Failure> {
     let file = meter.count(open_snapshot(path, flags)?);
-    if !flags.on("skip-hash-check") {
+    if !flags.is_on("skip-hash-check") {
         let _step = meter.step("checking the hash", file.len().unwrap_or(0));
         match interchange::checksum(&file, path)? {
             Checksum::Right => {}

@@ -28,7 +28,7 @@ pub fn open(path: &str) -> Result<OsFile, Failure> {
 
 /// Opens the snapshot at `path` for reading, and decrypts it if it is encrypted.
 pub fn open_plain(path: &str, flags: &Flags) -> Result<OsFile, Failure> {
-    backup_key::decrypted(open(path)?, path, flags)
+    backup_key::decrypt_if_encrypted(open(path)?, path, flags)
 }
 
 /// A read-only view of the backend rows in a snapshot file or a data directory.
@@ -53,7 +53,7 @@ impl Source {
             return Ok(Self::File(etcd_database(&paths)?));
         }
         let member = Stopped::open(&paths)?;
-        let tables = if paths.wal.exists() || flags.given("wal-dir") {
+        let tables = if paths.wal.exists() || flags.is_given("wal-dir") {
             member.committed()?
         } else {
             diag!("{path} has no WAL, so its latest changes may be missing: specify the WAL with --wal-dir");

@@ -5,7 +5,7 @@ use std::{fs::File, sync::Arc};
 
 use crate::{
     error::Fault,
-    interchange::replay::{acknowledged, replay},
+    interchange::replay::{acknowledged_entries, replay},
     raft::Entry,
     server::member::stored::locate_log,
     state,
@@ -86,7 +86,7 @@ impl Stopped {
     /// client, even beyond the stored commit index.
     pub fn acknowledged(&self) -> Result<Arc<Overlay>, Fault> {
         let log = self.log()?;
-        self.with_applied(acknowledged(&log.entries, log.hard_state.commit))
+        self.with_applied(acknowledged_entries(&log.entries, log.hard_state.commit))
     }
 
     /// Returns a view of the flushed backend with `entries` applied in memory.

@@ -70,7 +70,7 @@ const COLUMNS: [Column; 7] = [
 pub fn survivors(flags: &Flags) -> Outcome {
     let format = format(flags)?;
     let directories = flags.args.iter().filter(|path| Path::new(path).is_dir());
-    if flags.given("wal-dir") && directories.count() > 1 {
+    if flags.is_given("wal-dir") && directories.count() > 1 {
         return Err(Failure::args(
             "--wal-dir belongs to one directory: save each one's report with -w json, and compare the files",
         ));

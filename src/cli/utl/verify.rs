@@ -37,12 +37,12 @@ pub fn verify(flags: &Flags) -> Outcome {
     let paths = member_paths(flags, Path::new(path))?;
     let meter = progress::meter();
     let findings = if Path::new(path).is_dir() {
-        directory(&paths, &meter)?
+        verify_directory(&paths, &meter)?
     } else {
         let file = meter.count(open_plain(path, flags)?);
-        let mut findings = vec![hash(&file, path, &meter)?];
+        let mut findings = vec![verify_checksum(&file, path, &meter)?];
         let database = Database::open(file.into_inner(), path);
-        findings.extend(tables(database, &meter)?);
+        findings.extend(verify_tables(database, &meter)?);
         findings
     };
 
@@ -70,7 +70,7 @@ pub fn verify(flags: &Flags) -> Outcome {
 
 /// Checks the SHA-256 checksum at the end of a snapshot file. A missing checksum does not count as damage, because a
 /// copied database file has none.
-fn hash(file: &Counted<OsFile>, path: &str, meter: &Meter) -> Result<Finding, Failure> {
+fn verify_checksum(file: &Counted<OsFile>, path: &str, meter: &Meter) -> Result<Finding, Failure> {
     let _step = meter.step("checking the hash", file.len().unwrap_or(0));
     let result = match interchange::checksum(file, path)? {
         Checksum::Right => Ok("checksum matches".to_owned()),
@@ -87,7 +87,7 @@ fn hash(file: &Counted<OsFile>, path: &str, meter: &Meter) -> Result<Finding, Fa
 
 /// Converts `fault` into a finding of damage in `part`. Returns the fault as an error instead if it only means that the
 /// data could not be inspected, such as a denied permission.
-fn finding(part: &'static str, fault: Fault) -> Result<Finding, Fault> {
+fn damage_finding(part: &'static str, fault: Fault) -> Result<Finding, Fault> {
     match &fault {
         Fault::Refused(_) => Err(fault),
         Fault::Io { source, .. } if source.kind() == io::ErrorKind::PermissionDenied => Err(fault),
@@ -96,10 +96,10 @@ fn finding(part: &'static str, fault: Fault) -> Result<Finding, Fault> {
 }
 
 /// Checks a database file in etcd's format, given the result of opening it, and returns the findings.
-fn tables(opened: Result<Database<OsFile>, Fault>, meter: &Meter) -> Result<Vec<Finding>, Fault> {
+fn verify_tables(opened: Result<Database<OsFile>, Fault>, meter: &Meter) -> Result<Vec<Finding>, Fault> {
     let database = match opened {
         Ok(database) => database,
-        Err(fault) => return Ok(vec![finding("tables", fault)?]),
+        Err(fault) => return Ok(vec![damage_finding("tables", fault)?]),
     };
     interchange::check_version(&database, "the database")?;
     let total = EXAMINE_PASSES * database.size();
@@ -114,14 +114,14 @@ fn tables(opened: Result<Database<OsFile>, Fault>, meter: &Meter) -> Result<Vec<
 }
 
 /// Checks a Kontiki or etcd data directory, and returns the findings for its WAL, snapshot files and backend.
-fn directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
+fn verify_directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
     if !paths.backend.is_dir() {
-        return etcd_directory(paths, meter);
+        return verify_etcd_directory(paths, meter);
     }
     let member = match Stopped::open(paths) {
         Ok(member) => member,
         Err(fault) => {
-            let backend_finding = finding("tables", fault)?;
+            let backend_finding = damage_finding("tables", fault)?;
             let mut findings = log_and_snapshots(paths);
             findings.push(backend_finding);
             return Ok(findings);
@@ -151,8 +151,8 @@ fn directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
 }
 
 /// Checks an etcd data directory, and returns the findings for its WAL, snapshot files and database.
-fn etcd_directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
-    let database_findings = tables(etcd_database(paths), meter)?;
+fn verify_etcd_directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
+    let database_findings = verify_tables(etcd_database(paths), meter)?;
     let _step = meter.step("checking the WAL against the database", database_bytes(paths));
     let mut findings = log_and_snapshots(paths);
     findings.extend(database_findings);
@@ -161,7 +161,7 @@ fn etcd_directory(paths: &Paths, meter: &Meter) -> Result<Vec<Finding>, Fault> {
     if findings.iter().all(|finding| finding.result.is_ok())
         && let Err(fault) = interchange::inspect(&meter.count(OsDisk), paths)
     {
-        findings.push(finding("log and tables", fault)?);
+        findings.push(damage_finding("log and tables", fault)?);
     }
     Ok(findings)
 }

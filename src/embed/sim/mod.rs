@@ -30,6 +30,7 @@ use crate::{
         Exit, Handle, Running,
         api::{Api, LocalMember as _},
         member::StopReason,
+        startup::Startup,
     },
     storage::{MemBackend, MemDisk},
     sync::{Mutex, MutexGuard, lock},
@@ -64,10 +65,12 @@ struct Slot {
     serving: Arc<Mutex<Option<Handle<Simulated>>>>,
 }
 
-/// Who a member that serves clients is, and whom it considers the leader.
+/// One member's view of who the leader is.
 #[derive(Clone, Copy)]
 struct LeaderView {
+    /// The id of the member that has this view.
     id: types::NodeId,
+    /// The id of the leader, if the member knows of one.
     leader: Option<types::NodeId>,
 }
 
@@ -230,7 +233,7 @@ impl Slot {
             let name = options.name.clone();
             let port = PeerPort::bind(SocketAddr::new(ip, PEER_PORT)).await;
             let runtime = Simulated::new(disk, backend, port, order.clone());
-            let started = Running::start(runtime, options.into(), Default::default())
+            let started = Running::start(runtime, options.into(), Startup::default())
                 .await
                 .map_err(StopReason::into_fault);
             let mut running = started.unwrap_or_else(|fault| panic!("{name} failed to start: {fault}"));
@@ -248,6 +251,8 @@ impl Slot {
                 () = clients => {}
             }
             lock(&serving).take();
+            // The member has stopped, and a real one would now exit. Killing its node simulates that: it ends the tasks
+            // that the member has spawned.
             Simulation::current().kill(madsim::plugin::node());
         };
         node.spawn(async move {

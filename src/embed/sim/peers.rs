@@ -74,7 +74,7 @@ impl PeerPort {
 
     /// Fetches the cluster id and the member list from the first peer in `urls` that responds.
     pub async fn fetch_cluster(&self, urls: Vec<String>) -> Option<(ClusterId, Vec<Member>)> {
-        for peer in urls.iter().filter_map(|url| address(url)) {
+        for peer in urls.iter().filter_map(|url| parse_address(url)) {
             if let Some(cluster) = self.call(peer, Request::Cluster).await {
                 return Some(cluster);
             }
@@ -90,20 +90,20 @@ impl PeerPort {
         cluster: ClusterId,
         member: NodeId,
     ) -> Option<Absence> {
-        let peer = urls.iter().find_map(|url| address(url))?;
+        let peer = urls.iter().find_map(|url| parse_address(url))?;
         self.call::<Option<Absence>>(peer, Request::Absence(cluster, member)).await?
     }
 
     /// Returns whether the peer at `urls` serves a linearizable read.
     pub async fn has_leader(&self, urls: Vec<String>) -> bool {
-        let Some(peer) = urls.iter().find_map(|url| address(url)) else { return false };
+        let Some(peer) = urls.iter().find_map(|url| parse_address(url)) else { return false };
         self.call::<bool>(peer, Request::LinearizableRead).await.unwrap_or(false)
     }
 
     /// Sends an encoded consistency-check or self-repair request to each of `urls` in turn, and returns the first
     /// response. `limit` is the timeout for each attempt.
     pub async fn call_member(&self, urls: Vec<String>, request: Bytes, limit: Duration) -> Option<Bytes> {
-        for peer in urls.iter().filter_map(|url| address(url)) {
+        for peer in urls.iter().filter_map(|url| parse_address(url)) {
             if let Some(response) = self.call_within(limit, peer, Request::Call(request.clone())).await {
                 return Some(response);
             }
@@ -278,7 +278,7 @@ impl PeerNet for Peers {
     }
 
     fn add_peer(&self, id: NodeId, urls: Vec<String>) {
-        if let Some(address) = urls.iter().find_map(|url| address(url))
+        if let Some(address) = urls.iter().find_map(|url| parse_address(url))
             && id != self.local.id
         {
             let mut table = self.table();
@@ -389,6 +389,6 @@ pub(super) fn now() -> Instant {
     }
 }
 
-fn address(url: &str) -> Option<SocketAddr> {
+fn parse_address(url: &str) -> Option<SocketAddr> {
     Url::parse(url).ok()?.host_port().parse().ok()
 }

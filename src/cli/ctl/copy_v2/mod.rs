@@ -97,8 +97,8 @@ pub async fn copy_v2(mut context: Context) -> Outcome {
     let copier = Copier {
         session,
         prefix: words::bytes(flags.text("dest-prefix")),
-        overwrite: flags.on("overwrite"),
-        dry_run: flags.on("dry-run"),
+        overwrite: flags.is_on("overwrite"),
+        dry_run: flags.is_on("dry-run"),
     };
     let mut counts = BTreeMap::from(Fate::ALL.map(|fate| (fate, 0)));
     let copied = copier.copy_all(&source, &mut counts).await;
@@ -120,7 +120,9 @@ pub async fn copy_v2(mut context: Context) -> Outcome {
 fn v2_client(flags: &Flags, settings: &globals::Settings) -> Result<Client, Failure> {
     let security = match ["v2-cert", "v2-key", "v2-cacert"].map(|name| flags.text(name)) {
         ["", "", ""] => settings.security.clone(),
-        files => Security::new(files, flags.on("insecure-skip-tls-verify"), false).map_err(Failure::args)?,
+        files => {
+            Security::new(files, flags.is_on("insecure-skip-tls-verify"), false).map_err(Failure::args)?
+        }
     };
     let given = flags.list("v2-endpoints");
     let endpoints = if given.is_empty() { &settings.endpoints } else { &given };
@@ -131,7 +133,7 @@ fn v2_client(flags: &Flags, settings: &globals::Settings) -> Result<Client, Fail
     let transport = Transport { security, dial_timeout: settings.dial_timeout };
     Ok(Client::new(
         endpoints,
-        Options { transport, user, header_timeout: settings.command_timeout, debug: flags.on("debug") },
+        Options { transport, user, header_timeout: settings.command_timeout, debug: flags.is_on("debug") },
     ))
 }
 
@@ -206,7 +208,7 @@ impl Copier {
             match self.put(&name, key, mod_revision).await {
                 Ok(true) => return Ok(fate),
                 Ok(false) => {}
-                Err(error) if error.says(Refusal::LeaseNotFound) => return Ok(Fate::Expired),
+                Err(error) if error.is_refusal(Refusal::LeaseNotFound) => return Ok(Fate::Expired),
                 Err(error) => return Err(error),
             }
         }
@@ -296,5 +298,5 @@ impl Copier {
 
 /// Returns whether `error` affects only one key (too large, or permission denied), so that copying can continue.
 fn is_key_specific(error: &CallError) -> bool {
-    error.is_too_large() || error.says(Refusal::PermissionDenied)
+    error.is_too_large() || error.is_refusal(Refusal::PermissionDenied)
 }

@@ -124,7 +124,7 @@ fn of_login(login: Option<CallError>, overview: &pb::OverviewResponse) -> Obstac
         _ if overview.is_starting => {
             ("The member is still starting, and can't check who asks.".to_owned(), IN_THE_LOG)
         }
-        Some(error) if error.says(Refusal::AuthFailed) => {
+        Some(error) if error.is_refusal(Refusal::AuthFailed) => {
             (format!("The login was refused ({error})."), "Correct the name or the password in --user.")
         }
         Some(_) if overview.leader_id == 0 => (

@@ -84,7 +84,7 @@ impl Diagnosis {
     /// Combines the `examinations`, and adds what only a comparison of the endpoints shows.
     fn of(examinations: Vec<Examination>) -> Self {
         let mut diagnosis = Self { examinations };
-        let Some(best) = diagnosis.best().cloned() else { return diagnosis };
+        let Some(best) = diagnosis.best_overview().cloned() else { return diagnosis };
         let mut running = Vec::new();
         for examination in &mut diagnosis.examinations {
             let header = examination.overview.as_ref().and_then(|overview| overview.header.as_ref());
@@ -114,7 +114,7 @@ impl Diagnosis {
     }
 
     /// Returns the overview of the member that knows most: a whole list with the most members' reports.
-    fn best(&self) -> Option<&OverviewResponse> {
+    fn best_overview(&self) -> Option<&OverviewResponse> {
         // `max_by_key` returns the last of equals, so in reverse order the first endpoint wins a tie.
         let overviews =
             self.examinations.iter().rev().filter_map(|examination| examination.overview.as_ref());
@@ -125,11 +125,11 @@ impl Diagnosis {
     }
 
     fn problems(&self) -> &[Problem] {
-        self.best().map_or(&[], |overview| &overview.problems)
+        self.best_overview().map_or(&[], |overview| &overview.problems)
     }
 
     fn is_complete(&self) -> bool {
-        self.best().is_some_and(|overview| !overview.restricted)
+        self.best_overview().is_some_and(|overview| !overview.restricted)
     }
 
     fn exit(&self) -> Exit {
@@ -156,7 +156,7 @@ impl Diagnosis {
                 write_finding(&mut text, &heading, &obstacle.summary, obstacle.advice);
             }
         }
-        match self.best() {
+        match self.best_overview() {
             Some(overview) if overview.restricted => text += "The list has only what needs no login.\n",
             Some(_) if text.is_empty() => text += "No problems found.\n",
             Some(_) | None => {}

@@ -57,7 +57,7 @@ struct Participant<'s> {
     lease: i64,
     ttl: Duration,
     /// The earliest time at which the lease can expire, based on its last renewal.
-    until: Cell<Instant>,
+    lease_valid_until: Cell<Instant>,
     interrupts: [Signal; 2],
 }
 
@@ -75,7 +75,13 @@ impl<'s> Participant<'s> {
         let ttl = Duration::from_secs(granted.ttl.unsigned_abs());
         // From here on, an interrupt makes the process leave the queue instead of killing it.
         let interrupts = [listen_for(SignalKind::interrupt())?, listen_for(SignalKind::terminate())?];
-        Ok(Self { session, lease: granted.id, ttl, until: Cell::new(requested_at + ttl), interrupts })
+        Ok(Self {
+            session,
+            lease: granted.id,
+            ttl,
+            lease_valid_until: Cell::new(requested_at + ttl),
+            interrupts,
+        })
     }
 
     /// Runs `work` while renewing the lease. Fails if the lease may have expired, and returns `None` after SIGINT or
@@ -84,8 +90,8 @@ impl<'s> Participant<'s> {
         &mut self,
         work: impl Future<Output = Result<T, Failure>>,
     ) -> Result<Option<T>, Failure> {
-        let Self { session, lease, ttl, until, interrupts: [interrupt, terminate] } = self;
-        let lost = renew_until_lost(&session.client, *lease, *ttl, until, Duration::ZERO);
+        let Self { session, lease, ttl, lease_valid_until, interrupts: [interrupt, terminate] } = self;
+        let lost = renew_until_lost(&session.client, *lease, *ttl, lease_valid_until, Duration::ZERO);
         tokio::select! {
             biased;
             lost = lost => Err(lost),
@@ -130,11 +136,11 @@ impl<'s> Participant<'s> {
             command.spawn().map_err(|error| Failure::new(Exit::Error, exec_text(program, &error)))?;
 
         // Nothing is logged while the command runs: it may have filled standard error, and a write would block.
-        let client = self.session.client.clone().logged_as(Logger::Silent);
+        let client = self.session.client.clone().with_logger(Logger::Silent);
         let grace = GRACE_MAX.min(self.ttl / 10);
         let lost = tokio::select! {
             biased;
-            lost = renew_until_lost(&client, self.lease, self.ttl, &self.until, grace) => lost,
+            lost = renew_until_lost(&client, self.lease, self.ttl, &self.lease_valid_until, grace) => lost,
             ended = child.wait() => return outcome_of(&ended, program),
             lost = wait_for_deletion(&client, &held) => lost,
         };
@@ -146,7 +152,7 @@ impl<'s> Participant<'s> {
     /// Revokes the lease, which immediately deletes this process's key from the queue. Does nothing if the lease may
     /// already have expired.
     async fn leave(self) {
-        if self.until.get() <= Instant::now() {
+        if self.lease_valid_until.get() <= Instant::now() {
             return;
         }
         let request = pb::LeaseRevokeRequest { id: self.lease };
@@ -156,30 +162,30 @@ impl<'s> Participant<'s> {
     }
 }
 
-/// Keeps renewing `lease`, and stores in `until` the earliest time at which it can expire. Returns a failure once the
-/// cluster reports the lease as expired, or no renewal has succeeded by `margin` before that time.
+/// Keeps renewing `lease`, and stores in `lease_valid_until` the earliest time at which it can expire. Returns a
+/// failure once the cluster reports the lease as expired, or no renewal has succeeded by `margin` before that time.
 async fn renew_until_lost(
     client: &Client,
     lease: i64,
     ttl: Duration,
-    until: &Cell<Instant>,
+    lease_valid_until: &Cell<Instant>,
     margin: Duration,
 ) -> Failure {
     loop {
         // Renew a third of the TTL after the last renewal.
-        tokio::time::sleep_until(until.get() - (ttl - ttl / 3)).await;
-        let Some(renewal) = lease::renew_before(client, lease, until.get() - margin).await else {
-            until.set(Instant::now());
+        tokio::time::sleep_until(lease_valid_until.get() - (ttl - ttl / 3)).await;
+        let Some(renewal) = lease::renew_before(client, lease, lease_valid_until.get() - margin).await else {
+            lease_valid_until.set(Instant::now());
             return Failure::new(Exit::Error, "session expired");
         };
-        until.set(renewal.sent_at + ttl);
+        lease_valid_until.set(renewal.sent_at + ttl);
     }
 }
 
 /// Waits until the lock holder's key `held` has been deleted, and returns the failure to report.
 async fn wait_for_deletion(client: &Client, held: &KeyValue) -> Failure {
     // A rejected read does not show that the key is gone, so retry.
-    while queue::deleted(client, held).await.is_err() {
+    while queue::wait_until_deleted(client, held).await.is_err() {
         tokio::time::sleep(lease::REOPEN_PAUSE).await;
     }
     Failure::new(
@@ -238,7 +244,7 @@ pub fn exit_text(ended: &io::Result<ExitStatus>, program: &str) -> String {
 /// Runs `elect`, which campaigns and then stays leader until an interrupt. With `--listen`, it prints each leader
 /// instead.
 pub async fn elect(context: Context) -> Outcome {
-    let listen = context.flags.on("listen");
+    let listen = context.flags.is_on("listen");
     let (name, proposal) = match (context.flags.args.as_slice(), listen) {
         ([name], true) => (name.clone(), None),
         ([name, proposal], false) => (name.clone(), Some(proposal.clone())),
@@ -268,7 +274,7 @@ async fn open_observe_stream(
         match ElectionClient::new(picked.channel.clone()).observe(request).await {
             Ok(stream) => return Ok(stream.into_inner()),
             Err(status) if status.code() == Code::Unavailable || is_transport(&status) => {
-                session.client.broken(&picked);
+                session.client.mark_broken(&picked);
             }
             Err(status) => return Err(CallError::from(status).into()),
         }

@@ -46,8 +46,8 @@ pub(super) async fn acquire(
     loop {
         client.call_hedged(create(&key, &value, lease)).await?;
         let Some(mine) = read(client, get(&key)).await? else { continue };
-        while let Some(ahead) = read(client, predecessor(name, &mine)).await? {
-            deleted(client, &ahead).await?;
+        while let Some(ahead) = read(client, predecessor_request(name, &mine)).await? {
+            wait_until_deleted(client, &ahead).await?;
         }
         if let Some(response) = find(client, &mine).await? {
             return Ok((mine, response));
@@ -56,10 +56,10 @@ pub(super) async fn acquire(
 }
 
 /// Waits until `kv` has been deleted.
-pub(super) async fn deleted(client: &Client, kv: &KeyValue) -> Result<(), CallError> {
+pub(super) async fn wait_until_deleted(client: &Client, kv: &KeyValue) -> Result<(), CallError> {
     while let Some(response) = find(client, kv).await? {
         let seen = response.header.map_or(0, |header| header.revision);
-        match tokio::time::timeout(WATCH_TIMEOUT, watch(client, &kv.key, seen)).await {
+        match tokio::time::timeout(WATCH_TIMEOUT, watch_for_deletion(client, &kv.key, seen)).await {
             Ok(Some(())) => break,
             Ok(None) => tokio::time::sleep(REOPEN_PAUSE).await,
             Err(_) => {}
@@ -69,7 +69,7 @@ pub(super) async fn deleted(client: &Client, kv: &KeyValue) -> Result<(), CallEr
 }
 
 /// Waits for a deletion of `key` after revision `seen`. Returns `None` if the watch ends first.
-async fn watch(client: &Client, key: &Bytes, seen: i64) -> Option<()> {
+async fn watch_for_deletion(client: &Client, key: &Bytes, seen: i64) -> Option<()> {
     let open = async |picked: Picked| {
         let create = pb::WatchCreateRequest {
             key: key.clone(),
@@ -82,7 +82,7 @@ async fn watch(client: &Client, key: &Bytes, seen: i64) -> Option<()> {
         let opened = WatchClient::new(picked.channel.clone()).watch(client.request(requests)).await;
         match opened {
             Ok(stream) => Ok((stream.into_inner(), guard)),
-            Err(status) => Err(client.failed(&picked, status)),
+            Err(status) => Err(client.handle_failure(&picked, status)),
         }
     };
     let (mut stream, _guard) = client.hedged(open).await.ok()?;
@@ -125,7 +125,7 @@ fn get(key: &Bytes) -> pb::RangeRequest {
 
 /// Builds a request for the waiter directly ahead of `mine`: the newest key under `name` that was created before
 /// `mine`.
-fn predecessor(name: &str, mine: &KeyValue) -> pb::RangeRequest {
+fn predecessor_request(name: &str, mine: &KeyValue) -> pb::RangeRequest {
     pb::RangeRequest {
         key: words::bytes(&format!("{name}/")),
         // '0' is the character after '/'.

@@ -21,15 +21,15 @@ pub(super) async fn terminate(mut child: Child, grace: Duration) {
     let deadline = Instant::now() + grace;
     let own = getpid();
     // If a shell started `ctl` with `exec`, this process may have inherited unrelated children.
-    let others = &children(own, &parents()) - &running(&mut child);
+    let others = &children(own, &read_parent_pids()) - &running_pids(&mut child);
     // Adopt orphans, so that no descendant escapes when its parent exits.
     #[cfg(target_os = "linux")]
     let _ = rustix::process::set_child_subreaper(Some(own));
     let mut sent = BTreeMap::new();
     loop {
-        let parents = parents();
+        let parents = read_parent_pids();
         let mut roots = &children(own, &parents) - &others;
-        roots.extend(running(&mut child));
+        roots.extend(running_pids(&mut child));
         let mut pids = with_descendants(roots, &parents);
         let signal = if Instant::now() < deadline { Signal::TERM } else { Signal::KILL };
         // A process may fork until it is killed. One that is stuck in the kernel is not waited for.
@@ -52,7 +52,7 @@ pub(super) async fn terminate(mut child: Child, grace: Duration) {
 }
 
 /// Returns a set with the process id of `child`, or an empty set if `child` has exited.
-fn running(child: &mut Child) -> BTreeSet<i32> {
+fn running_pids(child: &mut Child) -> BTreeSet<i32> {
     // A child that has been waited for has no id.
     let _ = child.try_wait();
     child.id().and_then(|id| i32::try_from(id).ok()).into_iter().collect()
@@ -78,7 +78,7 @@ fn with_descendants(roots: BTreeSet<i32>, parents: &BTreeMap<i32, i32>) -> Vec<i
 
 /// Maps the id of each running process to the id of its parent. The map is empty if `/proc` is missing or belongs to
 /// another PID namespace.
-fn parents() -> BTreeMap<i32, i32> {
+fn read_parent_pids() -> BTreeMap<i32, i32> {
     // The `/proc` of another PID namespace gives other processes the same numbers.
     let is_ours = std::fs::read_link("/proc/self")
         .is_ok_and(|own| own.to_str() == Some(&std::process::id().to_string()));
@@ -91,14 +91,14 @@ fn parents() -> BTreeMap<i32, i32> {
             let entry = entry.ok()?;
             let pid = entry.file_name().to_str()?.parse().ok()?;
             let stat = std::fs::read_to_string(entry.path().join("stat")).ok()?;
-            Some((pid, parent(&stat)?))
+            Some((pid, parse_parent_pid(&stat)?))
         })
         .collect()
 }
 
 /// Returns the parent process id from the text of `/proc/PID/stat` (`PID (NAME) STATE PARENT …`), or `None` for a
 /// zombie.
-fn parent(stat: &str) -> Option<i32> {
+fn parse_parent_pid(stat: &str) -> Option<i32> {
     let (_, after_name) = stat.rsplit_once(')')?;
     let mut fields = after_name.split_whitespace();
     let state = fields.next()?;

@@ -27,18 +27,19 @@ pub(super) fn print(sample: &Sample) -> String {
         }),
         "quotas": list(&overview.quotas, |quota| {
             let bytes = json!({ "used_bytes": quota.used_bytes, "max_bytes": quota.max_bytes });
-            merged([key("prefix", &quota.prefix), bytes, json!({ "used_keys": quota.used_keys, "max_keys": quota.max_keys })])
+            let keys = json!({ "used_keys": quota.used_keys, "max_keys": quota.max_keys });
+            merge_objects([key("prefix", &quota.prefix), bytes, keys])
         }),
         "load": {
             "seconds": load.seconds,
             "total": rates(load.total),
             "prefixes": list(&load.prefixes, |load| {
-                merged([key("prefix", &load.prefix), json!({ "is_key": load.is_key }), rates(load.rates)])
+                merge_objects([key("prefix", &load.prefix), json!({ "is_key": load.is_key }), rates(load.rates)])
             }),
             "users": list(&load.users, |load| {
-                merged([json!({ "user": load.caller.as_ref().map(|caller| &caller.user) }), rates(load.rates)])
+                merge_objects([json!({ "user": load.caller.as_ref().map(|caller| &caller.user) }), rates(load.rates)])
             }),
-            "clients": list(&load.clients, |load| merged([caller(load.caller.as_ref()), rates(load.rates)])),
+            "clients": list(&load.clients, |load| merge_objects([caller(load.caller.as_ref()), rates(load.rates)])),
         },
         "slow": { "threshold_seconds": load.slow_seconds, "requests": list(&load.slow, slow) },
         "watches": { "count": watches.count, "lagging": watches.lagging, "list": list(&watches.watches, watch) },
@@ -51,7 +52,7 @@ pub fn line(value: &Value) -> String {
     // JSON allows some control characters in its strings, and a terminal acts on them.
     let mut out = String::new();
     for letter in value.to_string().chars() {
-        if go::printable(letter) {
+        if go::is_printable(letter) {
             out.push(letter);
             continue;
         }
@@ -67,7 +68,7 @@ fn list<T>(items: &[T], each: impl Fn(&T) -> Value) -> Value {
 }
 
 /// Merges the fields of all `objects` into one JSON object.
-fn merged<const N: usize>(objects: [Value; N]) -> Value {
+fn merge_objects<const N: usize>(objects: [Value; N]) -> Value {
     let mut all = Map::new();
     for object in objects {
         if let Value::Object(fields) = object {
@@ -131,7 +132,7 @@ fn size(size: &pb::PrefixSize) -> Value {
         "history_revisions": size.history_revisions,
         "history_bytes": size.history_bytes,
     });
-    merged([key("prefix", &size.prefix), figures])
+    merge_objects([key("prefix", &size.prefix), figures])
 }
 
 fn rates(rates: Option<pb::Rates>) -> Value {
@@ -156,7 +157,7 @@ fn slow(request: &pb::SlowRequest) -> Value {
         "seconds": request.seconds,
         "stages": list(&request.stages, |time| json!({ "stage": time.stage, "seconds": time.seconds })),
     });
-    merged([caller(request.caller.as_ref()), figures])
+    merge_objects([caller(request.caller.as_ref()), figures])
 }
 
 fn watch(watch: &pb::WatchInfo) -> Value {
@@ -167,7 +168,7 @@ fn watch(watch: &pb::WatchInfo) -> Value {
         "pending_bytes": watch.pending_bytes,
         "age_seconds": watch.age_seconds,
     });
-    merged([
+    merge_objects([
         key("key", &watch.key),
         key("range_end", &watch.range_end),
         caller(watch.caller.as_ref()),

@@ -59,7 +59,7 @@ async fn run(mut source: Source, mut screen: Screen, interval: Duration) -> io::
                     kill_current_process_group(Signal::TSTP)?;
                     terminal = Terminal::enter()?;
                 }
-                key => screen.press(&key),
+                key => screen.handle_key(&key),
             },
             Some(sample) = samples.next() => match sample {
                 Err(denied @ Error::Denied(_)) => return Ok(Err(denied.into())),

@@ -65,12 +65,12 @@ pub async fn top(mut context: Context) -> Outcome {
 
     let mut source = Source::open(&settings, prefix);
     let sample = source.sample().await?;
-    if format != Format::Json && !flags.on("once") && terminal::is_interactive() {
-        return live::show(source, sample, interval, flags.on("hex")).await;
+    if format != Format::Json && !flags.is_on("once") && terminal::is_interactive() {
+        return live::show(source, sample, interval, flags.is_on("hex")).await;
     }
     emit(match format {
         Format::Json => json::print(&sample).into(),
-        _ => screen::plain(&sample, limit, terminal::width(), flags.on("hex")).into(),
+        _ => screen::plain(&sample, limit, terminal::width(), flags.is_on("hex")).into(),
     })?;
     match sample.sizes {
         Ok(_) => Ok(()),

@@ -111,12 +111,12 @@ impl Screen {
         }
     }
 
-    pub fn press(&mut self, key: &Key) {
+    pub fn handle_key(&mut self, key: &Key) {
         match *key {
-            Key::Char(digit @ '1'..='9') => self.switch(digit as usize - '1' as usize),
-            Key::Tab | Key::ArrowRight => self.switch(self.view + 1),
-            Key::BackTab | Key::ArrowLeft => self.switch(self.view + VIEWS.len() - 1),
-            Key::Escape => self.switch(if self.help { self.view } else { 0 }),
+            Key::Char(digit @ '1'..='9') => self.switch_view(digit as usize - '1' as usize),
+            Key::Tab | Key::ArrowRight => self.switch_view(self.view + 1),
+            Key::BackTab | Key::ArrowLeft => self.switch_view(self.view + VIEWS.len() - 1),
+            Key::Escape => self.switch_view(if self.help { self.view } else { 0 }),
             Key::Char('?' | 'h') => {
                 self.help = !self.help;
                 self.scroll = 0;
@@ -140,7 +140,7 @@ impl Screen {
         }
     }
 
-    fn switch(&mut self, view: usize) {
+    fn switch_view(&mut self, view: usize) {
         self.view = view % VIEWS.len();
         self.help = false;
         self.scroll = 0;
@@ -165,12 +165,12 @@ impl Screen {
 
     /// Renders the current view as exactly `height` lines of at most `width` columns.
     pub fn frame(&mut self, Size { width, height }: Size) -> Vec<Line> {
-        let mut lines = self.head(width);
+        let mut lines = self.render_header(width);
         // In a small terminal, the title and alerts may take at most half of the lines.
         lines.truncate((height / 2).max(1));
 
         let mut body_height = height.saturating_sub(lines.len() + 1);
-        let mut body = self.body(width, body_height);
+        let mut body = self.render_body(width, body_height);
         let one_table = !self.help && !matches!(VIEWS[self.view], View::Summary | View::Members);
         // A single table's header stays in place while its rows scroll.
         if one_table && body_height > 1 && body[0].tone == Tone::Header {
@@ -183,12 +183,12 @@ impl Screen {
         let more = self.scroll + body_height < body.len();
         lines.extend(body.into_iter().skip(self.scroll).take(body_height));
         lines.resize(height.saturating_sub(1).max(1), Line::blank());
-        lines.push(self.foot(width, more));
+        lines.push(self.render_footer(width, more));
         lines.truncate(height);
         lines
     }
 
-    fn head(&self, width: usize) -> Vec<Line> {
+    fn render_header(&self, width: usize) -> Vec<Line> {
         let title = format!("{}{}", if self.paused { "PAUSED  " } else { "" }, title(&self.sample));
         let mut lines = vec![Line::new(Tone::Title, &title, width)];
         if let Some(error) = &self.error {
@@ -209,12 +209,12 @@ impl Screen {
         lines
     }
 
-    fn body(&self, width: usize, body_height: usize) -> Vec<Line> {
+    fn render_body(&self, width: usize, body_height: usize) -> Vec<Line> {
         if self.help {
             return HELP.lines().map(|line| Line::new(Tone::Plain, line, width)).collect();
         }
         let view = VIEWS[self.view];
-        let Some(table) = self.table(view) else { return self.summary(width, body_height) };
+        let Some(table) = self.table(view) else { return self.render_summary(width, body_height) };
         let mut lines = if view == View::Members { alerts_in_full(&self.sample, width) } else { Vec::new() };
         let rows =
             if view.is_tree() && !self.all { body_height.saturating_sub(1).max(1) } else { usize::MAX };
@@ -224,7 +224,7 @@ impl Screen {
 
     /// Renders the Summary view: the top rows of every table. The `body_height` available lines are shared out
     /// among the tables in turn.
-    fn summary(&self, width: usize, body_height: usize) -> Vec<Line> {
+    fn render_summary(&self, width: usize, body_height: usize) -> Vec<Line> {
         let mut tables = all_tables(&self.sample, self.hex);
         for (view, table) in &mut tables {
             table.sort = self.sorts[*view as usize].or(table.sort);
@@ -265,7 +265,7 @@ impl Screen {
 
     /// Renders the footer, which lists the views and the main keyboard shortcuts in the longest form that fits `width`.
     /// `more` adds a hint that the user can scroll down.
-    fn foot(&self, width: usize, more: bool) -> Line {
+    fn render_footer(&self, width: usize, more: bool) -> Line {
         let mut tabs = Vec::with_capacity(VIEWS.len());
         for (index, view) in VIEWS.iter().enumerate() {
             let label = format!("{} {view:?}", index + 1);

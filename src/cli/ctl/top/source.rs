@@ -97,7 +97,8 @@ impl Source {
     pub fn open(settings: &Settings, prefix: Bytes) -> Self {
         // Log lines would be written across the view.
         let all = Client::open(settings, Logger::Silent);
-        let endpoints = settings.endpoints.iter().map(|name| (name.clone(), all.only_eager(name))).collect();
+        let endpoints =
+            settings.endpoints.iter().map(|name| (name.clone(), all.for_endpoint_eager(name))).collect();
         Self { endpoints, prefix, timeout: settings.command_timeout, logged_in: false }
     }
 
@@ -105,7 +106,7 @@ impl Source {
     pub async fn sample(&mut self) -> Result<Sample, Error> {
         let mut untried: Vec<usize> = (0..self.endpoints.len()).collect();
         let mut reasons = Vec::new();
-        while let Some(index) = self.responsive(&untried, &mut reasons).await? {
+        while let Some(index) = self.find_responsive_endpoint(&untried, &mut reasons).await? {
             match self.read(index).await {
                 Ok(sample) => {
                     self.endpoints.swap(0, index);
@@ -122,7 +123,11 @@ impl Source {
     /// Probes the endpoints with the indices `among` concurrently with a cheap request, so that a hung endpoint can't
     /// block the update, and returns the first to respond. If none does, appends their errors to `reasons` and returns
     /// `None`.
-    async fn responsive(&self, among: &[usize], reasons: &mut Vec<String>) -> Result<Option<usize>, Error> {
+    async fn find_responsive_endpoint(
+        &self,
+        among: &[usize],
+        reasons: &mut Vec<String>,
+    ) -> Result<Option<usize>, Error> {
         let probe = async |index: usize| {
             if index != among[0] {
                 tokio::time::sleep(HEAD_START).await;
@@ -183,10 +188,10 @@ impl Source {
             Code::PermissionDenied => {
                 return denied("top shows all keys and clients, so it needs a user with the role root");
             }
-            _ if error.says(Refusal::UserEmpty) => {
+            _ if error.is_refusal(Refusal::UserEmpty) => {
                 return denied("authentication is on: give --user or --cert of a user with the role root");
             }
-            _ if error.says(Refusal::AuthFailed) => return Error::Denied(error.to_string()),
+            _ if error.is_refusal(Refusal::AuthFailed) => return Error::Denied(error.to_string()),
             Code::Unauthenticated => return denied("the token is not accepted"),
             Code::Unimplemented => format!(
                 "{endpoint} has no figures for top: it is etcd, an older Kontiki or a proxy, so give \

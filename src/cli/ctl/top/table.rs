@@ -28,7 +28,7 @@ pub struct Cell {
 
 impl Cell {
     pub fn text(text: &str) -> Self {
-        Self { text: text::cut(&text::escape(text), COLUMN_WIDTH_MAX), value: None }
+        Self { text: text::truncate(&text::escape(text), COLUMN_WIDTH_MAX), value: None }
     }
 
     pub fn figure(text: String, value: f64) -> Self {

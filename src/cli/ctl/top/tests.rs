@@ -117,7 +117,7 @@ fn frame(screen: &mut Screen, width: usize, height: usize) -> Vec<String> {
 }
 
 fn press(screen: &mut Screen, keys: &str) {
-    keys.chars().for_each(|key| screen.press(&Key::Char(key)));
+    keys.chars().for_each(|key| screen.handle_key(&Key::Char(key)));
 }
 
 /// Returns the last word of each line, which for a table row is the end of its name.
@@ -190,18 +190,18 @@ fn frames_fit_any_terminal_and_have_no_control_characters() {
     let mut screen = Screen::new(sample(&format!("{HOSTILE}鍵鍵")), false);
     screen.error = Some(HOSTILE.into());
     for key in "1234567s8G?".chars() {
-        screen.press(&Key::Char(key));
+        screen.handle_key(&Key::Char(key));
         for (width, height) in [(0, 0), (1, 1), (2, 2), (9, 3), (31, 7), (80, 24), (250, 70)] {
             let lines = frame(&mut screen, width, height);
             assert_eq!(lines.len(), height);
             for line in lines {
-                assert!(measure_text_width(&line) <= width && line.chars().all(go::printable), "{line:?}");
+                assert!(measure_text_width(&line) <= width && line.chars().all(go::is_printable), "{line:?}");
             }
         }
     }
     let text = plain(&screen.sample, 10, usize::MAX, false);
     assert!(text.contains(r"\x1b[2J\u009b\u202e\n鍵鍵\xff"), "{text}");
-    assert!(text.lines().flat_map(str::chars).all(go::printable), "{text:?}");
+    assert!(text.lines().flat_map(str::chars).all(go::is_printable), "{text:?}");
 }
 
 #[test]
@@ -217,11 +217,11 @@ fn key_presses_sort_and_scroll_below_a_fixed_header() {
     assert!(frame(&mut screen, 80, 7)[3].ends_with("(2 of 5)"));
     press(&mut screen, "a");
     assert!(frame(&mut screen, 80, 7)[6].contains("↓ more"));
-    screen.press(&Key::End);
+    screen.handle_key(&Key::End);
     assert_eq!(names(&frame(&mut screen, 80, 7)[3..6]), ["PREFIX", "/registry/pods/", "app\\xff"]);
-    screen.press(&Key::ArrowUp);
+    screen.handle_key(&Key::ArrowUp);
     assert_eq!(names(&frame(&mut screen, 80, 7)[4..6]), ["/registry/events/", "/registry/pods/"]);
-    [Key::ArrowLeft, Key::ArrowLeft, Key::ArrowLeft].iter().for_each(|key| screen.press(key));
+    [Key::ArrowLeft, Key::ArrowLeft, Key::ArrowLeft].iter().for_each(|key| screen.handle_key(key));
     let members = frame(&mut screen, 80, 10);
     assert!(members[2] == "  Start it." && members[9].starts_with("[8 Members]"), "{members:?}");
 }
@@ -237,7 +237,7 @@ fn sample_without_sizes_still_shows_the_other_tables() {
 #[test]
 fn json_loses_nothing_and_has_no_control_characters() {
     let line = super::json::print(&sample(HOSTILE));
-    assert!(line.trim_end().chars().all(go::printable), "{line:?}");
+    assert!(line.trim_end().chars().all(go::is_printable), "{line:?}");
     let value: Value = serde_json::from_str(&line).unwrap();
     let size = json!({
         "prefix": r"\x1b[2J\u009b\u202e\n\xff", "prefix_base64": "G1sySsKb4oCuCv8=", "is_key": true,

@@ -32,7 +32,7 @@ pub struct Line {
 impl Line {
     /// Escapes the text, and cuts it to `width` columns.
     pub fn new(tone: Tone, text: &str, width: usize) -> Self {
-        Self { text: cut(&escape(text), width).trim_end().into(), tone }
+        Self { text: truncate(&escape(text), width).trim_end().into(), tone }
     }
 
     pub fn blank() -> Self {
@@ -67,13 +67,13 @@ impl Line {
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for letter in text.chars() {
-        if go::printable(letter) { out.push(letter) } else { go::quote_char(letter, &mut out) }
+        if go::is_printable(letter) { out.push(letter) } else { go::quote_char(letter, &mut out) }
     }
     out
 }
 
 /// Truncates already escaped text to at most `width` terminal columns, ending it with `…` if it was too long.
-pub fn cut(text: &str, width: usize) -> String {
+pub fn truncate(text: &str, width: usize) -> String {
     if width == 0 { String::new() } else { console::truncate_str(text, width, "…").into_owned() }
 }
 
@@ -84,7 +84,7 @@ pub fn abbreviate<'n>(names: impl Iterator<Item = (&'n str, usize)>) -> Vec<Stri
     const ROUNDS_MAX: usize = 8;
     let (names, widths): (Vec<String>, Vec<usize>) = names.map(|(name, width)| (escape(name), width)).unzip();
     let mut short: Vec<String> =
-        names.iter().zip(&widths).map(|(name, width)| cut_middle(name, *width)).collect();
+        names.iter().zip(&widths).map(|(name, width)| truncate_middle(name, *width)).collect();
     for _ in 0..ROUNDS_MAX {
         let mut alike = BTreeMap::<String, Vec<usize>>::new();
         for (index, text) in short.iter().enumerate() {
@@ -97,7 +97,7 @@ pub fn abbreviate<'n>(names: impl Iterator<Item = (&'n str, usize)>) -> Vec<Stri
             for index in group {
                 let skipped = common.saturating_sub(widths[index] / 8);
                 let rest: String = names[index].chars().skip(skipped).collect();
-                short[index] = cut_middle(&format!("…{rest}"), widths[index]);
+                short[index] = truncate_middle(&format!("…{rest}"), widths[index]);
             }
         }
     }
@@ -109,13 +109,13 @@ fn common_prefix_chars(first: &str, second: &str) -> usize {
     first.chars().zip(second.chars()).take_while(|(a, b)| a == b).count()
 }
 
-fn cut_middle(text: &str, width: usize) -> String {
+fn truncate_middle(text: &str, width: usize) -> String {
     if measure_text_width(text) <= width {
         return text.into();
     }
     let backwards: String = text.chars().rev().collect();
     let tail = console::truncate_str(&backwards, width / 2, "");
-    cut(text, width - width / 2).chars().chain(tail.chars().rev()).collect()
+    truncate(text, width - width / 2).chars().chain(tail.chars().rev()).collect()
 }
 
 /// Formats all of `key` like a Go string literal without the quotes. Different keys always give different text.

@@ -62,7 +62,7 @@ async fn write_file(cluster: &Cluster, range: &KeyRange, revision: i64, path: &P
     let mut pages = Pages::new(range, Revision(header.revision));
     let mut count = 0;
     loop {
-        let page = pages.next(cluster).await.map_err(|error| unfinished(&error, header.revision))?;
+        let page = pages.next(cluster).await.map_err(|error| unfinished_failure(&error, header.revision))?;
         let mut lines = String::new();
         for kv in &page.keys {
             lines += &file::line(kv, count);
@@ -81,7 +81,11 @@ async fn write_file(cluster: &Cluster, range: &KeyRange, revision: i64, path: &P
             go::human_size(FILE_BYTES_MAX)
         );
     }
-    let summary = format!("Exported {} at revision {}", super::import::keys(count as usize), header.revision);
+    let summary = format!(
+        "Exported {} at revision {}",
+        super::import::format_key_count(count as usize),
+        header.revision
+    );
     let Some(file) = output.file else {
         diag!("{summary}");
         return Ok(());
@@ -98,8 +102,8 @@ fn range_of(prefix: Bytes) -> KeyRange {
     KeyRange::from_wire(prefix, end)
 }
 
-fn unfinished(error: &CallError, revision: i64) -> Failure {
-    if error.says(Refusal::Compacted) {
+fn unfinished_failure(error: &CallError, revision: i64) -> Failure {
+    if error.is_refusal(Refusal::Compacted) {
         return Failure::error(format!(
             "revision {revision} was compacted during the export, so no file was saved"
         ));

@@ -94,7 +94,7 @@ pub fn parse(bytes: Vec<u8>) -> Result<KeyFile, Failure> {
     let mut items = Vec::new();
     let mut numbers = BTreeMap::new();
     for (number, entry) in (1..).zip(json.kvs.unwrap_or_default()) {
-        let item = item_of(entry, number)?;
+        let item = parse_item(entry, number)?;
         if let Some(first) = numbers.insert(item.key.clone(), number) {
             let key = go::quote(&item.key);
             return Err(invalid(format!(
@@ -129,7 +129,7 @@ fn decode_text(bytes: Vec<u8>) -> Option<String> {
     char::decode_utf16(pairs.iter().copied().map(unit)).collect::<Result<_, _>>().ok()
 }
 
-fn item_of(entry: &RawValue, number: u64) -> Result<Item, Failure> {
+fn parse_item(entry: &RawValue, number: u64) -> Result<Item, Failure> {
     let fields: Map<String, Value> = serde_json::from_str(entry.get())
         .map_err(|_| invalid(format!("entry {number} of the file is not an object. {SHAPE}")))?;
     let key = decode_field(&fields, "key", number)?;

@@ -18,7 +18,7 @@ use crate::{
         ctl::{
             Context,
             undo::{
-                cluster::{Cluster, unread},
+                cluster::{Cluster, read_failure},
                 plan::Write,
             },
         },
@@ -43,15 +43,15 @@ pub async fn import(context: Context) -> Outcome {
     for warning in &file.warnings {
         diag!("Warning: {warning}.");
     }
-    let is_dry_run = flags.on("dry-run");
-    let is_confirmed = flags.on("yes");
-    let with_leased = flags.on("with-leased");
-    let is_base64 = flags.on("base64");
-    let listed_max = if flags.on("list-all") { usize::MAX } else { LISTED_MAX };
+    let is_dry_run = flags.is_on("dry-run");
+    let is_confirmed = flags.is_on("yes");
+    let with_leased = flags.is_on("with-leased");
+    let is_base64 = flags.is_on("base64");
+    let listed_max = if flags.is_on("list-all") { usize::MAX } else { LISTED_MAX };
 
     let session = context.connect().await?;
     let cluster = Cluster::reach(&session, &KeyRange::single(file.items[0].key.clone())).await?;
-    let mut plan = steps::plan(&cluster, &file.items).await.map_err(unread)?;
+    let mut plan = steps::plan(&cluster, &file.items).await.map_err(read_failure)?;
     if with_leased {
         plan.new.append(&mut plan.leased);
     }
@@ -75,9 +75,9 @@ pub async fn import(context: Context) -> Outcome {
     let mut written = Written::default();
     let ended = steps::write(&cluster, writes, &mut written).await;
     let mut text = String::new();
-    list(&mut text, "not written, changed since the plan", &written.conflicts, listed_max);
-    list(&mut text, "not written, above --max-request-bytes", &written.too_large, listed_max);
-    let _ = writeln!(text, "Wrote {} of {}.", written.count, keys(total));
+    append_key_list(&mut text, "not written, changed since the plan", &written.conflicts, listed_max);
+    append_key_list(&mut text, "not written, above --max-request-bytes", &written.too_large, listed_max);
+    let _ = writeln!(text, "Wrote {} of {}.", written.count, format_key_count(total));
     emit(text.into())?;
     match ended {
         Err(error) => Err(Failure::error(format!(
@@ -89,7 +89,7 @@ pub async fn import(context: Context) -> Outcome {
 }
 
 /// Formats a number of keys, such as "1 key".
-pub fn keys(count: usize) -> String {
+pub fn format_key_count(count: usize) -> String {
     format!("{count} key{}", if count == 1 { "" } else { "s" })
 }
 
@@ -115,8 +115,11 @@ fn read(path: &str) -> Result<Vec<u8>, Failure> {
 fn check_prefix(items: &[Item], prefix: &[u8]) -> Outcome {
     let outside: Vec<&Item> = items.iter().filter(|item| !item.key.starts_with(prefix)).collect();
     let Some(first) = outside.first() else { return Ok(()) };
-    let text =
-        format!("the file has {} outside --prefix, such as {}", keys(outside.len()), go::quote(&first.key));
+    let text = format!(
+        "the file has {} outside --prefix, such as {}",
+        format_key_count(outside.len()),
+        go::quote(&first.key)
+    );
     Err(Failure::new(Exit::BadInput, text))
 }
 
@@ -124,7 +127,7 @@ fn check_prefix(items: &[Item], prefix: &[u8]) -> Outcome {
 fn check_encoding(writes: &[Write]) -> Outcome {
     let mut doubts: Vec<(&Bytes, &Bytes)> = Vec::new();
     for write in writes {
-        let is_new = write.seen == Revision(0);
+        let is_new = write.seen_mod_revision == Revision(0);
         if is_new && file::may_be_plain(&write.key) {
             doubts.push((&write.key, &write.key));
         } else if let Some(value) = &write.value
@@ -138,7 +141,7 @@ fn check_encoding(writes: &[Write]) -> Outcome {
     let text = format!(
         "the file may have plain text in place of base64, for {}. For {}, {:?} would be written as {}. If the file is an \
          export, or these bytes are meant, add --base64",
-        keys(doubts.len()),
+        format_key_count(doubts.len()),
         go::quote(key),
         STANDARD.encode(start),
         go::quote(start)
@@ -150,11 +153,17 @@ fn describe(plan: &Plan, listed_max: usize) -> String {
     let mut text = String::new();
     for (label, writes) in [("new", &plan.new), ("changed", &plan.changed), ("skipped", &plan.leased)] {
         let names: Vec<Bytes> = writes.iter().map(|write| write.key.clone()).collect();
-        list(&mut text, label, &names, listed_max);
+        append_key_list(&mut text, label, &names, listed_max);
     }
-    let _ = writeln!(text, "{} new, {} changed, {} the same", plan.new.len(), plan.changed.len(), plan.same);
+    let _ = writeln!(
+        text,
+        "{} new, {} changed, {} the same",
+        plan.new.len(),
+        plan.changed.len(),
+        plan.unchanged_keys
+    );
     if !plan.leased.is_empty() {
-        let skipped = keys(plan.leased.len());
+        let skipped = format_key_count(plan.leased.len());
         let _ = writeln!(
             text,
             "Skipped {skipped} that had a lease. --with-leased creates such keys, which then never expire."
@@ -163,7 +172,7 @@ fn describe(plan: &Plan, listed_max: usize) -> String {
     text
 }
 
-fn list(text: &mut String, label: &str, names: &[Bytes], listed_max: usize) {
+fn append_key_list(text: &mut String, label: &str, names: &[Bytes], listed_max: usize) {
     for key in names.iter().take(listed_max) {
         let _ = writeln!(text, "{label}: {}", go::quote(key));
     }
@@ -176,7 +185,7 @@ fn confirm(total: usize) -> Outcome {
     if !std::io::stdin().is_terminal() {
         return Err(Failure::error("nothing was written, because there is no terminal to ask at: add --yes"));
     }
-    if !prompt::confirm(&format!("Really write {}?", keys(total))) {
+    if !prompt::confirm(&format!("Really write {}?", format_key_count(total))) {
         return Err(Failure::error("nothing was written"));
     }
     Ok(())

@@ -30,7 +30,7 @@ pub struct Plan {
     pub leased: Vec<Write>,
     /// The keys that have another value. They keep their leases.
     pub changed: Vec<Write>,
-    pub same: usize,
+    pub unchanged_keys: usize,
 }
 
 /// What an import did.
@@ -52,10 +52,12 @@ pub async fn plan(cluster: &Cluster, items: &[Item]) -> Result<Plan, CallError> 
             match stored {
                 None if item.had_lease => plan.leased.push(write),
                 None => plan.new.push(write),
-                Some(stored) if stored.value == item.value => plan.same += 1,
-                Some(stored) => {
-                    plan.changed.push(Write { seen: stored.modified, lease: stored.lease, ..write })
-                }
+                Some(stored) if stored.value == item.value => plan.unchanged_keys += 1,
+                Some(stored) => plan.changed.push(Write {
+                    seen_mod_revision: stored.modified,
+                    lease: stored.lease,
+                    ..write
+                }),
             }
         }
     }
@@ -63,12 +65,17 @@ pub async fn plan(cluster: &Cluster, items: &[Item]) -> Result<Plan, CallError> 
 }
 
 fn creation(item: &Item) -> Write {
-    Write { key: item.key.clone(), seen: Revision(0), value: Some(item.value.clone()), lease: LeaseId(0) }
+    Write {
+        key: item.key.clone(),
+        seen_mod_revision: Revision(0),
+        value: Some(item.value.clone()),
+        lease: LeaseId(0),
+    }
 }
 
 /// Returns whether a member has refused a transaction for its size, so that each half may pass.
 fn is_oversized(error: &CallError) -> bool {
-    error.says(Refusal::TooManyOps) || error.is_too_large()
+    error.is_refusal(Refusal::TooManyOps) || error.is_too_large()
 }
 
 /// Returns the stored state of each key of `writes`.
@@ -111,7 +118,11 @@ pub async fn check_permission(cluster: &Cluster, writes: &[Write]) -> Result<(),
         let (part, later) = rest.split_at(rest.len().min(keys_max));
         let probes: Vec<Write> = part
             .iter()
-            .map(|write| Write { seen: Revision(-1), value: Some(Bytes::new()), ..write.clone() })
+            .map(|write| Write {
+                seen_mod_revision: Revision(-1),
+                value: Some(Bytes::new()),
+                ..write.clone()
+            })
             .collect();
         match cluster.call(batch::compare_and_swap(&probes)).await {
             Err(error) if is_oversized(&error) && part.len() > 1 => keys_max = part.len() / 2,
@@ -129,7 +140,7 @@ pub async fn write(cluster: &Cluster, writes: Vec<Write>, written: &mut Written)
     // The parts of a batch that has failed, the next one last.
     let mut parts: Vec<Vec<Write>> = Vec::new();
     while !queue.is_empty() || !parts.is_empty() {
-        let mut part = parts.pop().unwrap_or_else(|| queue.drain(..limits.fit(&queue)).collect());
+        let mut part = parts.pop().unwrap_or_else(|| queue.drain(..limits.count_fitting(&queue)).collect());
         match cluster.call(batch::compare_and_swap(&part)).await {
             Ok(response) if response.succeeded => {
                 written.count += part.len();
@@ -155,8 +166,8 @@ pub async fn write(cluster: &Cluster, writes: Vec<Write>, written: &mut Written)
                 written.too_large.push(part[0].key.clone());
                 continue;
             }
-            Err(error) if error.says(Refusal::TooManyOps) => limits.refused_ops(&part),
-            Err(_) => limits.refused_bytes(&part),
+            Err(error) if error.is_refusal(Refusal::TooManyOps) => limits.lower_ops_limit(&part),
+            Err(_) => limits.lower_bytes_limit(&part),
         }
         let second_half = part.split_off(part.len() / 2);
         parts.extend([second_half, part]);

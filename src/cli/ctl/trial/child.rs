@@ -52,7 +52,7 @@ pub struct Job {
 
 impl Job {
     /// Reads the job from the environment. Returns `None` if this process is not the child of a `ctl trial`.
-    pub fn inherited() -> Result<Option<Self>, Failure> {
+    pub fn from_env() -> Result<Option<Self>, Failure> {
         let Ok(json) = env::var(JOB) else { return Ok(None) };
         let job: Self = serde_json::from_str(&json)
             .map_err(|_| Failure::args(format!("{JOB} is for the command's own use: unset it")))?;
@@ -69,21 +69,25 @@ impl Job {
 }
 
 /// Prevents the signal `kind` from terminating the process from here on.
-fn ignore(kind: SignalKind) {
+fn ignore_signal(kind: SignalKind) {
     // Tokio's handler stays installed. This fails only for signals that can't be caught.
     let _ = signal(kind);
 }
 
 pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
     // A service manager signals both processes. Ignore that here: the parent then makes this process leave, or dies.
-    ignore(SignalKind::terminate());
-    ignore(SignalKind::interrupt());
-    ignore(SignalKind::hangup());
+    ignore_signal(SignalKind::terminate());
+    ignore_signal(SignalKind::interrupt());
+    ignore_signal(SignalKind::hangup());
 
     if !job.orphaned {
-        let ended = serve(&job, options, &session).await.transpose();
+        let outcome = match serve(&job, options, &session).await {
+            Ok(TrialEnd::Finished) => Some(Ok(())),
+            Ok(TrialEnd::ParentDied) => None,
+            Err(failure) => Some(Err(failure)),
+        };
         // The parent may also have died while the learner was leaving, which can take seconds.
-        if let Some(outcome) = ended
+        if let Some(outcome) = outcome
             && parent_id() == job.parent
         {
             return outcome;
@@ -99,10 +103,16 @@ pub async fn run(mut job: Job, options: &Options, session: Session) -> Outcome {
     removed
 }
 
+/// How a trial ended, if it did not fail.
+enum TrialEnd {
+    /// The measurement is complete, or the parent process has requested a stop.
+    Finished,
+    ParentDied,
+}
+
 /// Runs the learner until the trial is over or the parent requests a stop, then tries to remove it from the cluster.
-/// Returns `Ok(None)` if the parent process has died.
-async fn serve(job: &Job, options: &Options, session: &Session) -> Result<Option<()>, Failure> {
-    let (mut config, extensions) = options.learner(&job.dir)?;
+async fn serve(job: &Job, options: &Options, session: &Session) -> Result<TrialEnd, Failure> {
+    let (mut config, extensions) = options.learner_config(&job.dir)?;
     config.initial_cluster.clone_from(&job.initial_cluster);
     let set_level = logging::start(&config.logging)
         .map_err(|error| Failure::error(format!("failed to open the log: {error}")))?;
@@ -124,8 +134,8 @@ async fn serve(job: &Job, options: &Options, session: &Session) -> Result<Option
         biased;
         // A byte is the parent's request to stop. The end of the input means that the parent has died.
         read = spawn_blocking(|| io::stdin().read_exact(&mut [0])) => match read {
-            Ok(Ok(())) => Ok(Some(())),
-            Ok(Err(_)) | Err(_) => Ok(None),
+            Ok(Ok(())) => Ok(TrialEnd::Finished),
+            Ok(Err(_)) | Err(_) => Ok(TrialEnd::ParentDied),
         },
         exit = &mut learner => return Err(Failure::error(match exit {
             Ok(Exit::Fault(fault)) => format!("the learner failed: {fault}"),
@@ -133,10 +143,10 @@ async fn serve(job: &Job, options: &Options, session: &Session) -> Result<Option
             Ok(Exit::Stopped) => "the learner has stopped".into(),
             Err(error) => format!("the learner failed: {error}"),
         })),
-        outcome = measure => outcome.map(Some),
+        outcome = measure => outcome.map(|()| TrialEnd::Finished),
     };
 
-    // Otherwise the learner would log warnings about its planned removal and the peer streams that close as a result.
+    // Suppress the learner's warnings about its planned removal, and about the peer streams that close as a result.
     set_level("error");
     let is_voting = || !learner.is_finished() && handle.as_ref().is_some_and(is_voter);
     membership::leave(session, &job.voters, job.id, is_voting).await;

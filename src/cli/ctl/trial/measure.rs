@@ -63,14 +63,14 @@ impl<'a> Trial<'a> {
         options: &'a Options,
         learner: Handle<Production>,
     ) -> Self {
-        let clients = voters.iter().map(|voter| session.client.only(&voter.endpoint)).collect();
+        let clients = voters.iter().map(|voter| session.client.for_endpoint(&voter.endpoint)).collect();
         Self { session, voters, clients, options, learner }
     }
 
     pub async fn run(&self) -> Result<Report, Failure> {
         tokio::select! {
             biased;
-            () = self.promoted() => {}
+            () = self.wait_for_promotion() => {}
             report = self.measure() => return report,
         }
         diag!("Somebody has promoted the learner to a voter; removing it. It runs until that is done.");
@@ -79,7 +79,7 @@ impl<'a> Trial<'a> {
         ))
     }
 
-    async fn promoted(&self) {
+    async fn wait_for_promotion(&self) {
         while !is_voter(&self.learner) {
             sleep(SAMPLE_PAUSE / 4).await;
         }
@@ -136,7 +136,7 @@ impl<'a> Trial<'a> {
     fn usages(&self, before: &[String], after: &[String], seconds: f64) -> Vec<Usage> {
         let mut usages = Vec::new();
         for (index, voter) in self.voters.iter().enumerate() {
-            let role = if self.leads(voter) { "leader" } else { "follower" };
+            let role = if self.is_leader(voter) { "leader" } else { "follower" };
             usages.push(Usage::of(&voter.name, role, &before[index], &after[index], seconds));
         }
         let learner = self.voters.len();
@@ -144,20 +144,23 @@ impl<'a> Trial<'a> {
         usages
     }
 
-    fn leads(&self, voter: &Voter) -> bool {
+    fn is_leader(&self, voter: &Voter) -> bool {
         self.learner.known_leader().is_some_and(|leader| leader.0 == voter.id)
     }
 
     /// Returns the voters with their clients. The leader is first if `leader_first` is set, and last otherwise.
-    fn in_order(&self, leader_first: bool) -> Vec<(&Voter, &Client)> {
+    fn ordered_voters(&self, leader_first: bool) -> Vec<(&Voter, &Client)> {
         let mut voters: Vec<_> = self.voters.iter().zip(&self.clients).collect();
-        voters.sort_by_cached_key(|(voter, _)| self.leads(voter) != leader_first);
+        voters.sort_by_cached_key(|(voter, _)| self.is_leader(voter) != leader_first);
         voters
     }
 
     /// Requests the status of each of `voters` in order, and returns the first voter that responds, with its client and
     /// status.
-    async fn responding<'v>(&self, voters: Vec<(&'v Voter, &'v Client)>) -> Result<Responder<'v>, Failure> {
+    async fn first_responding<'v>(
+        &self,
+        voters: Vec<(&'v Voter, &'v Client)>,
+    ) -> Result<Responder<'v>, Failure> {
         let limit = self.session.settings.command_timeout;
         let mut cause = String::new();
         for (voter, client) in voters {
@@ -170,7 +173,7 @@ impl<'a> Trial<'a> {
     }
 
     async fn status(&self) -> Result<pb::StatusResponse, Failure> {
-        let responder = self.responding(self.in_order(true)).await?;
+        let responder = self.first_responding(self.ordered_voters(true)).await?;
         Ok(responder.status)
     }
 
@@ -222,7 +225,7 @@ impl<'a> Trial<'a> {
     async fn hashes(&self) -> Result<Hashes, Failure> {
         for _ in 0..HASH_ATTEMPTS {
             // A follower is preferred, because a member may apply no writes while it computes the hash.
-            let Responder { voter, client, .. } = self.responding(self.in_order(false)).await?;
+            let Responder { voter, client, .. } = self.first_responding(self.ordered_voters(false)).await?;
             let voter_hash =
                 call(client, self.options.join_timeout, pb::HashKvRequest { revision: 0 }).await?;
             // etcd 3.5 has the hashed revision in the header only.

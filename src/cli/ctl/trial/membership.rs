@@ -63,7 +63,7 @@ pub async fn add(session: &Session, voters: &[Voter], url: &Url) -> Result<(u64,
 /// been connected for long enough, or the generated id (a hash of the URL and the current second) is that of a removed
 /// member, which etcd reports as "not found".
 fn is_retryable(error: &CallError) -> bool {
-    error.says(Refusal::Unhealthy) || error.says(Refusal::MemberNotFound)
+    error.is_refusal(Refusal::Unhealthy) || error.is_refusal(Refusal::MemberNotFound)
 }
 
 fn may_have_applied(error: &CallError) -> bool {
@@ -118,7 +118,7 @@ pub async fn leave(session: &Session, voters: &[Voter], id: u64, is_voting: impl
 }
 
 async fn remove_at(session: &Session, voter: &Voter, id: u64) -> Result<(), CallError> {
-    let client = session.client.only(&voter.endpoint);
+    let client = session.client.for_endpoint(&voter.endpoint);
     let timeout = Some(session.settings.command_timeout);
     client.log_in().await?;
     let list = client.call(timeout, Retry::Once, pb::MemberListRequest { linearizable: true }).await?;

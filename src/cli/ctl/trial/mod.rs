@@ -61,14 +61,14 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
             "--auth-jwt-token may expire before the learner is removed: use --user or --cert instead",
         ));
     }
-    if let Some(job) = Job::inherited()? {
+    if let Some(job) = Job::from_env()? {
         let client = Client::open(&settings, Logger::Command);
         return child::run(job, &options, Session { client, settings, printer }).await;
     }
 
     let session = Session::connect(settings, printer).await?;
     let mut interrupted = pin!(async {
-        tokio::select! { biased; _ = signals() => {}, Some(()) = hangup() => {} }
+        tokio::select! { biased; _ = signals() => {}, Some(()) = wait_for_hangup() => {} }
         Failure::new(Exit::Interrupted, "the trial was interrupted")
     });
     let prepare = async {
@@ -83,7 +83,7 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
         failure = &mut interrupted => return Err(failure),
         prepared = prepare => prepared?,
     };
-    if flags.on("dry-run") {
+    if flags.is_on("dry-run") {
         diag!("Dry run: nothing was changed.");
         return Ok(());
     }
@@ -110,7 +110,7 @@ pub async fn trial(Context { mut flags }: Context) -> Outcome {
 /// Installs a handler for SIGHUP and waits for the signal. Returns `None` at once if SIGHUP is ignored, as under
 /// `nohup`, or if `/proc` can't confirm that it is not.
 #[allow(clippy::disallowed_methods, reason = "a file of the kernel")]
-async fn hangup() -> Option<()> {
+async fn wait_for_hangup() -> Option<()> {
     const SIGHUP_BIT: u64 = 1;
     let status = std::fs::read_to_string("/proc/self/status").ok()?;
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"))?;
@@ -122,7 +122,7 @@ async fn hangup() -> Option<()> {
 }
 
 async fn confirm(flags: &Flags) -> Outcome {
-    if flags.on("yes") || flags.on("dry-run") {
+    if flags.is_on("yes") || flags.is_on("dry-run") {
         return Ok(());
     }
     if !std::io::stdin().is_terminal() {

@@ -82,7 +82,7 @@ impl Options {
 
     /// Builds the server configuration for the learner, with its data directory under `dir`. `ETCD_*` environment
     /// variables are ignored, because they may be meant for a real member.
-    pub fn learner(&self, dir: &Path) -> Result<(Config, Extensions), Failure> {
+    pub fn learner_config(&self, dir: &Path) -> Result<(Config, Extensions), Failure> {
         let url = &self.peer_url;
         let listen = if address(url).is_some() || url.host() == "localhost" {
             url.to_string()

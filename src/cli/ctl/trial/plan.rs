@@ -52,7 +52,7 @@ pub struct Plan {
 }
 
 pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Plan, Failure> {
-    let (config, _) = options.learner(dir)?;
+    let (config, _) = options.learner_config(dir)?;
     check_user(session).await?;
     let members = match session.member_list(true).await {
         Ok(response) => response.members,
@@ -101,7 +101,7 @@ pub async fn make(session: &Session, options: &Options, dir: &Path) -> Result<Pl
 /// the same role. Other errors are left for later checks to explain.
 async fn check_user(session: &Session) -> Outcome {
     match session.call(Retry::Once, pb::AuthRoleListRequest {}).await {
-        Err(error) if error.code() == Code::PermissionDenied || error.says(Refusal::UserEmpty) => {
+        Err(error) if error.code() == Code::PermissionDenied || error.is_refusal(Refusal::UserEmpty) => {
             Err(Failure::error(format!("{error}; a trial needs a --user with the role root")))
         }
         Ok(_) | Err(_) => Ok(()),
@@ -162,7 +162,7 @@ fn check_members(members: &[pb::Member], options: &Options, learners_max: usize)
 type Found = BTreeMap<u64, (String, pb::StatusResponse)>;
 
 async fn probe(session: &Session, endpoint: &str, found: &mut Found) -> Outcome {
-    let status = status_of(session, &session.client.only(endpoint)).await?;
+    let status = status_of(session, &session.client.for_endpoint(endpoint)).await?;
     found.insert(status.header.map_or(0, |header| header.member_id), (endpoint.into(), status));
     Ok(())
 }

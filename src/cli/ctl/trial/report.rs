@@ -67,13 +67,13 @@ impl Usage {
     /// Computes a member's memory and CPU use from two scrapes of its Prometheus metrics, `before` and `after`, taken
     /// `seconds` apart.
     pub fn of(name: &str, role: &'static str, before: &str, after: &str, seconds: f64) -> Self {
-        let growth = |metric| Some(value(after, metric)? - value(before, metric)?);
+        let growth = |metric| Some(parse_metric(after, metric)? - parse_metric(before, metric)?);
         let restarted = growth("process_start_time_seconds").is_some_and(|later| later > 1.0);
         let cpu_seconds = if restarted { None } else { growth("process_cpu_seconds_total") };
         Self {
             name: name.into(),
             role,
-            resident_bytes: value(after, "process_resident_memory_bytes").map(|bytes| bytes as u64),
+            resident_bytes: parse_metric(after, "process_resident_memory_bytes").map(|bytes| bytes as u64),
             cpu_percent: cpu_seconds.map(|used| 100.0 * used / seconds),
         }
     }
@@ -85,7 +85,7 @@ impl Usage {
     }
 }
 
-fn value(page: &str, metric: &str) -> Option<f64> {
+fn parse_metric(page: &str, metric: &str) -> Option<f64> {
     page.lines().find_map(|line| line.strip_prefix(metric)?.strip_prefix(' ')?.parse().ok())
 }
 

@@ -7,7 +7,7 @@ use super::{cluster::Cluster, deletions::Deletions, stored::Stored};
 use crate::{
     archive::{Caveat, Link, Ownership, Progress, Target, Timeline, UnixMillis},
     cli::{
-        archive::{Opened, choose_among, failure, mixture},
+        archive::{Opened, ambiguity_failure, failure, find_mixed_history_caveat},
         ctl::client::CallError,
         fail::{Exit, Failure},
         gnu_flags::Flags,
@@ -27,6 +27,14 @@ use crate::{
 
 const COPY_BYTES: usize = 1 << 20;
 
+/// The result of [`Archived::restore`].
+pub enum Restoration {
+    /// A backend that contains the revision. It is usable only while the scratch directory exists.
+    Restored(Stored, Scratch),
+    /// The reason why the archive can't provide the revision.
+    Unavailable(String),
+}
+
 /// An opened backup archive, and the timeline in it from which `undo` reads past revisions.
 pub struct Archived {
     archive: Opened,
@@ -39,7 +47,7 @@ pub struct Archived {
 
 /// Queries a member for the archive timeline to which the cluster writes its backup. The error is a clause for use
 /// inside a longer message.
-async fn ownership(cluster: &Cluster) -> Result<Ownership, String> {
+async fn fetch_ownership(cluster: &Cluster) -> Result<Ownership, String> {
     let response = cluster.call(ArchiveTimelineRequest {}).await.map_err(|error| match error {
         CallError::Status(status) if status.code() != Code::Unimplemented => status.message().to_owned(),
         CallError::Status(_) => "the endpoint is etcd, a proxy or an older release of Kontiki".into(),
@@ -55,7 +63,7 @@ impl Archived {
     pub async fn open(flags: &Flags, cluster: &Cluster) -> Result<Self, Failure> {
         let timeline = flags.text("timeline");
         // Query the member first, so that the archive listing includes everything that the member reports.
-        let owner = ownership(cluster).await;
+        let owner = fetch_ownership(cluster).await;
         let archive = Opened::open(flags.text("archive"), flags).await?;
         let catalog = &archive.catalog;
         let name = format!("the archive {}", archive.url);
@@ -68,9 +76,9 @@ impl Archived {
                 let why = format!(
                     "no timeline of {name} is known to be this cluster's ({why}), so each may be from another cluster"
                 );
-                return Err(choose_among(&why, &catalog.timelines));
+                return Err(ambiguity_failure(&why, &catalog.timelines));
             }
-            _ => archive.named(timeline)?,
+            _ => archive.find_timeline(timeline)?,
         };
         let is_own = own.is_ok_and(|own| own.id == chosen.id);
         if !is_own {
@@ -103,16 +111,14 @@ impl Archived {
         }
         // A diverged member may have recorded revisions that differ from the cluster's. Replaying the log gives the
         // right one.
-        let scratch = scratch()?;
+        let scratch = create_scratch()?;
         let (_tables, restored) =
             self.archive.restore(timeline, Target::Index(at.index), &scratch, None).await?;
         Ok(restored.at.revision)
     }
 
-    /// Restores a backend that contains `revision` into a temporary directory. The returned `Stored` is usable only
-    /// while the returned `Scratch` directory exists. The inner error explains why the archive can't provide that
-    /// revision.
-    pub async fn restore(&self, revision: Revision) -> Result<Result<(Stored, Scratch), String>, Failure> {
+    /// Restores a backend that contains `revision` into a temporary directory.
+    pub async fn restore(&self, revision: Revision) -> Result<Restoration, Failure> {
         let (source, target) = self.archive.catalog.trace(&self.timeline, Target::Revision(revision));
         let planned = self.archive.plan(source, target, &|_| {});
         let lacking = planned.err().map(|fault| fault.to_string());
@@ -123,17 +129,17 @@ impl Archived {
         let (source, target) = match (&lacking, next) {
             (None, _) => (source, target),
             (Some(_), Some(next)) => (&self.timeline, Target::Revision(next)),
-            (Some(why), None) => return Ok(Err(why.clone())),
+            (Some(why), None) => return Ok(Restoration::Unavailable(why.clone())),
         };
-        let scratch = scratch()?;
+        let scratch = create_scratch()?;
         let (tables, restored) = self.archive.restore(source, target, &scratch, None).await?;
-        if let Some(mixture) = mixture(&restored.caveats) {
-            return Ok(Err(mixture.to_string()));
+        if let Some(mixture) = find_mixed_history_caveat(&restored.caveats) {
+            return Ok(Restoration::Unavailable(mixture.to_string()));
         }
         let stored = Stored::new(tables, self.name.clone())?;
         Ok(match lacking {
-            Some(why) if !stored.revisions.contains(&revision) => Err(why),
-            Some(_) | None => Ok((stored, scratch)),
+            Some(why) if !stored.revisions.contains(&revision) => Restoration::Unavailable(why),
+            Some(_) | None => Restoration::Restored(stored, scratch),
         })
     }
 
@@ -164,7 +170,7 @@ impl Archived {
             timeline
                 .snapshots
                 .retain(|snapshot| snapshot.at.index <= chain.from.index || snapshot.at.revision < since);
-            let scratch = scratch()?;
+            let scratch = create_scratch()?;
             let search = Search { range, since, name: &self.name, before: found.take() };
             let deletions =
                 search.run(&self.archive, &timeline, chain.to.revision, &scratch).await.map_err(failure)?;
@@ -174,7 +180,7 @@ impl Archived {
     }
 }
 
-fn scratch() -> Result<Scratch, Failure> {
+fn create_scratch() -> Result<Scratch, Failure> {
     Scratch::within(&std::env::temp_dir()).map_err(|failure| {
         let text = failure
             .text
@@ -226,7 +232,7 @@ impl Search<'_> {
         let deletions = Mutex::new(deletions);
         let write = |tables: &RocksBackend, batch: Batch| {
             let mut deletions = lock(&deletions);
-            for (revision, key) in batch.writes.iter().filter_map(deleted) {
+            for (revision, key) in batch.writes.iter().filter_map(deleted_key) {
                 if revision >= next && self.range.contains(key) {
                     deletions.add(revision, key);
                 }
@@ -239,7 +245,7 @@ impl Search<'_> {
 }
 
 /// Returns the revision and the deleted key if the backend write `write` stores an MVCC tombstone.
-fn deleted(write: &Write) -> Option<(Revision, &[u8])> {
+fn deleted_key(write: &Write) -> Option<(Revision, &[u8])> {
     let Write::Put(Table::Rev, row, bytes) = write else { return None };
     let (at, is_tombstone) = SubRevision::from_key(row)?;
     if !is_tombstone {

@@ -40,7 +40,7 @@ pub fn size(write: &Write) -> usize {
 impl Limits {
     /// Returns how many writes from the front of `writes` fit into one transaction. The first write always counts as
     /// fitting, however large it is.
-    pub fn fit(&self, writes: &VecDeque<Write>) -> usize {
+    pub fn count_fitting(&self, writes: &VecDeque<Write>) -> usize {
         let mut bytes = 0;
         let mut count = 0;
         for write in writes.iter().take(self.ops) {
@@ -54,14 +54,14 @@ impl Limits {
     }
 
     /// Lowers the limit on operations to half the length of `batch`, which the server rejected for having too many.
-    pub fn refused_ops(&mut self, batch: &[Write]) {
+    pub fn lower_ops_limit(&mut self, batch: &[Write]) {
         self.ops = (batch.len() / 2).max(1);
     }
 
     /// Lowers the byte limit to half the size of `batch`, which the server rejected as too large. The limit is not
     /// lowered below the size of the batch's largest write, since one oversized write says little about the server's
     /// limit.
-    pub fn refused_bytes(&mut self, batch: &[Write]) {
+    pub fn lower_bytes_limit(&mut self, batch: &[Write]) {
         let sum = batch.iter().map(size).sum::<usize>();
         let largest = batch.iter().map(size).max().unwrap_or(0);
         let lowered = (sum / 2).max(largest);
@@ -83,7 +83,7 @@ fn comparison(write: &Write) -> pb::Compare {
         key: write.key.clone(),
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
-        target_union: Some(TargetUnion::ModRevision(write.seen.0)),
+        target_union: Some(TargetUnion::ModRevision(write.seen_mod_revision.0)),
         ..Default::default()
     }
 }
@@ -120,17 +120,17 @@ mod tests {
 
     fn write(value_bytes: usize) -> Write {
         let value = Some(vec![0; value_bytes].into());
-        Write { key: "key".into(), seen: Revision(i64::MAX), value, lease: LeaseId(-1) }
+        Write { key: "key".into(), seen_mod_revision: Revision(i64::MAX), value, lease: LeaseId(-1) }
     }
 
     #[test]
     fn one_large_value_does_not_make_later_batches_small() {
         let mut limits = Limits::default();
-        limits.refused_bytes(&[write(2 << 20)]);
+        limits.lower_bytes_limit(&[write(2 << 20)]);
         assert_eq!(limits, Limits::default());
-        assert_eq!(limits.fit(&[write(2 << 20), write(1)].into()), 1);
-        assert_eq!(limits.fit(&vec![write(1); 200].into()), 128);
-        assert_eq!(limits.fit(&VecDeque::new()), 0);
+        assert_eq!(limits.count_fitting(&[write(2 << 20), write(1)].into()), 1);
+        assert_eq!(limits.count_fitting(&vec![write(1); 200].into()), 128);
+        assert_eq!(limits.count_fitting(&VecDeque::new()), 0);
     }
 
     proptest! {
@@ -142,14 +142,14 @@ mod tests {
             let mut limits = Limits::default();
             let mut refusals = 0;
             while !queue.is_empty() {
-                let batch: Vec<_> = queue.iter().take(limits.fit(&queue)).cloned().collect();
+                let batch: Vec<_> = queue.iter().take(limits.count_fitting(&queue)).cloned().collect();
                 let bytes = compare_and_swap(&batch).encoded_len();
                 prop_assert!(bytes <= batch.iter().map(size).sum());
                 if batch.len() > ops_max {
-                    limits.refused_ops(&batch);
+                    limits.lower_ops_limit(&batch);
                     refusals += 1;
                 } else if bytes > bytes_max && batch.len() > 1 {
-                    limits.refused_bytes(&batch);
+                    limits.lower_bytes_limit(&batch);
                     refusals += 1;
                 } else {
                     queue.drain(..batch.len());

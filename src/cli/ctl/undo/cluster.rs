@@ -53,7 +53,7 @@ impl Cluster {
         let count = pb::RangeRequest { count_only: true, ..request(range, Revision(0)) };
         let header = session.call(Retry::Repeatable, count).await?.header.unwrap_or_default();
         Ok(Self {
-            client: session.client.clone().logged_as(Logger::Silent),
+            client: session.client.clone().with_logger(Logger::Silent),
             timeout: session.settings.command_timeout,
             revision: Revision(header.revision),
         })
@@ -61,20 +61,24 @@ impl Cluster {
 
     /// Sends `request`, which must be safe to repeat, and retries it after a timeout or a "too many requests" error.
     pub async fn call<M: Unary + Clone>(&self, request: M) -> Result<M::Response, CallError> {
-        self.repeat(&self.client, request).await
+        self.call_with_retries(&self.client, request).await
     }
 
     /// Like [`Self::call`], for a read of several keys. Returns `None` if the response would exceed
     /// `RESPONSE_BYTES_MAX` or another size limit.
     pub async fn call_bounded<M: Unary + Clone>(&self, request: M) -> Result<Option<M::Response>, CallError> {
         let client = self.client.clone().decoding_at_most(RESPONSE_BYTES_MAX);
-        match self.repeat(&client, request).await {
+        match self.call_with_retries(&client, request).await {
             Err(error) if error.is_too_large() => Ok(None),
             response => response.map(Some),
         }
     }
 
-    async fn repeat<M: Unary + Clone>(&self, client: &Client, request: M) -> Result<M::Response, CallError> {
+    async fn call_with_retries<M: Unary + Clone>(
+        &self,
+        client: &Client,
+        request: M,
+    ) -> Result<M::Response, CallError> {
         let mut attempts = 1;
         loop {
             match client.call(Some(self.timeout), Retry::Repeatable, request.clone()).await {
@@ -88,14 +92,18 @@ impl Cluster {
     /// Returns the number of keys in `range` at `revision`, or `None` if that revision is compacted or in the future.
     pub async fn count(&self, range: &KeyRange, revision: Revision) -> Result<Option<i64>, CallError> {
         match self.call(pb::RangeRequest { count_only: true, ..request(range, revision) }).await {
-            Err(error) if error.says(Refusal::Compacted) || error.says(Refusal::FutureRevision) => Ok(None),
+            Err(error)
+                if error.is_refusal(Refusal::Compacted) || error.is_refusal(Refusal::FutureRevision) =>
+            {
+                Ok(None)
+            }
             response => Ok(Some(response?.count)),
         }
     }
 
     pub async fn is_alive(&self, lease: LeaseId) -> Result<bool, CallError> {
         match self.call(pb::LeaseTimeToLiveRequest { id: lease.0, keys: false }).await {
-            Err(error) if error.says(Refusal::LeaseNotFound) => Ok(false),
+            Err(error) if error.is_refusal(Refusal::LeaseNotFound) => Ok(false),
             response => Ok(response?.ttl >= 0),
         }
     }
@@ -103,7 +111,7 @@ impl Cluster {
 
 /// Returns whether a request that failed with `error` may succeed after a pause.
 fn is_transient(error: &CallError) -> bool {
-    matches!(error, CallError::Deadline) || error.says(Refusal::TooManyRequests)
+    matches!(error, CallError::Deadline) || error.is_refusal(Refusal::TooManyRequests)
 }
 
 /// Builds a Range request for `range` at `revision`, where 0 means the latest revision.
@@ -114,7 +122,7 @@ fn request(range: &KeyRange, revision: Revision) -> pb::RangeRequest {
 }
 
 /// Converts the error of a read made while planning into a failure, which states that nothing was changed.
-pub fn unread(error: CallError) -> Failure {
+pub fn read_failure(error: CallError) -> Failure {
     let advice = if matches!(error, CallError::Deadline) {
         ": run the command again with a longer --command-timeout"
     } else {
@@ -180,7 +188,11 @@ pub struct Leases {
 
 impl Leases {
     /// Queries the cluster for each of `leases` that is not cached yet, and records whether it still exists.
-    pub async fn learn(&mut self, cluster: &Cluster, leases: BTreeSet<LeaseId>) -> Result<(), CallError> {
+    pub async fn fetch_unknown(
+        &mut self,
+        cluster: &Cluster,
+        leases: BTreeSet<LeaseId>,
+    ) -> Result<(), CallError> {
         self.clear_if_full();
         let unknown = leases.into_iter().filter(|lease| !self.lost.contains_key(lease));
         let learnt: Vec<_> = stream::iter(unknown)

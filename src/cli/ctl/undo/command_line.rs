@@ -39,14 +39,14 @@ impl CommandLine {
 
         for flag in UNDO_FLAGS.iter().chain(GLOBAL_FLAGS) {
             let name = flag.name;
-            if !flags.given(name) || LEFT_OUT.contains(&name) {
+            if !flags.is_given(name) || LEFT_OUT.contains(&name) {
                 continue;
             }
             let value = flags.text(name);
             let word = match flag.kind {
-                Kind::Bool if flags.on(name) => format!(" --{name}"),
+                Kind::Bool if flags.is_on(name) => format!(" --{name}"),
                 // Without `--password`, what follows a colon in `--user` is the password.
-                _ if name == "user" && !flags.given("password") => {
+                _ if name == "user" && !flags.is_given("password") => {
                     let user = value.split(':').next().unwrap_or_default();
                     format!(" --user={}", quote(user))
                 }
@@ -62,7 +62,7 @@ impl CommandLine {
 
     /// Returns a shell command that runs the `ctl` subcommand `command` with the current global flags, such as the
     /// endpoints and the user.
-    pub fn other(&self, command: &str) -> String {
+    pub fn for_subcommand(&self, command: &str) -> String {
         format!("{} {command}", self.ctl)
     }
 

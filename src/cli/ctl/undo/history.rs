@@ -86,7 +86,8 @@ async fn watch(
     let requests = async_stream::stream! {
         yield pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
         loop {
-            yield pb::WatchRequest { request_union: Some(RequestUnion::ProgressRequest(Default::default())) };
+            let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest::default());
+            yield pb::WatchRequest { request_union: Some(progress) };
             sleep(PROGRESS_PERIOD).await;
         }
     };

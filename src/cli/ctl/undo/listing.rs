@@ -30,14 +30,14 @@ pub struct Listing<'a> {
 impl Listing<'_> {
     pub async fn show(&self, cluster: &Cluster, backup: Option<Backup>) -> Outcome {
         match backup {
-            None => self.of_history(cluster).await,
+            None => self.show_history(cluster).await,
             Some(Backup::Snapshot(stored)) => {
                 let (oldest, end) = stored.revisions.clone().into_inner();
                 let since = self.since.unwrap_or(oldest).clamp(oldest, end);
                 let mut deletions = Deletions::new(since..=end);
                 stored.find_deletions(self.range, since, &mut deletions)?;
                 self.list(&deletions, &stored.name, Some(oldest))?;
-                self.after(end)
+                self.print_later_hint(end)
             }
             Some(Backup::Archive(archived)) => {
                 let end = archived.end()?;
@@ -48,14 +48,14 @@ impl Listing<'_> {
                 let oldest = if start > since { Some(start) } else { None };
                 self.list(&deletions, &archived.name, oldest)?;
                 if end < cluster.revision {
-                    self.after(end)?;
+                    self.print_later_hint(end)?;
                 }
-                if oldest.is_none() { self.before(since) } else { Ok(()) }
+                if oldest.is_none() { self.print_earlier_hint(since) } else { Ok(()) }
             }
         }
     }
 
-    async fn of_history(&self, cluster: &Cluster) -> Outcome {
+    async fn show_history(&self, cluster: &Cluster) -> Outcome {
         let since = self.start(cluster.revision);
         let search = history::search(cluster, self.range, since, cluster.revision).await?;
         if !search.complete {
@@ -67,8 +67,8 @@ impl Listing<'_> {
             diag!("Warning: {text}.");
         }
         self.list(&search.deletions, "the cluster's history", search.compacted)?;
-        let Some(compacted) = search.compacted else { return self.before(since) };
-        self.report.say(&format!(
+        let Some(compacted) = search.compacted else { return self.print_earlier_hint(since) };
+        self.report.print_info(&format!(
             "\nThe history before revision {compacted} is compacted. For an older deletion, {USE_A_BACKUP}."
         ))
     }
@@ -80,14 +80,18 @@ impl Listing<'_> {
     }
 
     /// Prints how to search the revisions before `since`, if there are any.
-    fn before(&self, since: Revision) -> Outcome {
-        if since.0 > 1 { self.report.say("\nTo search further back, use --since=REVISION.") } else { Ok(()) }
+    fn print_earlier_hint(&self, since: Revision) -> Outcome {
+        if since.0 > 1 {
+            self.report.print_info("\nTo search further back, use --since=REVISION.")
+        } else {
+            Ok(())
+        }
     }
 
     /// Prints the command for keys that were deleted after the backup's last revision, `end`.
-    fn after(&self, end: Revision) -> Outcome {
+    fn print_later_hint(&self, end: Revision) -> Outcome {
         let command = self.line.with(&format!("--rev={end}"));
-        self.report.say(&format!(
+        self.report.print_info(&format!(
             "\nFor keys that were deleted after this backup ends, this shows the plan:\n  {command}"
         ))
     }
@@ -104,23 +108,29 @@ impl Listing<'_> {
             } else {
                 ""
             };
-            return report.say(&format!("No deletions {scope}.{advice}"));
+            return report.print_info(&format!("No deletions {scope}.{advice}"));
         };
         let listed = deletions.list();
         if listed.len() as u64 == deletions.count {
-            report.say(&format!("Deletions {scope}:\n"))?;
+            report.print_info(&format!("Deletions {scope}:\n"))?;
         } else {
-            report.say(&format!("The latest and the largest of {} deletions {scope}:\n", deletions.count))?;
+            report.print_info(&format!(
+                "The latest and the largest of {} deletions {scope}:\n",
+                deletions.count
+            ))?;
         }
         report.deletions(deletions)?;
 
         let revision = largest.revision;
         let before = Revision(largest.revision.0 - 1);
         if oldest.is_some_and(|oldest| before < oldest) {
-            return report.say(&format!("\nThe largest needs revision {before}, which is not in {source}."));
+            return report
+                .print_info(&format!("\nThe largest needs revision {before}, which is not in {source}."));
         }
         let command = self.line.with(&format!("--rev={before}"));
         let later = if listed[0] == largest { "" } else { " and all later deletions in the range" };
-        report.say(&format!("\nThis shows the plan to undo revision {revision}{later}, and asks before it writes:\n  {command}"))
+        report.print_info(&format!(
+            "\nThis shows the plan to undo revision {revision}{later}, and asks before it writes:\n  {command}"
+        ))
     }
 }

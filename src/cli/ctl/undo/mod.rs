@@ -32,12 +32,12 @@ use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 use tokio::signal::unix::SignalKind;
 
 use self::{
-    cluster::{Cluster, Leases, Pages, unread},
+    cluster::{Cluster, Leases, Pages, read_failure},
     command_line::CommandLine,
     listing::Listing,
     plan::{Fate, Page, Pair, Policy, Totals},
     preflight::Preflight,
-    report::{Report, keys},
+    report::{Report, format_key_count},
     source::{Backup, Source},
     spool::Spool,
     writer::Writer,
@@ -56,10 +56,10 @@ use crate::{
 
 pub async fn undo(mut context: Context) -> Outcome {
     let flags = &context.flags;
-    let range = range(flags)?;
-    let policy = policy(flags)?;
+    let range = parse_range(flags)?;
+    let policy = parse_policy(flags)?;
     check_mode(flags)?;
-    let time = if flags.given("time") { Some(time::parse("time", flags.text("time"))?) } else { None };
+    let time = if flags.is_given("time") { Some(time::parse("time", flags.text("time"))?) } else { None };
     let program = std::env::args_os().next().map(words::text).unwrap_or_default();
     // This must precede `resolve`, which applies the `ETCDCTL_*` variables to the flags.
     let line = CommandLine::new(&program, flags);
@@ -75,14 +75,14 @@ pub async fn undo(mut context: Context) -> Outcome {
     }
     let report = Report {
         json: printer.format() == Format::Json,
-        hex: flags.on("hex"),
-        list_all: flags.on("list-all"),
-        values: flags.on("show-values"),
+        hex: flags.is_on("hex"),
+        list_all: flags.is_on("list-all"),
+        values: flags.is_on("show-values"),
     };
 
     let session = Session::connect(settings, printer).await?;
     let cluster = Cluster::reach(&session, &range).await?;
-    let subject = subject(flags, &range, &report);
+    let subject = describe_range(flags, &range, &report);
     let run = async {
         let mut revision = revision_flag(flags, "rev");
         let backup = Backup::open(flags, &cluster).await?;
@@ -108,7 +108,7 @@ pub async fn undo(mut context: Context) -> Outcome {
         listing.show(&cluster, backup).await
     };
     // Restoring an archive creates a temporary directory, which must be removed even after a signal.
-    if flags.given("archive") { until_interrupted(run).await } else { run.await }
+    if flags.is_given("archive") { until_interrupted(run).await } else { run.await }
 }
 
 /// Runs `work`, but cancels it and fails on SIGINT or SIGTERM. After this call, those signals no longer terminate the
@@ -127,10 +127,10 @@ pub(super) async fn until_interrupted(work: impl Future<Output = Outcome>) -> Ou
 
 /// Returns the revision in the flag `name`, or `None` if the flag was not given.
 fn revision_flag(flags: &Flags, name: &str) -> Option<Revision> {
-    if flags.given(name) { Some(Revision(flags.int(name))) } else { None }
+    if flags.is_given(name) { Some(Revision(flags.int(name))) } else { None }
 }
 
-fn range(flags: &Flags) -> Result<KeyRange, Failure> {
+fn parse_range(flags: &Flags) -> Result<KeyRange, Failure> {
     let (key, range_end) = kv::changed_range(flags, "undo")?;
     let range = KeyRange::from_wire(key, range_end);
     if range.start.is_empty() {
@@ -142,7 +142,7 @@ fn range(flags: &Flags) -> Result<KeyRange, Failure> {
     Ok(range)
 }
 
-fn policy(flags: &Flags) -> Result<Policy, Failure> {
+fn parse_policy(flags: &Flags) -> Result<Policy, Failure> {
     let substitute = match flags.text("lost-lease") {
         "skip" => None,
         "detach" => Some(LeaseId(0)),
@@ -156,26 +156,29 @@ fn policy(flags: &Flags) -> Result<Policy, Failure> {
             Some(LeaseId(id))
         }
     };
-    Ok(Policy { overwrite: flags.on("overwrite"), delete_new: flags.on("delete-new"), substitute })
+    Ok(Policy { overwrite: flags.is_on("overwrite"), delete_new: flags.is_on("delete-new"), substitute })
 }
 
 fn check_mode(flags: &Flags) -> Outcome {
     for name in ["rev", "since"] {
-        if flags.given(name) && flags.int(name) < 1 {
+        if flags.is_given(name) && flags.int(name) < 1 {
             return Err(Failure::args(format!("--{name} must be a revision, which is 1 or more")));
         }
     }
     for name in ["snapshot", "archive"] {
-        if flags.given(name) && flags.text(name).is_empty() {
+        if flags.is_given(name) && flags.text(name).is_empty() {
             return Err(Failure::args(format!("--{name} must not be empty")));
         }
     }
 
-    let given = |name| flags.given(name);
+    let given = |name| flags.is_given(name);
     let has_target = given("rev") || given("time");
     let mistakes = [
-        (flags.on("yes") && flags.on("dry-run"), "--yes and --dry-run exclude each other"),
-        (flags.on("yes") && !has_target, "--yes needs --rev or --time: leave it out to list the deletions"),
+        (flags.is_on("yes") && flags.is_on("dry-run"), "--yes and --dry-run exclude each other"),
+        (
+            flags.is_on("yes") && !has_target,
+            "--yes needs --rev or --time: leave it out to list the deletions",
+        ),
         (given("since") && has_target, "--since is for listing deletions, without --rev or --time"),
         (given("rev") && given("time"), "--rev and --time exclude each other"),
         (given("time") && !given("archive"), "--time needs --archive: only the continuous backup has times"),
@@ -191,11 +194,11 @@ fn check_mode(flags: &Flags) -> Outcome {
 }
 
 /// Describes `range` as a noun phrase for messages, such as `the prefix "/a"` or `all keys`.
-fn subject(flags: &Flags, range: &KeyRange, report: &Report) -> String {
+fn describe_range(flags: &Flags, range: &KeyRange, report: &Report) -> String {
     let start = report.quote(&range.start);
     match &range.end {
         RangeEnd::Unbounded if flags.args[0].is_empty() => "all keys".into(),
-        _ if flags.on("prefix") => format!("the prefix {start}"),
+        _ if flags.is_on("prefix") => format!("the prefix {start}"),
         RangeEnd::Single => format!("the key {start}"),
         RangeEnd::Before(end) => format!("the keys from {start} to before {}", report.quote(end)),
         RangeEnd::Unbounded => format!("the keys from {start} on"),
@@ -203,7 +206,7 @@ fn subject(flags: &Flags, range: &KeyRange, report: &Report) -> String {
 }
 
 /// Creates a progress bar from an `indicatif` template. The bar is shown only on a terminal.
-fn progress(template: &str) -> ProgressBar {
+fn progress_bar(template: &str) -> ProgressBar {
     ProgressBar::no_length()
         .with_style(ProgressStyle::with_template(template).expect("invalid progress bar template"))
 }
@@ -237,7 +240,7 @@ impl Undo<'_> {
         let mut source = Source::open(self.cluster, backup, self.range, revision).await?;
         let Self { subject, report, .. } = self;
         let now = self.cluster.revision;
-        report.say(&format!(
+        report.print_info(&format!(
             "Comparing {subject} at revision {revision}, from {}, with the cluster now, at revision {now}.\n",
             source.name
         ))?;
@@ -248,17 +251,17 @@ impl Undo<'_> {
         drop(source);
 
         if totals.of(Fate::Restore) == 0 {
-            self.hint(&totals, revision, from_history).await?;
+            self.print_hint(&totals, revision, from_history).await?;
         }
         if totals.writes() == 0 {
-            return report.say("Nothing to write.");
+            return report.print_info("Nothing to write.");
         }
         self.check(&preflight).await?;
-        if self.flags.on("dry-run") {
-            return report.say("Dry run: nothing was changed.");
+        if self.flags.is_on("dry-run") {
+            return report.print_info("Dry run: nothing was changed.");
         }
 
-        let prompt = format!("Change {} at {}?", keys(totals.writes(), ""), endpoints.join(","));
+        let prompt = format!("Change {} at {}?", format_key_count(totals.writes(), ""), endpoints.join(","));
         self.confirm(&prompt).await?;
         self.write(spool, totals.writes(), &preflight).await
     }
@@ -277,8 +280,10 @@ impl Undo<'_> {
         }
         match &preflight.refused_keys(self.cluster).await[..] {
             [] => Ok(()),
-            reasons if self.flags.on("dry-run") => Err(refusal(reasons)),
-            reasons => self.report.say(&format!("Not all of the plan can be written. {}", reasons.join(" "))),
+            reasons if self.flags.is_on("dry-run") => Err(refusal(reasons)),
+            reasons => {
+                self.report.print_info(&format!("Not all of the plan can be written. {}", reasons.join(" ")))
+            }
         }
     }
 
@@ -291,18 +296,18 @@ impl Undo<'_> {
         let mut totals = Totals::default();
         let mut spool = Spool::default();
         let mut leases = Leases::default();
-        let bar = progress("{human_pos} keys compared").with_finish(ProgressFinish::AndClear);
+        let bar = progress_bar("{human_pos} keys compared").with_finish(ProgressFinish::AndClear);
         while then.needs_refill() || now.needs_refill() {
             if then.needs_refill() {
                 then = source.next(self.cluster).await?;
             }
             if now.needs_refill() {
-                now = pages.next(self.cluster).await.map_err(unread)?;
+                now = pages.next(self.cluster).await.map_err(read_failure)?;
             }
 
             let pairs = plan::join(&mut then, &mut now);
             let former_leases = pairs.iter().filter_map(Pair::former_lease).collect();
-            leases.learn(self.cluster, former_leases).await.map_err(unread)?;
+            leases.fetch_unknown(self.cluster, former_leases).await.map_err(read_failure)?;
 
             bar.inc(pairs.len() as u64);
             bar.suspend(|| -> Outcome {
@@ -324,15 +329,15 @@ impl Undo<'_> {
 
     /// Prints a hint if `revision` is probably not the one that the user meant: it is the revision of a deletion
     /// itself, or the range had no keys then.
-    async fn hint(&self, totals: &Totals, revision: Revision, from_history: bool) -> Outcome {
+    async fn print_hint(&self, totals: &Totals, revision: Revision, from_history: bool) -> Outcome {
         let before = Revision(revision.0 - 1);
         if from_history
             && before.0 > 0
             && let Ok(Some(count)) = self.cluster.count(self.range, before).await
             && let Some(deleted @ 1..) = (count as u64).checked_sub(totals.then)
         {
-            let deleted = keys(deleted, "");
-            self.report.say(&format!(
+            let deleted = format_key_count(deleted, "");
+            self.report.print_info(&format!(
                 "Revision {revision} itself deleted {deleted}. To undo that, use --rev={before}."
             ))
         } else if totals.then == 0 {
@@ -340,7 +345,7 @@ impl Undo<'_> {
                 RangeEnd::Single => "Add --prefix for the keys that begin with it, or leave",
                 RangeEnd::Before(_) | RangeEnd::Unbounded => "Leave",
             };
-            self.report.say(&format!(
+            self.report.print_info(&format!(
                 "There was no such key at revision {revision}. {advice} out --rev to list the deletions."
             ))
         } else {
@@ -349,7 +354,7 @@ impl Undo<'_> {
     }
 
     async fn confirm(&self, question: &str) -> Outcome {
-        if self.flags.on("yes") {
+        if self.flags.is_on("yes") {
             return Ok(());
         }
         if !std::io::stdin().is_terminal() {
@@ -368,7 +373,7 @@ impl Undo<'_> {
     }
 
     async fn write(&self, spool: Spool, planned: u64, preflight: &Preflight) -> Outcome {
-        let bar = progress("{bar:40} {human_pos}/{human_len} keys {eta}");
+        let bar = progress_bar("{bar:40} {human_pos}/{human_len} keys {eta}");
         bar.set_length(planned);
         let mut writer = Writer::new(self.cluster, self.report, &bar, preflight, self.policy.substitute);
         let outcome = until_interrupted(writer.write_all(spool)).await;
@@ -385,7 +390,7 @@ impl Undo<'_> {
             missed => {
                 let text = format!(
                     "{missed} of {} not written: run the command again to see what differs",
-                    keys(planned, "planned ")
+                    format_key_count(planned, "planned ")
                 );
                 Err(Failure::new(Exit::Error, text))
             }

@@ -126,7 +126,7 @@ impl Fate {
 pub struct Write {
     pub key: Bytes,
     /// The key's mod revision when the plan was made, or 0 if the key did not exist.
-    pub seen: Revision,
+    pub seen_mod_revision: Revision,
     /// The value to put, or `None` to delete the key.
     pub value: Option<Bytes>,
     pub lease: LeaseId,
@@ -134,7 +134,7 @@ pub struct Write {
 
 impl Write {
     pub fn fate(&self) -> Fate {
-        match (&self.value, self.seen) {
+        match (&self.value, self.seen_mod_revision) {
             (None, _) => Fate::Delete,
             (Some(_), Revision(0)) => Fate::Restore,
             (Some(_), _) => Fate::Revert,
@@ -144,7 +144,7 @@ impl Write {
     /// Returns whether this write can still be applied, because the key's current state `now` has the mod revision that
     /// the plan saw. `None` means that the key does not exist.
     pub fn is_applicable(&self, now: Option<&KeyValue>) -> bool {
-        now.map_or(Revision(0), |now| now.modified) == self.seen
+        now.map_or(Revision(0), |now| now.modified) == self.seen_mod_revision
     }
 
     /// Returns whether the key's current state `now` is already what this write would produce. `None` means that the
@@ -194,7 +194,7 @@ impl Policy {
         let lease = if lease_lost { self.substitute } else { pair.then().map(|then| then.lease) };
         let write = Some(Write {
             key: pair.key().clone(),
-            seen: pair.now().map_or(Revision(0), |now| now.modified),
+            seen_mod_revision: pair.now().map_or(Revision(0), |now| now.modified),
             value: pair.then().map(|then| then.value.clone()),
             lease: lease.unwrap_or_default(),
         });
@@ -207,10 +207,10 @@ impl Policy {
 pub struct Totals {
     fates: BTreeMap<Fate, u64>,
     /// The number of keys that are written with the lease that they had at the past revision.
-    pub leased: u64,
+    pub leased_keys: u64,
     /// The number of keys whose original lease is lost, and that are written as `--lost-lease` specifies: with another
     /// lease or with none.
-    pub substituted: u64,
+    pub substituted_lease_keys: u64,
     /// The number of keys that existed in the range at the past revision.
     pub then: u64,
 }
@@ -220,8 +220,8 @@ impl Totals {
         *self.fates.entry(step.fate).or_default() += 1;
         self.then += u64::from(step.pair.then().is_some());
         match &step.write {
-            Some(_) if step.lease_lost => self.substituted += 1,
-            Some(write) if write.lease != LeaseId(0) => self.leased += 1,
+            Some(_) if step.lease_lost => self.substituted_lease_keys += 1,
+            Some(write) if write.lease != LeaseId(0) => self.leased_keys += 1,
             Some(_) | None => {}
         }
     }

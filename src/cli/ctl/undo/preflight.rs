@@ -11,7 +11,7 @@ use super::{
     cluster::Cluster,
     command_line::{CommandLine, quote_bytes},
     plan::{Fate, Step, Write},
-    report::keys,
+    report::format_key_count,
 };
 use crate::{
     cli::{ctl::client::CallError, fail::Failure},
@@ -97,8 +97,8 @@ impl PrefixUsage {
     fn obstacle(&self, line: &CommandLine, unit: &str, limit: u64, used: u64, added: u64) -> String {
         let prefix = go::quote(&self.quota.prefix);
         let raised = limit.max(used) + added;
-        let command =
-            line.other(&format!("quota set --{unit}={raised} -- {}", quote_bytes(&self.quota.prefix)));
+        let command = line
+            .for_subcommand(&format!("quota set --{unit}={raised} -- {}", quote_bytes(&self.quota.prefix)));
         format!(
             "The prefix {prefix} uses {used} of {limit} {unit}, and the plan adds {added}. Raise its quota:\n  {command}"
         )
@@ -118,7 +118,7 @@ pub struct Preflight {
     revision: Revision,
     added: Amount,
     puts: u64,
-    denied: u64,
+    denied_keys: u64,
     largest: Option<Write>,
     /// The error that prevented listing the prefix quotas. It is `None` if they were listed, or if the server does not
     /// support them.
@@ -147,7 +147,7 @@ impl Preflight {
         if let Some(ranges) = &self.writable
             && !ranges.iter().any(|range| range.contains(&write.key))
         {
-            self.denied += 1;
+            self.denied_keys += 1;
             return;
         }
 
@@ -210,8 +210,11 @@ impl Preflight {
     /// missing permission or excessive size. The other keys can still be written.
     pub async fn refused_keys(&self, cluster: &Cluster) -> Vec<String> {
         let mut refused = Vec::new();
-        if self.denied > 0 {
-            refused.push(format!("Permission is denied for {}: {USE_ANOTHER_USER}.", keys(self.denied, "")));
+        if self.denied_keys > 0 {
+            refused.push(format!(
+                "Permission is denied for {}: {USE_ANOTHER_USER}.",
+                format_key_count(self.denied_keys, "")
+            ));
         }
         // No call reports the size limit, so the largest write is sent with a comparison that fails. Skip this near the
         // storage quota, or if the quota is unknown (etcd 3.5 reports 0), because even a failing transaction could
@@ -221,7 +224,8 @@ impl Preflight {
             && (quota < 0 || db_size.saturating_add_unsigned(self.store_bytes()) < quota)
         {
             // No key has the mod revision 1, which is that of an empty store.
-            let probe = batch::compare_and_swap(&[Write { seen: Revision(1), ..largest.clone() }]);
+            let probe =
+                batch::compare_and_swap(&[Write { seen_mod_revision: Revision(1), ..largest.clone() }]);
             if cluster.call(probe).await.is_err_and(|error| error.is_too_large()) {
                 // Leave a margin, because the log entry also contains the user's name.
                 let key = go::quote(&largest.key);
@@ -236,13 +240,13 @@ impl Preflight {
     /// quota instead of compacting.
     pub fn explain(&self, error: CallError) -> Failure {
         if let Some(cause) = exceeded_prefix_quota(&error) {
-            let keys = keys(self.added.keys, "");
+            let keys = format_key_count(self.added.keys, "");
             let bytes = self.added.bytes;
             Failure::error(format!(
                 "{cause}. The plan adds {keys} and {bytes} bytes: raise the quota to that much above what is used, with \
                  `kontiki ctl quota set` as root"
             ))
-        } else if error.says(Refusal::NoSpace) {
+        } else if error.is_refusal(Refusal::NoSpace) {
             Failure::error(format!("{error}. {}. {DISARM}", self.raise_store_quota()))
         } else {
             error.into()

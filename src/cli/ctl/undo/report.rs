@@ -53,7 +53,7 @@ impl Written {
     }
 
     /// Counts one write that was not applied for the reason `missed`, and returns the total for that reason so far.
-    pub fn miss(&mut self, missed: Missed) -> u64 {
+    pub fn record_miss(&mut self, missed: Missed) -> u64 {
         let count = self.missed.entry(missed).or_default();
         *count += 1;
         *count
@@ -70,7 +70,7 @@ impl Written {
 
 /// Formats a number of keys, such as `1 key` or `2 deleted keys`. `kind` is either empty or an adjective followed by a
 /// space.
-pub fn keys(count: u64, kind: &str) -> String {
+pub fn format_key_count(count: u64, kind: &str) -> String {
     format!("{count} {kind}key{}", if count == 1 { "" } else { "s" })
 }
 
@@ -96,7 +96,7 @@ pub struct Report {
 impl Report {
     /// Prints an informational message. In JSON mode it goes to standard error, so that standard output contains only
     /// JSON.
-    pub fn say(&self, text: &str) -> Outcome {
+    pub fn print_info(&self, text: &str) -> Outcome {
         if self.json {
             diag!("{}", text.trim());
             return Ok(());
@@ -111,14 +111,14 @@ impl Report {
     }
 
     /// Returns whether the key that is number `count` of its kind is still listed.
-    fn lists(&self, count: u64) -> bool {
+    fn is_listed(&self, count: u64) -> bool {
         self.json || self.list_all || count <= LISTED_MAX
     }
 
     /// Prints the key of `step` and its planned action, unless the key is unchanged or the listing limit has been
     /// reached. `totals` must already include `step`.
     pub fn step(&self, step: &Step, totals: &Totals) -> Outcome {
-        if step.fate == Fate::Same || !self.lists(totals.of(step.fate)) {
+        if step.fate == Fate::Same || !self.is_listed(totals.of(step.fate)) {
             return Ok(());
         }
         let sides = [("then", step.pair.then()), ("now", step.pair.now())];
@@ -133,7 +133,8 @@ impl Report {
             return print(&line);
         }
         let verb = name(step.fate).split('_').next().unwrap_or_default();
-        let mut text = format!("  {verb:<7}  {}  {}\n", self.quote(step.pair.key()), difference(step));
+        let mut text =
+            format!("  {verb:<7}  {}  {}\n", self.quote(step.pair.key()), describe_difference(step));
         if self.values {
             for (side, kv) in sides {
                 if let Some(kv) = kv {
@@ -171,30 +172,30 @@ impl Report {
             }
             let count = totals.of(fate);
             differing += count;
-            if !self.lists(count) {
+            if !self.is_listed(count) {
                 unlisted += count - LISTED_MAX;
             }
         }
 
         let mut text = String::new();
         if unlisted > 0 {
-            let _ = writeln!(text, "  and {}; --list-all lists them", keys(unlisted, "more "));
+            let _ = writeln!(text, "  and {}; --list-all lists them", format_key_count(unlisted, "more "));
         }
         text.push_str(if differing > 0 { "\nPlan:\n" } else { "Plan:\n" });
         for fate in Fate::ALL.into_iter().filter(|fate| totals.of(*fate) > 0) {
-            let _ = writeln!(text, "  {}", intent(fate, totals.of(fate), revision));
+            let _ = writeln!(text, "  {}", describe_action(fate, totals.of(fate), revision));
         }
-        if totals.leased > 0 {
+        if totals.leased_keys > 0 {
             let _ = writeln!(
                 text,
                 "  attach {} to the same lease as then, which is alive",
-                keys(totals.leased, "")
+                format_key_count(totals.leased_keys, "")
             );
         }
-        if totals.substituted > 0
+        if totals.substituted_lease_keys > 0
             && let Some(LeaseId(id)) = policy.substitute
         {
-            let keys = keys(totals.substituted, "");
+            let keys = format_key_count(totals.substituted_lease_keys, "");
             if id == 0 {
                 let _ = writeln!(text, "  write {keys} whose lease is gone without a lease, never to expire");
             } else {
@@ -214,7 +215,7 @@ impl Report {
             print(
                 &json!({"type": "not_written", "key": STANDARD.encode(key), "reason": reason, "detail": why}),
             )
-        } else if self.lists(count) {
+        } else if self.is_listed(count) {
             emit(format!("  not written  {}  {why}\n", self.quote(key)).into())
         } else {
             Ok(())
@@ -244,7 +245,7 @@ impl Report {
         let mut phrases = Vec::new();
         for (name, count) in done {
             if count > 0 {
-                phrases.push(format!("{name} {}", keys(count, "")));
+                phrases.push(format!("{name} {}", format_key_count(count, "")));
             }
         }
         let summary =
@@ -256,10 +257,10 @@ impl Report {
         }
         for (_, why, count) in missed {
             if count > 0 {
-                let _ = write!(text, "\nNot written: {} {why}.", keys(count, ""));
+                let _ = write!(text, "\nNot written: {} {why}.", format_key_count(count, ""));
             }
         }
-        self.say(&text)
+        self.print_info(&text)
     }
 
     pub fn deletions(&self, deletions: &Deletions) -> Outcome {
@@ -291,7 +292,7 @@ fn print(line: &Value) -> Outcome {
 }
 
 /// Describes how the key of `step` has changed since the past revision, for the text output.
-fn difference(step: &Step) -> String {
+fn describe_difference(step: &Step) -> String {
     let mut text = match &step.pair {
         Pair::Deleted { then } => format!("deleted; had {}", go::human_size(then.value.len() as u64)),
         Pair::Created { now } => format!("created at revision {}", now.created),
@@ -312,11 +313,11 @@ fn difference(step: &Step) -> String {
 }
 
 /// Returns the line of the plan summary that says what the action `fate` does to `count` keys.
-fn intent(fate: Fate, count: u64, revision: Revision) -> String {
-    let plain = keys(count, "");
+fn describe_action(fate: Fate, count: u64, revision: Revision) -> String {
+    let plain = format_key_count(count, "");
     let since = format!("since revision {revision}");
     match fate {
-        Fate::Restore => format!("restore {}", keys(count, "deleted ")),
+        Fate::Restore => format!("restore {}", format_key_count(count, "deleted ")),
         Fate::Revert => format!("OVERWRITE {plain} written {since}"),
         Fate::Delete => format!("DELETE {plain} created {since}"),
         Fate::KeepChanged => format!("keep {plain} written {since} (--overwrite reverts such keys)"),

@@ -2,8 +2,8 @@
 //! backup archive. The planner reads all three page by page through [`Source`].
 
 use super::{
-    archived::Archived,
-    cluster::{Cluster, Pages, unread},
+    archived::{Archived, Restoration},
+    cluster::{Cluster, Pages, read_failure},
     plan::Page,
     stored::{Stored, StoredPages},
 };
@@ -37,11 +37,11 @@ impl Backup {
     /// Opens the backup named by `--snapshot` or `--archive`, or returns `None` if neither flag is given. Warns if the
     /// backup seems to be from another cluster.
     pub async fn open(flags: &Flags, cluster: &Cluster) -> Result<Option<Self>, Failure> {
-        if flags.given("archive") {
+        if flags.is_given("archive") {
             let archived = Archived::open(flags, cluster).await?;
             return Ok(Some(Self::Archive(Box::new(archived))));
         }
-        if !flags.given("snapshot") {
+        if !flags.is_given("snapshot") {
             return Ok(None);
         }
         let stored = open_snapshot(flags)?;
@@ -71,7 +71,7 @@ fn open_snapshot(flags: &Flags) -> Result<Stored, Failure> {
     }
     let file =
         OsDisk.open(&path, OpenMode::Read).map_err(|error| Fault::io(format!("open {name}"), error))?;
-    let file = backup_key::decrypted(file, &name, flags)?;
+    let file = backup_key::decrypt_if_encrypted(file, &name, flags)?;
     let checksum = interchange::checksum(&file, &name)?;
     if let Checksum::Wrong { .. } = checksum {
         return Err(Fault::corrupt(format!(
@@ -123,10 +123,10 @@ impl Source {
             Some(Backup::Snapshot(stored)) => Some(explain_missing(&stored, revision)),
             Some(Backup::Archive(archived)) if !(in_history && archived.is_own) => {
                 match archived.restore(revision).await? {
-                    Ok((stored, scratch)) => {
+                    Restoration::Restored(stored, scratch) => {
                         return Ok(Self::from_backup(stored, range, revision, "archive", Some(scratch)));
                     }
-                    Err(fact) => Some(MissingRevision {
+                    Restoration::Unavailable(fact) => Some(MissingRevision {
                         fact,
                         remedy: "choose another revision, timeline or backup".into(),
                     }),
@@ -179,8 +179,8 @@ impl Source {
         match &mut self.pages {
             PageReader::Stored(pages) => Ok(pages.next()?),
             PageReader::History(pages) => pages.next(cluster).await.map_err(|error| {
-                if !error.says(Refusal::Compacted) {
-                    return unread(error);
+                if !error.is_refusal(Refusal::Compacted) {
+                    return read_failure(error);
                 }
                 let revision = self.revision;
                 let text = format!(

@@ -41,7 +41,7 @@ impl Spool {
     pub fn push(&mut self, write: &Write) -> Outcome {
         let kv = KvRef {
             key: &write.key,
-            modified: write.seen,
+            modified: write.seen_mod_revision,
             version: write.value.is_some().into(),
             value: write.value.as_deref().unwrap_or_default(),
             lease: write.lease,
@@ -95,7 +95,7 @@ fn read(from: &mut impl Read) -> io::Result<Write> {
     from.read_exact(&mut bytes)?;
     let kv = KvBytes(bytes.into()).decode().map_err(io::Error::other)?;
     let value = if kv.version > 0 { Some(kv.value) } else { None };
-    Ok(Write { key: kv.key, seen: kv.modified, value, lease: kv.lease })
+    Ok(Write { key: kv.key, seen_mod_revision: kv.modified, value, lease: kv.lease })
 }
 
 /// Creates a temporary file and unlinks it at once. The values written to it may be secrets, so it must not be
@@ -116,7 +116,7 @@ mod tests {
     fn writes_come_back_in_order_from_the_file_and_from_memory() {
         let write = |n: u8| Write {
             key: vec![n].into(),
-            seen: Revision((n % 2).into()),
+            seen_mod_revision: Revision((n % 2).into()),
             value: (n % 3).checked_sub(1).map(|length| vec![n; length.into()].into()),
             lease: LeaseId(-i64::from(n)),
         };

@@ -37,7 +37,7 @@ impl Stored {
 
         let mut stored = Self { tables: Box::new(tables), name, revisions: oldest..=oldest };
         let mut newest = oldest;
-        stored.changes(oldest..=Revision(i64::MAX), &mut |at, _, _| newest = at.main)?;
+        stored.for_each_change(oldest..=Revision(i64::MAX), &mut |at, _, _| newest = at.main)?;
         stored.revisions = oldest..=newest;
         Ok(stored)
     }
@@ -62,7 +62,7 @@ impl Stored {
         deletions: &mut Deletions,
     ) -> Result<(), Fault> {
         let first = since.max(*self.revisions.start());
-        self.changes(first..=*self.revisions.end(), &mut |at, key, deleted| {
+        self.for_each_change(first..=*self.revisions.end(), &mut |at, key, deleted| {
             if deleted && range.contains(key) {
                 deletions.add(at.main, key);
             }
@@ -71,7 +71,7 @@ impl Stored {
 
     /// Calls `each` for every change in `revisions`, in order, with the change's main and sub revision, its key, and
     /// whether it is a deletion.
-    fn changes(
+    fn for_each_change(
         &self,
         revisions: RangeInclusive<Revision>,
         each: &mut dyn FnMut(SubRevision, &[u8], bool),
@@ -118,7 +118,7 @@ impl StoredPages {
         while self.index.is_empty()
             && let Some(range) = self.unread.take()
         {
-            self.pass(range)?;
+            self.scan_next_keys(range)?;
         }
         let mut page = Page::default();
         let mut bytes = 0;
@@ -137,13 +137,13 @@ impl StoredPages {
 
     /// Scans the snapshot once, and fills `index` with as many of the lowest keys of `range` as fit. Sets `unread` to
     /// the rest of the range.
-    fn pass(&mut self, range: KeyRange) -> Result<(), Fault> {
+    fn scan_next_keys(&mut self, range: KeyRange) -> Result<(), Fault> {
         let index = &mut self.index;
         let bytes_max = self.index_bytes_max;
         // This key and those after it are left to the next pass.
         let mut deferred = None::<Box<[u8]>>;
         let mut bytes = 0;
-        self.stored.changes(Revision(0)..=self.revision, &mut |at, key, deleted| {
+        self.stored.for_each_change(Revision(0)..=self.revision, &mut |at, key, deleted| {
             if !range.contains(key) || deferred.as_deref().is_some_and(|deferred| key >= deferred) {
                 return;
             }

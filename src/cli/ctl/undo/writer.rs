@@ -43,7 +43,7 @@ pub struct Writer<'a> {
     leases: Leases,
     /// A stack of the sub-batches of the current batch that have yet to be sent. The last element is sent next.
     parts: Vec<Vec<Write>>,
-    denied: u32,
+    consecutive_denied_keys: u32,
     failed_compares: u32,
     pub written: Written,
 }
@@ -65,7 +65,7 @@ impl<'a> Writer<'a> {
             limits: Limits::default(),
             leases: Leases::default(),
             parts: Vec::new(),
-            denied: 0,
+            consecutive_denied_keys: 0,
             failed_compares: 0,
             written: Written::default(),
         }
@@ -74,20 +74,20 @@ impl<'a> Writer<'a> {
     /// Applies all writes in `plan` in batches. Keys that fail individually are reported and skipped; any other error
     /// stops the run.
     pub async fn write_all(&mut self, plan: Spool) -> Outcome {
-        let mut writes = plan.into_writes().map_err(unreadable)?;
+        let mut writes = plan.into_writes().map_err(spool_read_failure)?;
         let mut queue = VecDeque::new();
         loop {
             // Read ahead until the queue holds more than one transaction takes.
-            while self.limits.fit(&queue) == queue.len()
+            while self.limits.count_fitting(&queue) == queue.len()
                 && let Some(write) = writes.next()
             {
-                queue.push_back(write.map_err(unreadable)?);
+                queue.push_back(write.map_err(spool_read_failure)?);
             }
             if queue.is_empty() {
                 return Ok(());
             }
 
-            let count = self.limits.fit(&queue);
+            let count = self.limits.count_fitting(&queue);
             self.parts.push(queue.drain(..count).collect());
             while let Some(part) = self.parts.pop() {
                 self.send(part).await?;
@@ -107,12 +107,12 @@ impl<'a> Writer<'a> {
                     self.written.add(write);
                 }
                 self.written.revision = response.header.map(|header| header.revision);
-                self.denied = 0;
+                self.consecutive_denied_keys = 0;
                 self.failed_compares = 0;
                 Ok(())
             }
             Ok(_) => self.drop_conflicts(batch).await,
-            Err(error) => self.refused(batch, error),
+            Err(error) => self.handle_rejection(batch, error),
         }
     }
 
@@ -128,7 +128,7 @@ impl<'a> Writer<'a> {
             {
                 live.push(Write { lease, ..write });
             } else {
-                self.miss(&write, Missed::LostLease, "its lease has ended since the plan was made")?;
+                self.record_miss(&write, Missed::LostLease, "its lease has ended since the plan was made")?;
             }
         }
         Ok(live)
@@ -148,14 +148,14 @@ impl<'a> Writer<'a> {
         let mut unchanged = Vec::new();
         let before = batch.len();
         for (write, response) in batch.into_iter().zip(&read.responses) {
-            let now = key_in(response)?;
+            let now = decode_key(response)?;
             if write.is_applicable(now.as_ref()) {
                 unchanged.push(write);
             } else if write.is_done(now.as_ref()) {
                 // Already written, by an attempt whose response was lost or by another run.
                 self.written.add(&write);
             } else {
-                self.miss(&write, Missed::Conflict, CHANGED)?;
+                self.record_miss(&write, Missed::Conflict, CHANGED)?;
             }
         }
 
@@ -170,23 +170,25 @@ impl<'a> Writer<'a> {
 
     /// Handles a batch that the cluster rejected with `error`. If some of its keys may be the cause, splits it to find
     /// them. Any other error stops the run.
-    fn refused(&mut self, batch: Vec<Write>, error: CallError) -> Outcome {
-        if error.says(Refusal::TooManyOps) && batch.len() > 1 {
-            self.limits.refused_ops(&batch);
+    fn handle_rejection(&mut self, batch: Vec<Write>, error: CallError) -> Outcome {
+        if error.is_refusal(Refusal::TooManyOps) && batch.len() > 1 {
+            self.limits.lower_ops_limit(&batch);
         } else if error.is_too_large() {
-            self.limits.refused_bytes(&batch);
+            self.limits.lower_bytes_limit(&batch);
             return self.split(batch, Missed::Refused, &format!("it is {TOO_LARGE}"));
-        } else if error.says(Refusal::LeaseNotFound) && batch.iter().any(|write| write.lease != LeaseId(0)) {
+        } else if error.is_refusal(Refusal::LeaseNotFound)
+            && batch.iter().any(|write| write.lease != LeaseId(0))
+        {
             if let [write] = &batch[..] {
                 self.leases.mark_lost(write.lease);
                 self.parts.push(batch);
                 return Ok(());
             }
-        } else if error.says(Refusal::PermissionDenied) {
+        } else if error.is_refusal(Refusal::PermissionDenied) {
             if batch.len() == 1 {
-                self.denied += 1;
+                self.consecutive_denied_keys += 1;
             }
-            if self.denied > DENIED_MAX {
+            if self.consecutive_denied_keys > DENIED_MAX {
                 let text = format!("{error} for {DENIED_MAX} keys in a row: {USE_ANOTHER_USER}");
                 return Err(Failure::new(Exit::Error, text));
             }
@@ -205,15 +207,15 @@ impl<'a> Writer<'a> {
     /// reason `missed`.
     fn split(&mut self, mut batch: Vec<Write>, missed: Missed, why: &str) -> Outcome {
         if let [write] = &batch[..] {
-            return self.miss(write, missed, why);
+            return self.record_miss(write, missed, why);
         }
         let second = batch.split_off(batch.len() / 2);
         self.parts.extend([second, batch]);
         Ok(())
     }
 
-    fn miss(&mut self, write: &Write, missed: Missed, why: &str) -> Outcome {
-        let count = self.written.miss(missed);
+    fn record_miss(&mut self, write: &Write, missed: Missed, why: &str) -> Outcome {
+        let count = self.written.record_miss(missed);
         self.bar.suspend(|| self.report.missed(&write.key, missed, why, count))
     }
 }
@@ -221,11 +223,11 @@ impl<'a> Writer<'a> {
 const CHANGED: &str = "it has changed since the plan was made";
 
 /// Returns the failure for an error in reading the spooled plan.
-fn unreadable(error: std::io::Error) -> Failure {
+fn spool_read_failure(error: std::io::Error) -> Failure {
     Failure::new(Exit::Io, format!("failed to read the plan's file: {}", go::io_text(&error)))
 }
 
-fn key_in(response: &pb::ResponseOp) -> Result<Option<KeyValue>, CallError> {
+fn decode_key(response: &pb::ResponseOp) -> Result<Option<KeyValue>, CallError> {
     match &response.response {
         Some(Response::ResponseRange(range)) => range.kvs.first().map(decode).transpose(),
         _ => Err(tonic::Status::internal("the response to a read has no range").into()),

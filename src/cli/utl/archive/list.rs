@@ -18,15 +18,15 @@ pub fn list(flags: &Flags) -> Outcome {
     let format = format(flags)?;
     block_on(async {
         let archive = Opened::open(&flags.args[0], flags).await?;
-        let timelines = archive.chosen(flags.text("timeline"))?;
-        if flags.on("objects") {
-            let rows: Vec<_> = timelines.into_iter().flat_map(objects).collect();
+        let timelines = archive.select_timelines(flags.text("timeline"))?;
+        if flags.is_on("objects") {
+            let rows: Vec<_> = timelines.into_iter().flat_map(object_rows).collect();
             return show(report::print(format, &OBJECTS, Count::Many, &rows));
         }
         for timeline in timelines.iter().filter(|timeline| timeline.snapshots.is_empty()) {
             diag!("Warning: timeline {} has no snapshot, so nothing can be restored from it.", timeline.id);
         }
-        let rows: Vec<_> = timelines.into_iter().flat_map(spans).collect();
+        let rows: Vec<_> = timelines.into_iter().flat_map(span_rows).collect();
         show(report::print(format, &SPANS, Count::Many, &rows))
     })
 }
@@ -47,7 +47,7 @@ const SPANS: [Column; 11] = [
 
 /// Returns a report row for each contiguous range of `timeline` in which every point can be restored. Prints a warning
 /// for each gap between them.
-fn spans(timeline: &Timeline) -> Vec<[Cell; 11]> {
+fn span_rows(timeline: &Timeline) -> Vec<[Cell; 11]> {
     let mut rows = Vec::new();
     for chain in timeline.chains() {
         let span = chain.from.index..=chain.to.index;
@@ -89,7 +89,7 @@ const OBJECTS: [Column; 5] = [
 ];
 
 /// Returns a report row for each snapshot and delta of `timeline`, ordered by the last Raft index that each contains.
-fn objects(timeline: &Timeline) -> Vec<[Cell; 5]> {
+fn object_rows(timeline: &Timeline) -> Vec<[Cell; 5]> {
     let mut rows = Vec::new();
     for delta in &timeline.deltas {
         let row = object_row("delta", delta.end, delta.bytes, delta.to_string());

@@ -7,7 +7,7 @@ use super::dry_run;
 use crate::{
     archive::{Catalog, Point, Restored, SKEW_MS, Target, Timeline, TimelineId},
     cli::{
-        archive::{Opened, failure, mixture, now, temp_dir},
+        archive::{Opened, failure, find_mixed_history_caveat, now, temp_dir},
         fail::{Exit, Failure, Outcome, block_on},
         gnu_flags::Flags,
         output::Format,
@@ -60,25 +60,25 @@ struct Staged<'a> {
 /// Runs `utl archive restore`, and prints the timeline, revision, time and index that it restored.
 pub fn restore(flags: &Flags) -> Outcome {
     let format = format(flags)?;
-    let target = target(flags)?;
+    let target = parse_target(flags)?;
     // Reject an unsupported output format before anything is created.
     if format == Format::Protobuf {
         return show(report::print(format, &COLUMNS, Count::Many, &[]));
     }
-    let product = product(flags)?;
+    let product = parse_product(flags)?;
     block_on(async {
         let archive = Opened::open(&flags.args[0], flags).await?;
         let Staged { timeline, scratch, tables, restored: Restored { at, caveats, .. } } =
             restore_with_fallback(flags, &archive, target, &product).await?;
-        if flags.given("revision") && at.revision.0 != flags.int("revision") {
+        if flags.is_given("revision") && at.revision.0 != flags.int("revision") {
             let text = format!(
                 "entry {} of timeline {} has revision {}, unlike --revision",
                 at.index, timeline.id, at.revision
             );
             return Err(Failure::new(Exit::Error, text));
         }
-        if let Some(mixture) = mixture(&caveats)
-            && !flags.given("index")
+        if let Some(mixture) = find_mixed_history_caveat(&caveats)
+            && !flags.is_given("index")
         {
             let again = flags_to_repeat(timeline.id, at, 0);
             let text = format!(
@@ -93,17 +93,17 @@ pub fn restore(flags: &Flags) -> Outcome {
         warn_if_suspicious(&archive.catalog, timeline, target, at);
         warn_of_alarms(&tables).map_err(failure)?;
 
-        let bump = bump(flags, &archive.catalog, at.revision, &product);
+        let bump = revision_bump(flags, &archive.catalog, at.revision, &product);
         let again = flags_to_repeat(timeline.id, at, bump);
         match product {
-            Product::Member(member) if !flags.on("dry-run") => {
+            Product::Member(member) if !flags.is_on("dry-run") => {
                 let member = NewMember { bump, ..member };
                 create_member(&member, &tables, timeline, at).map_err(failure)?;
                 if member.founders.members().count() > 1 {
                     diag!("All members must hold the same. Restore the others with {again}");
                 }
             }
-            Product::File(output) if !flags.on("dry-run") => {
+            Product::File(output) if !flags.is_on("dry-run") => {
                 save(&tables, &scratch, &output).map_err(failure)?
             }
             Product::Member(member) => {
@@ -114,7 +114,7 @@ pub fn restore(flags: &Flags) -> Outcome {
             }
             Product::Nothing => {}
         }
-        if flags.on("dry-run") {
+        if flags.is_on("dry-run") {
             diag!("Dry run: nothing was created. Restore this moment with {again}");
         }
         let row =
@@ -152,9 +152,9 @@ async fn restore_with_fallback<'a>(
     target: Target,
     product: &Product,
 ) -> Result<Staged<'a>, Failure> {
-    let (mut timeline, mut target) = archive.meant(flags.text("timeline"), target)?;
+    let (mut timeline, mut target) = archive.resolve_target(flags.text("timeline"), target)?;
     loop {
-        let scratch = scratch(flags, product)?;
+        let scratch = create_scratch(flags, product)?;
         let result = archive.restore(timeline, target, &scratch, None).await;
         if let Err(Failure { exit: Exit::Error, text: Some(why), .. }) = &result
             && let Some(fallback) = archive.catalog.fallback(timeline, target)
@@ -211,12 +211,12 @@ fn save(tables: &RocksBackend, scratch: &Scratch, output: &Path) -> Result<(), F
 
 /// Returns the amount to add to the `restored` revision, from `--auto-bump` or `--bump-revision`. Warns if clients may
 /// have seen a revision higher than the result.
-fn bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product) -> u64 {
+fn revision_bump(flags: &Flags, catalog: &Catalog, restored: Revision, product: &Product) -> u64 {
     let safe = catalog.safe_bump(restored);
     let seen = catalog.highest_revision();
-    let bump = if flags.on("auto-bump") { safe } else { flags.int("bump-revision").max(0).unsigned_abs() };
+    let bump = if flags.is_on("auto-bump") { safe } else { flags.int("bump-revision").max(0).unsigned_abs() };
     if let Product::Member(member) = product
-        && flags.on("auto-bump")
+        && flags.is_on("auto-bump")
         && member.founders.members().count() > 1
         && let Some(earlier) = catalog
             .all()
@@ -254,9 +254,9 @@ fn flags_to_repeat(timeline: TimelineId, at: Point, bump: u64) -> String {
     format!("--timeline {timeline} --revision {} --index {}{bump}", at.revision, at.index)
 }
 
-fn target(flags: &Flags) -> Result<Target, Failure> {
-    for name in ["revision", "index"].into_iter().filter(|name| flags.given(name)) {
-        if flags.given("time") {
+fn parse_target(flags: &Flags) -> Result<Target, Failure> {
+    for name in ["revision", "index"].into_iter().filter(|name| flags.is_given(name)) {
+        if flags.is_given("time") {
             return Err(Failure::args(format!("--{name} and --time are mutually exclusive")));
         }
         if flags.int(name) < 1 {
@@ -264,27 +264,27 @@ fn target(flags: &Flags) -> Result<Target, Failure> {
             return Err(Failure::args(text));
         }
     }
-    Ok(if flags.given("index") {
+    Ok(if flags.is_given("index") {
         Target::Index(Index(flags.int("index").unsigned_abs()))
-    } else if flags.given("revision") {
+    } else if flags.is_given("revision") {
         Target::Revision(Revision(flags.int("revision")))
-    } else if flags.given("time") {
+    } else if flags.is_given("time") {
         Target::Time(time::parse("time", flags.text("time"))?)
     } else {
         Target::End
     })
 }
 
-fn product(flags: &Flags) -> Result<Product, Failure> {
+fn parse_product(flags: &Flags) -> Result<Product, Failure> {
     let output = flags.text("output");
-    if flags.on("auto-bump") && (flags.given("bump-revision") || flags.given("mark-compacted")) {
+    if flags.is_on("auto-bump") && (flags.is_given("bump-revision") || flags.is_given("mark-compacted")) {
         return Err(Failure::args(
             "--auto-bump stands for --bump-revision and --mark-compacted; leave those out",
         ));
     }
     let has_output = !output.is_empty();
     let has_data_dir = !flags.text("data-dir").is_empty();
-    if !has_output && !has_data_dir && flags.on("dry-run") {
+    if !has_output && !has_data_dir && flags.is_on("dry-run") {
         // Nothing is created, but the flags that describe the member are still validated.
         described_member(flags)?;
         return Ok(Product::Nothing);
@@ -292,12 +292,12 @@ fn product(flags: &Flags) -> Result<Product, Failure> {
     if has_output == has_data_dir {
         return Err(Failure::args("give either --data-dir for a member, or --output for a snapshot file"));
     }
-    if has_output && flags.on("auto-bump") {
+    if has_output && flags.is_on("auto-bump") {
         return Err(Failure::args(
             "--auto-bump has no meaning for --output; with --dry-run instead, it prints the flags for `snapshot restore`",
         ));
     }
-    if flags.on("skip-hash-check") {
+    if flags.is_on("skip-hash-check") {
         diag!("Warning: --skip-hash-check has no effect: all objects of an archive are checked.");
     }
     if has_data_dir {
@@ -306,14 +306,14 @@ fn product(flags: &Flags) -> Result<Product, Failure> {
 
     let mut member_flags =
         RESTORE.iter().filter(|flag| !["skip-hash-check", "backup-key-file"].contains(&flag.name));
-    if let Some(flag) = member_flags.find(|flag| flags.given(flag.name)) {
+    if let Some(flag) = member_flags.find(|flag| flags.is_given(flag.name)) {
         let text = format!(
             "--{} has no meaning for --output: give it to the `snapshot restore` of that file",
             flag.name
         );
         return Err(Failure::args(text));
     }
-    if flags.given("temp-dir") {
+    if flags.is_given("temp-dir") {
         return Err(Failure::args(
             "--temp-dir has no meaning for --output: the file is made where it is to stay",
         ));
@@ -338,7 +338,7 @@ fn is_within(inner: &Path, outer: &Path) -> bool {
 
 /// Creates the scratch directory for a restore: in `--temp-dir`, or else next to the output. The system's temporary
 /// directory is the last choice, because it is often small or in memory.
-fn scratch(flags: &Flags, product: &Product) -> Result<Scratch, Failure> {
+fn create_scratch(flags: &Flags, product: &Product) -> Result<Scratch, Failure> {
     let member = match product {
         Product::File(output) => return Scratch::beside(output),
         Product::Nothing => return Scratch::within(&temp_dir(flags)),

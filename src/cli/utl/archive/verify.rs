@@ -38,14 +38,14 @@ pub fn verify(flags: &Flags) -> Outcome {
     let temp_dir = temp_dir(flags);
     block_on(async {
         let archive = Opened::open(&flags.args[0], flags).await?;
-        let timelines = archive.chosen(flags.text("timeline"))?;
+        let timelines = archive.select_timelines(flags.text("timeline"))?;
         // Check the age first, because the listing gets older while the objects are read.
         let mut age = None;
-        if flags.given("max-age") {
-            let (timeline, _) = archive.meant(flags.text("timeline"), Target::End)?;
+        if flags.is_given("max-age") {
+            let (timeline, _) = archive.resolve_target(flags.text("timeline"), Target::End)?;
             age = Some(check_age(timeline, flags.duration("max-age")));
         } else if timelines.len() > 1 {
-            diag!("A restore of the archive's end needs --timeline, as {}.", archive.names());
+            diag!("A restore of the archive's end needs --timeline, as {}.", archive.describe_timelines());
         }
 
         let mut rows = Vec::new();
@@ -91,7 +91,7 @@ async fn check_timeline(
     timeline: &Timeline,
     temp_dir: &Path,
 ) -> Result<Vec<Finding>, Failure> {
-    let (present, damaged) = read(archive, timeline, temp_dir, flags.given("temp-dir")).await?;
+    let (present, damaged) = read(archive, timeline, temp_dir, flags.is_given("temp-dir")).await?;
     let sound = present.readable_with(&archive.keys);
     let mut findings = findings(&present, &sound, &damaged);
     for name in timeline.lost_snapshots() {
@@ -101,7 +101,7 @@ async fn check_timeline(
         findings.push(Finding::Bad(Caveat::TwoHistories(fork).to_string()));
     }
 
-    if flags.on("replay") {
+    if flags.is_on("replay") {
         for chain in sound.chains() {
             match replay(archive, &sound, chain, temp_dir).await {
                 Ok(finding) => findings.push(finding),
@@ -195,14 +195,14 @@ async fn read(
     if !damaged.is_empty() {
         // An object that a running cluster's retention has deleted meanwhile is not damaged. If it is needed, it is
         // reported as a gap.
-        let names = names(archive).await?;
+        let names = list_object_names(archive).await?;
         damaged.retain(|damage| names.contains(&damage.object));
     }
     Ok((sound, damaged))
 }
 
 /// Lists the archive again, and returns the names of the deltas and snapshots that it currently contains.
-async fn names(archive: &Opened) -> Result<BTreeSet<String>, Failure> {
+async fn list_object_names(archive: &Opened) -> Result<BTreeSet<String>, Failure> {
     let catalog = Catalog::read(&*archive.store).await.map_err(failure)?;
     let mut names = BTreeSet::new();
     for timeline in &catalog.timelines {
@@ -268,7 +268,7 @@ async fn replay(
                 return Ok(Finding::Bad(text));
             }
             // Retention has deleted this snapshot in the meantime.
-            Err(_) if !names(archive).await?.contains(&oldest.to_string()) => {}
+            Err(_) if !list_object_names(archive).await?.contains(&oldest.to_string()) => {}
             Err(failure) => return Err(failure),
         }
     }
@@ -277,7 +277,7 @@ async fn replay(
         let snapshot = pair[0];
         let next = pair[1];
         if let Err(failure) = restore_and_hash(snapshot, next.at.index).await
-            && names(archive).await?.contains(&snapshot.to_string())
+            && list_object_names(archive).await?.contains(&snapshot.to_string())
         {
             return Err(failure);
         }

@@ -41,10 +41,13 @@ fn changed_key(write: &Write) -> Option<KeyRange> {
 }
 
 pub async fn log(flags: &Flags, format: Format, filter: &Filter) -> Outcome {
-    let since =
-        if flags.given("since") { time::parse("since", flags.text("since"))? } else { UnixMillis::default() };
+    let since = if flags.is_given("since") {
+        time::parse("since", flags.text("since"))?
+    } else {
+        UnixMillis::default()
+    };
     let archive = Opened::open(&flags.args[0], flags).await?;
-    let (timeline, _) = archive.meant(flags.text("timeline"), Target::End)?;
+    let (timeline, _) = archive.resolve_target(flags.text("timeline"), Target::End)?;
     if timeline.snapshots.is_empty() {
         return Err(Failure::new(
             Exit::Error,

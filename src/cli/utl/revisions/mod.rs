@@ -56,14 +56,14 @@ pub fn of_log(log: &Recovered, backend: Result<Backend, Fault>) -> Result<Vec<Op
 
     if begins_empty(log) {
         let mut empty = open(Overlay::new(MemBackend::new()))?;
-        let revisions = forward(&mut empty, entries)?;
+        let revisions = replay_forward(&mut empty, entries)?;
         // Here the backend only serves to check the replay, so it need not be readable.
         if let Ok((machine, _)) = opened
             && let Some(position) = applied.0.checked_sub(1)
             && let Some(&Some(replayed)) = revisions.get(position as usize)
             && replayed != machine.store().revision()
         {
-            return Err(mismatch());
+            return Err(mismatch_fault());
         }
         return Ok(revisions);
     }
@@ -79,11 +79,11 @@ pub fn of_log(log: &Recovered, backend: Result<Backend, Fault>) -> Result<Vec<Op
     };
     // etcd before 3.5 stores no term.
     if index != applied || ![term, Term(0)].contains(&machine.term()) {
-        return Err(mismatch());
+        return Err(mismatch_fault());
     }
 
     let mut revisions = backward::infer(&machine, before)?;
-    revisions.extend(forward(&mut machine, after)?);
+    revisions.extend(replay_forward(&mut machine, after)?);
     if let Some(mut probe) = probe
         && probe.refresh()?
     {
@@ -92,7 +92,7 @@ pub fn of_log(log: &Recovered, backend: Result<Backend, Fault>) -> Result<Vec<Op
     Ok(revisions)
 }
 
-fn mismatch() -> Fault {
+fn mismatch_fault() -> Fault {
     Fault::corrupt("the WAL's entries do not lead to the contents of the backend")
 }
 
@@ -111,7 +111,10 @@ fn begins_empty(log: &Recovered) -> bool {
 }
 
 /// Applies `entries` to `machine`, and returns the revision after each. Stops at the first entry that can't be decoded.
-fn forward(machine: &mut Machine<Arc<Overlay>>, entries: &[Entry]) -> Result<Vec<Option<Revision>>, Fault> {
+fn replay_forward(
+    machine: &mut Machine<Arc<Overlay>>,
+    entries: &[Entry],
+) -> Result<Vec<Option<Revision>>, Fault> {
     let mut revisions = Vec::new();
     for entry in entries {
         let may_change_keys = match &entry.payload {
