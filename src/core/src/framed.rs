@@ -107,7 +107,7 @@ impl Frames {
         self.checksum = Some(checksum);
         if length == 0 {
             self.ended = true;
-            // This checks that no bytes follow the end marker.
+            // The recursive call checks that no bytes follow the end marker.
             return self.next_frame();
         }
         Ok(Some(payload))

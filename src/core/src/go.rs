@@ -218,7 +218,7 @@ pub fn quote_char(c: char, out: &mut String) {
         '\r' => out.write_str("\\r"),
         '\t' => out.write_str("\\t"),
         '\x0b' => out.write_str("\\v"),
-        c if printable(c) => out.write_char(c),
+        c if is_printable(c) => out.write_char(c),
         c if c < ' ' || c == '\x7f' => write!(out, "\\x{:02x}", c as u32),
         c if (c as u32) < 0x1_0000 => write!(out, "\\u{:04x}", c as u32),
         c => write!(out, "\\U{:08x}", c as u32),
@@ -228,7 +228,7 @@ pub fn quote_char(c: char, out: &mut String) {
 /// Returns whether `c` is printable according to Go's `unicode.IsPrint`: a letter, mark, number, punctuation, symbol or
 /// the ASCII space.
 #[doc(hidden)]
-pub fn printable(c: char) -> bool {
+pub fn is_printable(c: char) -> bool {
     if c.is_ascii() {
         return (' '..='~').contains(&c);
     }

@@ -179,7 +179,7 @@ impl AuthStore {
         }
         self.users.remove(name).ok_or(Refusal::UserNotFound)?;
         batch.delete(Table::AuthUsers, name.as_bytes().to_vec());
-        self.refresh(name);
+        self.refresh_permitted_keys(name);
         self.advance_revision(batch);
         Ok(Session::Ended(name.into()))
     }

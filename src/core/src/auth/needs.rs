@@ -60,14 +60,14 @@ impl Need {
     /// Returns the permissions that a put requires.
     pub fn of_put(request: &PutRequest) -> Vec<Self> {
         let mut needs = Vec::new();
-        put(request, &mut needs);
+        add_put_needs(request, &mut needs);
         needs
     }
 
     /// Returns the permissions that a delete request requires.
     pub fn of_delete(request: &DeleteRequest) -> Vec<Self> {
         let mut needs = Vec::new();
-        delete(request, &mut needs);
+        add_delete_needs(request, &mut needs);
         needs
     }
 
@@ -75,7 +75,7 @@ impl Need {
     /// transactions.
     pub fn of_txn(request: &TxnRequest) -> Vec<Self> {
         let mut needs = Vec::new();
-        txn(request, &mut needs);
+        add_txn_needs(request, &mut needs);
         needs
     }
 
@@ -107,7 +107,7 @@ fn single(key: &Bytes) -> KeyRange {
     KeyRange::single(key.clone())
 }
 
-fn put(request: &PutRequest, needs: &mut Vec<Need>) {
+fn add_put_needs(request: &PutRequest, needs: &mut Vec<Need>) {
     needs.push(Need::Write(single(&request.key)));
     // A user who may not revoke a lease may not attach a key to it, either.
     if request.lease != LeaseId(0) {
@@ -118,21 +118,21 @@ fn put(request: &PutRequest, needs: &mut Vec<Need>) {
     }
 }
 
-fn delete(request: &DeleteRequest, needs: &mut Vec<Need>) {
+fn add_delete_needs(request: &DeleteRequest, needs: &mut Vec<Need>) {
     needs.push(Need::Write(request.range.clone()));
     if request.prev_kv {
         needs.push(Need::Read(request.range.clone()));
     }
 }
 
-fn txn(request: &TxnRequest, needs: &mut Vec<Need>) {
+fn add_txn_needs(request: &TxnRequest, needs: &mut Vec<Need>) {
     needs.extend(request.compare.iter().map(|compare| Need::Read(compare.range.clone())));
     for op in request.success.iter().chain(&request.failure) {
         match op {
             Op::Range(request) => needs.push(Need::Read(request.range.clone())),
-            Op::Put(request) => put(request, needs),
-            Op::Delete(request) => delete(request, needs),
-            Op::Txn(request) => txn(request, needs),
+            Op::Put(request) => add_put_needs(request, needs),
+            Op::Delete(request) => add_delete_needs(request, needs),
+            Op::Txn(request) => add_txn_needs(request, needs),
             Op::Missing => {}
         }
     }

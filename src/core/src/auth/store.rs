@@ -96,7 +96,7 @@ impl AuthStore {
         };
         let names: Vec<String> = store.users.keys().cloned().collect();
         for name in &names {
-            store.refresh(name);
+            store.refresh_permitted_keys(name);
         }
         Ok(store)
     }
@@ -195,7 +195,7 @@ impl AuthStore {
             None => None,
         };
         for lease in leases {
-            // This runs for every put with a lease, so only the lease's first key in each permitted span is checked.
+            // Every put with a lease is checked here, so test only the lease's first key in each permitted span.
             let mut next = lease.keys().next();
             while let Some(key) = next {
                 self.check_access(who, &KeyRange::single(key.clone()), access)?;
@@ -227,7 +227,7 @@ impl AuthStore {
     }
 
     /// Recomputes the cached key ranges that the named user may read and write, or drops them if the user was deleted.
-    pub(super) fn refresh(&mut self, name: &str) {
+    pub(super) fn refresh_permitted_keys(&mut self, name: &str) {
         if !self.users.contains_key(name) {
             self.permitted.remove(name);
             return;
@@ -260,14 +260,14 @@ impl AuthStore {
     pub(super) fn put_user(&mut self, name: &str, user: User, batch: &mut Batch) {
         batch.put(Table::AuthUsers, name.as_bytes().to_vec(), codec::encode_user(name, &user));
         self.users.insert(name.into(), user);
-        self.refresh(name);
+        self.refresh_permitted_keys(name);
     }
 
     pub(super) fn put_role(&mut self, name: &str, role: Role, batch: &mut Batch) {
         batch.put(Table::AuthRoles, name.as_bytes().to_vec(), codec::encode_role(name, &role));
         self.roles.insert(name.into(), role);
         for user in self.users_with(name) {
-            self.refresh(&user);
+            self.refresh_permitted_keys(&user);
         }
     }
 

@@ -90,7 +90,7 @@ impl Tokens {
         let token = if self.tokens.contains_key(token) {
             token
         } else {
-            own_form = shifted(token, 1)?;
+            own_form = with_index_offset(token, 1)?;
             &own_form
         };
         let info = self.tokens.get_mut(token)?;
@@ -138,7 +138,7 @@ pub fn index_of(token: &str) -> Option<Index> {
 /// lower. Returns `None` if `token` is not a simple token.
 #[doc(hidden)]
 pub fn with_preceding_index(token: &str) -> Option<String> {
-    shifted(token, -1)
+    with_index_offset(token, -1)
 }
 
 /// Returns whether this etcd version ends its simple tokens with the index of the log entry before the one that issued
@@ -149,7 +149,7 @@ pub fn uses_preceding_index(etcd_version: [u32; 3]) -> bool {
 }
 
 /// Returns `token` with `by` added to its log index, or `None` if it is not a simple token or the index overflows.
-fn shifted(token: &str, by: i64) -> Option<String> {
+fn with_index_offset(token: &str, by: i64) -> Option<String> {
     let (nonce, digits) = token.split_once('.')?;
     let index = index_of(token)?.0;
     // An index with leading zeros must not become a valid token.

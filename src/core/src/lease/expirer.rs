@@ -80,14 +80,14 @@ struct Clock {
     /// Whether the lease's revocation has been proposed.
     ending: bool,
     /// Whether the log may hold a checkpoint that gives the lease less than its full TTL.
-    checkpointed: bool,
+    is_checkpointed: bool,
     /// When the lease is checkpointed next.
     checkpoint: Option<Instant>,
 }
 
 impl Clock {
-    fn new(ttl: i64, expiry: Instant, checkpointed: bool) -> Self {
-        Self { ttl, expiry, wake: expiry, ending: false, checkpointed, checkpoint: None }
+    fn new(ttl: i64, expiry: Instant, is_checkpointed: bool) -> Self {
+        Self { ttl, expiry, wake: expiry, ending: false, is_checkpointed, checkpoint: None }
     }
 }
 
@@ -210,7 +210,7 @@ impl Expirer {
             }
             LeaseChange::Checkpointed(id, remaining) => {
                 if let Some(clock) = self.clocks.get_mut(&id) {
-                    clock.checkpointed = remaining > 0;
+                    clock.is_checkpointed = remaining > 0;
                 }
             }
         }
@@ -226,7 +226,7 @@ impl Expirer {
         }
         let expiry = self.expiry(now, clock.ttl).max(clock.expiry);
         self.set(id, Clock { expiry, wake: expiry, ..clock });
-        if clock.checkpointed { Renewal::AfterCheckpoint(clock.ttl) } else { Renewal::Renewed(clock.ttl) }
+        if clock.is_checkpointed { Renewal::AfterCheckpoint(clock.ttl) } else { Renewal::Renewed(clock.ttl) }
     }
 
     /// Returns the expired leases whose revocation must be proposed now: at most `max`, and at most
@@ -294,7 +294,7 @@ impl Expirer {
                 // From now on, the checkpoint may be in the log. A renewal must undo it there, or the next leader could
                 // forget the renewal.
                 if let Some(clock) = self.clocks.get_mut(&id) {
-                    clock.checkpointed = true;
+                    clock.is_checkpointed = true;
                 }
             }
             self.plan_checkpoint(id, now);

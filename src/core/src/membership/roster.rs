@@ -56,7 +56,7 @@ impl Member {
     }
 
     fn change(&self, request: u64, kind: ChangeKind) -> Change {
-        let context = json::context(self, false).into();
+        let context = json::encode_member(self, false).into();
         Change::Single { id: request, step: ChangeStep { kind, node: self.id }, context }
     }
 }
@@ -71,7 +71,7 @@ pub fn removal(request: u64, node: NodeId) -> Change {
 pub fn promotion(request: u64, node: NodeId) -> Change {
     let member = Member { id: node, ..Member::default() };
     let step = ChangeStep { kind: ChangeKind::AddVoter, node };
-    Change::Single { id: request, step, context: json::context(&member, true).into() }
+    Change::Single { id: request, step, context: json::encode_member(&member, true).into() }
 }
 
 /// Returns the configuration change that replaces the peer URLs of the member `node`. As in etcd, the URLs are not
@@ -193,7 +193,7 @@ impl Roster {
     /// Reads the roster from the backend.
     pub fn load(tables: &impl Tables) -> Result<Self, Fault> {
         let mut roster = Self::default();
-        tables.scan(Table::Members, b"", None, &mut |key, value| match json::member(value) {
+        tables.scan(Table::Members, b"", None, &mut |key, value| match json::parse_member(value) {
             Ok(member) if hex_key(member.id).as_bytes() == key => {
                 roster.members.insert(member.id, member);
                 Ok(Scan::Continue)
@@ -212,7 +212,7 @@ impl Roster {
         let version = tables.get(Table::Cluster, VERSION_KEY)?;
         roster.version = version.map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         if let Some(row) = tables.get(Table::Cluster, DOWNGRADE_KEY)? {
-            roster.downgrade = json::downgrade(&row)
+            roster.downgrade = json::parse_downgrade(&row)
                 .map_err(|why| Table::Cluster.unreadable(DOWNGRADE_KEY, &why.to_string()))?;
         }
         Ok(roster)
@@ -230,7 +230,7 @@ impl Roster {
             batch.put(Table::Cluster, VERSION_KEY, version.clone());
         }
         if let Some(target) = &self.downgrade {
-            batch.put(Table::Cluster, DOWNGRADE_KEY, json::downgrade_row(target, true));
+            batch.put(Table::Cluster, DOWNGRADE_KEY, json::encode_downgrade(target, true));
         }
     }
 
@@ -296,7 +296,7 @@ impl Roster {
     /// Enables or cancels a downgrade to the version `target`, and writes that to `batch`.
     pub fn set_downgrade(&mut self, target: &str, enabled: bool, batch: &mut Batch) {
         self.downgrade = if enabled { Some(target.to_owned()) } else { None };
-        batch.put(Table::Cluster, DOWNGRADE_KEY, json::downgrade_row(target, enabled));
+        batch.put(Table::Cluster, DOWNGRADE_KEY, json::encode_downgrade(target, enabled));
     }
 
     /// Stores the name and client URLs that a member has published. Returns false and changes nothing if the member
@@ -318,7 +318,7 @@ impl Roster {
     /// Checks whether applying `change` would succeed, without applying it. The result is the same on every member,
     /// provided that `learners_max` is.
     pub fn check(&self, change: &Change, learners_max: usize) -> Result<(), Refusal> {
-        self.action(change, learners_max).map(|_| ())
+        self.validate_change(change, learners_max).map(|_| ())
     }
 
     /// Applies a committed configuration change. Returns the resulting members or the reason for a rejection, and the
@@ -329,9 +329,9 @@ impl Roster {
         learners_max: usize,
         batch: &mut Batch,
     ) -> (Result<Vec<Member>, Refusal>, Change) {
-        match self.action(change, learners_max) {
+        match self.validate_change(change, learners_max) {
             Ok(action) => {
-                self.act(action, batch);
+                self.apply_action(action, batch);
                 (Ok(self.members.values().cloned().collect()), change.clone())
             }
             Err(refusal) => (Err(refusal), neutralized(change)),
@@ -339,7 +339,7 @@ impl Roster {
     }
 
     /// Validates `change` against the roster, and returns the update that it requires.
-    fn action(&self, change: &Change, learners_max: usize) -> Result<Action, Refusal> {
+    fn validate_change(&self, change: &Change, learners_max: usize) -> Result<Action, Refusal> {
         let (step, context) = match change {
             Change::Single { step, context, .. } => (*step, context),
             // etcd writes no joint changes, and each step would need its own context. Raft may still propose an empty
@@ -353,10 +353,10 @@ impl Roster {
         }
         match step.kind {
             ChangeKind::AddVoter | ChangeKind::AddLearner => {
-                let ChangeContext { member, promote } = self.context(id, context)?;
+                let ChangeContext { member, promote } = self.parse_context(id, context)?;
                 match (promote, step.kind) {
-                    (false, kind) => self.addition(member, kind, learners_max),
-                    (true, ChangeKind::AddVoter) => self.promotion(id),
+                    (false, kind) => self.validate_addition(member, kind, learners_max),
+                    (true, ChangeKind::AddVoter) => self.validate_promotion(id),
                     // Raft would make the member a learner, while the roster would make it a voter.
                     (true, ChangeKind::AddLearner | ChangeKind::Remove | ChangeKind::Update) => {
                         Err(Refusal::MemberNotLearner)
@@ -368,7 +368,7 @@ impl Roster {
             }
             ChangeKind::Remove => Ok(Action::Remove(id)),
             ChangeKind::Update => {
-                let member = self.context(id, context)?.member;
+                let member = self.parse_context(id, context)?.member;
                 self.check_urls(&member, Some(id))?;
                 Ok(Action::Update(id, member.peer_urls))
             }
@@ -377,19 +377,24 @@ impl Roster {
 
     /// Parses the JSON context of a configuration change into the member and whether it is a promotion. Rejects a
     /// context that is malformed, on which etcd would panic, or that describes a member other than `id`.
-    fn context(&self, id: NodeId, context: &[u8]) -> Result<ChangeContext, Refusal> {
+    fn parse_context(&self, id: NodeId, context: &[u8]) -> Result<ChangeContext, Refusal> {
         match json::parse_context(context) {
             Ok(context) if context.member.id == id => Ok(context),
             Ok(_) | Err(_) => Err(Refusal::BadMemberUrls),
         }
     }
 
-    fn promotion(&self, id: NodeId) -> Result<Action, Refusal> {
+    fn validate_promotion(&self, id: NodeId) -> Result<Action, Refusal> {
         let member = self.members.get(&id).ok_or(Refusal::MemberNotFound)?;
         if member.learner { Ok(Action::Promote(id)) } else { Err(Refusal::MemberNotLearner) }
     }
 
-    fn addition(&self, mut member: Member, kind: ChangeKind, learners_max: usize) -> Result<Action, Refusal> {
+    fn validate_addition(
+        &self,
+        mut member: Member,
+        kind: ChangeKind,
+        learners_max: usize,
+    ) -> Result<Action, Refusal> {
         if self.members.contains_key(&member.id) {
             return Err(Refusal::MemberExists);
         }
@@ -413,7 +418,7 @@ impl Roster {
         Ok(())
     }
 
-    fn act(&mut self, action: Action, batch: &mut Batch) {
+    fn apply_action(&mut self, action: Action, batch: &mut Batch) {
         let changed = match action {
             Action::Nothing => return,
             Action::Add(member) => {
@@ -554,8 +559,8 @@ fn neutralized(change: &Change) -> Change {
 }
 
 fn put_member(member: &Member, batch: &mut Batch) {
-    let row = json::context(member, false);
-    let decoded = json::member(row.as_bytes());
+    let row = json::encode_member(member, false);
+    let decoded = json::parse_member(row.as_bytes());
     assert!(decoded.is_ok_and(|decoded| decoded == *member), "stored membership does not decode");
     batch.put(Table::Members, hex_key(member.id), row);
 }

@@ -60,12 +60,12 @@ pub(super) fn non_empty(list: &[String]) -> Option<Vec<String>> {
 
 /// Encodes `member` as etcd's JSON. `promote` sets `isPromote`, which marks a configuration change as a learner's
 /// promotion.
-pub(super) fn context(member: &Member, promote: bool) -> String {
+pub(super) fn encode_member(member: &Member, promote: bool) -> String {
     go::json(&MemberJson { promote, ..member.into() })
 }
 
 /// Parses a member's JSON, as stored in the backend's `Members` table.
-pub(super) fn member(bytes: &[u8]) -> Result<Member, serde_json::Error> {
+pub(super) fn parse_member(bytes: &[u8]) -> Result<Member, serde_json::Error> {
     Ok(parse_context(bytes)?.member)
 }
 
@@ -92,12 +92,12 @@ struct DowngradeJson {
 }
 
 /// Parses the stored downgrade state. Returns the target version if the downgrade is enabled.
-pub(super) fn downgrade(row: &[u8]) -> Result<Option<String>, serde_json::Error> {
+pub(super) fn parse_downgrade(row: &[u8]) -> Result<Option<String>, serde_json::Error> {
     let json: DowngradeJson = serde_json::from_slice(row)?;
     if json.enabled { Ok(Some(json.target)) } else { Ok(None) }
 }
 
 /// Encodes the downgrade state as the JSON that is stored in the backend.
-pub(super) fn downgrade_row(target: &str, enabled: bool) -> String {
+pub(super) fn encode_downgrade(target: &str, enabled: bool) -> String {
     go::json(&DowngradeJson { target: target.to_owned(), enabled })
 }

@@ -49,7 +49,7 @@ struct Node {
     created_index: u64,
     #[serde(default)]
     modified_index: u64,
-    #[serde(default = "never")]
+    #[serde(default = "no_expiry_time")]
     expire_time: String,
     #[serde(default)]
     value: String,
@@ -74,13 +74,13 @@ struct Attributes {
 }
 
 /// Returns Go's zero time, the expiry time of a v2 node that never expires.
-fn never() -> String {
+fn no_expiry_time() -> String {
     "0001-01-01T00:00:00Z".into()
 }
 
 impl Node {
     fn file(path: String, value: String) -> Self {
-        Self { path, value, expire_time: never(), ..Self::default() }
+        Self { path, value, expire_time: no_expiry_time(), ..Self::default() }
     }
 
     fn dir(path: &str, children: impl IntoIterator<Item = Self>) -> Self {
@@ -89,7 +89,7 @@ impl Node {
             let name = child.path.rsplit('/').next().unwrap_or_default().to_owned();
             by_name.insert(name, child);
         }
-        Self { path: path.into(), expire_time: never(), children: Some(by_name), ..Self::default() }
+        Self { path: path.into(), expire_time: no_expiry_time(), children: Some(by_name), ..Self::default() }
     }
 
     fn child(&self, name: &str) -> Option<&Self> {

@@ -32,12 +32,12 @@ impl<T: Tables> Store<T> {
     /// values. Returns `None` if a compaction was in progress when the view was taken, or has begun since, or
     /// if the store is retired.
     #[doc(hidden)]
-    pub fn blank<'v, V: OneMoment>(&self, view: &'v V) -> Result<Option<Blank<'v, V>>, Fault> {
+    pub fn blank_view<'v, V: OneMoment>(&self, view: &'v V) -> Result<Option<Blank<'v, V>>, Fault> {
         let finished = compaction_revision(view, FINISHED)?;
         if !self.has_all_revisions_since(finished) {
             return Ok(None);
         }
-        let mut rows = self.collect(|entry, rows| rows.extend(entry.revisions()));
+        let mut rows = self.collect_from_index(|entry, rows| rows.extend(entry.revisions()));
         // The index was unlocked between the chunks, so a compaction may have begun meanwhile.
         if !self.has_all_revisions_since(finished) {
             return Ok(None);

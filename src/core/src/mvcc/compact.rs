@@ -78,8 +78,8 @@ impl<T: Tables> Store<T> {
             }
 
             if compaction.target != target {
-                // This compaction may have been scheduled while another was running. Restart at the first key; less is
-                // left to remove.
+                // A new compaction starts at the first key, even if it was scheduled while another was running. In
+                // that case less is left to remove.
                 compaction.target = target;
                 compaction.next = Box::default();
                 let revisions = target.0.abs_diff(compaction.finished.0);

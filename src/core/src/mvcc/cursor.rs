@@ -78,10 +78,10 @@ impl<T: Tables> RangeCursor<T> {
     pub fn next_chunk(&mut self) -> Result<Option<RangeChunk>, Error> {
         if self.resting {
             let index = self.store.index();
-            if self.scan.oldest() < self.store.published_view(&index)?.compacted {
+            if self.scan.oldest_revision() < self.store.published_view(&index)?.compacted {
                 return Err(Refusal::Compacted.into());
             }
-            self.store.pin_owned(&index, self.scan.oldest());
+            self.store.pin_owned(&index, self.scan.oldest_revision());
             self.resting = false;
         }
         self.scan.next_chunk(&self.store, &self.view)
@@ -116,7 +116,8 @@ impl<T: Tables> RangeCursor<T> {
         }
 
         let index = self.store.index();
-        let counted = index.count(&start, end_of(&request.range), self.scan.oldest(), chunk_keys_max);
+        let counted =
+            index.count(&start, end_of(&request.range), self.scan.oldest_revision(), chunk_keys_max);
         self.counted_keys += counted.keys;
         self.count_from = counted.next.map(Bytes::copy_from_slice);
         if self.count_from.is_some() && self.counted_keys < fetch_max {
@@ -166,7 +167,7 @@ impl<T: Tables> RangeCursor<T> {
         }
         // Set the flag first: if the thread unwinds after the release, `drop` must not release the pin again.
         self.resting = true;
-        self.store.unpin(self.scan.oldest());
+        self.store.unpin(self.scan.oldest_revision());
     }
 }
 
@@ -201,7 +202,7 @@ impl<T: Tables> Store<T> {
         let view = View { now: read.now, ..published };
         let mut scan = RangeScan::new(&read.request, &view).ok()?;
         scan.sub_limit = read.sub_limit;
-        if scan.oldest() < index.compacted {
+        if scan.oldest_revision() < index.compacted {
             return None;
         }
         Some(self.cursor(&index, view, scan))
@@ -247,7 +248,7 @@ impl<T: Tables> Store<T> {
         view: View<'static>,
         mut scan: RangeScan,
     ) -> RangeCursor<T> {
-        self.pin_owned(index, scan.oldest());
+        self.pin_owned(index, scan.oldest_revision());
         scan.locators = Some(Vec::new());
         let count_from = Some(scan.request.range.start.clone());
         RangeCursor { store: Arc::clone(self), view, scan, resting: false, counted_keys: 0, count_from }

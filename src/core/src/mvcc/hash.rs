@@ -92,8 +92,8 @@ impl<T: Tables> Store<T> {
     /// Returns the sorted revisions of all keys as of revision `at`. The index is read in chunks, so the caller must
     /// prevent compaction in between: it has pinned the compact revision, or is the compaction itself.
     fn revisions_current_at(&self, at: Revision) -> Vec<SubRevision> {
-        let mut revisions = self.collect(|entry, revisions| {
-            if let Some(seen) = entry.seen(at) {
+        let mut revisions = self.collect_from_index(|entry, revisions| {
+            if let Some(seen) = entry.visible_at(at) {
                 revisions.push(seen.at());
             }
         });

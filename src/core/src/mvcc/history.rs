@@ -66,7 +66,7 @@ impl<T: Tables> Store<T> {
                 deletion_event(at, key)
             } else {
                 let stored = self.load(at, &view)?;
-                event_of(&at.to_key(false), &stored)?
+                decode_event(&at.to_key(false), &stored)?
             };
             bytes += event_bytes(&event);
             events.push(event);
@@ -107,7 +107,7 @@ impl<T: Tables> Store<T> {
         let start = SubRevision { main: from, sub: 0 }.to_key(false);
         let end = SubRevision { main: to.next(), sub: 0 }.to_key(false);
         self.tables.scan(Table::Rev, &start, Some(&end), &mut |row, stored| {
-            let event = event_of(row, stored)?;
+            let event = decode_event(row, stored)?;
             if last != Some(event.at.main) {
                 // The first revision is read whatever the limits are, so that each call makes progress.
                 let is_full = revisions >= revisions_max || bytes >= bytes_max;
@@ -132,7 +132,7 @@ impl<T: Tables> Store<T> {
     }
 }
 
-fn event_of(row: &[u8], stored: &[u8]) -> Result<Event, Fault> {
+fn decode_event(row: &[u8], stored: &[u8]) -> Result<Event, Fault> {
     let (at, tombstone) = SubRevision::from_key(row).ok_or_else(|| invalid_revision(row))?;
     let kv = decode(stored, at)?;
     if tombstone {

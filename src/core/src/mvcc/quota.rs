@@ -100,7 +100,7 @@ impl<T: Tables> Store<T> {
 
 fn put_growth(index: &KeyIndex, put: &PutRequest) -> ByPrefix {
     let mut by_prefix = ByPrefix::new();
-    for prefix in index.quotas.over(&put.key) {
+    for prefix in index.quotas.prefixes_of(&put.key) {
         let account = &index.quotas.0[prefix];
         let before = index.get(&put.key).filter(|entry| !entry.is_tombstone());
         let bytes = ROW_BYTES + stored_bytes(put, before, index.published.next());

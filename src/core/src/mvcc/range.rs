@@ -55,8 +55,8 @@ impl<T: Tables> Store<T> {
             let revision = view.resolve(request.revision)?;
             // A response that is complete while the index is locked needs no pin.
             if request.range.end == RangeEnd::Single && !has_filters(request) {
-                let seen = index.get(&request.range.start).and_then(|entry| entry.seen(revision));
-                if let Some(response) = in_memory(request, seen, view.now) {
+                let seen = index.get(&request.range.start).and_then(|entry| entry.visible_at(revision));
+                if let Some(response) = response_from_memory(request, seen, view.now) {
                     return Ok(response);
                 }
             }
@@ -92,13 +92,13 @@ impl<T: Tables> Store<T> {
         if !is_readable {
             return Ok(None);
         }
-        let Some(seen) = index.get(key).and_then(|entry| entry.seen(revision)) else { return Ok(None) };
+        let Some(seen) = index.get(key).and_then(|entry| entry.visible_at(revision)) else { return Ok(None) };
         let at = seen.at();
 
         // The pin keeps a compaction from deleting the row once the index is unlocked.
         let _pin = self.pin(&index, revision);
         drop(index);
-        let bytes = self.stored(at)?;
+        let bytes = self.load_published(at)?;
         Ok(Some(KvBytes(bytes)))
     }
 
@@ -135,7 +135,11 @@ impl<T: Tables> Store<T> {
 
 /// Builds the response to a single-key range from `seen`, the key's state in the index. Returns `None` if the key-value
 /// must be read from the backend.
-fn in_memory(request: &RangeRequest, seen: Option<Seen<'_>>, now: Revision) -> Option<RangeResponse> {
+fn response_from_memory(
+    request: &RangeRequest,
+    seen: Option<Seen<'_>>,
+    now: Revision,
+) -> Option<RangeResponse> {
     let mut response = RangeResponse { revision: now, ..RangeResponse::default() };
     let Some(seen) = seen else { return Some(response) };
     response.count = 1;

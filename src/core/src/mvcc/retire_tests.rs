@@ -72,7 +72,7 @@ fn retired_store_refuses_each_use_of_its_index() {
     assert!(is_refused(store.key_history(b"k1", Revision(9), 9, 999)));
     assert_eq!(cut.next_chunk(&store), Err(Overtaken));
     assert_eq!(store.kept_by(store.compacted()), None);
-    assert!(store.blank(&view).expect("no fault").is_none());
+    assert!(store.blank_view(&view).expect("no fault").is_none());
     assert_eq!(store.revision(), Revision(2));
 }
 

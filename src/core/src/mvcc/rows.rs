@@ -68,7 +68,7 @@ pub(super) fn scan<T: Tables>(
     index: &mut KeyIndex,
 ) -> Result<(), Fault> {
     tables.scan(Table::Rev, start, None, &mut |row, bytes| {
-        add(index, &mut removed, row, bytes)?;
+        index_row(index, &mut removed, row, bytes)?;
         Ok(Scan::Continue)
     })?;
     removed.replay(None, index)
@@ -80,7 +80,7 @@ pub(super) fn invalid_revision(row: &[u8]) -> Fault {
 }
 
 /// Adds one backend row to `index`, after the `removed` tombstones that precede it.
-fn add(index: &mut KeyIndex, removed: &mut Tombstones, row: &[u8], bytes: &[u8]) -> Result<(), Fault> {
+fn index_row(index: &mut KeyIndex, removed: &mut Tombstones, row: &[u8], bytes: &[u8]) -> Result<(), Fault> {
     let (at, tombstone) = SubRevision::from_key(row).ok_or_else(|| invalid_revision(row))?;
     let sub = u32::try_from(at.sub).map_err(|_| invalid_revision(row))?;
     let kv = decode(bytes, at)?;

@@ -279,7 +279,8 @@ fn load_from<T: Tables>(
         )));
     }
 
-    let mut loader = Loader::new(at, |main, sub, tombstone| head(tables, main, sub, tombstone, is_overtaken));
+    let mut loader =
+        Loader::new(at, |main, sub, tombstone| load_head(tables, main, sub, tombstone, is_overtaken));
     for chunk in chunks {
         loader.add_chunk(&chunk?)?;
     }
@@ -314,7 +315,7 @@ fn compact(index: &mut KeyIndex, to: Revision) {
 /// Reads a key's create revision, version and lease at revision `main`.`sub` from the backend. The saved index omits
 /// them for keys that changed while it was being written. If a later compaction has passed the saved index
 /// (`is_overtaken`), the row may be gone, and then they are not needed.
-fn head<T: Tables>(
+fn load_head<T: Tables>(
     tables: &T,
     main: Revision,
     sub: u32,

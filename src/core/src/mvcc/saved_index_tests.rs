@@ -272,7 +272,7 @@ proptest! {
                 Ok(Scan::Continue)
             }).map(|()| rows)
         };
-        match member.store.blank(&view)? {
+        match member.store.blank_view(&view)? {
             Some(blank) => prop_assert_eq!(lengths(&blank)?, lengths(&view)?),
             None => prop_assert!(compaction_revision(&view, FINISHED)? < member.store.compacted()),
         }

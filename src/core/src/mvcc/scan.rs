@@ -96,8 +96,8 @@ pub(super) struct RangeScan {
     rows: VecDeque<Row>,
     /// The maximum number of values to fetch from the backend in the next batch.
     batch_rows: usize,
-    fetched: usize,
-    emitted: usize,
+    collected_keys: usize,
+    emitted_keys: usize,
     count: i64,
     more: bool,
     ended: bool,
@@ -135,8 +135,8 @@ impl RangeScan {
             request: request.clone(),
             rows: VecDeque::new(),
             batch_rows: FIRST_BATCH_ROWS.get(),
-            fetched: 0,
-            emitted: 0,
+            collected_keys: 0,
+            emitted_keys: 0,
             count: 0,
             more: false,
             ended: false,
@@ -152,7 +152,7 @@ impl RangeScan {
             return Ok(None);
         }
         if self.rows.is_empty() {
-            self.gather(store);
+            self.scan_index(store);
             if !self.sort(store, view)? {
                 return Ok(Some(RangeChunk::default()));
             }
@@ -168,7 +168,7 @@ impl RangeScan {
         let mut chunk_bytes = 0;
         let mut has_fetched = false;
         while let Some(front) = self.rows.front() {
-            if front.lacks_bytes(self.trusts_sizes()) && self.emitted < self.limit {
+            if front.lacks_bytes(self.trusts_sizes()) && self.emitted_keys < self.limit {
                 // Fetch at most one batch of values per chunk.
                 if has_fetched {
                     break;
@@ -179,10 +179,10 @@ impl RangeScan {
 
             let Some(mut row) = self.rows.pop_front() else { break };
             // The rows of a sorted range were filtered on their way into the sorter.
-            if self.sorter.is_none() && !self.admits(&mut row, store, view)? {
+            if self.sorter.is_none() && !self.passes_create_filters(&mut row, store, view)? {
                 continue;
             }
-            if self.emitted == self.limit {
+            if self.emitted_keys == self.limit {
                 self.more = true;
                 self.rows.clear();
                 break;
@@ -225,12 +225,12 @@ impl RangeScan {
         if let Some(locators) = &mut self.locators {
             locators.push(RowLocator { at, bytes, skipped: stored_bytes.saturating_sub(bytes) });
         }
-        self.emitted += 1;
+        self.emitted_keys += 1;
         Ok(bytes)
     }
 
     /// Returns the oldest revision that the read needs, which must be protected from compaction.
-    pub(super) fn oldest(&self) -> Revision {
+    pub(super) fn oldest_revision(&self) -> Revision {
         match self.sub_limit {
             // A read partway through a revision sees values that the rest of that revision replaces.
             Some(_) => Revision(self.revision.0 - 1),
@@ -254,7 +254,7 @@ impl RangeScan {
 
         let mut wanted = Vec::new();
         let mut total_bytes = 0;
-        for row in self.rows.iter_mut().take(self.limit - self.emitted) {
+        for row in self.rows.iter_mut().take(self.limit - self.emitted_keys) {
             if total_bytes >= free_bytes || wanted.len() == rows_max {
                 break;
             }
@@ -276,12 +276,12 @@ impl RangeScan {
         let Some(mut sorter) = self.sorter.take() else { return Ok(true) };
         while let Some(mut row) = self.rows.pop_front() {
             let number = match self.request.sort_target {
-                SortTarget::Version => Some(Self::creation(&mut row, store, view)?.version),
-                SortTarget::Create => Some(Self::creation(&mut row, store, view)?.revision.0),
+                SortTarget::Version => Some(Self::load_creation(&mut row, store, view)?.version),
+                SortTarget::Create => Some(Self::load_creation(&mut row, store, view)?.revision.0),
                 SortTarget::Mod => Some(row.at.main.0),
                 SortTarget::Key | SortTarget::Value | SortTarget::Unknown => None,
             };
-            if self.admits(&mut row, store, view)? {
+            if self.passes_create_filters(&mut row, store, view)? {
                 sorter.push(number, row.at, row.size);
             }
         }
@@ -317,24 +317,24 @@ impl RangeScan {
         Ok(true)
     }
 
-    fn seen<'e>(&self, entry: &'e Entry) -> Option<Seen<'e>> {
+    fn visible_state<'e>(&self, entry: &'e Entry) -> Option<Seen<'e>> {
         match self.sub_limit {
-            Some(sub) => entry.seen_before(self.revision, sub),
-            None => entry.seen(self.revision),
+            Some(sub) => entry.visible_before(self.revision, sub),
+            None => entry.visible_at(self.revision),
         }
     }
 
     /// Scans the next chunk of the index, counting its keys and buffering in `rows` those that may be returned.
-    fn gather<T: Tables>(&mut self, store: &Store<T>) {
+    fn scan_index<T: Tables>(&mut self, store: &Store<T>) {
         let Some(start) = self.next.take() else { return };
         let index = store.index();
         let StoreOptions { chunk_keys_max, chunk_bytes_max, .. } = store.options;
         let cache_has_capacity = index.has_capacity(chunk_bytes_max);
         if self.request.range.end == RangeEnd::Single {
             if let Some(entry) = index.get(&start)
-                && let Some(seen) = self.seen(entry)
+                && let Some(seen) = self.visible_state(entry)
             {
-                self.take(seen, cache_has_capacity);
+                self.collect_key(seen, cache_has_capacity);
             }
             return;
         }
@@ -351,7 +351,7 @@ impl RangeScan {
             index.from(&start)
         };
         for (visited, entry) in entries.enumerate() {
-            if !self.takes_more() && self.sub_limit.is_none() {
+            if !self.collects_more() && self.sub_limit.is_none() {
                 let end = end_of(&self.request.range);
                 let counted = index.count(entry.key(), end, self.revision, chunk_keys_max);
                 self.count += counted.keys as i64;
@@ -368,8 +368,8 @@ impl RangeScan {
                 return;
             }
 
-            let Some(seen) = self.seen(entry) else { continue };
-            let Some(row) = self.take(seen, cache_has_capacity) else { continue };
+            let Some(seen) = self.visible_state(entry) else { continue };
+            let Some(row) = self.collect_key(seen, cache_has_capacity) else { continue };
             buffered_bytes += row.loaded_size();
             if row.bytes.is_none() {
                 rows_to_fetch += 1;
@@ -378,14 +378,14 @@ impl RangeScan {
     }
 
     /// Returns whether the read still collects keys for its result, rather than only counting them.
-    fn takes_more(&self) -> bool {
-        !self.request.count_only && !self.more && self.fetched < self.fetch_max
+    fn collects_more(&self) -> bool {
+        !self.request.count_only && !self.more && self.collected_keys < self.fetch_max
     }
 
     /// Counts a key, and buffers and returns its row if it may be part of the result.
-    fn take(&mut self, seen: Seen<'_>, cache_has_capacity: bool) -> Option<&Row> {
+    fn collect_key(&mut self, seen: Seen<'_>, cache_has_capacity: bool) -> Option<&Row> {
         self.count += 1;
-        if !self.takes_more() {
+        if !self.collects_more() {
             return None;
         }
         let request = &self.request;
@@ -394,7 +394,7 @@ impl RangeScan {
             return None;
         }
 
-        self.fetched += 1;
+        self.collected_keys += 1;
         let row = match seen {
             Seen::Head(head) => self.head_row(head, cache_has_capacity),
             Seen::Older(at, size) => Row::stored(at, size),
@@ -423,7 +423,7 @@ impl RangeScan {
         row
     }
 
-    fn bytes<T: Tables>(row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<Bytes, Error> {
+    fn load_bytes<T: Tables>(row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<Bytes, Error> {
         if let Some(bytes) = &row.bytes {
             return Ok(bytes.clone());
         }
@@ -432,11 +432,11 @@ impl RangeScan {
         Ok(bytes)
     }
 
-    fn creation<T: Tables>(row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<Creation, Error> {
+    fn load_creation<T: Tables>(row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<Creation, Error> {
         if let Some(creation) = row.creation {
             return Ok(creation);
         }
-        let bytes = Self::bytes(row, store, view)?;
+        let bytes = Self::load_bytes(row, store, view)?;
         let kv = decode(&bytes, row.at)?;
         let creation = Creation { revision: kv.created, version: kv.version };
         row.creation = Some(creation);
@@ -444,13 +444,18 @@ impl RangeScan {
     }
 
     /// Returns whether the row's key passes the request's `min_create_revision` and `max_create_revision` filters.
-    fn admits<T: Tables>(&self, row: &mut Row, store: &Store<T>, view: &View<'_>) -> Result<bool, Error> {
+    fn passes_create_filters<T: Tables>(
+        &self,
+        row: &mut Row,
+        store: &Store<T>,
+        view: &View<'_>,
+    ) -> Result<bool, Error> {
         let min = self.request.min_create_revision;
         let max = self.request.max_create_revision;
         if min == Revision(0) && max == Revision(0) {
             return Ok(true);
         }
-        let creation = Self::creation(row, store, view)?;
+        let creation = Self::load_creation(row, store, view)?;
         Ok(within(creation.revision, min, max))
     }
 
@@ -520,7 +525,7 @@ mod tests {
                     scan.rows.len()
                 );
             }
-            assert_eq!(scan.emitted, 300);
+            assert_eq!(scan.emitted_keys, 300);
         }
     }
 }

@@ -31,41 +31,49 @@ pub(super) struct Sorter {
     /// XORed into every rank: all ones for a descending sort, which inverts the order, and 0 otherwise.
     mask: u64,
     /// How many items at the start of the sorted order are needed. The rest may be dropped or left unsorted.
-    wanted: usize,
+    limit: usize,
     /// A stack of the ranges of `items` that still have to be sorted by value. `None` until sorting begins.
     groups: Option<Vec<Range<usize>>>,
     /// How many items of the last range in `groups` have been ranked against its pivot, so that the next step can
     /// resume there.
-    ranked: usize,
-    pushed: u32,
-    taken: usize,
+    ranked_count: usize,
+    pushed_count: u32,
+    taken_count: usize,
 }
 
 impl Sorter {
-    pub fn new(descends: bool, wanted: usize) -> Self {
+    pub fn new(descends: bool, limit: usize) -> Self {
         let mask = if descends { u64::MAX } else { 0 };
-        Self { items: Vec::new(), mask, wanted, groups: None, ranked: 0, pushed: 0, taken: 0 }
+        Self {
+            items: Vec::new(),
+            mask,
+            limit,
+            groups: None,
+            ranked_count: 0,
+            pushed_count: 0,
+            taken_count: 0,
+        }
     }
 
     /// Adds the next key in key order, with the `number` to sort it by. If `number` is `None`, the key's position is
     /// used.
     pub fn push(&mut self, number: Option<i64>, at: SubRevision, size: Size) {
-        let position = self.pushed;
-        self.pushed += 1;
+        let position = self.pushed_count;
+        self.pushed_count += 1;
         let rank = match number {
-            // This maps signed numbers to unsigned ones of the same order.
+            // The distance from `i64::MIN` maps signed numbers to unsigned ones of the same order.
             Some(number) => number.abs_diff(i64::MIN),
             None => u64::from(position),
         };
         self.items.push(Item { rank: rank ^ self.mask, position, at, size });
     }
 
-    /// Drops the items that rank beyond the `wanted` limit, once they are the majority. Valid only for a sort by
+    /// Drops the items that rank beyond `limit`, once they are the majority. Valid only for a sort by
     /// numbers, not by values.
     pub fn prune(&mut self) {
-        if self.items.len() / 2 > self.wanted {
-            self.items.select_nth_unstable_by_key(self.wanted, |item| (item.rank, item.position));
-            self.items.truncate(self.wanted);
+        if self.items.len() / 2 > self.limit {
+            self.items.select_nth_unstable_by_key(self.limit, |item| (item.rank, item.position));
+            self.items.truncate(self.limit);
             self.items.shrink_to_fit();
         }
     }
@@ -98,10 +106,10 @@ impl Sorter {
             let pivot_position =
                 xxhash_rust::xxh3::xxh3_64(&group.len().to_le_bytes()) as usize % group.len();
             let pivot = value_at(items[pivot_position].at)?;
-            for item in &mut items[self.ranked..] {
+            for item in &mut items[self.ranked_count..] {
                 let value = value_at(item.at)?;
                 item.rank = rank(&value, &pivot) ^ self.mask;
-                self.ranked += 1;
+                self.ranked_count += 1;
                 rows_read += 1;
                 bytes_read += value.len();
                 if rows_read >= rows_max || bytes_read >= bytes_max {
@@ -111,13 +119,13 @@ impl Sorter {
 
             items.sort_unstable_by_key(|item| (item.rank, item.position));
             groups.pop();
-            self.ranked = 0;
+            self.ranked_count = 0;
 
             let mut start = group.start;
             for tied in items.chunk_by(|one, other| one.rank == other.rank) {
                 // Values of the same rank may still differ, unless they equal the pivot.
                 let may_differ = tied.len() > 1 && tied[0].rank != EQUAL ^ self.mask;
-                if may_differ && start < self.wanted {
+                if may_differ && start < self.limit {
                     groups.push(start..start + tied.len());
                 }
                 start += tied.len();
@@ -128,14 +136,14 @@ impl Sorter {
 
     /// Returns the next sorted items, at most `count` of them.
     pub fn take(&mut self, count: usize) -> &[Item] {
-        self.items.truncate(self.wanted);
-        let next = self.taken..self.items.len().min(self.taken.saturating_add(count));
-        self.taken = next.end;
+        self.items.truncate(self.limit);
+        let next = self.taken_count..self.items.len().min(self.taken_count.saturating_add(count));
+        self.taken_count = next.end;
         &self.items[next]
     }
 
     pub fn is_empty(&self) -> bool {
-        self.taken == self.items.len()
+        self.taken_count == self.items.len()
     }
 }
 
@@ -178,28 +186,28 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_sort_with_a_limit_keeps_few_items(numbers in vec(0..9_i64, 0..200), wanted in 1..20_usize) {
-            let mut sorter = Sorter::new(false, wanted);
+        fn a_sort_with_a_limit_keeps_few_items(numbers in vec(0..9_i64, 0..200), limit in 1..20_usize) {
+            let mut sorter = Sorter::new(false, limit);
             for (number, sub) in numbers.iter().zip(0..) {
                 sorter.push(Some(*number), SubRevision { main: Revision(*number), sub }, Size::default());
                 sorter.prune();
-                prop_assert!(sorter.items.len() <= 2 * wanted + 1);
+                prop_assert!(sorter.items.len() <= 2 * limit + 1);
             }
             sorter.sort_by_numbers();
-            let expected = std::collections::BTreeSet::from_iter(numbers.into_iter().zip(0..)).into_iter().take(wanted);
+            let expected = std::collections::BTreeSet::from_iter(numbers.into_iter().zip(0..)).into_iter().take(limit);
             prop_assert!(sorter.take(usize::MAX).iter().map(|item| (item.at.main.0, item.at.sub)).eq(expected));
         }
 
         #[test]
-        fn values_are_sorted_as_a_stable_sort_does(values in vec(vec(0..2_u8, 0..12), 0..200), descends: bool, wanted in 1..250_usize, rows in 1..9_usize) {
-            let mut sorter = Sorter::new(descends, wanted);
+        fn values_are_sorted_as_a_stable_sort_does(values in vec(vec(0..2_u8, 0..12), 0..200), descends: bool, limit in 1..250_usize, rows in 1..9_usize) {
+            let mut sorter = Sorter::new(descends, limit);
             let mut expected: Vec<_> = (0..values.len()).collect();
             for n in &expected {
                 sorter.push(None, SubRevision { main: Revision(1), sub: *n as i64 }, Size::default());
             }
             while !sorter.sort_by_values(rows, 40, |at| Ok(values[at.sub as usize].clone().into()))? {}
             expected.sort_by(|a, b| if descends { values[*b].cmp(&values[*a]) } else { values[*a].cmp(&values[*b]) });
-            expected.truncate(wanted);
+            expected.truncate(limit);
             let sorted: Vec<_> = sorter.take(usize::MAX).iter().map(|item| item.at.sub as usize).collect();
             prop_assert_eq!(sorted, expected);
         }

@@ -256,7 +256,7 @@ impl<T: Tables> Store<T> {
     pub fn leased(&self, each: &mut dyn FnMut(LeaseId, Bytes)) {
         let index = self.index();
         for entry in index.from(b"") {
-            if let Some(Seen::Head(head)) = entry.seen(index.published)
+            if let Some(Seen::Head(head)) = entry.visible_at(index.published)
                 && head.lease().0 != 0
             {
                 each(head.lease(), Bytes::copy_from_slice(head.key()));
@@ -266,7 +266,7 @@ impl<T: Tables> Store<T> {
 
     /// Calls `add` for each entry of the key index, and returns the items that it appends. The index is locked for one
     /// chunk at a time.
-    pub(super) fn collect<I>(&self, add: impl Fn(&Entry, &mut Vec<I>)) -> Vec<I> {
+    pub(super) fn collect_from_index<I>(&self, add: impl Fn(&Entry, &mut Vec<I>)) -> Vec<I> {
         let mut all = Vec::new();
         let mut next = Some(Vec::new());
         // Growing would copy hundreds of megabytes while the index is locked. Pages that stay empty take no memory.
@@ -301,7 +301,7 @@ impl<T: Tables> Store<T> {
         self.compacted.store(writing.compacted.0, Ordering::Release);
 
         for WarmValue { key, at, bytes } in warm {
-            index.warm(&key, at, bytes);
+            index.cache_value(&key, at, bytes);
         }
         writing.pending.clear();
 
@@ -376,7 +376,7 @@ impl<T: Tables> Store<T> {
     /// Returns the memory used by cached values, in bytes.
     #[doc(hidden)]
     pub fn cached_bytes(&self) -> usize {
-        self.index().held()
+        self.index().cached_bytes()
     }
 
     /// Returns how many reads currently have a revision pinned against compaction.
@@ -410,12 +410,12 @@ impl<T: Tables> Store<T> {
         if let Some(bytes) = view.pending.and_then(|pending| pending.get(&at)) {
             return Ok(bytes.clone());
         }
-        Ok(self.stored(at)?)
+        Ok(self.load_published(at)?)
     }
 
     /// Reads the encoded key-value of the published revision `at` from the backend. The revision must be in the key
     /// index; a missing row is a fatal error.
-    pub(super) fn stored(&self, at: SubRevision) -> Result<Bytes, Fault> {
+    pub(super) fn load_published(&self, at: SubRevision) -> Result<Bytes, Fault> {
         self.tables.get(Table::Rev, &at.to_key(false))?.ok_or_else(|| missing(at))
     }
 
@@ -448,7 +448,7 @@ impl<T: Tables> Store<T> {
     ) -> Result<Option<Found>, Error> {
         let at = {
             let index = self.index();
-            match index.get(key).and_then(|entry| entry.seen(revision)) {
+            match index.get(key).and_then(|entry| entry.visible_at(revision)) {
                 None => return Ok(None),
                 Some(Seen::Head(head)) => {
                     return Ok(Some(Found {
@@ -489,7 +489,7 @@ impl<T: Tables> Store<T> {
         // Nothing has been published for a while. Move the values into the index now, unless its lock is taken.
         let Ok(mut index) = self.index.try_write() else { return };
         for WarmValue { key, at, bytes } in warm.drain(..) {
-            index.warm(&key, at, bytes);
+            index.cache_value(&key, at, bytes);
         }
         while index.evict_unread(self.options.cache_bytes_max, COOL_VISITS_MAX.get()) {
             drop(index);

@@ -58,7 +58,7 @@ impl<T: Tables> Store<T> {
             // Its ranges may read any revision that is not compacted.
             (view, self.pin(&index, view.compacted))
         };
-        let path = self.path(request, &view)?;
+        let path = self.choose_path(request, &view)?;
         self.check_ranges(request, &path, &view)?;
         self.read_ops(request, &path, &view)
     }
@@ -86,7 +86,7 @@ impl<T: Tables> Store<T> {
 
     /// Evaluates the comparisons of a transaction, and of the transactions nested in the selected branch, to determine
     /// which branches run.
-    pub(super) fn path(&self, request: &TxnRequest, view: &View<'_>) -> Result<Path, Error> {
+    pub(super) fn choose_path(&self, request: &TxnRequest, view: &View<'_>) -> Result<Path, Error> {
         let mut path = Path { succeeded: true, nested: Vec::new() };
         for compare in &request.compare {
             if !self.holds(compare, view)? {
@@ -96,7 +96,7 @@ impl<T: Tables> Store<T> {
         }
         for op in branch_ops(request, &path) {
             if let Op::Txn(nested) = op {
-                path.nested.push(self.path(nested, view)?);
+                path.nested.push(self.choose_path(nested, view)?);
             }
         }
         Ok(path)
@@ -149,7 +149,7 @@ impl<T: Tables> Store<T> {
             let mut entries =
                 index.live_from(&start, now).take_while(|entry| !past_end(&compare.range, entry.key()));
             for entry in entries.by_ref().take(self.options.chunk_keys_max.max(1)) {
-                let head = match entry.seen(now) {
+                let head = match entry.visible_at(now) {
                     Some(Seen::Head(head)) => head,
                     Some(Seen::Older(..)) => return None,
                     None => continue,

@@ -168,13 +168,13 @@ impl<T: Tables> Writer<'_, T> {
         let mut writing = self.store.writing();
         let path = {
             let view = self.view(&writing, writing.revision);
-            let path = self.store.path(request, &view)?;
+            let path = self.store.choose_path(request, &view)?;
             self.store.check_puts(request, &path, leases, &view)?;
             self.store.check_ranges(request, &path, &view)?;
             path
         };
         let mut applied = Request { leases, batch, events, begin: writing.revision, changes: 0, slot: 0 };
-        let response = self.run(request, &path, &mut applied, &mut writing)?;
+        let response = self.execute_txn(request, &path, &mut applied, &mut writing)?;
 
         // A read after the transaction's last change sees the whole revision.
         if let Some(reads) = &mut self.deferred {
@@ -227,7 +227,7 @@ impl<T: Tables> Writer<'_, T> {
         View { now, compacted: writing.compacted, pending: Some(&writing.pending) }
     }
 
-    fn run(
+    fn execute_txn(
         &mut self,
         request: &TxnRequest,
         path: &Path,
@@ -243,7 +243,7 @@ impl<T: Tables> Writer<'_, T> {
                 Op::Delete(delete) => OpResponse::Delete(self.delete_range(delete, applied, writing)?),
                 Op::Txn(inner) => {
                     let path = nested.next().ok_or_else(no_path)?;
-                    OpResponse::Txn(self.run(inner, path, applied, writing)?)
+                    OpResponse::Txn(self.execute_txn(inner, path, applied, writing)?)
                 }
                 Op::Missing => return Err(Refusal::KeyNotFound.into()),
             });

@@ -62,21 +62,21 @@ pub struct Node<W> {
     leases: Leases<W>,
     /// A hard state in which only the commit index changed. It needs no WAL write of its own, so it is saved with the
     /// next write, or at the next tick.
-    unsaved: Option<HardState>,
+    unsaved_hard_state: Option<HardState>,
     /// A received snapshot, and the WAL write that must record it before it is installed.
-    installing: Option<(PersistId, Snapshot)>,
+    installing_snapshot: Option<(PersistId, Snapshot)>,
     log: LogPolicy,
     state_hashes: StateHashes,
     /// Whether this leader's state hash differs from the quorum's, so that it must transfer leadership at the next
     /// tick.
     is_outvoted: bool,
     /// When each member was last reported as corrupt because its state hash differs.
-    reported_at: BTreeMap<NodeId, Instant>,
+    corruption_reported_at: BTreeMap<NodeId, Instant>,
     /// The peers for which a snapshot is being built, each with the applied index when the build began. Raft repeats
     /// its request during a long build, and this prevents a second one.
-    building: BTreeMap<NodeId, Index>,
+    building_snapshots: BTreeMap<NodeId, Index>,
     /// The number of received snapshots that are still being verified.
-    verifying: usize,
+    verifying_snapshots: usize,
     effects: Vec<Effect<W>>,
 }
 
@@ -117,13 +117,13 @@ impl<W> Node<W> {
             retries: retry::Retries::default(),
             successors: priority::Successors::default(),
             held_replies: Vec::new(),
-            unsaved: None,
-            installing: None,
+            unsaved_hard_state: None,
+            installing_snapshot: None,
             state_hashes: StateHashes::default(),
             is_outvoted: false,
-            reported_at: BTreeMap::new(),
-            building: BTreeMap::new(),
-            verifying: 0,
+            corruption_reported_at: BTreeMap::new(),
+            building_snapshots: BTreeMap::new(),
+            verifying_snapshots: 0,
             effects: Vec::new(),
         })
     }
@@ -137,38 +137,38 @@ impl<W> Node<W> {
     pub fn step(&mut self, event: Event<W>) {
         match event {
             Event::Tick(now) => self.tick(now),
-            Event::Message(message) => self.message(message),
-            Event::Unreachable(peer) => self.input(Input::Unreachable(peer)),
-            Event::SnapshotSent { to, ok } => self.input(Input::SnapshotSent { to, ok }),
-            Event::SnapshotArrived => self.verifying += 1,
-            Event::SnapshotUnfit => self.verifying = self.verifying.saturating_sub(1),
+            Event::Message(message) => self.handle_message(message),
+            Event::Unreachable(peer) => self.step_raft(Input::Unreachable(peer)),
+            Event::SnapshotSent { to, ok } => self.step_raft(Input::SnapshotSent { to, ok }),
+            Event::SnapshotArrived => self.verifying_snapshots += 1,
+            Event::SnapshotUnfit => self.verifying_snapshots = self.verifying_snapshots.saturating_sub(1),
             Event::SnapshotReceived { from, term, snapshot } => {
-                self.verifying = self.verifying.saturating_sub(1);
-                self.snapshot_received(from, term, snapshot);
+                self.verifying_snapshots = self.verifying_snapshots.saturating_sub(1);
+                self.handle_snapshot(from, term, snapshot);
             }
             Event::SnapshotBuilt { to, snapshot } => {
-                self.building.remove(&to);
+                self.building_snapshots.remove(&to);
                 // If the build failed, Raft requests another after an election timeout.
                 let Some(snapshot) = snapshot else { return };
                 if self.raft.step(Input::SnapshotBuilt { to, snapshot }).is_err() {
                     self.effects.push(Effect::Unsent(to));
                 }
             }
-            Event::Persisted(id) => self.persisted(id),
-            Event::Applied(report) => self.report(report),
-            Event::Request(request) => self.request(request),
+            Event::Persisted(id) => self.handle_persisted(id),
+            Event::Applied(report) => self.handle_apply_report(report),
+            Event::Request(request) => self.handle_request(request),
         }
     }
 
     /// Returns the effects of all events since the last call, in the order in which the driver must carry them out.
     pub fn poll(&mut self) -> Vec<Effect<W>> {
         if self.is_alone() {
-            self.input(Input::Campaign);
+            self.step_raft(Input::Campaign);
         }
         self.propose_queued();
         self.request_read_index();
         while let Some(ready) = self.raft.poll_ready() {
-            self.ready(ready);
+            self.handle_ready(ready);
         }
 
         if !self.raft.is_leaving() {
@@ -191,14 +191,14 @@ impl<W> Node<W> {
             && self.raft.step(Input::Read(id)).is_err()
         {
             // The read index is requested again when there is a leader, or after the retry interval.
-            self.reads.refused(id);
+            self.reads.record_rejected(id);
         }
     }
 
     /// Tells the node that the current leader's process has exited, so that it need not wait for the election timeout.
     #[doc(hidden)]
-    pub fn leader_gone(&mut self) {
-        self.raft.leader_gone();
+    pub fn report_leader_exit(&mut self) {
+        self.raft.report_leader_exit();
     }
 
     /// Returns the size in bytes of the committed entries that are still in memory.
@@ -213,11 +213,11 @@ impl<W> Node<W> {
         follows_nobody && self.raft.configuration().voters().into_iter().eq([self.raft.id()])
     }
 
-    fn leads(&self) -> bool {
+    fn is_leader(&self) -> bool {
         self.raft.role() == RoleKind::Leader
     }
 
-    fn input(&mut self, input: Input) {
+    fn step_raft(&mut self, input: Input) {
         // Any other error means that Raft ignored the input, and nothing has changed.
         if let Err(diverged @ StepError::Diverged { .. }) = self.raft.step(input) {
             self.effects.push(Effect::Diverged(diverged));
@@ -226,54 +226,54 @@ impl<W> Node<W> {
 
     /// Tells Raft that work is complete, such as a log write. Panics if Raft rejects it, which would be a bug in the
     /// driver.
-    fn done(&mut self, input: Input) {
+    fn report_completion(&mut self, input: Input) {
         let result = self.raft.step(input);
         assert!(result.is_ok(), "raft rejected a completion: {result:?}");
     }
 
-    fn message(&mut self, message: Message) {
-        let Some(message) = self.screen(message) else { return };
+    fn handle_message(&mut self, message: Message) {
+        let Some(message) = self.drop_unsupported(message) else { return };
         // A usable snapshot arrives with its body, as `Event::SnapshotReceived`. A bare message has nothing to install.
         if matches!(message.body, Body::Snapshot(_)) {
             return;
         }
         if let Body::HeartbeatReply { state: Some(state_hash), .. } = message.body
             && message.term == self.raft.term()
-            && self.leads()
+            && self.is_leader()
             && self.raft.configuration().contains(message.from)
         {
-            self.state_hashes.heard(message.from, state_hash);
+            self.state_hashes.record_peer_hash(message.from, state_hash);
         }
-        self.successors.hear(&message);
+        self.successors.record_heartbeat_response(&message);
         if matches!(message.body, Body::Propose { .. }) {
             let deadline = self.now.after(self.options.request_timeout_ms);
             self.propose_for_peer(message, deadline);
             return;
         }
-        self.input(Input::Receive(message));
+        self.step_raft(Input::Receive(message));
     }
 
     fn tick(&mut self, now: Instant) {
         self.now = now;
         if let Some(state_hash) = self.state_hashes.tick(self.options.state_hashes_max) {
-            self.input(Input::StateHash(state_hash));
+            self.step_raft(Input::StateHash(state_hash));
         }
-        if let Some(hard) = self.unsaved.take() {
+        if let Some(hard) = self.unsaved_hard_state.take() {
             self.effects.push(Effect::Persist(Persist { hard: Some(hard), ..Persist::default() }));
         }
 
         self.raft.set_etcd_peers(self.has_etcd_members());
-        if self.leads() {
+        if self.is_leader() {
             // The tick's heartbeats then confirm the waiting reads, which need no round of their own.
             self.request_read_index();
         }
-        self.input(Input::Tick);
+        self.step_raft(Input::Tick);
 
         self.compare_state_hashes();
-        self.time_out(now);
+        self.expire_requests(now);
         self.forwarded.expire(now);
         self.log.track_peers(|| self.raft.peers(), now);
-        self.follow_priorities();
+        self.transfer_by_priority();
         for transfer in self.transfers.extract_if(.., |transfer| transfer.deadline <= now) {
             self.effects.push(Effect::Answer(transfer.waiter, Err(Refusal::LeaderTransferTimeout)));
         }
@@ -287,22 +287,22 @@ impl<W> Node<W> {
     /// On the leader, reports the members whose state hash differs from the quorum's. If the leader itself differs, it
     /// transfers leadership one tick later, after its alarm has been proposed.
     fn compare_state_hashes(&mut self) {
-        if !self.leads() {
+        if !self.is_leader() {
             return;
         }
         let me = self.raft.id();
         if std::mem::take(&mut self.is_outvoted)
             && let Some(transferee) = self.raft.configuration().quorum().incoming.iter().find(|id| **id != me)
         {
-            self.input(Input::Transfer(*transferee));
+            self.step_raft(Input::Transfer(*transferee));
         }
-        for member in self.state_hashes.differing(me, self.raft.configuration()) {
-            if let Some(reported_at) = self.reported_at.get(&member)
+        for member in self.state_hashes.find_differing(me, self.raft.configuration()) {
+            if let Some(reported_at) = self.corruption_reported_at.get(&member)
                 && self.now.since(*reported_at) < self.options.request_timeout_ms
             {
                 continue;
             }
-            self.reported_at.insert(member, self.now);
+            self.corruption_reported_at.insert(member, self.now);
             if member == me {
                 self.is_outvoted = true;
             }
@@ -310,7 +310,7 @@ impl<W> Node<W> {
         }
     }
 
-    fn request(&mut self, request: Request<W>) {
+    fn handle_request(&mut self, request: Request<W>) {
         match request {
             Request::Propose { id, payload, waiter } => {
                 let payload = Payload::Command(payload);
@@ -321,7 +321,7 @@ impl<W> Node<W> {
             }
             Request::AsLeader { term, payload } => {
                 let payload = Payload::Command(payload);
-                if self.leads() && self.raft.term() == term && (self.options.accepts)(&payload).is_ok() {
+                if self.is_leader() && self.raft.term() == term && (self.options.accepts)(&payload).is_ok() {
                     // If Raft has no capacity for the command, it becomes due again later.
                     let _ = self.raft.step(Input::Propose(vec![payload]));
                 }
@@ -333,23 +333,23 @@ impl<W> Node<W> {
                     self.unproposed_changes.push_back((id, change));
                 }
             }
-            Request::Read { waiter } => self.read(waiter, Purpose::Read),
+            Request::Read { waiter } => self.queue_read(waiter, Purpose::Read),
             Request::RenewLeases { leases, waiter } => {
-                self.leader_read(waiter, Purpose::Renew(leases, self.raft.term()));
+                self.queue_leader_read(waiter, Purpose::Renew(leases, self.raft.term()));
             }
             Request::LeaseRemaining { lease, waiter } => {
-                self.leader_read(waiter, Purpose::Remaining(lease, self.raft.term()));
+                self.queue_leader_read(waiter, Purpose::Remaining(lease, self.raft.term()));
             }
             Request::LeaseOrder { waiter } => {
                 let term = self.raft.term();
                 let order = self.leases.by_remaining(self.leases_per_tick());
-                let response = self.leading_in(term).map(|_| Response::LeaseOrder(order));
+                let response = self.expirer_in_term(term).map(|_| Response::LeaseOrder(order));
                 self.effects.push(Effect::Answer(waiter, response));
             }
             Request::Progress { waiter } => {
                 let peers = self.raft.peers().into_iter().map(|(id, peer)| (id, peer.matched)).collect();
                 let response =
-                    if self.leads() { Ok(Response::Progress(peers)) } else { Err(Refusal::NotLeader) };
+                    if self.is_leader() { Ok(Response::Progress(peers)) } else { Err(Refusal::NotLeader) };
                 self.effects.push(Effect::Answer(waiter, response));
             }
             Request::Status { waiter } => {
@@ -376,7 +376,7 @@ impl<W> Node<W> {
         }
     }
 
-    fn read(&mut self, waiter: W, purpose: Purpose) {
+    fn queue_read(&mut self, waiter: W, purpose: Purpose) {
         if self.reads.len() >= self.options.reads_max {
             self.effects.push(Effect::Answer(waiter, Err(Refusal::TooManyRequests)));
             return;
@@ -385,30 +385,31 @@ impl<W> Node<W> {
         self.reads.push(Reader { waiter, purpose, deadline });
     }
 
-    fn leader_read(&mut self, waiter: W, purpose: Purpose) {
-        if self.leads() {
-            self.read(waiter, purpose);
+    fn queue_leader_read(&mut self, waiter: W, purpose: Purpose) {
+        if self.is_leader() {
+            self.queue_read(waiter, purpose);
         } else {
             self.effects.push(Effect::Answer(waiter, Err(Refusal::NotLeader)));
         }
     }
 
-    fn ready(&mut self, ready: Ready) {
+    fn handle_ready(&mut self, ready: Ready) {
         let Ready { persist, snapshot, entries, hard, messages, committed, reads, .. } = ready;
-        self.note_lead();
+        self.handle_leader_change();
 
         if let Some(id) = persist
             && let Some(snapshot) = &snapshot
         {
-            let before = self.installing.as_ref().map_or(Index(0), |(_, before)| before.meta.last.index);
+            let before =
+                self.installing_snapshot.as_ref().map_or(Index(0), |(_, before)| before.meta.last.index);
             assert!(snapshot.meta.last.index > before, "snapshot is not newer than the last one");
-            self.installing = Some((id, snapshot.clone()));
+            self.installing_snapshot = Some((id, snapshot.clone()));
         }
         if hard.is_some() {
-            self.unsaved = hard;
+            self.unsaved_hard_state = hard;
         }
         if persist.is_some() {
-            let hard = self.unsaved.take();
+            let hard = self.unsaved_hard_state.take();
             let write = Persist { id: persist, snapshot, entries, hard };
             self.effects.push(Effect::Persist(write));
         }
@@ -418,7 +419,7 @@ impl<W> Node<W> {
         self.effects.extend(snapshots.into_iter().map(Effect::SendSnapshot));
         // While a received snapshot is being verified, appends may not match this member's log, but they will once it
         // is installed. A rejection would make the leader build another snapshot.
-        if self.verifying > 0 {
+        if self.verifying_snapshots > 0 {
             messages.retain(|message| !matches!(message.body, Body::AppendRejected { .. }));
         }
         if !messages.is_empty() {
@@ -426,27 +427,27 @@ impl<W> Node<W> {
         }
 
         if let Some(last) = committed.last() {
-            self.log.handed(last.index, committed.iter().map(entry_bytes).sum());
+            self.log.record_apply_batch(last.index, committed.iter().map(entry_bytes).sum());
             self.effects.push(Effect::Apply(committed));
         }
         for (id, index) in reads {
             self.reads.confirm(id, index);
         }
         for id in ready.reads_dropped {
-            self.reads.dropped(id);
+            self.reads.record_dropped(id);
         }
         for to in ready.need_snapshot {
-            let applied_at_start = self.building.entry(to).or_insert_with(|| {
+            let applied_at_start = self.building_snapshots.entry(to).or_insert_with(|| {
                 self.effects.push(Effect::BuildSnapshot(to));
                 self.raft.applied()
             });
-            self.log.snapshot_wanted(to, *applied_at_start, self.now);
+            self.log.retain_for_snapshot(to, *applied_at_start, self.now);
         }
     }
 
     /// Handles a change of term or leader: retries reads, fails pending lease requests, and completes leadership
     /// transfers.
-    fn note_lead(&mut self) {
+    fn handle_leader_change(&mut self) {
         let lead = Lead { term: self.raft.term(), leader: self.raft.leader() };
         if lead == self.lead {
             return;
@@ -458,20 +459,20 @@ impl<W> Node<W> {
             }
         }
         // Clients with lease requests must reach the next leader in time, even if this member's disk hangs.
-        let leading_term = if self.leads() { Some(lead.term) } else { None };
-        for reader in self.reads.deposed(leading_term) {
+        let leading_term = if self.is_leader() { Some(lead.term) } else { None };
+        for reader in self.reads.take_deposed(leading_term) {
             self.effects.push(Effect::Answer(reader.waiter, Err(Refusal::NotLeader)));
         }
         self.lead = lead;
         self.effects.push(Effect::Lead(lead));
 
         // The term or the leader has changed. So if this member leads, it has just been elected.
-        for waiter in self.leases.follow() {
+        for waiter in self.leases.stop_expiry() {
             self.effects.push(Effect::Answer(waiter, Err(Refusal::NotLeader)));
         }
-        if self.leads() {
+        if self.is_leader() {
             self.state_hashes.forget_peers();
-            self.reported_at.clear();
+            self.corruption_reported_at.clear();
             self.is_outvoted = false;
         }
         for transfer in self.transfers.extract_if(.., |transfer| lead.leader == Some(transfer.to)) {
@@ -479,18 +480,18 @@ impl<W> Node<W> {
         }
     }
 
-    fn persisted(&mut self, id: PersistId) {
-        if let Some((_, snapshot)) = self.installing.take_if(|(installing, _)| *installing <= id) {
+    fn handle_persisted(&mut self, id: PersistId) {
+        if let Some((_, snapshot)) = self.installing_snapshot.take_if(|(installing, _)| *installing <= id) {
             assert!(snapshot.meta.last.index > self.raft.applied(), "snapshot is not ahead of applied index");
             self.effects.push(Effect::Install(snapshot));
         }
-        self.done(Input::Persisted(id));
+        self.report_completion(Input::Persisted(id));
     }
 
-    fn snapshot_received(&mut self, from: NodeId, term: Term, snapshot: Snapshot) {
+    fn handle_snapshot(&mut self, from: NodeId, term: Term, snapshot: Snapshot) {
         let LogId { index, .. } = snapshot.meta.last;
         let to = self.raft.id();
-        self.input(Input::Receive(Message { from, to, term, body: Body::Snapshot(snapshot) }));
+        self.step_raft(Input::Receive(Message { from, to, term, body: Body::Snapshot(snapshot) }));
         // If Raft accepted the snapshot, its log starts right after the snapshot's index.
         let is_accepted = self.raft.first_index() == index.next() && self.raft.applied() < index;
         if !is_accepted {
@@ -498,39 +499,39 @@ impl<W> Node<W> {
         }
     }
 
-    fn report(&mut self, report: Report) {
+    fn handle_apply_report(&mut self, report: Report) {
         let Report { index, state_hash, state_hashes, replies, leases, changes, leases_replaced, flushed } =
             report;
         // Raft requires each configuration change before `Input::Applied` for its index.
         for (index, change) in changes {
-            self.input(Input::ApplyChange { index, change });
+            self.step_raft(Input::ApplyChange { index, change });
         }
         assert!(index <= self.raft.commit(), "applied index is beyond commit index");
         let before = self.raft.applied();
         assert!(index == Index(0) || index > before, "applied index {index} is not above {before}");
         if index > before {
-            self.done(Input::Applied(index));
+            self.report_completion(Input::Applied(index));
         }
         if index > Index(0)
             && let Some(state_hash) =
-                self.state_hashes.applied(&state_hashes, state_hash, self.options.state_hashes_max)
+                self.state_hashes.record_applied(&state_hashes, state_hash, self.options.state_hashes_max)
         {
-            self.input(Input::StateHash(state_hash));
+            self.step_raft(Input::StateHash(state_hash));
         }
 
         // Only an installed snapshot replaces the leases.
         if let Some(all) = leases_replaced {
-            self.state_hashes.replaced();
+            self.state_hashes.clear();
             self.leases.replace(all);
-            self.log.installed(index);
+            self.log.record_snapshot_installed(index);
             self.forget_bindings();
         }
         for change in leases {
-            for (waiter, seconds) in self.leases.applied(change, self.now) {
+            for (waiter, seconds) in self.leases.apply_change(change, self.now) {
                 self.effects.push(Effect::Answer(waiter, Ok(Response::Leases(seconds))));
             }
         }
-        self.lead_leases();
+        self.start_lease_expiry();
 
         for Replied { id, revision, reply, .. } in replies {
             let Some(waiter) = self.proposals.take(id) else { continue };
@@ -541,20 +542,20 @@ impl<W> Node<W> {
                 self.effects.push(Effect::Answer(waiter, response));
             }
         }
-        // This must follow the replies, or a proposal that was just applied would count as lost.
+        // Retry only after the replies, or a proposal that was just applied would count as lost.
         self.retry_lost();
 
         if let Some(flushed) = flushed {
             assert!(flushed <= self.raft.commit(), "flushed index is beyond commit index");
-            self.log.checkpointed(flushed);
+            self.log.record_checkpoint(flushed);
         }
     }
 
     fn respond_to_reads(&mut self) {
-        for Reader { waiter, purpose, deadline } in self.reads.ready(self.raft.applied()) {
+        for Reader { waiter, purpose, deadline } in self.reads.take_ready(self.raft.applied()) {
             let response = match purpose {
                 Purpose::Read => Ok(Response::Fresh),
-                Purpose::Renew(leases, term) if self.leading_in(term).is_ok() => {
+                Purpose::Renew(leases, term) if self.expirer_in_term(term).is_ok() => {
                     self.renew(&leases, waiter, deadline);
                     continue;
                 }
@@ -564,7 +565,7 @@ impl<W> Node<W> {
                     let now = self.now.after(1);
                     let remaining =
                         self.leases.expirer_of(lease).and_then(|expirer| expirer.remaining(lease, now));
-                    self.leading_in(term).map(|_| Response::Lease(remaining))
+                    self.expirer_in_term(term).map(|_| Response::Lease(remaining))
                 }
             };
             self.effects.push(Effect::Answer(waiter, response));
@@ -576,12 +577,12 @@ impl<W> Node<W> {
         // term.
         let applied = self.raft.applied();
         let elected = self.raft.term_at(applied) > Some(Term(1));
-        if elected && self.log.checkpoint_due(applied, &self.options) {
+        if elected && self.log.begin_checkpoint_if_due(applied, &self.options) {
             self.effects.push(Effect::Checkpoint);
         }
-        if let Some(index) = self.log.compact_to(applied, &self.options) {
+        if let Some(index) = self.log.compact_if_due(applied, &self.options) {
             assert!(index <= applied, "compacting unapplied entries");
-            self.done(Input::Compact(index));
+            self.report_completion(Input::Compact(index));
         }
     }
 }

@@ -20,7 +20,7 @@ pub(super) struct ForwardedProposals {
 
 impl ForwardedProposals {
     /// Queues a message if it fits in `bytes_max`. An empty queue accepts a message of any size.
-    pub fn keep(&mut self, message: Message, deadline: Instant, bytes_max: usize) {
+    pub fn push_if_fits(&mut self, message: Message, deadline: Instant, bytes_max: usize) {
         let bytes = size(&message);
         if self.messages.is_empty() || self.bytes + bytes <= bytes_max {
             self.bytes += bytes;

@@ -31,10 +31,10 @@ pub(super) struct Leases<W> {
     spreads: bool,
     /// The renewals that wait because a lease checkpoint in the log still gives the lease less time. If they were
     /// answered now, the next leader could expire the lease sooner than the client was told.
-    held: Vec<Held<W>>,
+    held_renewals: Vec<HeldRenewal<W>>,
 }
 
-struct Held<W> {
+struct HeldRenewal<W> {
     waiter: W,
     leases: Vec<(LeaseId, Option<i64>)>,
     /// The leases whose checkpoints must be cleared before the renewal is answered.
@@ -42,7 +42,7 @@ struct Held<W> {
     deadline: Instant,
 }
 
-impl<W> Held<W> {
+impl<W> HeldRenewal<W> {
     fn into_response(self) -> (W, Renewed) {
         (self.waiter, self.leases.into_iter().map(|(_, seconds)| seconds).collect())
     }
@@ -69,7 +69,7 @@ impl<W> Leases<W> {
             unscheduled_from: None,
             trusts_checkpoints: false,
             spreads: false,
-            held: Vec::new(),
+            held_renewals: Vec::new(),
         }
     }
 
@@ -99,7 +99,7 @@ impl<W> Leases<W> {
     /// Returns the number of renewal requests that wait for a lease checkpoint to be cleared.
     #[cfg(feature = "internals")]
     pub fn held_renewals(&self) -> usize {
-        self.held.len()
+        self.held_renewals.len()
     }
 
     /// Returns the leases that have a checkpointed remaining TTL.
@@ -109,7 +109,7 @@ impl<W> Leases<W> {
 
     /// Starts lease expiry on a new leader: each lease expires after its remaining TTL plus `extend_ms`. Unless lease
     /// checkpoints are `trusted`, every lease gets its full TTL. [`Self::schedule_batch`] must follow.
-    pub fn lead(&mut self, options: ExpirerOptions, extend_ms: u64, now: Instant, trusted: bool) {
+    pub fn start_expiry(&mut self, options: ExpirerOptions, extend_ms: u64, now: Instant, trusted: bool) {
         self.expirer = Some(Expirer::new(options, std::iter::empty(), extend_ms, now));
         self.unscheduled_from = self.all.keys().next().copied();
         self.trusts_checkpoints = trusted;
@@ -147,9 +147,9 @@ impl<W> Leases<W> {
 
     /// Stops lease expiry after a leadership change. Returns the waiters of the pending renewals, which the caller must
     /// fail.
-    pub fn follow(&mut self) -> Vec<W> {
+    pub fn stop_expiry(&mut self) -> Vec<W> {
         self.expirer = None;
-        std::mem::take(&mut self.held).into_iter().map(|held| held.waiter).collect()
+        std::mem::take(&mut self.held_renewals).into_iter().map(|held| held.waiter).collect()
     }
 
     /// Returns the expirer, or `None` unless this member is a leader that has started lease expiry.
@@ -158,7 +158,7 @@ impl<W> Leases<W> {
     }
 
     /// Records an applied lease change. Returns the pending renewals that it completes, each with its response.
-    pub fn applied(&mut self, change: LeaseChange, now: Instant) -> Vec<(W, Renewed)> {
+    pub fn apply_change(&mut self, change: LeaseChange, now: Instant) -> Vec<(W, Renewed)> {
         match change {
             LeaseChange::Granted(id, ttl) => {
                 assert!(self.all.insert(id, (ttl, 0)).is_none(), "granted lease {id} already exists");
@@ -181,15 +181,15 @@ impl<W> Leases<W> {
             expirer.applied(change, now);
         }
         match change {
-            LeaseChange::Revoked(id) => self.settle(id, true),
-            LeaseChange::Checkpointed(id, 0) => self.settle(id, false),
+            LeaseChange::Revoked(id) => self.release_renewals(id, true),
+            LeaseChange::Checkpointed(id, 0) => self.release_renewals(id, false),
             LeaseChange::Granted(..) | LeaseChange::Checkpointed(..) => Vec::new(),
         }
     }
 
     /// Records that `lease` no longer has a checkpoint to clear, and returns the renewals that this completes.
-    fn settle(&mut self, lease: LeaseId, is_revoked: bool) -> Vec<(W, Renewed)> {
-        for held in &mut self.held {
+    fn release_renewals(&mut self, lease: LeaseId, is_revoked: bool) -> Vec<(W, Renewed)> {
+        for held in &mut self.held_renewals {
             held.awaited.remove(&lease);
             if is_revoked {
                 for (id, seconds) in &mut held.leases {
@@ -199,7 +199,10 @@ impl<W> Leases<W> {
                 }
             }
         }
-        self.held.extract_if(.., |held| held.awaited.is_empty()).map(Held::into_response).collect()
+        self.held_renewals
+            .extract_if(.., |held| held.awaited.is_empty())
+            .map(HeldRenewal::into_response)
+            .collect()
     }
 
     /// Renews leases on the leader. An expired lease stays expired, even if its revocation has not been applied yet.
@@ -224,17 +227,17 @@ impl<W> Leases<W> {
         }
 
         let undo = awaited.iter().map(|&id| (id, 0)).collect();
-        let held = Held { waiter, leases: renewed, awaited, deadline };
+        let held = HeldRenewal { waiter, leases: renewed, awaited, deadline };
         if held.awaited.is_empty() {
             return Outcome { response: Some(held.into_response()), undo };
         }
-        self.held.push(held);
+        self.held_renewals.push(held);
         Outcome { response: None, undo }
     }
 
     /// Removes the pending renewals whose deadline has passed, and returns their waiters.
     pub fn expire(&mut self, now: Instant) -> Vec<W> {
-        self.held.extract_if(.., |held| held.deadline <= now).map(|held| held.waiter).collect()
+        self.held_renewals.extract_if(.., |held| held.deadline <= now).map(|held| held.waiter).collect()
     }
 }
 
@@ -255,13 +258,13 @@ mod tests {
     #[test]
     fn new_leader_schedules_leases_in_batches_and_renews_the_others_meanwhile() {
         let mut leases = Leases::new((1..=5).map(|id| (LeaseId(id), 10, 0)).collect());
-        leases.lead(ExpirerOptions::default(), 1_000, Instant(0), true);
+        leases.start_expiry(ExpirerOptions::default(), 1_000, Instant(0), true);
         leases.schedule_batch(2);
         assert_eq!(leases.by_remaining(5), [1, 2].map(LeaseId));
 
         let renewed = leases.renew(&[LeaseId(4), LeaseId(9)], (), Instant(9_000), Instant(5_000));
         assert_eq!(renewed.response, Some(((), vec![Some(10), None])));
-        leases.applied(LeaseChange::Revoked(LeaseId(3)), Instant(5_000));
+        leases.apply_change(LeaseChange::Revoked(LeaseId(3)), Instant(5_000));
         leases.schedule_batch(2);
         assert_eq!(leases.by_remaining(3), []);
 

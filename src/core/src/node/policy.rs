@@ -15,7 +15,7 @@ use crate::{
 pub(super) struct LogPolicy {
     /// The log index of the last completed checkpoint of the backend.
     checkpointed: Index,
-    running: bool,
+    is_checkpointing: bool,
     /// Whether a checkpoint is due regardless of size, because startup loaded only some of the WAL's entries since the
     /// last checkpoint, so that their total size is unknown.
     is_overdue: bool,
@@ -26,24 +26,24 @@ pub(super) struct LogPolicy {
     /// these indices.
     batches: VecDeque<(Index, u64)>,
     /// The index up to which entries have been dropped from memory.
-    dropped: Index,
+    dropped_through: Index,
     bytes_dropped: u64,
     /// The members that are catching up from a snapshot. Later entries are kept for them, or they would need another
     /// snapshot.
-    behind: BTreeMap<NodeId, CatchUp>,
+    catching_up: BTreeMap<NodeId, CatchUp>,
     /// The match index of the slowest follower that can still catch up from the log, even if it is down for now. A few
     /// large entries must not force a snapshot on it, so it gets the same raised byte limit as a member that catches up
     /// from a snapshot.
-    slowest: Option<Index>,
+    slowest_match_index: Option<Index>,
 }
 
 /// The progress of a member that is catching up from a snapshot.
 #[derive(Debug)]
 struct CatchUp {
     /// The last index that the member holds, or will get from the snapshot.
-    held: Index,
-    /// The time until which the entries after `held` are kept in memory.
-    until: Instant,
+    last_index: Index,
+    /// The time until which the entries after `last_index` are kept in memory.
+    retain_until: Instant,
 }
 
 /// How long after sending a snapshot the leader keeps the following entries for its receiver, in milliseconds, as in
@@ -69,15 +69,15 @@ impl LogPolicy {
     pub fn new(base: Index) -> Self {
         Self {
             checkpointed: base,
-            running: false,
+            is_checkpointing: false,
             is_overdue: false,
             bytes: 0,
             bytes_checkpointed: 0,
             batches: VecDeque::new(),
-            dropped: base,
+            dropped_through: base,
             bytes_dropped: 0,
-            behind: BTreeMap::new(),
-            slowest: None,
+            catching_up: BTreeMap::new(),
+            slowest_match_index: None,
         }
     }
 
@@ -87,13 +87,13 @@ impl LogPolicy {
         let base = restored.snapshot.last.index;
         let mut policy = Self { checkpointed, is_overdue: base > checkpointed, ..Self::new(base) };
         for (index, entry) in (base.0 + 1..=restored.applied.0).zip(&restored.entries) {
-            policy.handed(Index(index), entry_bytes(entry));
+            policy.record_apply_batch(Index(index), entry_bytes(entry));
         }
         policy
     }
 
     /// Records that a batch of entries, ending at index `last` and of size `bytes`, was passed to the apply worker.
-    pub fn handed(&mut self, last: Index, bytes: u64) {
+    pub fn record_apply_batch(&mut self, last: Index, bytes: u64) {
         assert!(
             self.batches.back().is_none_or(|(before, _)| *before < last),
             "apply batches are out of order"
@@ -108,8 +108,8 @@ impl LogPolicy {
     }
 
     /// Returns whether a checkpoint is due. If so, the caller must start one, and no other is due until it completes.
-    pub fn checkpoint_due(&mut self, applied: Index, options: &NodeOptions) -> bool {
-        if self.running {
+    pub fn begin_checkpoint_if_due(&mut self, applied: Index, options: &NodeOptions) -> bool {
+        if self.is_checkpointing {
             return false;
         }
         let entries = applied.0.saturating_sub(self.checkpointed.0);
@@ -117,81 +117,84 @@ impl LogPolicy {
         let too_many_entries = entries >= options.snapshot_entries;
         let too_many_bytes = bytes >= options.snapshot_bytes && entries > 0;
         let due = self.is_overdue || too_many_entries || too_many_bytes;
-        self.running = due;
+        self.is_checkpointing = due;
         due
     }
 
-    pub fn checkpointed(&mut self, index: Index) {
-        self.running = false;
+    pub fn record_checkpoint(&mut self, index: Index) {
+        self.is_checkpointing = false;
         self.is_overdue = false;
         self.checkpointed = self.checkpointed.max(index);
         self.bytes_checkpointed = self.bytes;
     }
 
     /// Records that an installed snapshot has replaced the log up to `index`.
-    pub fn installed(&mut self, index: Index) {
-        self.checkpointed(index);
+    pub fn record_snapshot_installed(&mut self, index: Index) {
+        self.record_checkpoint(index);
         self.batches.clear();
-        self.dropped = index;
+        self.dropped_through = index;
         self.bytes_dropped = self.bytes;
     }
 
     /// Records that a snapshot at `applied` or later is being built for the member `to`, so that the entries after it
     /// are kept in memory.
-    pub fn snapshot_wanted(&mut self, to: NodeId, applied: Index, now: Instant) {
-        self.behind.insert(to, CatchUp { held: applied, until: now.after(CATCH_UP_MS.get()) });
+    pub fn retain_for_snapshot(&mut self, to: NodeId, applied: Index, now: Instant) {
+        self.catching_up
+            .insert(to, CatchUp { last_index: applied, retain_until: now.after(CATCH_UP_MS.get()) });
     }
 
     /// Updates from the followers' replication progress which entries must stay in memory. `peers` returns an empty map
     /// unless this member is the leader.
     pub fn track_peers(&mut self, peers: impl FnOnce() -> PeerStatuses, now: Instant) {
         let peers = peers();
-        let following =
-            peers.values().filter(|peer| peer.state == PeerState::Replicate || peer.matched >= self.dropped);
-        self.slowest = following.map(|peer| peer.matched).min();
-        self.behind.retain(|id, CatchUp { held, until }| {
+        let following = peers
+            .values()
+            .filter(|peer| peer.state == PeerState::Replicate || peer.matched >= self.dropped_through);
+        self.slowest_match_index = following.map(|peer| peer.matched).min();
+        self.catching_up.retain(|id, CatchUp { last_index, retain_until }| {
             let Some(peer) = peers.get(id) else { return false };
             if peer.state == PeerState::Snapshot {
-                *until = now.after(CATCH_UP_MS.get());
+                *retain_until = now.after(CATCH_UP_MS.get());
             }
-            *held = peer.matched.max(*held);
-            *until > now
+            *last_index = peer.matched.max(*last_index);
+            *retain_until > now
         });
     }
 
     /// Returns the index up to which the caller must drop entries from memory, or `None` if no compaction is due.
-    pub fn compact_to(&mut self, applied: Index, options: &NodeOptions) -> Option<Index> {
-        let entries = applied.0.saturating_sub(self.dropped.0);
+    pub fn compact_if_due(&mut self, applied: Index, options: &NodeOptions) -> Option<Index> {
+        let entries = applied.0.saturating_sub(self.dropped_through.0);
         let bytes = self.bytes - self.bytes_dropped;
         if !exceeds_slack(entries, options.catchup_entries) && !exceeds_slack(bytes, options.catchup_bytes) {
             return None;
         }
 
-        let mut cut = None;
-        let slowest_after_snapshot = self.behind.values().map(|catch_up| catch_up.held).min();
+        let mut last_dropped = None;
+        let slowest_after_snapshot = self.catching_up.values().map(|catch_up| catch_up.last_index).min();
         while let Some(&(last, bytes_through)) = self.batches.front() {
-            // These are the entries and bytes that would stay in memory if this batch were dropped.
+            // Compute how many entries and bytes would stay in memory if this batch were dropped.
             let entries = applied.0.saturating_sub(last.0);
             let bytes = self.bytes - bytes_through;
             let within_limits = entries < options.catchup_entries && bytes < options.catchup_bytes;
             let within_raised_limit = bytes + ENTRY_BYTES * entries < CATCH_UP_SHARE * options.catchup_bytes;
 
-            let needed_by_follower =
-                entries < options.catchup_entries && self.slowest.is_some_and(|held| last > held);
-            let needed_after_snapshot = slowest_after_snapshot.is_some_and(|held| last > held);
+            let needed_by_follower = entries < options.catchup_entries
+                && self.slowest_match_index.is_some_and(|matched| last > matched);
+            let needed_after_snapshot = slowest_after_snapshot.is_some_and(|matched| last > matched);
             let keep_for_peer = within_raised_limit && (needed_by_follower || needed_after_snapshot);
 
             // The first batch is exempt from this limit, or a large one could never be dropped.
-            let too_many_at_once = cut.is_some() && last.0 - self.dropped.0 > DROPPED_MAX.get();
+            let too_many_at_once =
+                last_dropped.is_some() && last.0 - self.dropped_through.0 > DROPPED_MAX.get();
             if last > applied || within_limits || keep_for_peer || too_many_at_once {
                 break;
             }
             self.batches.pop_front();
-            cut = Some((last, bytes_through));
+            last_dropped = Some((last, bytes_through));
         }
 
-        let (last, bytes_through) = cut?;
-        self.dropped = last;
+        let (last, bytes_through) = last_dropped?;
+        self.dropped_through = last;
         self.bytes_dropped = bytes_through;
         Some(last)
     }
@@ -246,9 +249,9 @@ mod tests {
             let slow =
                 PeerStatus { matched: Index(4), next: Index(9), state, recent_active: true, inflight: 4 };
             let mut policy = LogPolicy::new(Index(dropped));
-            (dropped + 1..=8).for_each(|last| policy.handed(Index(last), 100_000));
+            (dropped + 1..=8).for_each(|last| policy.record_apply_batch(Index(last), 100_000));
             policy.track_peers(|| [(NodeId(2), slow)].into(), Instant(0));
-            (policy.compact_to(Index(8), &options), policy.bytes_held())
+            (policy.compact_if_due(Index(8), &options), policy.bytes_held())
         };
         assert_eq!(cut(PeerState::Replicate, 2), (Some(Index(4)), 400_000));
         // The follower is being restarted.
@@ -269,13 +272,13 @@ mod tests {
         };
         let grown = |policy: &mut LogPolicy, to: u64| {
             let from = policy.batches.back().map_or(0, |(last, _)| last.0);
-            (from + 10..=to).step_by(10).for_each(|last| policy.handed(Index(last), 10));
-            let cuts = std::iter::from_fn(|| policy.compact_to(Index(to), &options));
+            (from + 10..=to).step_by(10).for_each(|last| policy.record_apply_batch(Index(last), 10));
+            let cuts = std::iter::from_fn(|| policy.compact_if_due(Index(to), &options));
             cuts.map(|index| index.0).collect::<Vec<_>>()
         };
         let to = NodeId(2);
         let mut policy = LogPolicy::new(Index(0));
-        policy.snapshot_wanted(to, Index(0), Instant(0));
+        policy.retain_for_snapshot(to, Index(0), Instant(0));
         assert!(grown(&mut policy, 50_000).is_empty());
         // The member has installed the snapshot, and needs the entries after it.
         policy.track_peers(
@@ -287,7 +290,7 @@ mod tests {
         policy.track_peers(|| [(to, status(PeerState::Probe, 20_000))].into(), Instant(CATCH_UP_MS.get()));
         assert_eq!(grown(&mut policy, 50_000), [30_000, 40_000, 49_990]);
         // Too much would be kept.
-        policy.snapshot_wanted(to, Index(50_000), Instant(0));
+        policy.retain_for_snapshot(to, Index(50_000), Instant(0));
         assert_eq!(grown(&mut policy, 200_000).last(), Some(&120_790));
         // This member is no longer the leader.
         policy.track_peers(PeerStatuses::default, Instant(0));
@@ -358,26 +361,26 @@ mod tests {
                         model.last += entries;
                         model.bytes_since += bytes;
                         model.batches.push((model.last, bytes));
-                        policy.handed(Index(model.last), bytes);
+                        policy.record_apply_batch(Index(model.last), bytes);
                     }
                     Step::Applied { lag } => model.applied = model.applied.max(model.last.saturating_sub(lag)),
                     Step::Checkpointed => {
                         model.checkpointed = model.applied;
                         model.running = false;
                         model.bytes_since = 0;
-                        policy.checkpointed(Index(model.applied));
+                        policy.record_checkpoint(Index(model.applied));
                     }
                     Step::Installed { ahead } => {
                         let last = model.last + ahead;
                         model = Model { last, applied: last, checkpointed: last, dropped: last, ..Model::default() };
-                        policy.installed(Index(last));
+                        policy.record_snapshot_installed(Index(last));
                     }
                 }
                 let due = model.checkpoint_due();
-                prop_assert_eq!(policy.checkpoint_due(Index(model.applied), &options), due);
+                prop_assert_eq!(policy.begin_checkpoint_if_due(Index(model.applied), &options), due);
                 model.running |= due;
                 let cut = model.compact_to();
-                prop_assert_eq!(policy.compact_to(Index(model.applied), &options), cut);
+                prop_assert_eq!(policy.compact_if_due(Index(model.applied), &options), cut);
                 model.dropped = cut.map_or(model.dropped, |index| index.0);
             }
         }

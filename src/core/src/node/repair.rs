@@ -82,7 +82,7 @@ impl Condition {
     pub fn after(self, event: RepairEvent, repairs: bool) -> Self {
         match (self, event) {
             (_, RepairEvent::Found(found)) => self.max(found),
-            (_, RepairEvent::Scrubbed { log, backend }) if self.takes_part() => match (log, backend) {
+            (_, RepairEvent::Scrubbed { log, backend }) if self.is_in_service() => match (log, backend) {
                 (false, false) => Self::Sound,
                 (true, false) if repairs => Self::LogDamaged,
                 (_, _) => Self::Damaged,
@@ -100,7 +100,7 @@ impl Condition {
     }
 
     /// Whether the member may vote, acknowledge entries and serve clients.
-    pub fn takes_part(self) -> bool {
+    pub fn is_in_service(self) -> bool {
         self <= Self::Damaged
     }
 
@@ -111,7 +111,7 @@ impl Condition {
 
     /// Whether the member is out of service in a way that a snapshot from another member can repair.
     pub fn needs_snapshot(self) -> bool {
-        !self.takes_part() && self != Self::OtherHistory
+        !self.is_in_service() && self != Self::OtherHistory
     }
 
     /// Whether the condition must be stored on disk, because a restart that did not know of it could lose acknowledged
@@ -207,7 +207,7 @@ mod tests {
         for condition in [LostEntries, OtherHistory, Replacing] {
             for (event, repairs) in events.iter().flat_map(|event| [(*event, true), (*event, false)]) {
                 let next = condition.after(event, repairs);
-                assert!(next.must_be_stored() && !next.takes_part(), "{condition:?}, {event:?}: {next:?}");
+                assert!(next.must_be_stored() && !next.is_in_service(), "{condition:?}, {event:?}: {next:?}");
             }
         }
         assert_eq!(LostEntries.after(Fetched, true).after(Replaced, true), Sound);

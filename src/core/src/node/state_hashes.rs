@@ -26,7 +26,7 @@ pub(super) struct StateHashes {
     reports: BTreeMap<NodeId, PeerReport>,
     /// The number of consecutive comparisons in which hashes differed, but members that have not reported could still
     /// decide which state has a quorum.
-    undecided: u64,
+    undecided_comparisons: u64,
     /// For each peer, the last index at which its state hash differed from this member's.
     mismatches: BTreeMap<NodeId, Index>,
     /// Whether a quorum shares a state, as of the last comparison in which some members differed.
@@ -58,7 +58,7 @@ impl StateHashes {
     /// Records the state hashes of an apply batch: `meeting` are those at multiples of `STATE_HASH_EVERY`, and `last`
     /// is the one at its end. Keeps at most `max` hashes. Returns the hash that heartbeats should carry next, if that
     /// changes.
-    pub fn applied(
+    pub fn record_applied(
         &mut self,
         meeting: &[StateHash],
         last: Option<StateHash>,
@@ -73,7 +73,7 @@ impl StateHashes {
     }
 
     /// Forgets all state hashes, because an installed snapshot has replaced the state.
-    pub fn replaced(&mut self) {
+    pub fn clear(&mut self) {
         *self = Self::default();
     }
 
@@ -111,7 +111,7 @@ impl StateHashes {
     }
 
     /// Records the state hash that a peer reported in a heartbeat response.
-    pub fn heard(&mut self, from: NodeId, state_hash: StateHash) {
+    pub fn record_peer_hash(&mut self, from: NodeId, state_hash: StateHash) {
         let verdict = match self.reports.get(&from) {
             // Heartbeats may come out of order.
             Some(report) if report.state_hash.index > state_hash.index => return,
@@ -121,8 +121,8 @@ impl StateHashes {
         self.reports.insert(from, PeerReport { state_hash, verdict });
     }
 
-    /// For a member that [`Self::differing`] has just returned, returns an index at which its state hash differs from
-    /// the one that a quorum shares. Returns `None` if no state has a quorum.
+    /// For a member that [`Self::find_differing`] has just returned, returns an index at which its state hash differs
+    /// from the one that a quorum shares. Returns `None` if no state has a quorum.
     pub fn outvoted_at(&self, member: NodeId) -> Option<Index> {
         if !self.has_majority {
             return None;
@@ -143,7 +143,7 @@ impl StateHashes {
 
     /// Compares the reported state hashes, and returns the members that are known to differ from a quorum: either
     /// peers, or the leader `me`. If no state can have a quorum, the leader's state counts as correct.
-    pub fn differing(&mut self, me: NodeId, config: &Configuration) -> Vec<NodeId> {
+    pub fn find_differing(&mut self, me: NodeId, config: &Configuration) -> Vec<NodeId> {
         self.reports.retain(|id, _| config.contains(*id));
         self.mismatches.retain(|id, _| config.contains(*id));
         self.update_verdicts();
@@ -157,7 +157,7 @@ impl StateHashes {
             }
         }
         if differing.is_empty() {
-            self.undecided = 0;
+            self.undecided_comparisons = 0;
             return Vec::new();
         }
 
@@ -185,8 +185,8 @@ impl StateHashes {
             });
             support != VoteResult::Lost
         });
-        if other_state_may_have_quorum && self.undecided < UNDECIDED_MAX {
-            self.undecided += 1;
+        if other_state_may_have_quorum && self.undecided_comparisons < UNDECIDED_MAX {
+            self.undecided_comparisons += 1;
             return Vec::new();
         }
 

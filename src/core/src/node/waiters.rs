@@ -19,7 +19,7 @@ pub(super) struct Proposals<W> {
 #[derive(Debug)]
 struct Proposal<W> {
     waiter: W,
-    since: Instant,
+    proposed_at: Instant,
     /// The only term in which the proposal can enter the log, if that is known, and its payload for a retry.
     bound: Option<(Term, Payload)>,
 }
@@ -42,7 +42,7 @@ impl<W> Proposals<W> {
         let last = self.deadlines.back();
         assert!(last.is_none_or(|(last, _)| *last <= deadline), "waiters are not in deadline order");
         self.deadlines.push_back((deadline, id));
-        let older = self.by_id.insert(id, Proposal { waiter, since: now, bound: None })?;
+        let older = self.by_id.insert(id, Proposal { waiter, proposed_at: now, bound: None })?;
         Some(older.waiter)
     }
 
@@ -64,7 +64,7 @@ impl<W> Proposals<W> {
         unbound
     }
 
-    pub fn waits(&self, id: u64) -> bool {
+    pub fn is_pending(&self, id: u64) -> bool {
         self.by_id.contains_key(&id)
     }
 
@@ -89,7 +89,7 @@ impl<W> Proposals<W> {
             if deadline <= now
                 && let Some(proposal) = self.by_id.remove(&id)
             {
-                removed.push((id, proposal.waiter, proposal.since));
+                removed.push((id, proposal.waiter, proposal.proposed_at));
             }
         }
         removed
@@ -181,7 +181,7 @@ impl<W> Reads<W> {
 
     /// Records that Raft dropped the read index request `id` because the leader changed. If it was the latest request,
     /// it is retried immediately.
-    pub fn dropped(&mut self, id: ReadId) {
+    pub fn record_dropped(&mut self, id: ReadId) {
         if let Some(round) = &mut self.round
             && round.ids.last() == Some(&id)
         {
@@ -190,7 +190,7 @@ impl<W> Reads<W> {
     }
 
     /// Records that Raft rejected the read index request `id`. It is retried after the retry interval.
-    pub fn refused(&mut self, id: ReadId) {
+    pub fn record_rejected(&mut self, id: ReadId) {
         if let Some(round) = &mut self.round {
             round.ids.retain(|request| *request != id);
         }
@@ -226,7 +226,7 @@ impl<W> Reads<W> {
     }
 
     /// Removes and returns the reads whose read index is at most `applied`.
-    pub fn ready(&mut self, applied: Index) -> Vec<Reader<W>> {
+    pub fn take_ready(&mut self, applied: Index) -> Vec<Reader<W>> {
         let mut removed = Vec::new();
         while let Some(entry) = self.confirmed.first_entry() {
             if *entry.key() > applied {
@@ -246,7 +246,7 @@ impl<W> Reads<W> {
 
     /// Removes and returns the lease requests that this member can no longer serve as leader. `leading` is the term
     /// that it leads, if any; requests from that term stay.
-    pub fn deposed(&mut self, leading: Option<Term>) -> Vec<Reader<W>> {
+    pub fn take_deposed(&mut self, leading: Option<Term>) -> Vec<Reader<W>> {
         self.take_if(|reader| match reader.purpose {
             Purpose::Read => false,
             Purpose::Renew(_, term) | Purpose::Remaining(_, term) => Some(term) != leading,
@@ -301,7 +301,7 @@ mod tests {
     }
 
     fn ready(reads: &mut Reads<char>, applied: u64) -> Vec<char> {
-        waiters(reads.ready(Index(applied)))
+        waiters(reads.take_ready(Index(applied)))
     }
 
     #[test]
@@ -314,12 +314,12 @@ mod tests {
         assert_eq!(next_request(&mut reads, 499), None);
         let second = next_request(&mut reads, 500).expect("late");
         assert_ne!(first, second);
-        reads.dropped(first);
+        reads.record_dropped(first);
         assert_eq!(next_request(&mut reads, 501), None, "the second is still under way");
-        reads.dropped(second);
+        reads.record_dropped(second);
         let third = next_request(&mut reads, 501).expect("lost");
         assert_eq!(next_request(&mut reads, 502), None);
-        reads.refused(third);
+        reads.record_rejected(third);
         assert_eq!(next_request(&mut reads, 1000), None, "refused a moment ago");
         reads.retry_now();
         let fourth = next_request(&mut reads, 1000).expect("another leader");
@@ -370,7 +370,7 @@ mod tests {
             assert_eq!(proposals.insert(id, "first", Instant(since), Instant(since + 10)), None);
         }
         assert_eq!(proposals.insert(3, "second", Instant(6), Instant(16)), Some("first"));
-        assert_eq!((proposals.len(), proposals.waits(1), proposals.waits(4)), (3, true, false));
+        assert_eq!((proposals.len(), proposals.is_pending(1), proposals.is_pending(4)), (3, true, false));
         assert_eq!(proposals.take(2), Some("first"));
         assert_eq!(proposals.take(2), None);
         assert_eq!(proposals.expire(Instant(9)), []);

@@ -48,8 +48,8 @@ impl PreCandidate {
     }
 
     /// Counts the pre-votes so far, and returns whether to start the election, give up or keep waiting.
-    pub fn count(&self, common: &Common) -> Next {
-        count(common, &self.votes, Next::Campaign)
+    pub fn count_votes(&self, common: &Common) -> Next {
+        count_votes(common, &self.votes, Next::Campaign)
     }
 }
 
@@ -70,13 +70,13 @@ impl Candidate {
     /// transfer.
     pub fn new(common: &mut Common, transfer: bool) -> Self {
         assert!(common.members.is_voter(common.id()), "non-voter is campaigning");
-        common.enter(next_term(common.term), Some(common.id()));
+        common.enter_term(next_term(common.term), Some(common.id()));
         Self { votes: BTreeMap::new(), last: common.log.last(), transfer, requests_sent: false }
     }
 
     /// Handles a completed log write. Once the candidate's own vote and log are durable, counts that vote and sends the
     /// vote requests.
-    pub fn persisted(&mut self, common: &mut Common) -> Next {
+    pub fn handle_persisted(&mut self, common: &mut Common) -> Next {
         if self.requests_sent || !common.is_durable_to(self.last.index) {
             return Next::Stay;
         }
@@ -85,7 +85,7 @@ impl Candidate {
         self.votes.insert(common.id(), true);
         let term = common.term;
         request_votes(common, term, false, self.last, self.transfer);
-        self.count(common)
+        self.count_votes(common)
     }
 
     /// Records a vote response. It is ignored if it is from another term, or if no requests have been sent yet because
@@ -97,8 +97,8 @@ impl Candidate {
     }
 
     /// Counts the votes so far, and returns whether to become the leader, give up or keep waiting.
-    pub fn count(&self, common: &Common) -> Next {
-        count(common, &self.votes, Next::Lead)
+    pub fn count_votes(&self, common: &Common) -> Next {
+        count_votes(common, &self.votes, Next::Lead)
     }
 }
 
@@ -109,7 +109,7 @@ fn request_votes(common: &mut Common, term: Term, pre: bool, last: LogId, transf
     }
 }
 
-fn count(common: &Common, votes: &Votes, won: Next) -> Next {
+fn count_votes(common: &Common, votes: &Votes, won: Next) -> Next {
     match common.members.quorum().vote_result(|id| votes.get(&id).copied()) {
         VoteResult::Won => {
             assert!(votes.contains_key(&common.id()), "election won without own vote");

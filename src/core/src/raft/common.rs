@@ -53,7 +53,7 @@ pub(super) struct Common {
     pub members_index: Index,
     /// The election timer: the ticks since the leader was last heard from or the campaign began. It expires at
     /// `timeout`.
-    pub elapsed: u64,
+    pub election_elapsed: u64,
     pub timeout: u64,
     random: u64,
     /// Without pre-vote, the number of this member's campaigns since the last leader that got a rejection or a late
@@ -61,7 +61,7 @@ pub(super) struct Common {
     /// aborts the elections of members with slower disks.
     pub failed_campaigns: (u64, Term),
     /// The index up to which the log is known to match that of the current term's leader.
-    pub verified: Index,
+    pub verified_index: Index,
     /// The term in which the commit index last advanced. The leader of every later term has all entries up to the
     /// commit index.
     pub commit_term: Term,
@@ -104,7 +104,7 @@ impl Common {
         // A leader proposes a change only after it has applied the previous one. So the log is committed up to its
         // second-to-last change, even if the write of that commit index was lost. A member that did not infer this
         // could win an election in a configuration that the cluster has left.
-        if let [.., before_last, _] = log.changes(commit, last.index)[..] {
+        if let [.., before_last, _] = log.change_indices(commit, last.index)[..] {
             log.commit_to(before_last);
         }
 
@@ -119,11 +119,11 @@ impl Common {
             log,
             members,
             members_index: applied,
-            elapsed: 0,
+            election_elapsed: 0,
             timeout: 0,
             random,
             failed_campaigns: (0, Term(0)),
-            verified: Index(0),
+            verified_index: Index(0),
             commit_term: hard.term,
             read_requests: 0,
             nonce,
@@ -154,7 +154,7 @@ impl Common {
 
     /// Restarts the election timer with a new random timeout (Raft section 5.2).
     pub fn restart_timer(&mut self) {
-        self.elapsed = 0;
+        self.election_elapsed = 0;
         let jitter = next_random(&mut self.random) % self.options.election_ticks;
         self.timeout = self.options.election_ticks + jitter;
     }
@@ -164,10 +164,10 @@ impl Common {
     /// As in etcd, a tick does not count if it was all spent waiting for the disk. The election that is going on may
     /// depend on that write, and a leader that runs etcd sends no heartbeat while it syncs the same entries.
     pub fn tick_timer(&mut self) -> bool {
-        if self.log.oldest_write() > 1 {
+        if self.log.oldest_write_ticks() > 1 {
             return false;
         }
-        self.elapsed += 1;
+        self.election_elapsed += 1;
 
         // Votes take an fsync, so scale the timeout. The jitter grows, too: candidates less than an fsync apart split
         // the vote again. Without pre-vote all members wait longer, or one that can't win would end each term and keep
@@ -175,14 +175,14 @@ impl Common {
         let is_electing = self.log.last().term < self.term;
         let is_stretched = is_electing && (self.vote == Some(self.id()) || !self.options.pre_vote);
         if !is_stretched {
-            return self.elapsed >= self.timeout;
+            return self.election_elapsed >= self.timeout;
         }
 
         let election = self.options.election_ticks;
         let (failures, _) = self.failed_campaigns;
         let backoff = failures.saturating_sub(BACKOFF_AFTER).min(STRETCH_MAX);
         let wait = self.sync_timeout().max(backoff * election);
-        self.elapsed >= self.timeout * wait / election
+        self.election_elapsed >= self.timeout * wait / election
     }
 
     /// Records a vote response for the election backoff. Without pre-vote, a rejection or a response from an earlier
@@ -213,27 +213,29 @@ impl Common {
     /// Whether a log write has been pending for more than `persist_ticks_max` ticks, so that another member should
     /// lead.
     pub fn disk_is_stalled(&self) -> bool {
-        self.log.oldest_write() > self.options.persist_ticks_max
+        self.log.oldest_write_ticks() > self.options.persist_ticks_max
     }
 
     /// Whether this member may campaign: it is a voter, has no committed configuration change or snapshot left to
     /// apply, and its disk has not stalled.
     pub fn may_campaign(&self) -> bool {
         // A configuration that is committed but not applied yet may have different quorums from the current one.
-        let unapplied_change = !self.log.changes(self.log.applied(), self.log.commit()).is_empty();
-        let unapplied_snapshot = self.log.applied() < self.log.base().index || self.log.installing();
+        let unapplied_change = !self.log.change_indices(self.log.applied(), self.log.commit()).is_empty();
+        let unapplied_snapshot =
+            self.log.applied() < self.log.base().index || self.log.is_installing_snapshot();
         let voter = self.members.is_voter(self.options.id);
         voter && !unapplied_change && !unapplied_snapshot && !self.disk_is_stalled()
     }
 
     /// Advances to a newer `term`, with `vote` as this member's vote in it. Does nothing if `term` is the current term.
-    pub fn enter(&mut self, term: Term, vote: Option<NodeId>) {
+    pub fn enter_term(&mut self, term: Term, vote: Option<NodeId>) {
         assert!(term >= self.term, "term regressed");
         if term > self.term {
             self.term = term;
             self.vote = vote;
-            self.verified = Index(0);
-            // These are responses to leaders and candidates of older terms. Dropping them is the same as losing them.
+            self.verified_index = Index(0);
+            // The withheld messages respond to leaders and candidates of older terms. Dropping them is the same as
+            // losing them.
             self.withheld.clear();
         }
     }
@@ -272,7 +274,7 @@ impl Common {
     /// in it would survive a crash.
     fn check_sent(&self, Message { from, to, term, body }: &Message) {
         let log = &self.log;
-        let has_durable_vote_for = |id: &NodeId| *term == self.term && log.vote_durable(*term, Some(*id));
+        let has_durable_vote_for = |id: &NodeId| *term == self.term && log.is_vote_durable(*term, Some(*id));
         assert!(to != from, "message addressed to self");
         match body {
             Body::Vote { pre: true, .. } => assert!(*term > self.term, "pre-vote is not for a future term"),
@@ -346,7 +348,7 @@ impl Common {
 
     /// Whether the current term and vote, and the log up to index `log`, are durable.
     pub fn is_durable_to(&self, log: Index) -> bool {
-        self.log.durable() >= log && self.log.vote_durable(self.term, self.vote)
+        self.log.durable() >= log && self.log.is_vote_durable(self.term, self.vote)
     }
 
     /// Sends the held-back messages whose term, vote and entries have become durable.
@@ -390,7 +392,7 @@ impl Common {
 
         assert!(self.vote.is_none_or(|vote| vote == from), "voted twice in one term");
         self.vote = Some(from);
-        self.elapsed = 0;
+        self.election_elapsed = 0;
         self.send_when_durable(from, Index(0), Body::VoteReply { pre, granted: true });
     }
 
@@ -429,7 +431,7 @@ impl Common {
         if self.members.is_voter(own) || self.members.members().next().is_none() {
             return true;
         }
-        match self.log.changes(self.members_index, self.log.last().index)[..] {
+        match self.log.change_indices(self.members_index, self.log.last().index)[..] {
             [] => false,
             [index] => {
                 let Some(change) = self.log.change_at(index) else { return false };

@@ -30,7 +30,7 @@ use crate::{
 pub struct Raft {
     common: Common,
     role: Role,
-    reported: Standing,
+    reported_standing: Standing,
     failover: Option<failover::Failover>,
     /// Each member's `--leader-priority`, including this member's. Members that are not in the map have priority 0.
     priorities: BTreeMap<NodeId, i64>,
@@ -41,11 +41,11 @@ impl Raft {
     /// as committed configuration changes of term 1, then pass those entries in `restored`.
     pub fn new(options: RaftOptions, restored: Restored) -> Result<Self, RestoreError> {
         let common = Common::new(options, restored)?;
-        let reported = Standing { term: common.term, role: RoleKind::Follower, leader: None };
+        let reported_standing = Standing { term: common.term, role: RoleKind::Follower, leader: None };
         Ok(Self {
             common,
             role: Role::Follower(Follower::default()),
-            reported,
+            reported_standing,
             failover: None,
             priorities: BTreeMap::new(),
         })
@@ -72,7 +72,7 @@ impl Raft {
         assert!(last.term <= now.term, "last entry is from a future term");
         assert!(common.members_index <= now.commit, "configuration is not committed");
         assert!(common.commit_term <= now.term, "commit term is in the future");
-        assert!(common.verified <= last.index, "verified index is beyond the log");
+        assert!(common.verified_index <= last.index, "verified index is beyond the log");
         let own = Some(common.id());
         match &self.role {
             Role::Follower(follower) => assert!(follower.leader != own, "follower is its own leader"),
@@ -91,20 +91,20 @@ impl Raft {
             Input::Receive(message) => return self.receive(message),
             Input::Propose(payloads) => return self.propose(None, payloads),
             Input::Read(id) => return self.read(id),
-            Input::Persisted(id) => return self.persisted(id),
-            Input::Applied(index) => return self.applied_to(index),
+            Input::Persisted(id) => return self.handle_persisted(id),
+            Input::Applied(index) => return self.handle_applied(index),
             Input::ApplyChange { index, change } => return self.apply_change(index, &change),
             Input::Campaign => self.campaign(false),
             Input::Transfer(target) => return self.transfer(target),
             Input::Unreachable(peer) => {
                 if let Role::Leader(leader) = &mut self.role {
-                    leader.unreachable(peer);
+                    leader.handle_unreachable(peer);
                 }
             }
-            Input::SnapshotBuilt { to, snapshot } => return self.snapshot_built(to, snapshot),
+            Input::SnapshotBuilt { to, snapshot } => return self.handle_snapshot_built(to, snapshot),
             Input::SnapshotSent { to, ok } => {
                 if let Role::Leader(leader) = &mut self.role {
-                    leader.snapshot_sent(&self.common, to, ok);
+                    leader.handle_snapshot_sent(&self.common, to, ok);
                 }
             }
             Input::Compact(index) => {
@@ -140,8 +140,8 @@ impl Raft {
         ready.committed = common.log.take_committed(common.options.committed_bytes_max);
 
         let standing = self.standing();
-        if standing != self.reported {
-            self.reported = standing;
+        if standing != self.reported_standing {
+            self.reported_standing = standing;
             ready.standing = Some(standing);
         }
         if ready.is_empty() { None } else { Some(ready) }
@@ -167,13 +167,13 @@ impl Raft {
         self.tick_failover();
     }
 
-    fn persisted(&mut self, id: PersistId) -> Result<(), StepError> {
-        if !self.common.log.persisted(id) {
+    fn handle_persisted(&mut self, id: PersistId) -> Result<(), StepError> {
+        if !self.common.log.record_persisted(id) {
             return Err(StepError::OutOfOrder("acknowledged a write that was never issued"));
         }
         self.common.send_withheld();
         if let Role::Candidate(candidate) = &mut self.role {
-            let next = candidate.persisted(&mut self.common);
+            let next = candidate.handle_persisted(&mut self.common);
             self.transition(next);
         }
         if let Role::Leader(leader) = &mut self.role {
@@ -183,9 +183,9 @@ impl Raft {
         Ok(())
     }
 
-    fn applied_to(&mut self, index: Index) -> Result<(), StepError> {
-        let changes = self.common.log.changes(self.applied(), index);
-        if !self.common.log.applied_to(index) {
+    fn handle_applied(&mut self, index: Index) -> Result<(), StepError> {
+        let changes = self.common.log.change_indices(self.applied(), index);
+        if !self.common.log.record_applied(index) {
             return Err(StepError::OutOfOrder("applied entries that were never delivered"));
         }
         let last = changes.last().copied().unwrap_or_default();
@@ -217,9 +217,9 @@ impl Raft {
         // quorum.
         let next = match &mut self.role {
             Role::Follower(_) => Next::Stay,
-            Role::PreCandidate(candidate) => candidate.count(&self.common),
-            Role::Candidate(candidate) => candidate.count(&self.common),
-            Role::Leader(leader) => leader.configuration_changed(&mut self.common),
+            Role::PreCandidate(candidate) => candidate.count_votes(&self.common),
+            Role::Candidate(candidate) => candidate.count_votes(&self.common),
+            Role::Leader(leader) => leader.handle_configuration_change(&mut self.common),
         };
         self.transition(next);
         result
@@ -261,13 +261,13 @@ impl Raft {
         }
     }
 
-    fn snapshot_built(&mut self, to: NodeId, snapshot: Snapshot) -> Result<(), StepError> {
+    fn handle_snapshot_built(&mut self, to: NodeId, snapshot: Snapshot) -> Result<(), StepError> {
         let last = snapshot.meta.last.index;
         if last < self.common.log.base().index || last > self.commit() {
             return Err(StepError::OutOfOrder("built a snapshot that the log does not continue"));
         }
         match &mut self.role {
-            Role::Leader(leader) => leader.snapshot_built(&mut self.common, to, snapshot),
+            Role::Leader(leader) => leader.handle_snapshot_built(&mut self.common, to, snapshot),
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
                 Err(StepError::SnapshotUnwanted)
             }
@@ -328,7 +328,9 @@ impl Raft {
             }
             // A granted pre-vote carries the term that this member would campaign in, so don't enter it yet.
             Body::VoteReply { pre: true, granted: true } => {}
-            Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => self.follow(term, Some(from)),
+            Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_) => {
+                self.become_follower(term, Some(from))
+            }
             Body::VoteReply { .. }
             | Body::AppendAccepted { .. }
             | Body::AppendRejected { .. }
@@ -337,7 +339,7 @@ impl Raft {
             | Body::TransferLeader { .. }
             | Body::TimeoutNow
             | Body::ReadIndex { .. }
-            | Body::ReadIndexReply { .. } => self.follow(term, None),
+            | Body::ReadIndexReply { .. } => self.become_follower(term, None),
         }
         true
     }
@@ -349,15 +351,15 @@ impl Raft {
     /// A candidate that got this member's vote and still did not win may be unable to receive messages, and so request
     /// votes in every term. In that case a new random timeout is chosen, because a long one would never expire.
     fn enter_for_vote(&mut self, candidate: NodeId, term: Term) {
-        let elapsed = self.common.elapsed;
+        let elapsed = self.common.election_elapsed;
         let timeout = self.common.timeout;
         let is_repeated_campaign = self.common.vote == Some(candidate) && self.leader().is_none();
         let was_leader = matches!(self.role, Role::Leader(_));
 
-        // This restarts the election timer, which is then restored.
-        self.follow(term, None);
+        // `become_follower` restarts the election timer, so restore the timer afterwards.
+        self.become_follower(term, None);
         if !was_leader {
-            self.common.elapsed = elapsed;
+            self.common.election_elapsed = elapsed;
             if !is_repeated_campaign {
                 self.common.timeout = timeout;
             }
@@ -375,7 +377,7 @@ impl Raft {
             Role::Leader(_) => true,
             Role::Follower(follower) => {
                 follower.leader.is_some_and(|leader| leader != candidate)
-                    && self.common.elapsed < self.common.options.election_ticks
+                    && self.common.election_elapsed < self.common.options.election_ticks
             }
             Role::PreCandidate(_) | Role::Candidate(_) => false,
         }
@@ -419,14 +421,14 @@ impl Raft {
         let common = &mut self.common;
         let next = match (&mut self.role, body) {
             (Role::Follower(follower), Body::Append { prev, entries, commit }) => {
-                return follower.append(common, from, prev, entries, commit);
+                return follower.handle_append(common, from, prev, entries, commit);
             }
             (Role::Follower(follower), Body::Heartbeat { commit, context, state: _ }) => {
-                follower.heartbeat(common, from, commit, context);
+                follower.handle_heartbeat(common, from, commit, context);
                 Next::Stay
             }
             (Role::Follower(follower), Body::Snapshot(snapshot)) => {
-                return follower.snapshot(common, from, snapshot);
+                return follower.handle_snapshot(common, from, snapshot);
             }
             (Role::Follower(follower), Body::ReadIndexReply { index, context }) => {
                 follower.handle_read_index(common, index, &context);
@@ -443,7 +445,7 @@ impl Raft {
             }
             (Role::PreCandidate(candidate), Body::VoteReply { pre: true, granted }) => {
                 candidate.record_vote(common, from, term, granted);
-                candidate.count(common)
+                candidate.count_votes(common)
             }
             (
                 Role::Candidate(candidate)
@@ -451,13 +453,13 @@ impl Raft {
                 Body::VoteReply { pre: false, granted },
             ) => {
                 candidate.record_vote(common, from, term, granted);
-                candidate.count(common)
+                candidate.count_votes(common)
             }
             (Role::Leader(leader), Body::AppendAccepted { matched }) => {
-                leader.accepted(common, from, matched)
+                leader.handle_append_accepted(common, from, matched)
             }
             (Role::Leader(leader), Body::AppendRejected { prev, hint }) => {
-                leader.rejected(common, from, prev, hint);
+                leader.handle_append_rejected(common, from, prev, hint);
                 Next::Stay
             }
             (Role::Leader(leader), Body::HeartbeatReply { context, state: _ }) => {
@@ -480,9 +482,9 @@ impl Raft {
             Role::Follower(Follower { leader: Some(leader), .. }) if *leader != from => {
                 return Err(two_leaders);
             }
-            Role::Follower(Follower { leader: Some(_), .. }) => self.common.elapsed = 0,
+            Role::Follower(Follower { leader: Some(_), .. }) => self.common.election_elapsed = 0,
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) => {
-                self.follow(self.term(), Some(from));
+                self.become_follower(self.term(), Some(from));
             }
         }
         Ok(())
@@ -502,7 +504,7 @@ impl Raft {
 
         let candidate = PreCandidate::begin_request(&mut self.common, self.role.undecided_campaign());
         // A single voter wins the pre-vote without any response.
-        let next = candidate.count(&self.common);
+        let next = candidate.count_votes(&self.common);
         self.become_role(Role::PreCandidate(candidate));
         self.transition(next);
     }
@@ -511,7 +513,7 @@ impl Raft {
     fn transition(&mut self, next: Next) {
         match next {
             Next::Stay => {}
-            Next::Follow => self.follow(self.term(), None),
+            Next::Follow => self.become_follower(self.term(), None),
             Next::Campaign => {
                 let candidate = Candidate::new(&mut self.common, false);
                 self.become_role(Role::Candidate(candidate));
@@ -525,8 +527,8 @@ impl Raft {
 
     /// Becomes a follower of `leader` in `term`. Entering a newer term clears the vote, and drops the messages that
     /// were waiting for a log write.
-    fn follow(&mut self, term: Term, leader: Option<NodeId>) {
-        self.common.enter(term, None);
+    fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
+        self.common.enter_term(term, None);
         self.become_role(Role::Follower(Follower::of(leader)));
     }
 

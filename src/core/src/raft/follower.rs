@@ -6,7 +6,7 @@ use bytes::Bytes;
 use super::{
     Body, Dropped, Entry, LogId, Payload, ReadId, Snapshot, StepError,
     common::Common,
-    reads::{FollowerReads, context},
+    reads::{FollowerReads, encode_context},
 };
 use crate::types::{Index, NodeId, Term};
 
@@ -15,7 +15,7 @@ pub(super) struct Follower {
     pub leader: Option<NodeId>,
     /// The ticks since the current leader first sent an entry that conflicts with a committed one. `None` if it has
     /// not, or if its log has since matched up to the commit index.
-    contradicted: Option<u64>,
+    conflict_ticks: Option<u64>,
     reads: FollowerReads,
 }
 
@@ -27,13 +27,13 @@ impl Follower {
     /// Advances the follower's timers by one tick. A read index request that has had no response for `ticks_max` ticks
     /// becomes due again.
     pub fn tick(&mut self, ticks_max: u64) {
-        if let Some(ticks) = &mut self.contradicted {
+        if let Some(ticks) = &mut self.conflict_ticks {
             *ticks += 1;
         }
         self.reads.tick(ticks_max);
     }
 
-    pub fn append(
+    pub fn handle_append(
         &mut self,
         common: &mut Common,
         from: NodeId,
@@ -45,8 +45,8 @@ impl Follower {
         let has_prev = common.log.term_at(prev.index) == Some(prev.term);
         let is_prev_compacted = prev.index < common.log.base().index;
         if !has_prev && !is_prev_compacted {
-            if prev.index <= common.log.commit().max(common.verified) {
-                return Err(self.contradicted(common, from, prev.index));
+            if prev.index <= common.log.commit().max(common.verified_index) {
+                return Err(self.record_conflict(common, from, prev.index));
             }
             let hint = common.log.agree_at_most(prev.index, prev.term);
             common.send(from, Body::AppendRejected { prev: prev.index, hint });
@@ -57,14 +57,14 @@ impl Follower {
         // The reply would repeat an earlier one. If that was lost, the leader keeps probing, and an append that commits
         // nothing new gets a reply.
         let only_commits =
-            entries.is_empty() && last <= common.verified && commit.min(last) > common.log.commit();
-        if let Err(index) = common.log.merge(entries, common.verified) {
-            return Err(self.contradicted(common, from, index));
+            entries.is_empty() && last <= common.verified_index && commit.min(last) > common.log.commit();
+        if let Err(index) = common.log.merge(entries, common.verified_index) {
+            return Err(self.record_conflict(common, from, index));
         }
-        common.verified = common.verified.max(last);
+        common.verified_index = common.verified_index.max(last);
         common.commit_to(commit.min(last));
-        if common.verified >= common.log.commit() {
-            self.contradicted = None;
+        if common.verified_index >= common.log.commit() {
+            self.conflict_ticks = None;
         }
 
         if only_commits {
@@ -81,21 +81,21 @@ impl Follower {
     ///
     /// A single such message may be forged, and must be if the leader has already shown that it has the entry. A leader
     /// that really has a different entry keeps conflicting, and never matches.
-    fn contradicted(&mut self, common: &Common, from: NodeId, index: Index) -> StepError {
-        if index <= common.verified {
+    fn record_conflict(&mut self, common: &Common, from: NodeId, index: Index) -> StepError {
+        if index <= common.verified_index {
             return StepError::Contradicted { from, index };
         }
-        let conflict_ticks = *self.contradicted.get_or_insert(0);
+        let conflict_ticks = *self.conflict_ticks.get_or_insert(0);
         if conflict_ticks >= common.options.election_ticks {
             return StepError::Diverged { from, index };
         }
         StepError::Contradicted { from, index }
     }
 
-    pub fn heartbeat(&mut self, common: &mut Common, from: NodeId, commit: Index, context: Bytes) {
+    pub fn handle_heartbeat(&mut self, common: &mut Common, from: NodeId, commit: Index, context: Bytes) {
         // Entries of this term can only be from its one leader, and so can all before them (log matching).
         let last = common.log.last();
-        let verified = if last.term == common.term { last.index } else { common.verified };
+        let verified = if last.term == common.term { last.index } else { common.verified_index };
         common.commit_to(commit.min(verified));
         // If the logs may differ, send no hash: a mismatch would look like damage, and a repair would hide the
         // divergence.
@@ -103,7 +103,7 @@ impl Follower {
         common.send(from, Body::HeartbeatReply { context, state });
     }
 
-    pub fn snapshot(
+    pub fn handle_snapshot(
         &mut self,
         common: &mut Common,
         from: NodeId,
@@ -112,7 +112,7 @@ impl Follower {
         assert!(self.leader == Some(from), "snapshot from a non-leader");
         let last = snapshot.meta.last;
         // Install one snapshot at a time. The leader eventually treats this one as lost, and probes anyway.
-        if common.log.installing() {
+        if common.log.is_installing_snapshot() {
             return Ok(());
         }
         let useless = last.index <= common.log.commit() || !snapshot.meta.config.contains(common.id());
@@ -123,10 +123,10 @@ impl Follower {
         }
 
         let is_in_log = common.log.term_at(last.index) == Some(last.term);
-        if !is_in_log && last.index <= common.verified {
-            return Err(self.contradicted(common, from, last.index));
+        if !is_in_log && last.index <= common.verified_index {
+            return Err(self.record_conflict(common, from, last.index));
         }
-        common.verified = common.verified.max(last.index);
+        common.verified_index = common.verified_index.max(last.index);
         common.commit_term = common.term;
         if is_in_log {
             // The log already has all entries that the snapshot covers, so just commit them.
@@ -170,10 +170,10 @@ impl Follower {
     /// request is overdue.
     pub fn request_read_index(&mut self, common: &mut Common) {
         if let Some(leader) = self.leader
-            && self.reads.due()
+            && self.reads.is_request_due()
         {
             common.read_requests += 1;
-            let context = context(common.nonce, common.read_requests);
+            let context = encode_context(common.nonce, common.read_requests);
             self.reads.begin_request(context.clone());
             common.send_in(Term(0), leader, Body::ReadIndex { context });
         }

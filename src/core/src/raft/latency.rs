@@ -10,9 +10,9 @@ const WINDOW_ELECTIONS: u64 = 5;
 /// Tracks the longest recent time, in ticks, that a peer took to acknowledge an entry. It times one entry at a time.
 #[derive(Debug, Default)]
 pub(super) struct Latency {
-    /// The index of the entry whose acknowledgement is being timed. `waited` counts the ticks so far.
-    awaited: Index,
-    waited: u64,
+    /// The index of the entry whose acknowledgement is being timed. `waited_ticks` counts the ticks so far.
+    awaited_index: Index,
+    waited_ticks: u64,
     /// The longest wait for an acknowledgement in the current window, in ticks. `longest_before` is that of the
     /// previous window.
     longest: u64,
@@ -24,12 +24,12 @@ impl Latency {
     /// Advances the measurement by one tick. `matched` is the peer's match index, and `last` is the leader's last
     /// index.
     pub fn tick(&mut self, matched: Index, last: Index, election_ticks: u64) {
-        if matched >= self.awaited {
-            self.awaited = last;
-            self.waited = 0;
+        if matched >= self.awaited_index {
+            self.awaited_index = last;
+            self.waited_ticks = 0;
         }
-        if matched < self.awaited {
-            self.waited += 1;
+        if matched < self.awaited_index {
+            self.waited_ticks += 1;
         }
 
         self.window_ticks += 1;
@@ -37,11 +37,11 @@ impl Latency {
             self.window_ticks = 0;
             self.longest_before = std::mem::take(&mut self.longest);
         }
-        self.longest = self.longest.max(self.waited);
+        self.longest = self.longest.max(self.waited_ticks);
     }
 
     /// Returns the longest recent wait for an acknowledgement, in ticks, including a wait that is still going on.
-    pub fn worst(&self) -> u64 {
+    pub fn worst_ticks(&self) -> u64 {
         self.longest.max(self.longest_before)
     }
 }

@@ -47,7 +47,7 @@ impl Leader {
     /// Creates the state of a newly elected leader, and appends the empty entry that begins its term.
     pub fn elected(common: &mut Common) -> Self {
         assert!(common.vote == Some(common.id()), "leader lacks its own vote");
-        let unapplied = common.log.changes(common.members_index, common.log.commit());
+        let unapplied = common.log.change_indices(common.members_index, common.log.commit());
         assert!(unapplied.is_empty(), "elected with an unapplied configuration change");
         let last = common.log.last().index;
         assert!(common.is_durable_to(last), "elected with non-durable entries");
@@ -162,7 +162,7 @@ impl Leader {
                 *ticks += 1;
                 let is_built = sent.is_some();
                 if *ticks >= common.options.snapshot_ticks_max {
-                    peer.probe(false);
+                    peer.become_probe(false);
                 } else if !is_built && (*ticks).is_multiple_of(common.options.election_ticks) {
                     common.out.need_snapshot.push(*id);
                 }
@@ -255,7 +255,7 @@ impl Leader {
         }
     }
 
-    pub fn configuration_changed(&mut self, common: &mut Common) -> Next {
+    pub fn handle_configuration_change(&mut self, common: &mut Common) -> Next {
         let own = common.id();
         let next = common.log.last().index.next();
         self.peers.retain(|id, _| common.members.contains(*id));
@@ -295,9 +295,9 @@ impl Leader {
         if index > common.log.commit() && common.log.term_at(index) == Some(common.term) {
             // If the entry at the commit index is a change, it may be the one that is not applied.
             let applied = common.members_index.max(common.log.commit().prev());
-            let first_unapplied_change = common.log.changes(applied, index).first().copied();
+            let first_unapplied_change = common.log.change_indices(applied, index).first().copied();
             common.commit_to(first_unapplied_change.unwrap_or(index));
-            let passed_changes = common.log.changes(applied, common.log.commit().prev());
+            let passed_changes = common.log.change_indices(applied, common.log.commit().prev());
             assert!(passed_changes.is_empty(), "committed past an unapplied configuration change");
         }
         self.confirm_reads(common);
@@ -332,10 +332,10 @@ impl Leader {
     /// Starts a round of heartbeats to confirm the waiting reads, unless a round is in flight. In that case, the next
     /// periodic heartbeat starts one at the latest.
     pub fn open_due_round(&mut self, common: &mut Common) {
-        let due = !self.rounds.waiting.is_empty() && self.rounds.idle();
+        let due = !self.rounds.waiting.is_empty() && self.rounds.is_idle();
         if due && common.committed_in_term() {
             self.open_round(common);
-            if !self.rounds.idle() {
+            if !self.rounds.is_idle() {
                 self.send_heartbeats(common);
             }
         }
@@ -355,7 +355,7 @@ impl Leader {
             None if id == own => u64::MAX,
             None => 0,
         });
-        for round in self.rounds.take(confirmed.unwrap_or(0)) {
+        for round in self.rounds.take_confirmed(confirmed.unwrap_or(0)) {
             let index = round.index;
             assert!(index <= common.log.commit(), "read index is beyond commit index");
             for requester in round.requesters {
@@ -371,14 +371,14 @@ impl Leader {
 
     pub fn handle_heartbeat_response(&mut self, common: &mut Common, from: NodeId, context: &Bytes) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
-        peer.alive(common.log.last().index);
-        if let Some(round) = self.rounds.of_reply(common.term, context) {
+        peer.record_heartbeat_response(common.log.last().index);
+        if let Some(round) = self.rounds.parse_round_id(common.term, context) {
             peer.round = peer.round.max(round);
             self.confirm_reads(common);
         }
     }
 
-    pub fn accepted(&mut self, common: &mut Common, from: NodeId, matched: Index) -> Next {
+    pub fn handle_append_accepted(&mut self, common: &mut Common, from: NodeId, matched: Index) -> Next {
         let base = common.log.base().index;
         let last = common.log.last().index;
         let Some(peer) = self.peers.get_mut(&from) else { return Next::Stay };
@@ -386,7 +386,7 @@ impl Leader {
             return Next::Stay;
         }
         peer.recent_active = true;
-        peer.accepted(matched, base);
+        peer.record_accepted(matched, base);
         assert!(peer.matched <= last, "match index is beyond the leader's log");
         let next = self.advance_commit(common);
         if next == Next::Stay {
@@ -395,12 +395,12 @@ impl Leader {
         next
     }
 
-    pub fn rejected(&mut self, common: &Common, from: NodeId, prev: Index, hint: LogId) {
+    pub fn handle_append_rejected(&mut self, common: &Common, from: NodeId, prev: Index, hint: LogId) {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         peer.recent_active = true;
         // The follower skipped its entries of newer terms; this skips the leader's own that are newer than the
         // follower's, so that each round trip goes back by a term and not by an entry (Raft section 5.3).
-        peer.rejected(prev, common.log.agree_at_most(hint.index, hint.term).index);
+        peer.record_rejected(prev, common.log.agree_at_most(hint.index, hint.term).index);
     }
 
     /// Sends each peer the entries or the commit index that it lacks, as far as flow control allows. Requests a
@@ -435,7 +435,7 @@ impl Leader {
 
                 let last_sent = entries.last().map_or(prev_index, |entry| entry.index);
                 let size = entries.iter().map(Entry::size).sum();
-                peer.sent(last_sent, size);
+                peer.record_sent(last_sent, size);
                 peer.sent_commit = commit;
                 peer.poke = false;
                 common.send(id, Body::Append { prev, entries, commit });
@@ -476,7 +476,7 @@ impl Leader {
             common.members.is_voter(**id)
                 && peer.recent_active
                 && peer.matched >= common.log.oldest_write_covers()
-                && FASTER_BY * peer.latency.worst() < common.log.oldest_write()
+                && FASTER_BY * peer.latency.worst_ticks() < common.log.oldest_write_ticks()
         });
         faster.max_by_key(|(_, peer)| peer.matched).map(|(id, _)| *id)
     }
@@ -492,15 +492,15 @@ impl Leader {
         }
     }
 
-    pub fn unreachable(&mut self, id: NodeId) {
+    pub fn handle_unreachable(&mut self, id: NodeId) {
         if let Some(peer) = self.peers.get_mut(&id)
             && matches!(peer.mode, SendMode::Replicate { .. })
         {
-            peer.probe(false);
+            peer.become_probe(false);
         }
     }
 
-    pub fn snapshot_built(
+    pub fn handle_snapshot_built(
         &mut self,
         common: &mut Common,
         to: NodeId,
@@ -517,16 +517,16 @@ impl Leader {
         Ok(())
     }
 
-    pub fn snapshot_sent(&mut self, common: &Common, to: NodeId, ok: bool) {
+    pub fn handle_snapshot_sent(&mut self, common: &Common, to: NodeId, ok: bool) {
         if let Some(peer) = self.peers.get_mut(&to)
             && let SendMode::Snapshot { sent, ticks: _ } = &mut peer.mode
         {
             if !ok {
                 *sent = None;
-                peer.snapshot_failed(common.options.election_ticks);
+                peer.record_snapshot_failure(common.options.election_ticks);
             }
             // Wait for the peer's response to the snapshot, or to a heartbeat, before the next attempt.
-            peer.probe(true);
+            peer.become_probe(true);
         }
     }
 

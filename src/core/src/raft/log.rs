@@ -43,7 +43,7 @@ struct Write {
     /// The commit index that is durable once this write completes.
     commit: Index,
     /// The value of [`Log::clock`], in ticks, when the write was issued.
-    since: u64,
+    issued_at: u64,
 }
 
 #[derive(Debug)]
@@ -59,7 +59,7 @@ pub(super) struct Log {
     /// The commit index that is known to be durable, and so would survive a restart.
     commit_durable: Index,
     /// The index of the newest committed configuration change.
-    change: Index,
+    committed_change_index: Index,
     handed: Index,
     applied: Index,
     /// A received snapshot that has not been returned to the driver yet.
@@ -70,9 +70,9 @@ pub(super) struct Log {
     last_id: PersistId,
     clock: u64,
     /// How many ticks the most recently acknowledged write took.
-    last_write: u64,
+    last_write_ticks: u64,
     /// The hard state that was last passed to the driver for writing. It may not be durable yet.
-    written: HardState,
+    written_hard_state: HardState,
     durable_vote: (Term, Option<NodeId>),
 }
 
@@ -98,7 +98,7 @@ impl Log {
             durable: base.index,
             commit: base.index,
             commit_durable: commit,
-            change: base.index,
+            committed_change_index: base.index,
             handed: applied,
             applied,
             snapshot: None,
@@ -106,8 +106,8 @@ impl Log {
             writes: VecDeque::new(),
             last_id: PersistId(0),
             clock: 0,
-            last_write: 0,
-            written: hard,
+            last_write_ticks: 0,
+            written_hard_state: hard,
             durable_vote: (hard.term, hard.vote),
         };
         for entry in entries {
@@ -138,8 +138,11 @@ impl Log {
         assert!(self.entries.is_empty() == (self.bytes == 0), "log size does not match its entries");
         assert!(self.handed <= self.durable.max(self.base.index), "applying non-durable entries");
         assert!(self.commit_durable <= self.commit, "durable commit index is beyond commit index");
-        assert!(self.change <= self.commit, "configuration change index is beyond commit index");
-        assert!(self.durable_vote.0 <= self.written.term, "durable term is beyond written term");
+        assert!(
+            self.committed_change_index <= self.commit,
+            "configuration change index is beyond commit index"
+        );
+        assert!(self.durable_vote.0 <= self.written_hard_state.term, "durable term is beyond written term");
         let covered = self.writes.back().map_or(self.durable, |write| write.covers);
         assert!(covered <= self.offered, "pending write covers truncated entries");
     }
@@ -156,7 +159,11 @@ impl Log {
     /// still know after a restart that the change is committed. A removed member exits when it learns of that commit,
     /// and could then neither tell this member about it again nor vote for it.
     pub fn commit_to_send(&self) -> Index {
-        if self.change > self.commit_durable { self.change.prev() } else { self.commit }
+        if self.committed_change_index > self.commit_durable {
+            self.committed_change_index.prev()
+        } else {
+            self.commit
+        }
     }
 
     pub fn applied(&self) -> Index {
@@ -176,7 +183,7 @@ impl Log {
     }
 
     /// Whether a received snapshot is not durable yet.
-    pub fn installing(&self) -> bool {
+    pub fn is_installing_snapshot(&self) -> bool {
         self.installing.is_some()
     }
 
@@ -224,7 +231,7 @@ impl Log {
     }
 
     /// Returns the indices of the configuration changes in the range (`after`, `to`].
-    pub fn changes(&self, after: Index, to: Index) -> Vec<Index> {
+    pub fn change_indices(&self, after: Index, to: Index) -> Vec<Index> {
         let skipped_count = after.0.saturating_sub(self.base.index.0);
         let start = skipped_count.min(self.entries.len() as u64) as usize;
         self.entries
@@ -302,12 +309,12 @@ impl Log {
             self.bytes -= entry.size();
             self.uncommitted_bytes -= entry.size();
         }
-        self.cut_back(first.prev());
+        self.record_truncation(first.prev());
     }
 
     /// Records that the entries after `keep` were replaced, so that they no longer count as written or durable, even
     /// when a write in flight completes.
-    fn cut_back(&mut self, keep: Index) {
+    fn record_truncation(&mut self, keep: Index) {
         self.offered = self.offered.min(keep);
         self.durable = self.durable.min(keep);
         for write in &mut self.writes {
@@ -322,7 +329,7 @@ impl Log {
             self.commit = self.commit.next();
             self.uncommitted_bytes -= self.get(self.commit).map_or(0, Entry::size);
             if self.change_at(self.commit).is_some() {
-                self.change = self.commit;
+                self.committed_change_index = self.commit;
             }
         }
         self.check();
@@ -332,8 +339,8 @@ impl Log {
     pub fn restore(&mut self, snapshot: Snapshot) {
         let last = snapshot.meta.last;
         assert!(last.index > self.commit, "snapshot is not ahead of commit index");
-        assert!(!self.installing(), "a snapshot is already being installed");
-        self.cut_back(self.commit);
+        assert!(!self.is_installing_snapshot(), "a snapshot is already being installed");
+        self.record_truncation(self.commit);
         self.entries.clear();
         self.bytes = 0;
         self.uncommitted_bytes = 0;
@@ -360,7 +367,7 @@ impl Log {
 
     /// Advances the applied index. Returns false and changes nothing if `index` is below the applied index, or beyond
     /// the entries that were passed to the state machine.
-    pub fn applied_to(&mut self, index: Index) -> bool {
+    pub fn record_applied(&mut self, index: Index) -> bool {
         if index < self.applied || index > self.handed {
             return false;
         }
@@ -404,15 +411,16 @@ impl Log {
             self.offered = last;
         }
 
-        let term_or_vote_changed = hard.term != self.written.term || hard.vote != self.written.vote;
+        let term_or_vote_changed =
+            hard.term != self.written_hard_state.term || hard.vote != self.written_hard_state.vote;
         let commit_after_writes = self.writes.back().map_or(self.commit_durable, |write| write.commit);
-        let commits_change = self.change > commit_after_writes;
-        if hard != self.written || commits_change {
-            let before = self.written;
+        let commits_change = self.committed_change_index > commit_after_writes;
+        if hard != self.written_hard_state || commits_change {
+            let before = self.written_hard_state;
             assert!(hard.term >= before.term && hard.commit >= before.commit, "hard state regressed");
             let voted = hard.term == before.term && before.vote.is_some();
             assert!(!voted || hard.vote == before.vote, "voted twice in one term");
-            self.written = hard;
+            self.written_hard_state = hard;
             batch.hard = Some(hard);
         }
 
@@ -428,7 +436,7 @@ impl Log {
                 vote,
                 covers: last,
                 commit: self.commit,
-                since: self.clock,
+                issued_at: self.clock,
             });
             batch.persist = Some(id);
         }
@@ -436,11 +444,11 @@ impl Log {
     }
 
     /// Records that the write `id` and all earlier ones are durable. Returns false if no such write was issued.
-    pub fn persisted(&mut self, id: PersistId) -> bool {
+    pub fn record_persisted(&mut self, id: PersistId) -> bool {
         if id > self.last_id {
             return false;
         }
-        self.last_write = self.oldest_write();
+        self.last_write_ticks = self.oldest_write_ticks();
         while let Some(write) = self.writes.pop_front_if(|write| write.id <= id) {
             assert!(write.term >= self.durable_vote.0, "writes completed out of order");
             self.durable = self.durable.max(write.covers);
@@ -456,7 +464,7 @@ impl Log {
     }
 
     /// Whether this term and vote would survive a crash.
-    pub fn vote_durable(&self, term: Term, vote: Option<NodeId>) -> bool {
+    pub fn is_vote_durable(&self, term: Term, vote: Option<NodeId>) -> bool {
         self.durable_vote == (term, vote)
     }
 
@@ -465,8 +473,8 @@ impl Log {
     }
 
     /// Returns for how many ticks the oldest unacknowledged write has been in flight, or 0 if there is none.
-    pub fn oldest_write(&self) -> u64 {
-        self.writes.front().map_or(0, |write| self.clock - write.since)
+    pub fn oldest_write_ticks(&self) -> u64 {
+        self.writes.front().map_or(0, |write| self.clock - write.issued_at)
     }
 
     /// The index that the oldest write in flight makes durable.
@@ -477,6 +485,6 @@ impl Log {
     /// Estimates the current write latency in ticks: that of the last completed write, or the age of the oldest pending
     /// one if that is higher.
     pub fn write_ticks(&self) -> u64 {
-        self.last_write.max(self.oldest_write())
+        self.last_write_ticks.max(self.oldest_write_ticks())
     }
 }

@@ -95,7 +95,7 @@ impl Progress {
         }
     }
 
-    pub fn probe(&mut self, waiting: bool) {
+    pub fn become_probe(&mut self, waiting: bool) {
         let sent = match self.mode {
             SendMode::Snapshot { sent, ticks: _ } => sent.unwrap_or_default(),
             SendMode::Probe { .. } | SendMode::Replicate { .. } => Index(0),
@@ -106,14 +106,14 @@ impl Progress {
         self.check();
     }
 
-    fn replicate(&mut self) {
+    fn become_replicate(&mut self) {
         self.next = self.matched.next();
         self.mode = SendMode::Replicate { inflight: VecDeque::new(), bytes: 0 };
     }
 
     /// Records that a snapshot could not be sent. The first retry is immediate. Building a snapshot is expensive, so
     /// further retries back off exponentially, up to eight election timeouts.
-    pub fn snapshot_failed(&mut self, election_ticks: u64) {
+    pub fn record_snapshot_failure(&mut self, election_ticks: u64) {
         if self.snapshots_failed > 0 {
             self.snapshot_backoff = election_ticks << (self.snapshots_failed - 1).min(3);
         }
@@ -130,7 +130,7 @@ impl Progress {
 
     /// Records that the peer has acknowledged entries up to `matched`. `base` is the last index that the leader has
     /// compacted.
-    pub fn accepted(&mut self, matched: Index, base: Index) {
+    pub fn record_accepted(&mut self, matched: Index, base: Index) {
         let advanced = matched > self.matched;
         // The response to an empty probe advances nothing, but confirms the probed position. Other responses that
         // advance nothing are to duplicates: if each caused the window to be resent, a full send queue would multiply
@@ -143,8 +143,8 @@ impl Progress {
         self.next = self.next.max(self.matched.next());
 
         match &mut self.mode {
-            SendMode::Probe { .. } if advanced || probed => self.replicate(),
-            SendMode::Snapshot { .. } if advanced && self.matched >= base => self.replicate(),
+            SendMode::Probe { .. } if advanced || probed => self.become_replicate(),
+            SendMode::Snapshot { .. } if advanced && self.matched >= base => self.become_replicate(),
             SendMode::Probe { .. } | SendMode::Snapshot { .. } => {}
             SendMode::Replicate { inflight, bytes } => {
                 while let Some((_, size)) = inflight.pop_front_if(|(last, _)| *last <= matched) {
@@ -157,9 +157,9 @@ impl Progress {
 
     /// Records that the peer rejected the append that follows index `prev`, and returns to probing. `agree` is the
     /// highest index at which the two logs may match.
-    pub fn rejected(&mut self, prev: Index, agree: Index) {
+    pub fn record_rejected(&mut self, prev: Index, agree: Index) {
         match self.mode {
-            SendMode::Replicate { .. } if prev > self.matched => self.probe(false),
+            SendMode::Replicate { .. } if prev > self.matched => self.become_probe(false),
             SendMode::Probe { .. } if prev.next() == self.next => {
                 self.next = prev.min(agree.next()).max(self.matched.next());
                 self.mode = SendMode::Probe { waiting: false, empty: false };
@@ -173,7 +173,7 @@ impl Progress {
     /// Records a heartbeat response, which suggests that an unacknowledged append was lost, and schedules an empty
     /// append to check. That happens at most once per tick, because reads cause extra heartbeats, which overtake
     /// appends. `last` is the leader's last index.
-    pub fn alive(&mut self, last: Index) {
+    pub fn record_heartbeat_response(&mut self, last: Index) {
         self.recent_active = true;
         if self.responded_in_tick {
             return;
@@ -233,7 +233,7 @@ impl Progress {
     }
 
     /// Records that an append was sent to the peer, with entries up to index `last` and of `size` bytes.
-    pub fn sent(&mut self, last: Index, size: usize) {
+    pub fn record_sent(&mut self, last: Index, size: usize) {
         let is_paused =
             matches!(self.mode, SendMode::Probe { waiting: true, .. } | SendMode::Snapshot { .. });
         assert!(!is_paused, "append sent while the peer is paused");

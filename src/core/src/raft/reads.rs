@@ -55,7 +55,7 @@ impl Rounds {
         self.waiting.push(requester);
     }
 
-    pub fn idle(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.open.is_empty()
     }
 
@@ -73,14 +73,14 @@ impl Rounds {
     /// round is open.
     pub fn context(&self, term: Term) -> Bytes {
         match self.open.back() {
-            Some(round) => context(term.0, round.id),
+            Some(round) => encode_context(term.0, round.id),
             None => Bytes::new(),
         }
     }
 
     /// Parses the round id from the context of a heartbeat response. Returns `None` unless this leader opened that
     /// round in `term`.
-    pub fn of_reply(&self, term: Term, reply: &[u8]) -> Option<u64> {
+    pub fn parse_round_id(&self, term: Term, reply: &[u8]) -> Option<u64> {
         let (reply_term, id) = parse_context(reply)?;
         if reply_term != term.0 || id > self.last {
             return None;
@@ -89,14 +89,14 @@ impl Rounds {
     }
 
     /// Removes and returns the open rounds of reads whose id is at most `confirmed`.
-    pub fn take(&mut self, confirmed: u64) -> Vec<Round> {
+    pub fn take_confirmed(&mut self, confirmed: u64) -> Vec<Round> {
         let mut done = Vec::new();
         while let Some(round) = self.open.pop_front_if(|round| round.id <= confirmed) {
             self.count -= round.requesters.len();
             done.push(round);
         }
         assert!(self.count >= self.waiting.len(), "pending read count is too low");
-        assert!(!self.idle() || self.count == self.waiting.len(), "completed reads are still counted");
+        assert!(!self.is_idle() || self.count == self.waiting.len(), "completed reads are still counted");
         done
     }
 
@@ -144,7 +144,7 @@ impl FollowerReads {
 
     /// Whether a read index request must be sent: reads are waiting and no request is in flight, or the last request is
     /// overdue.
-    pub fn due(&self) -> bool {
+    pub fn is_request_due(&self) -> bool {
         self.overdue || (self.in_flight.is_empty() && !self.waiting.is_empty())
     }
 
@@ -198,7 +198,7 @@ impl FollowerReads {
 }
 
 /// Encodes two numbers as the 16-byte context of a heartbeat or read index request.
-pub(super) fn context(high: u64, low: u64) -> Bytes {
+pub(super) fn encode_context(high: u64, low: u64) -> Bytes {
     let mut bytes = BytesMut::with_capacity(16);
     bytes.put_u64(high);
     bytes.put_u64(low);

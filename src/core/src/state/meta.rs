@@ -46,9 +46,9 @@ pub(super) struct Meta {
 
 impl Meta {
     pub fn load(tables: &impl Tables) -> Result<Self, Fault> {
-        let applied = Index(number(tables, INDEX_KEY)?.unwrap_or_default());
-        let term = Term(number(tables, TERM_KEY)?.unwrap_or_default());
-        let stored_hash = number(tables, HASH_KEY)?;
+        let applied = Index(read_u64(tables, INDEX_KEY)?.unwrap_or_default());
+        let term = Term(read_u64(tables, TERM_KEY)?.unwrap_or_default());
+        let stored_hash = read_u64(tables, HASH_KEY)?;
         let config = match tables.get(Table::Meta, CONFIG_KEY)? {
             Some(json) => parse_config(&json)?,
             None => Configuration::default(),
@@ -72,7 +72,7 @@ impl Meta {
     /// Asserts that the backend's applied index equals this one, meaning that the caller wrote the previous batch, and
     /// to this backend.
     pub fn check_written(&self, tables: &impl Tables) -> Result<(), Fault> {
-        let written = Index(number(tables, INDEX_KEY)?.unwrap_or_default());
+        let written = Index(read_u64(tables, INDEX_KEY)?.unwrap_or_default());
         assert!(
             written == self.applied,
             "applied index is {}, but the backend is at {written}",
@@ -108,7 +108,7 @@ impl Meta {
             None => {}
         }
         if config_changed {
-            let json = config_json(&self.config);
+            let json = encode_config(&self.config);
             let decoded = parse_config(&json);
             assert!(
                 decoded.is_ok_and(|decoded| decoded == self.config),
@@ -159,7 +159,7 @@ fn restarted_hash(tables: &impl Tables, applied: Index) -> Result<Option<u64>, F
     Ok(Some(u64::from_be_bytes(hash)))
 }
 
-fn number(tables: &impl Tables, key: &[u8]) -> Result<Option<u64>, Fault> {
+fn read_u64(tables: &impl Tables, key: &[u8]) -> Result<Option<u64>, Fault> {
     let Some(bytes) = tables.get(Table::Meta, key)? else { return Ok(None) };
     match bytes.as_ref().try_into() {
         Ok(bytes) => Ok(Some(u64::from_be_bytes(bytes))),
@@ -190,7 +190,7 @@ fn ids_from_json(ids: Vec<u64>) -> BTreeSet<NodeId> {
     ids.into_iter().map(NodeId).collect()
 }
 
-fn config_json(config: &Configuration) -> Vec<u8> {
+fn encode_config(config: &Configuration) -> Vec<u8> {
     let json = ConfigJson {
         voters: ids_to_json(config.incoming()),
         learners: ids_to_json(config.learners()),
@@ -220,7 +220,7 @@ mod tests {
 
     #[test]
     fn configuration_is_encoded_as_etcd_json() {
-        let json = |config: &Configuration| String::from_utf8(config_json(config)).expect("JSON is text");
+        let json = |config: &Configuration| String::from_utf8(encode_config(config)).expect("JSON is text");
         let config = Configuration::of_voters([NodeId(7), NodeId(2)]);
         assert_eq!(json(&config), r#"{"voters":[2,7],"auto_leave":false}"#);
         assert_eq!(parse_config(json(&config).as_bytes()).expect("its own"), config);

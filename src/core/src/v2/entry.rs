@@ -89,11 +89,11 @@ impl Entry {
     /// in etcd's responses and snapshots.
     pub fn decode(payload: &[u8]) -> Option<Self> {
         let (mut entry, mut name) = Self::decode_fields(payload)?;
-        if method(name).is_none() {
+        if parse_method(name).is_none() {
             // An `InternalRaftRequest` may wrap the request in field 2, where a bare request has its method.
             (entry, name) = Self::decode_fields(name)?;
         }
-        entry.request.method = method(name)?;
+        entry.request.method = parse_method(name)?;
         Some(entry)
     }
 
@@ -156,7 +156,7 @@ fn lossy(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn method(name: &[u8]) -> Option<Method> {
+fn parse_method(name: &[u8]) -> Option<Method> {
     let all = [Method::Get, Method::Put, Method::Post, Method::Delete, Method::Sync];
     all.into_iter().find(|method| method.name().as_bytes() == name)
 }

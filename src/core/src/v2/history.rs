@@ -23,13 +23,13 @@ const IN_MEMORY_BYTES_MAX: Knob<usize> = Knob::new("history.kept_bytes_max", 2 <
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct History {
     /// The index up to which, inclusive, events have been dropped from the history.
-    pub cleared: u64,
+    pub cleared_through: u64,
     events: VecDeque<Event>,
     bytes: usize,
     /// The events whose values were dropped from memory: each event's index, and the size of those values in bytes.
-    shed: BTreeMap<u64, usize>,
+    shed_bytes: BTreeMap<u64, usize>,
     /// The index of the newest event that [`Self::shed`] has examined, so that the next call checks only later ones.
-    examined: u64,
+    examined_through: u64,
 }
 
 impl History {
@@ -42,14 +42,14 @@ impl History {
     /// Drops the oldest events that exceed the history's limits, given the store's current `index`. Returns the indexes
     /// of the dropped events.
     pub fn trim(&mut self, index: u64) -> Vec<u64> {
-        self.cleared = self.cleared.max(index.saturating_sub(EVENTS_MAX));
+        self.cleared_through = self.cleared_through.max(index.saturating_sub(EVENTS_MAX));
         let mut dropped = Vec::new();
         while let Some(oldest) = self.events.front()
-            && (oldest.index() <= self.cleared || self.bytes > BYTES_MAX)
+            && (oldest.index() <= self.cleared_through || self.bytes > BYTES_MAX)
         {
-            let shed_bytes = self.shed.remove(&oldest.index()).unwrap_or(0);
+            let shed_bytes = self.shed_bytes.remove(&oldest.index()).unwrap_or(0);
             self.bytes -= oldest.bytes() + shed_bytes;
-            self.cleared = self.cleared.max(oldest.index());
+            self.cleared_through = self.cleared_through.max(oldest.index());
             dropped.push(oldest.index());
             self.events.pop_front();
         }
@@ -58,7 +58,7 @@ impl History {
 
     /// Drops the values of large events from memory. The rows of all events must already be in the backend.
     pub fn shed(&mut self) {
-        for event in self.events.iter_mut().rev().take_while(|event| event.index() > self.examined) {
+        for event in self.events.iter_mut().rev().take_while(|event| event.index() > self.examined_through) {
             if event.bytes() > IN_MEMORY_BYTES_MAX.get() {
                 let mut shed_bytes = 0;
                 for node in event.nodes_mut() {
@@ -66,19 +66,19 @@ impl History {
                         shed_bytes += value.len();
                     }
                 }
-                self.shed.insert(event.index(), shed_bytes);
+                self.shed_bytes.insert(event.index(), shed_bytes);
             }
         }
-        self.examined = self.events.back().map_or(0, Event::index);
+        self.examined_through = self.events.back().map_or(0, Event::index);
     }
 
     /// Returns the full size in bytes of an event in the history, including values that were dropped from memory.
     pub fn bytes_of(&self, event: &Event) -> usize {
-        event.bytes() + self.shed.get(&event.index()).unwrap_or(&0)
+        event.bytes() + self.shed_bytes.get(&event.index()).unwrap_or(&0)
     }
 
     pub fn is_shed(&self, index: u64) -> bool {
-        self.shed.contains_key(&index)
+        self.shed_bytes.contains_key(&index)
     }
 
     /// Returns the history's events with an index of at least `index`, in order.

@@ -75,7 +75,7 @@ impl Request {
     /// Validates a client's request, and returns it with its path normalized. The length and depth limits don't apply
     /// to deletions, so that a path which etcd wrote beyond them can be deleted.
     #[doc(hidden)]
-    pub fn checked(self) -> Result<Self, Error> {
+    pub fn validate(self) -> Result<Self, Error> {
         let path = clean(&self.path);
         if self.method == Method::Sync {
             return Err(invalid_field("only the leader expires keys"));

@@ -87,7 +87,7 @@ impl Store {
         let index_state = *INDEX_STATES.get(usize::from(state_number))?;
 
         let mut store = Self { index, index_state, ..Self::default() };
-        store.history.cleared = cleared;
+        store.history.cleared_through = cleared;
         Some(store)
     }
 
@@ -105,7 +105,7 @@ impl Store {
     }
 
     pub fn put_head(&self, batch: &mut Batch) {
-        let mut row = [self.index, self.history.cleared].map(u64::to_be_bytes).concat();
+        let mut row = [self.index, self.history.cleared_through].map(u64::to_be_bytes).concat();
         let state_number = INDEX_STATES
             .iter()
             .position(|state| *state == self.index_state)

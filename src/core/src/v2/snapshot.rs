@@ -57,17 +57,17 @@ impl Store {
         // A failed first write leaves no node and no event, yet it has fixed the agreed index, so record it explicitly.
         // etcd ignores the field.
         let written = if self.is_written() { r#","KontikiWritten":true"# } else { "" };
-        let hub = go::json(&self.hub());
-        self.json(roster, &format!(r#"{written},"WatcherHub":{hub}"#))
+        let hub = go::json(&self.watcher_hub());
+        self.encode_snapshot(roster, &format!(r#"{written},"WatcherHub":{hub}"#))
     }
 
     /// Serializes only the members of `roster` and the store's index as etcd's snapshot JSON, for readers that get the
     /// v2 nodes and history from backend rows.
     pub fn to_bare_snapshot(&self, roster: &Roster) -> Vec<u8> {
-        Self { index: self.index, ..Self::default() }.json(roster, "")
+        Self { index: self.index, ..Self::default() }.encode_snapshot(roster, "")
     }
 
-    fn json(&self, roster: &Roster, more_fields: &str) -> Vec<u8> {
+    fn encode_snapshot(&self, roster: &Roster, more_fields: &str) -> Vec<u8> {
         let mut out = String::from(r#"{"Root":"#);
         open_node("/", &Stored::default(), &mut out);
         let _ = write!(out, r#""0":{}"#, roster.to_snapshot_node());
@@ -98,8 +98,9 @@ impl Store {
 
     /// Builds the event history in the form of etcd's `WatcherHub`. etcd finds an event by its offset in a ring buffer,
     /// so indexes that cluster changes consumed get a filler event.
-    fn hub(&self) -> Hub {
-        let start_index = self.history.cleared.max(self.index.saturating_sub(EVENTS_MAX)).saturating_add(1);
+    fn watcher_hub(&self) -> Hub {
+        let start_index =
+            self.history.cleared_through.max(self.index.saturating_sub(EVENTS_MAX)).saturating_add(1);
         let mut events = Vec::with_capacity(EVENTS_MAX as usize);
         for index in start_index..=self.index {
             let event = match self.history.since(index).next() {
@@ -124,12 +125,12 @@ impl Store {
         let mut reader = Reader(json);
         let mut is_written = false;
         reader.expect(b'{')?;
-        while let Some(field) = reader.field()? {
+        while let Some(field) = reader.read_field_name()? {
             match field.as_str() {
-                "Root" => nodes = reader.tree()?,
-                "WatcherHub" => hub = reader.value::<Option<Hub>>()?.unwrap_or_default(),
-                "CurrentIndex" => store.index = reader.value()?,
-                "KontikiWritten" => is_written = reader.value()?,
+                "Root" => nodes = reader.read_tree()?,
+                "WatcherHub" => hub = reader.read_value::<Option<Hub>>()?.unwrap_or_default(),
+                "CurrentIndex" => store.index = reader.read_value()?,
+                "KontikiWritten" => is_written = reader.read_value()?,
                 _ => reader.skip()?,
             }
         }
@@ -151,7 +152,7 @@ impl Store {
         for event in events {
             store.history.push(event);
         }
-        store.history.cleared = start_index.saturating_sub(1);
+        store.history.cleared_through = start_index.saturating_sub(1);
         store.history.trim(store.index);
         Ok(store)
     }
@@ -188,12 +189,12 @@ struct OpenNode {
 
 impl Reader<'_> {
     /// Parses the JSON object of the root node, and returns it and all its descendants with their paths.
-    fn tree(&mut self) -> Result<Vec<(String, Stored)>, String> {
+    fn read_tree(&mut self) -> Result<Vec<(String, Stored)>, String> {
         self.expect(b'{')?;
         let mut nodes = Vec::new();
         let mut open = vec![OpenNode::default()];
         while let Some(mut top) = open.pop() {
-            match self.field()? {
+            match self.read_field_name()? {
                 // Each field of `Children` is a child node.
                 Some(_) if top.in_children => {
                     self.expect(b'{')?;
@@ -201,7 +202,7 @@ impl Reader<'_> {
                     open.push(OpenNode::default());
                 }
                 Some(field) => {
-                    self.node_field(&field, &mut top)?;
+                    self.read_node_field(&field, &mut top)?;
                     open.push(top);
                 }
                 None if top.in_children => {
@@ -218,18 +219,18 @@ impl Reader<'_> {
     }
 
     /// Reads the value of a node's `field` into `open`. Of a directory's `Children`, it reads only the opening brace.
-    fn node_field(&mut self, field: &str, open: &mut OpenNode) -> Result<(), String> {
+    fn read_node_field(&mut self, field: &str, open: &mut OpenNode) -> Result<(), String> {
         match field {
-            "Path" => open.path = self.value()?,
-            "CreatedIndex" => open.node.created = self.value()?,
-            "ModifiedIndex" => open.node.modified = self.value()?,
-            "Value" => open.value = self.value()?,
+            "Path" => open.path = self.read_value()?,
+            "CreatedIndex" => open.node.created = self.read_value()?,
+            "ModifiedIndex" => open.node.modified = self.read_value()?,
+            "Value" => open.value = self.read_value()?,
             "ExpireTime" => {
-                let time: String = self.value()?;
+                let time: String = self.read_value()?;
                 open.node.expiration = if time == NEVER { None } else { Some(time.parse::<Timestamp>()?) };
             }
             // A key has `null` as its children, which the next arm skips.
-            "Children" if self.take(b'{') => {
+            "Children" if self.consume(b'{') => {
                 open.dir = true;
                 open.in_children = true;
             }
@@ -240,17 +241,17 @@ impl Reader<'_> {
 
     /// Reads the name of the current JSON object's next field, or returns `None` after consuming the object's closing
     /// brace.
-    fn field(&mut self) -> Result<Option<String>, String> {
-        if self.take(b'}') {
+    fn read_field_name(&mut self) -> Result<Option<String>, String> {
+        if self.consume(b'}') {
             return Ok(None);
         }
-        self.take(b',');
-        let name = self.value()?;
+        self.consume(b',');
+        let name = self.read_value()?;
         self.expect(b':')?;
         Ok(Some(name))
     }
 
-    fn value<T: DeserializeOwned>(&mut self) -> Result<T, String> {
+    fn read_value<T: DeserializeOwned>(&mut self) -> Result<T, String> {
         let mut values = serde_json::Deserializer::from_slice(self.0).into_iter();
         let value = values.next().ok_or("v2 store ends too early")?;
         self.0 = &self.0[values.byte_offset()..];
@@ -258,17 +259,17 @@ impl Reader<'_> {
     }
 
     fn skip(&mut self) -> Result<(), String> {
-        self.value().map(|IgnoredAny| ())
+        self.read_value().map(|IgnoredAny| ())
     }
 
     /// Consumes `byte` if it comes next, after any whitespace. Returns whether it did.
-    fn take(&mut self, byte: u8) -> bool {
+    fn consume(&mut self, byte: u8) -> bool {
         let Some(rest) = self.0.trim_ascii_start().strip_prefix(&[byte]) else { return false };
         self.0 = rest;
         true
     }
 
     fn expect(&mut self, byte: u8) -> Result<(), String> {
-        if self.take(byte) { Ok(()) } else { Err(format!("v2 store: expected `{}`", char::from(byte))) }
+        if self.consume(byte) { Ok(()) } else { Err(format!("v2 store: expected `{}`", char::from(byte))) }
     }
 }

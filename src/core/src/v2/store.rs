@@ -185,8 +185,8 @@ impl Store {
     /// the requested index has been dropped from the history. The request's path must be normalized.
     pub fn watch(&self, request: &Request) -> Result<WatchStart, Error> {
         let since = if request.since == 0 { self.index.saturating_add(1) } else { request.since };
-        if since <= self.history.cleared {
-            let start = self.history.cleared.saturating_add(1);
+        if since <= self.history.cleared_through {
+            let start = self.history.cleared_through.saturating_add(1);
             let cause = format!("the requested history has been cleared [{start}/{since}]");
             return Err(self.error(ErrorCode::EVENT_INDEX_CLEARED, cause));
         }

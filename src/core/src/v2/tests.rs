@@ -223,7 +223,7 @@ fn put(store: &mut Store, path: &str, value: &str) {
 #[test]
 fn path_beyond_the_limits_is_rejected_but_kept_if_etcd_wrote_it() {
     let path = |levels: usize| format!("{KEYS}{}", "/d".repeat(levels));
-    let check = |method, path: String| Request::new(method, path).checked().map(drop).map_err(|e| e.cause);
+    let check = |method, path: String| Request::new(method, path).validate().map(drop).map_err(|e| e.cause);
     assert_eq!(check(Method::Put, path(DEPTH_MAX)), Ok(()));
     assert_eq!(check(Method::Post, path(DEPTH_MAX)), Err("the key is more than 256 levels deep".into()));
     assert_eq!(check(Method::Delete, path(DEPTH_MAX + 1)), Ok(()));

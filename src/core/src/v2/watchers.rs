@@ -47,7 +47,7 @@ impl<S> Watchers<S> {
 
     /// Unregisters the watcher `id` of `path`, if it is still registered.
     pub fn remove(&mut self, path: &str, id: u64) {
-        self.change(path, |watchers| {
+        self.remove_watchers(path, |watchers| {
             watchers.remove(&id);
         });
     }
@@ -88,7 +88,7 @@ impl<S> Watchers<S> {
         only_recursive: bool,
         send: &mut impl FnMut(&S) -> bool,
     ) {
-        self.change(path, |watchers| {
+        self.remove_watchers(path, |watchers| {
             watchers.retain(|_, watcher| {
                 if (only_recursive && !watcher.recursive) || event.index() < watcher.since {
                     return true;
@@ -100,7 +100,7 @@ impl<S> Watchers<S> {
     }
 
     /// Calls `remove` to remove entries from the watchers of `path`, then updates the watcher count.
-    fn change(&mut self, path: &str, remove: impl FnOnce(&mut BTreeMap<u64, Watcher<S>>)) {
+    fn remove_watchers(&mut self, path: &str, remove: impl FnOnce(&mut BTreeMap<u64, Watcher<S>>)) {
         let Some(watchers) = self.by_path.get_mut(path) else { return };
         let before = watchers.len();
         remove(watchers);

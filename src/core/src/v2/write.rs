@@ -79,7 +79,7 @@ impl Store {
             (Method::Delete, _) => Action::Delete,
         };
 
-        // This may change the store's index, which names the key that a post creates.
+        // A post names its key after the store's index, so reconcile the index first.
         self.reconcile_index(log_index, *base);
         let path = match request.method {
             Method::Post => format!("{}/{:020}", request.path, self.index.saturating_add(1)),
@@ -121,7 +121,7 @@ impl Store {
                 // decrease.
                 let unseen = log_index.saturating_sub(applied).saturating_sub(1);
                 self.index = index.saturating_add(unseen.saturating_mul(2));
-                self.history.cleared = 0;
+                self.history.cleared_through = 0;
                 IndexState::Written
             }
             (IndexState::Uncounted | IndexState::Diverged, _) => IndexState::Diverged,

@@ -64,7 +64,7 @@ impl Hub {
             self.ready_turn = id;
             self.send_queued(id, history, &mut out)?;
         }
-        self.previous.clear();
+        self.prev_kv_cache.clear();
         Ok(out)
     }
 
@@ -93,7 +93,7 @@ impl Hub {
                     drop(reservation);
                     let last = events[events.len() - 1].at.main;
                     if !self.send_revisions(key, events, last, history, out)? {
-                        self.overflow(key, revision);
+                        self.handle_overflow(key, revision);
                         break;
                     }
                     if let Some(stream) = self.streams.get_mut(&id) {
@@ -173,7 +173,7 @@ impl Hub {
             let prev_kv = if !needs_prev_kv {
                 None
             } else if free_bytes > 0 {
-                self.previous(&event, history)?
+                self.cached_prev_kv(&event, history)?
             } else {
                 history.prev_placeholder(&event.key, event.at.main)?
             };
@@ -190,7 +190,7 @@ impl Hub {
         }
         let lane = Lane::of(watch_events.len(), bytes);
         let kvs = watch_events.iter_mut().flat_map(|event| event.prev_kv.iter_mut().chain([&mut event.kv]));
-        if let Some(reservation) = self.ledger.hold(lane, kvs, self.ledger.bytes_max) {
+        if let Some(reservation) = self.ledger.reserve(lane, kvs, self.ledger.bytes_max) {
             return Ok(Some(Prepared { events: watch_events, reservation }));
         }
         self.park(key.stream, lane);
@@ -225,8 +225,8 @@ impl Hub {
     }
 
     /// Returns the key-value that `event` replaced. It is cached during a poll, for other watches of the same event.
-    fn previous(&mut self, event: &Event, history: &dyn History) -> Result<Option<KvBytes>, Fault> {
-        match self.previous.entry(event.at) {
+    fn cached_prev_kv(&mut self, event: &Event, history: &dyn History) -> Result<Option<KvBytes>, Fault> {
+        match self.prev_kv_cache.entry(event.at) {
             Entry::Occupied(cached) => Ok(cached.get().clone()),
             Entry::Vacant(slot) => {
                 let prev_kv = history.prev_kv(&event.key, event.at.main)?;
@@ -239,7 +239,7 @@ impl Hub {
     /// Reads one chunk of history for the next unsynced watch, and sends its events to that watch and to the others
     /// that need the same revisions.
     fn catch_up(&mut self, history: &dyn History, out: &mut Vec<(StreamId, Frame)>) -> Result<(), Fault> {
-        let Some((leader, from)) = self.next_behind() else { return Ok(()) };
+        let Some((target, from)) = self.next_unsynced() else { return Ok(()) };
         let to = self.revision;
         let options = &self.options;
         let chunk = history.events(from, to, options.batch_revisions_max, options.batch_bytes_max)?;
@@ -255,11 +255,11 @@ impl Hub {
         // would fit if each wanted every event.
         let events_max = self.ledger.bytes_max / EVENT_BYTES;
         let watches_max = self.options.poll_frames_max;
-        let mut served = self.served(leader, from, chunk.through, watches_max);
+        let mut served = self.watches_to_serve(target, from, chunk.through, watches_max);
         let mut events_by_watch = match self.match_events(&served, &chunk.events, events_max) {
             Some(events_by_watch) => events_by_watch,
             None => {
-                served = self.served(leader, from, chunk.through, events_max / chunk.events.len());
+                served = self.watches_to_serve(target, from, chunk.through, events_max / chunk.events.len());
                 self.match_events(&served, &chunk.events, usize::MAX).expect("there is no limit")
             }
         };
@@ -280,11 +280,11 @@ impl Hub {
     /// Returns the next unsynced watch to read history for, and the first revision that it needs. Calls alternate
     /// between round-robin and the watch that is furthest behind. Other watches join that one as it reaches their
     /// revisions, so that history is not read separately for each.
-    fn next_behind(&mut self) -> Option<(WatchKey, Revision)> {
-        self.furthest = !self.furthest;
-        if self.furthest {
+    fn next_unsynced(&mut self) -> Option<(WatchKey, Revision)> {
+        self.is_furthest_turn = !self.is_furthest_turn;
+        if self.is_furthest_turn {
             // Skip streams that can't accept frames, but only a limited number of them.
-            for &(next, key) in self.behind.iter().take(4 * self.options.poll_frames_max) {
+            for &(next, key) in self.unsynced.iter().take(4 * self.options.poll_frames_max) {
                 if self.lagging.contains(&key.stream) {
                     return Some((key, next));
                 }
@@ -294,17 +294,17 @@ impl Hub {
         let id = next_round_robin(&self.lagging, self.lagging_turn)?;
         self.lagging_turn = id;
         let stream = self.streams.get_mut(&id)?;
-        let watch = next_round_robin(&stream.behind, stream.turn)?;
+        let watch = next_round_robin(&stream.unsynced, stream.turn)?;
         stream.turn = watch;
         let from = stream.watch(watch)?.next;
         Some((WatchKey { stream: id, id: watch }, from))
     }
 
     /// Returns the watches to serve from the history chunk `from..=through`, each with the next revision that it needs.
-    /// These are `leader`, for which the chunk was read, and up to `max` watches whose next revision lies in the chunk.
-    fn served(
+    /// These are `target`, for which the chunk was read, and up to `max` watches whose next revision lies in the chunk.
+    fn watches_to_serve(
         &self,
-        leader: WatchKey,
+        target: WatchKey,
         from: Revision,
         through: Revision,
         max: usize,
@@ -313,15 +313,15 @@ impl Hub {
         let in_chunk = (Bound::Included((from, lowest)), Bound::Excluded((through.next(), lowest)));
         // Skip streams that can't accept frames, but only a limited number of them.
         let mut served: BTreeMap<WatchKey, Revision> = self
-            .behind
+            .unsynced
             .range(in_chunk)
             .take(4 * max)
             .filter(|(_, key)| self.lagging.contains(&key.stream))
             .take(max)
             .map(|(next, key)| (*key, *next))
             .collect();
-        if self.behind.contains(&(from, leader)) {
-            served.insert(leader, from);
+        if self.unsynced.contains(&(from, target)) {
+            served.insert(target, from);
         }
         served
     }

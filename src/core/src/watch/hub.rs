@@ -36,7 +36,7 @@ pub const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
 /// same batch may share a response.
 const BATCH_BYTES_MAX: Knob<usize> = Knob::new("hub.batch_bytes_max", 64 << 10, 64..=1_024);
 
-/// The panic message for an unsynced watch that is missing from the set `behind` at its next revision.
+/// The panic message for an unsynced watch that is missing from the set `unsynced` at its next revision.
 const MISPLACED: &str = "unsynced watcher is not indexed by its next revision";
 
 /// The timer for the periodic progress notifications of one watch.
@@ -53,7 +53,7 @@ pub struct Hub {
     pub(super) options: HubOptions,
     /// The options as they were configured. `options` has the effective ones, whose byte limits are lowered while
     /// memory is short.
-    pub(super) configured: HubOptions,
+    pub(super) configured_options: HubOptions,
     /// The hub has received all events up to this revision.
     pub(super) revision: Revision,
     pub(super) compacted: Revision,
@@ -68,21 +68,21 @@ pub struct Hub {
     /// accept more frames.
     pub(super) lagging: BTreeSet<StreamId>,
     /// The unsynced watches, sorted by the next revision that they need.
-    pub(super) behind: BTreeSet<(Revision, WatchKey)>,
+    pub(super) unsynced: BTreeSet<(Revision, WatchKey)>,
     /// The round-robin cursor in `ready`: the last stream that was served from its queue.
     pub(super) ready_turn: StreamId,
     /// The round-robin cursor in `lagging`: the last stream that was served from history.
     pub(super) lagging_turn: StreamId,
     /// Whether the last history read was meant for the watch that is furthest behind. Such reads alternate with
     /// round-robin ones.
-    pub(super) furthest: bool,
+    pub(super) is_furthest_turn: bool,
     /// A cache of the previous key-values that the current poll has read, for other watches of the same events.
-    pub(super) previous: BTreeMap<SubRevision, Option<KvBytes>>,
+    pub(super) prev_kv_cache: BTreeMap<SubRevision, Option<KvBytes>>,
     pub(super) ledger: Ledger,
     /// The streams that wait for memory, in one FIFO queue per `Lane`. Some of them may have been closed since.
-    pub(super) parked: [VecDeque<StreamId>; 2],
+    pub(super) parked_streams: [VecDeque<StreamId>; 2],
     /// The streams whose client has a progress request that can't be answered yet.
-    waiting: BTreeSet<StreamId>,
+    awaiting_progress: BTreeSet<StreamId>,
     idle: BTreeMap<WatchKey, Idle>,
     idle_due: BTreeSet<(Instant, WatchKey)>,
 }
@@ -91,7 +91,7 @@ impl Hub {
     /// Creates a hub without streams, for a store whose current revision is `revision`.
     pub fn new(options: HubOptions, revision: Revision) -> Self {
         Self {
-            configured: options,
+            configured_options: options,
             options,
             revision,
             compacted: Revision(0),
@@ -101,14 +101,14 @@ impl Hub {
             synced: WatchIndex::default(),
             ready: BTreeSet::new(),
             lagging: BTreeSet::new(),
-            behind: BTreeSet::new(),
+            unsynced: BTreeSet::new(),
             ready_turn: StreamId(0),
             lagging_turn: StreamId(0),
-            furthest: false,
-            previous: BTreeMap::new(),
+            is_furthest_turn: false,
+            prev_kv_cache: BTreeMap::new(),
             ledger: Ledger::new(),
-            parked: Default::default(),
-            waiting: BTreeSet::new(),
+            parked_streams: Default::default(),
+            awaiting_progress: BTreeSet::new(),
             idle: BTreeMap::new(),
             idle_due: BTreeSet::new(),
         }
@@ -130,7 +130,7 @@ impl Hub {
         for stream in self.streams.values() {
             active += stream.slots.values().filter(|slot| matches!(slot, Slot::Live(_))).count();
         }
-        (active, self.behind.len())
+        (active, self.unsynced.len())
     }
 
     /// Returns the watch `key`, unless it has been canceled or its stream closed.
@@ -156,7 +156,7 @@ impl Hub {
         self.streams.remove(&id);
         self.ready.remove(&id);
         self.lagging.remove(&id);
-        self.waiting.remove(&id);
+        self.awaiting_progress.remove(&id);
     }
 
     /// Whether the stream can accept another request. While too many responses are queued, its client has to wait.
@@ -222,7 +222,7 @@ impl Hub {
             self.refuse(id, Refusal::TooManyRequests.to_string(), current);
             return;
         }
-        let Some(watch_id) = stream.assign(create.watch_id) else {
+        let Some(watch_id) = stream.assign_id(create.watch_id) else {
             self.refuse(id, DUPLICATE_ID, current);
             return;
         };
@@ -232,15 +232,15 @@ impl Hub {
         let watch = Watch {
             span: Span::of(&create.range),
             next,
-            behind: next <= self.revision,
+            is_unsynced: next <= self.revision,
             no_put: create.no_put,
             no_delete: create.no_delete,
             prev_kv: create.prev_kv,
             fragment: create.fragment,
         };
-        if watch.behind {
-            stream.behind.insert(watch_id);
-            self.behind.insert((next, key));
+        if watch.is_unsynced {
+            stream.unsynced.insert(watch_id);
+            self.unsynced.insert((next, key));
         } else {
             self.synced.insert(&watch.span, key);
             if next > self.revision.next() {
@@ -250,7 +250,7 @@ impl Hub {
         stream.slots.insert(watch_id, Slot::Live(watch));
 
         if create.progress_notify {
-            let due = self.now.after(self.interval(id));
+            let due = self.now.after(self.progress_interval(id));
             self.idle.insert(key, Idle { due, last_event: self.now });
             self.idle_due.insert((due, key));
         }
@@ -262,13 +262,13 @@ impl Hub {
     pub(super) fn end_watch(&mut self, key: WatchKey) -> bool {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return false };
         let slot = stream.slots.remove(&key.id);
-        stream.forget(key.id);
+        stream.drop_queued_for(key.id);
         match slot {
             None => return false,
             Some(Slot::Canceled) => return true,
-            Some(Slot::Live(watch)) if watch.behind => {
-                stream.behind.remove(&key.id);
-                assert!(self.behind.remove(&(watch.next, key)), "{MISPLACED}");
+            Some(Slot::Live(watch)) if watch.is_unsynced => {
+                stream.unsynced.remove(&key.id);
+                assert!(self.unsynced.remove(&(watch.next, key)), "{MISPLACED}");
             }
             Some(Slot::Live(watch)) => self.synced.remove(&watch.span, key),
         }
@@ -312,7 +312,7 @@ impl Hub {
         );
 
         self.revision = self.revision.max(revision);
-        let waiting: Vec<StreamId> = self.waiting.iter().copied().collect();
+        let waiting: Vec<StreamId> = self.awaiting_progress.iter().copied().collect();
         for stream in waiting {
             self.respond_to_progress(stream);
         }
@@ -347,7 +347,7 @@ impl Hub {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let bytes = bytes_of(&events);
         // The watch may have fallen behind with an earlier event of this same call.
-        if stream.watch(key.id).is_none_or(|watch| watch.behind) {
+        if stream.watch(key.id).is_none_or(|watch| watch.is_unsynced) {
             return;
         }
 
@@ -361,10 +361,10 @@ impl Hub {
         } else {
             let lane = Lane::of(events.len(), bytes);
             let kvs = events.iter_mut().map(|event| &mut event.kv);
-            self.ledger.hold(lane, kvs, limit)
+            self.ledger.reserve(lane, kvs, limit)
         };
         let Some(reservation) = reservation else {
-            self.overflow(key, revision);
+            self.handle_overflow(key, revision);
             return;
         };
 
@@ -374,7 +374,7 @@ impl Hub {
 
     /// Handles a watch whose events from `revision` on can't be queued. All queued events of its stream are dropped,
     /// and the affected watches become unsynced and continue from history.
-    pub(super) fn overflow(&mut self, key: WatchKey, revision: Revision) {
+    pub(super) fn handle_overflow(&mut self, key: WatchKey, revision: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let mut lost = stream.drop_queued();
 
@@ -382,34 +382,34 @@ impl Hub {
         let first_lost = lost.entry(key.id).or_insert(revision);
         *first_lost = revision.min(*first_lost);
         if let Some(watch) = stream.watch(key.id)
-            && watch.behind
+            && watch.is_unsynced
         {
             *first_lost = watch.next.min(*first_lost);
         }
 
         if stream.progress_wanted.is_some() {
-            self.waiting.insert(key.stream);
+            self.awaiting_progress.insert(key.stream);
         }
         for (id, first) in lost {
-            self.fall_behind(WatchKey { stream: key.stream, id }, first);
+            self.mark_unsynced(WatchKey { stream: key.stream, id }, first);
         }
         self.reschedule(key.stream);
     }
 
     /// Marks a watch as unsynced, so that it reads history from revision `next` on.
-    fn fall_behind(&mut self, key: WatchKey, next: Revision) {
+    fn mark_unsynced(&mut self, key: WatchKey, next: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let Some(watch) = stream.watch_mut(key.id) else { return };
         let old = std::mem::replace(&mut watch.next, next);
-        if watch.behind {
-            assert!(self.behind.remove(&(old, key)), "{MISPLACED}");
+        if watch.is_unsynced {
+            assert!(self.unsynced.remove(&(old, key)), "{MISPLACED}");
         } else {
             assert!(next >= old, "watcher {key:?} regressed from revision {old} to {next}");
             self.synced.remove(&watch.span, key);
         }
-        watch.behind = true;
-        stream.behind.insert(key.id);
-        self.behind.insert((next, key));
+        watch.is_unsynced = true;
+        stream.unsynced.insert(key.id);
+        self.unsynced.insert((next, key));
     }
 
     /// Records that an unsynced watch has been sent all events below `next`. If it has reached the hub's revision, it
@@ -417,16 +417,16 @@ impl Hub {
     pub(super) fn advance_watch(&mut self, key: WatchKey, next: Revision) {
         let Some(stream) = self.streams.get_mut(&key.stream) else { return };
         let Some(watch) = stream.watch_mut(key.id) else { return };
-        assert!(watch.behind, "catching up a synced watcher");
+        assert!(watch.is_unsynced, "catching up a synced watcher");
         let old = std::mem::replace(&mut watch.next, next);
         assert!(next > old, "watcher {key:?} did not advance: from revision {old} to {next}");
-        assert!(self.behind.remove(&(old, key)), "{MISPLACED}");
+        assert!(self.unsynced.remove(&(old, key)), "{MISPLACED}");
         if next <= self.revision {
-            self.behind.insert((next, key));
+            self.unsynced.insert((next, key));
         } else {
-            watch.behind = false;
+            watch.is_unsynced = false;
             self.synced.insert(&watch.span, key);
-            stream.behind.remove(&key.id);
+            stream.unsynced.remove(&key.id);
             self.respond_to_progress(key.stream);
         }
         self.reschedule(key.stream);
@@ -435,15 +435,15 @@ impl Hub {
     /// Records a compaction at `revision`, and cancels the watches that still need earlier revisions.
     pub fn compacted(&mut self, revision: Revision) {
         self.compacted = self.compacted.max(revision);
-        while let Some((next, key)) = self.behind.first().copied() {
+        while let Some((next, key)) = self.unsynced.first().copied() {
             if next >= self.compacted {
                 break;
             }
-            self.behind.remove(&(next, key));
+            self.unsynced.remove(&(next, key));
             if let Some(stream) = self.streams.get_mut(&key.stream) {
-                stream.behind.remove(&key.id);
+                stream.unsynced.remove(&key.id);
                 stream.slots.insert(key.id, Slot::Canceled);
-                stream.forget(key.id);
+                stream.drop_queued_for(key.id);
             }
             self.forget_idle(key);
             let frame = Frame {
@@ -471,7 +471,7 @@ impl Hub {
                 let Slot::Live(watch) = slot else { continue };
                 let next = watch.next.max(first_skipped);
                 // A watch that starts after `revision` has missed nothing, and stays synced.
-                if !watch.behind && next <= revision {
+                if !watch.is_unsynced && next <= revision {
                     falling_behind.push((WatchKey { stream: stream_id, id }, next));
                 }
             }
@@ -479,7 +479,7 @@ impl Hub {
 
         self.revision = revision;
         for (key, next) in falling_behind {
-            self.fall_behind(key, next);
+            self.mark_unsynced(key, next);
             self.reschedule(key.stream);
         }
     }
@@ -487,7 +487,7 @@ impl Hub {
     /// Records that the client's connection has consumed `frames` more frames, so that the stream may be sent more.
     pub fn drained(&mut self, id: StreamId, frames: usize) {
         if let Some(stream) = self.streams.get_mut(&id) {
-            stream.drained(frames);
+            stream.record_drained(frames);
             self.respond_to_progress(id);
             self.reschedule(id);
         }
@@ -512,7 +512,7 @@ impl Hub {
             self.ready.remove(&id);
         }
 
-        let needs_history = stream.queue.is_empty() && !stream.behind.is_empty();
+        let needs_history = stream.queue.is_empty() && !stream.unsynced.is_empty();
         if has_credit && needs_history && !stream.is_parked {
             self.lagging.insert(id);
         } else {

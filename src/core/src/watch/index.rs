@@ -57,7 +57,7 @@ impl Span {
     }
 
     /// Returns the watched range, with its start and end keys truncated to `bytes_max` bytes each for display.
-    pub fn shown(&self, bytes_max: usize) -> KeyRange {
+    pub fn truncated_range(&self, bytes_max: usize) -> KeyRange {
         let end = match &self.end {
             None => RangeEnd::Single,
             Some(End::Before(end)) => RangeEnd::Before(truncated(end, bytes_max)),
@@ -107,7 +107,7 @@ impl Holders {
         }
     }
 
-    fn each(&self, found: &mut impl FnMut(WatchKey)) {
+    fn for_each(&self, found: &mut impl FnMut(WatchKey)) {
         match self {
             Self::One(key) => found(*key),
             Self::Many(all) => all.iter().for_each(|key| found(*key)),
@@ -152,7 +152,7 @@ impl WatchIndex {
     /// Calls `found` once for each watch whose key or range contains `key`.
     pub fn matches(&self, key: &[u8], mut found: impl FnMut(WatchKey)) {
         if let Some(holders) = self.points.get(key) {
-            holders.each(&mut found);
+            holders.for_each(&mut found);
         }
         self.ranges.find_containing(self.ranges.root, key, &mut found);
     }
@@ -165,7 +165,7 @@ struct Node {
     start: Arc<[u8]>,
     end: End,
     /// The greatest range end in this node's subtree.
-    furthest: End,
+    max_end: End,
     priority: u64,
     left: Link,
     right: Link,
@@ -211,8 +211,8 @@ impl Tree {
         let node = Node {
             start: start.clone(),
             end: end.clone(),
-            furthest: end.clone(),
-            priority: scramble(self.nodes_created),
+            max_end: end.clone(),
+            priority: mix_hash(self.nodes_created),
             left: None,
             right: None,
             holders: Holders::One(key),
@@ -236,14 +236,14 @@ impl Tree {
         let at = self.find(start, end).expect(INDEXED);
         let was_last = self.node_mut(at).holders.remove(key);
         if was_last {
-            self.root = self.cut(self.root, at);
+            self.root = self.remove_node(self.root, at);
             self.nodes[at as usize] = None;
             self.free.push(at);
         }
     }
 
     /// Removes the node `removed` from the subtree `at`, which must contain it. Returns the subtree's new root.
-    fn cut(&mut self, at: Link, removed: u32) -> Link {
+    fn remove_node(&mut self, at: Link, removed: u32) -> Link {
         let here = at.expect("tree node to remove is missing");
         let left = self.node(here).left;
         let right = self.node(here).right;
@@ -253,11 +253,11 @@ impl Tree {
         let node = self.node(here);
         let target = self.node(removed);
         if (&target.start, &target.end) < (&node.start, &node.end) {
-            self.node_mut(here).left = self.cut(left, removed);
+            self.node_mut(here).left = self.remove_node(left, removed);
         } else {
-            self.node_mut(here).right = self.cut(right, removed);
+            self.node_mut(here).right = self.remove_node(right, removed);
         }
-        self.refresh(here);
+        self.update_max_end(here);
         at
     }
 
@@ -271,12 +271,12 @@ impl Tree {
         if (node.start.as_ref(), &node.end) < (start, end) {
             let (below, above) = self.split(right, start, end);
             self.node_mut(here).right = below;
-            self.refresh(here);
+            self.update_max_end(here);
             (at, above)
         } else {
             let (below, above) = self.split(left, start, end);
             self.node_mut(here).left = above;
-            self.refresh(here);
+            self.update_max_end(here);
             (below, at)
         }
     }
@@ -288,38 +288,38 @@ impl Tree {
         if self.node(low).priority > self.node(high).priority {
             let right = self.node(low).right;
             self.node_mut(low).right = self.merge(right, above);
-            self.refresh(low);
+            self.update_max_end(low);
             below
         } else {
             let left = self.node(high).left;
             self.node_mut(high).left = self.merge(below, left);
-            self.refresh(high);
+            self.update_max_end(high);
             above
         }
     }
 
     /// Recomputes the greatest range end in the subtree `at`, after its children have changed.
-    fn refresh(&mut self, at: u32) {
+    fn update_max_end(&mut self, at: u32) {
         let node = self.node(at);
-        let mut furthest = &node.end;
+        let mut max_end = &node.end;
         for child in [node.left, node.right].into_iter().flatten() {
-            furthest = furthest.max(&self.node(child).furthest);
+            max_end = max_end.max(&self.node(child).max_end);
         }
-        let furthest = furthest.clone();
-        self.node_mut(at).furthest = furthest;
+        let max_end = max_end.clone();
+        self.node_mut(at).max_end = max_end;
     }
 
     /// Calls `found` for each watch in the subtree `at` whose range contains `key`.
     fn find_containing(&self, at: Link, key: &[u8], found: &mut impl FnMut(WatchKey)) {
         let Some(here) = at else { return };
         let node = self.node(here);
-        if !node.furthest.is_above(key) {
+        if !node.max_end.is_above(key) {
             return;
         }
         self.find_containing(node.left, key, found);
         if node.start.as_ref() <= key {
             if node.end.is_above(key) {
-                node.holders.each(found);
+                node.holders.for_each(found);
             }
             self.find_containing(node.right, key, found);
         }
@@ -327,7 +327,7 @@ impl Tree {
 }
 
 /// Hashes a counter to a well-mixed 64-bit value, with the SplitMix64 finalizer.
-pub(super) fn scramble(n: u64) -> u64 {
+pub(super) fn mix_hash(n: u64) -> u64 {
     let mut z = n.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -408,7 +408,7 @@ mod tests {
             }
             for node in index.ranges.nodes.iter().flatten() {
                 for child in [node.left, node.right].into_iter().flatten() {
-                    prop_assert!(index.ranges.node(child).furthest <= node.furthest);
+                    prop_assert!(index.ranges.node(child).max_end <= node.max_end);
                     prop_assert!(index.ranges.node(child).priority <= node.priority);
                 }
             }

@@ -44,7 +44,7 @@ impl Hub {
         let mut count = 0;
         let mut lagging = 0;
         for (stream_id, stream) in &self.streams {
-            let lacking = stream.lacking();
+            let lacking = stream.first_undelivered_revisions();
             for (id, _) in stream.slots.iter().filter(|(_, slot)| matches!(slot, Slot::Live(_))) {
                 let lacks = match lacking.get(id) {
                     Some(&lacks) if lacks <= self.revision => lacks,
@@ -71,7 +71,7 @@ impl Hub {
         for (lacks, stream_id, id) in worst.into_sorted_vec() {
             let Some(stream) = self.streams.get(&stream_id) else { continue };
             let Some(watch) = stream.watch(id) else { continue };
-            let range = watch.span.shown(KEY_BYTES_MAX);
+            let range = watch.span.truncated_range(KEY_BYTES_MAX);
             watches.push(Lag { stream: stream_id, id, range, lacks, stream_bytes: stream.bytes() });
         }
         Lags { revision: self.revision, watches, count, lagging }

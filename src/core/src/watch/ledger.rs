@@ -115,7 +115,7 @@ impl Ledger {
 
     /// Reserves memory for `kvs`, and points large key-values at the copy that is already held, if there is one.
     /// Returns `None` if `lane` has reached `limit` and they would add more than four times `STREAM_BYTES_MIN`.
-    pub fn hold<'k>(
+    pub fn reserve<'k>(
         &mut self,
         lane: Lane,
         kvs: impl Iterator<Item = &'k mut KvBytes>,

@@ -55,7 +55,7 @@ impl Hub {
                 self.synced.remove(span, *key);
             }
             for (key, revision) in overflowed.drain(..) {
-                self.overflow(key, revision);
+                self.handle_overflow(key, revision);
             }
         }
         for (key, span) in &not_begun {
@@ -65,7 +65,7 @@ impl Hub {
         // Watches that have become unsynced will read their earlier matches from history, too.
         if visits_left == 0 {
             matches.retain(|Match { watch, .. }| {
-                self.streams.get(&watch.stream).is_some_and(|stream| !stream.behind.contains(&watch.id))
+                self.streams.get(&watch.stream).is_some_and(|stream| !stream.unsynced.contains(&watch.id))
             });
         }
         matches
@@ -81,15 +81,15 @@ impl Hub {
         let backlogs = self
             .streams
             .values()
-            .filter(|stream| stream.bytes() > STREAM_BYTES_MIN.get() || !stream.behind.is_empty())
+            .filter(|stream| stream.bytes() > STREAM_BYTES_MIN.get() || !stream.unsynced.is_empty())
             .count();
 
         // Memory that a stalled stream holds can't be reclaimed. So divide only the free memory, and leave a share for
         // the next stream. Halve it, because a stream may have its limit both queued and in flight.
         let free_bytes = bytes_max.saturating_sub(held);
         let share = (free_bytes / 2 / (backlogs + 1)).max(STREAM_BYTES_MIN.get());
-        let limit = self.configured.stream_bytes_max.min(share);
-        self.options.batch_bytes_max = self.configured.batch_bytes_max.min(share);
+        let limit = self.configured_options.stream_bytes_max.min(share);
+        self.options.batch_bytes_max = self.configured_options.batch_bytes_max.min(share);
 
         if limit != self.options.stream_bytes_max {
             self.options.stream_bytes_max = limit;
@@ -127,7 +127,7 @@ impl Hub {
 
     /// Returns whether a stream that holds no events waits for memory in `lane`.
     fn has_starved_stream(&self, lane: Lane) -> bool {
-        self.parked[lane as usize]
+        self.parked_streams[lane as usize]
             .iter()
             .filter_map(|id| self.streams.get(id))
             .any(|stream| stream.bytes() == 0)
@@ -148,14 +148,14 @@ impl Hub {
             && !stream.is_parked
         {
             stream.is_parked = true;
-            self.parked[lane as usize].push_back(id);
+            self.parked_streams[lane as usize].push_back(id);
         }
-        self.previous.clear();
+        self.prev_kv_cache.clear();
         self.reschedule(id);
     }
 
     pub(super) fn can_unpark(&self, lane: Lane) -> bool {
-        !self.parked[lane as usize].is_empty() && !self.ledger.is_full(lane)
+        !self.parked_streams[lane as usize].is_empty() && !self.ledger.is_full(lane)
     }
 
     pub(super) fn unpark(&mut self) {
@@ -164,7 +164,7 @@ impl Hub {
                 if self.ledger.is_full(lane) {
                     break;
                 }
-                let Some(id) = self.parked[lane as usize].pop_front() else { break };
+                let Some(id) = self.parked_streams[lane as usize].pop_front() else { break };
                 if let Some(stream) = self.streams.get_mut(&id) {
                     stream.is_parked = false;
                 }

@@ -29,7 +29,7 @@ impl Hub {
         let mut denied = Vec::new();
         for (&watch_id, slot) in &stream.slots {
             let Slot::Live(watch) = slot else { continue };
-            let range = watch.span.shown(usize::MAX);
+            let range = watch.span.truncated_range(usize::MAX);
             if !may_read(&range) {
                 denied.push(watch_id);
             }

@@ -21,7 +21,7 @@ pub(super) struct Watch {
     /// lag behind the hub's revision.
     pub next: Revision,
     /// Whether the watch is unsynced, and catches up from history. Otherwise it is in the index of synced watches.
-    pub behind: bool,
+    pub is_unsynced: bool,
     pub no_put: bool,
     pub no_delete: bool,
     pub prev_kv: bool,
@@ -92,8 +92,8 @@ pub(super) struct Stream {
     in_flight: VecDeque<InFlight>,
     in_flight_bytes: usize,
     /// The stream's unsynced watches, which catch up from history.
-    pub behind: BTreeSet<WatchId>,
-    /// The round-robin cursor in `behind`: the unsynced watch for which history was last read.
+    pub unsynced: BTreeSet<WatchId>,
+    /// The round-robin cursor in `unsynced`: the unsynced watch for which history was last read.
     pub turn: WatchId,
     /// The watches that start at a future revision, sorted by that revision. They block a progress response until they
     /// reach it, and are removed lazily when one is due.
@@ -119,7 +119,7 @@ impl Stream {
 
     /// Returns the id for a new watch: `requested`, or the next free id if `requested` is 0. Returns `None` if the
     /// requested id is in use.
-    pub fn assign(&mut self, requested: WatchId) -> Option<WatchId> {
+    pub fn assign_id(&mut self, requested: WatchId) -> Option<WatchId> {
         if requested != WatchId(0) {
             return if self.slots.contains_key(&requested) { None } else { Some(requested) };
         }
@@ -142,7 +142,7 @@ impl Stream {
     }
 
     /// Returns, for each watch with undelivered events, the oldest revision that the client may not have received yet.
-    pub fn lacking(&self) -> BTreeMap<WatchId, Revision> {
+    pub fn first_undelivered_revisions(&self) -> BTreeMap<WatchId, Revision> {
         // A watch's events in flight precede its queued ones, which precede those that it must read from history. So
         // the first revision found is the oldest.
         let mut oldest = BTreeMap::new();
@@ -158,7 +158,7 @@ impl Stream {
                 oldest.entry(*id).or_insert(event.at.main);
             }
         }
-        for &id in &self.behind {
+        for &id in &self.unsynced {
             if let Some(watch) = self.watch(id) {
                 oldest.entry(id).or_insert(watch.next);
             }
@@ -177,7 +177,7 @@ impl Stream {
 
     /// Records that the client's connection has consumed the oldest `frames` frames in flight, and releases their
     /// memory.
-    pub fn drained(&mut self, frames: usize) {
+    pub fn record_drained(&mut self, frames: usize) {
         let sent = self.in_flight.len();
         assert!(frames <= sent, "{frames} frames acknowledged, but only {sent} sent");
         for frame in self.in_flight.drain(..frames) {
@@ -227,8 +227,8 @@ impl Stream {
     /// would get an event twice, or out of order.
     pub fn record_sent(&mut self, id: WatchId, revision: Revision, last: Revision) {
         let Some(watch) = self.watch_mut(id) else { return };
-        if watch.behind {
-            // These events were queued before the watch fell behind.
+        if watch.is_unsynced {
+            // An unsynced watch can only have events that were queued before it fell behind.
             assert!(
                 last < watch.next,
                 "unsynced watcher {id:?} resumes at {}, but {last} is queued",
@@ -247,7 +247,7 @@ impl Stream {
     /// Drops the queued events and progress notifications of a canceled watch, because its id may be reused. A queued
     /// progress notification for the whole stream would then cover events that the client never got, so it is dropped,
     /// too, and sent again later.
-    pub fn forget(&mut self, ended: WatchId) {
+    pub fn drop_queued_for(&mut self, ended: WatchId) {
         // Many watches may be canceled at once, each adding a control frame. So scan only the frames before those.
         let mut front: Vec<_> = self.queue.drain(..self.droppable).collect();
         let before = front.len();

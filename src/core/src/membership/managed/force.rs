@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 use super::report::{
-    Reports, Urls, has_quorum, has_reported, overlap, report_of, running_in, urls_of, voters,
+    Reports, Urls, has_quorum, has_reported, report_of, running_in, share_url, urls_of, voters,
 };
 use crate::{
     membership::Member,
@@ -68,7 +68,7 @@ impl Survivor {
         self.members
             .iter()
             .chain(listed_by_peers)
-            .filter(|member| member.id != self.id && !overlap(&member.peer_urls, &self.peer_urls))
+            .filter(|member| member.id != self.id && !share_url(&member.peer_urls, &self.peer_urls))
             .map(urls_of)
             .filter(|urls| !reports.contains_key(urls))
             .collect()
@@ -136,7 +136,7 @@ impl Survivor {
     /// Returns an objection to forcing a new cluster if a peer's log is newer than this member's. As in Raft elections,
     /// the last term is compared before the index, because a former leader may have many entries that were never
     /// committed.
-    pub fn newer_log(&self, reports: &Reports, logs: &[(LogReport, Urls)]) -> Option<String> {
+    pub fn newer_log_objection(&self, reports: &Reports, logs: &[(LogReport, Urls)]) -> Option<String> {
         let (newest, urls) = logs.iter().max_by_key(|(log, urls)| (log.last, has_reported(reports, urls)))?;
         if newest.last <= self.last {
             return None;
@@ -158,7 +158,7 @@ impl Survivor {
 
     /// Returns an objection to forcing a new cluster if a peer with the same last entry is being forced, too. A peer
     /// with an older log needs no objection here, because it refuses to force.
-    pub fn other_force(&self, logs: &[(LogReport, Urls)]) -> Option<String> {
+    pub fn other_force_objection(&self, logs: &[(LogReport, Urls)]) -> Option<String> {
         let (_, urls) = logs.iter().find(|(log, _)| log.is_forcing && log.last == self.last)?;
         Some(format!(
             "the member at {} is being forced at the same time. Force only one of them",
@@ -197,9 +197,9 @@ impl Survivor {
         let expected = self.urls_for_peers(reports)?;
         let peer_knows_own_urls = running_in(reports, self.cluster)
             .flat_map(|(_, peer)| &peer.members)
-            .any(|member| member.id == self.id && overlap(&member.peer_urls, own_urls));
-        let has_moved = !overlap(&expected, own_urls) && !peer_knows_own_urls;
-        let has_other_scheme = overlap(&without_schemes(&expected), &without_schemes(own_urls));
+            .any(|member| member.id == self.id && share_url(&member.peer_urls, own_urls));
+        let has_moved = !share_url(&expected, own_urls) && !peer_knows_own_urls;
+        let has_other_scheme = share_url(&without_schemes(&expected), &without_schemes(own_urls));
 
         let id = self.id;
         let expected = expected.join(",");
@@ -285,7 +285,7 @@ mod tests {
     fn a_later_term_is_newer_than_a_higher_index() {
         let own = Survivor { last: (Term(2), Index(70)), ..survivor(&[1, 2, 3]) };
         let objects = |(term, index)| {
-            own.newer_log(
+            own.newer_log_objection(
                 &Reports::new(),
                 &[(LogReport { last: (Term(term), Index(index)), is_forcing: false }, Urls::new())],
             )

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::report::{
-    Empty, List, Report, Reports, Urls, empty, explain_no_quorum, has_quorum, has_reported, overlap,
-    report_of, running, running_in, urls_of, voters,
+    Empty, List, Report, Reports, Urls, empty_peers, explain_no_quorum, has_quorum, has_reported, report_of,
+    running_in, running_peers, share_url, urls_of, voters,
 };
 use crate::{
     membership::{Member, Roster},
@@ -54,16 +54,16 @@ impl Newcomer {
     /// Returns the peer URLs to probe: those in this process's `--initial-cluster` and those named in `reports`, except
     /// its own.
     pub fn targets(&self, reports: &Reports) -> BTreeSet<Urls> {
-        let lists = empty(reports).map(|(_, other)| &other.list).chain([&self.state.list]);
-        let members = running(reports).flat_map(|(_, other)| &other.members).map(urls_of);
+        let lists = empty_peers(reports).map(|(_, other)| &other.list).chain([&self.state.list]);
+        let members = running_peers(reports).flat_map(|(_, other)| &other.members).map(urls_of);
         let own = self.peer_urls();
-        lists.flat_map(List::values).cloned().chain(members).filter(|urls| !overlap(urls, &own)).collect()
+        lists.flat_map(List::values).cloned().chain(members).filter(|urls| !share_url(urls, &own)).collect()
     }
 
     /// Whether a peer reports this process's id as removed: it was added and removed again before it could start. A
     /// removed id can never be added again.
     pub fn needs_new_id(reports: &Reports) -> bool {
-        running(reports).any(|(_, other)| other.has_removed_caller())
+        running_peers(reports).any(|(_, other)| other.has_removed_caller())
     }
 
     /// Decides what the process does next. `reports` are from one round of probes, sent to [`Self::targets`] and to the
@@ -72,7 +72,7 @@ impl Newcomer {
         if self.peer_urls().is_empty() {
             return Decision::Wait(format!("{} is not in --initial-cluster: add it there", self.state.name));
         }
-        let established = running(reports).filter(|(_, other)| other.established);
+        let established = running_peers(reports).filter(|(_, other)| other.established);
         let clusters: BTreeSet<ClusterId> = established.map(|(_, other)| other.cluster).collect();
         match clusters.first() {
             None => match self.bootstrap(reports) {
@@ -81,7 +81,7 @@ impl Newcomer {
             },
             Some(cluster) if clusters.len() == 1 => self.join(*cluster, reports),
             Some(_) => {
-                let peers: Vec<_> = running(reports)
+                let peers: Vec<_> = running_peers(reports)
                     .map(|(urls, other)| format!("{} in {}", urls.join(","), other.cluster))
                     .collect();
                 Decision::Wait(format!(
@@ -112,7 +112,8 @@ impl Newcomer {
             ));
         }
 
-        let processes: Vec<&Empty> = empty(reports).map(|(_, other)| other).chain([&self.state]).collect();
+        let processes: Vec<&Empty> =
+            empty_peers(reports).map(|(_, other)| other).chain([&self.state]).collect();
         if let Some(keeper) = processes.iter().find(|process| process.keeps_removed_data) {
             return Err(format!(
                 "no member has data, but {} keeps the data of a removed member, under removed-* in its data \
@@ -128,10 +129,10 @@ impl Newcomer {
         }
 
         // A running peer has bootstrapped already, so its initial members count, whatever the lists say.
-        if let Some((urls, first)) = running(reports).next() {
+        if let Some((urls, first)) = running_peers(reports).next() {
             let initial: List =
                 first.members.iter().map(|member| (member.name.clone(), urls_of(member))).collect();
-            if running(reports).all(|(_, other)| self.is_initial_member(&initial, other.cluster)) {
+            if running_peers(reports).all(|(_, other)| self.is_initial_member(&initial, other.cluster)) {
                 return Ok(initial);
             }
             return Err(format!(
@@ -234,7 +235,7 @@ impl Newcomer {
 
         for member in members {
             let has_moved_here = member.name == self.state.name && !responds(member);
-            if overlap(&member.peer_urls, &own_urls) || has_moved_here {
+            if share_url(&member.peer_urls, &own_urls) || has_moved_here {
                 return Decision::RemoveAsClient(member.id);
             }
         }
@@ -285,7 +286,7 @@ fn records_at<'r>(
         {
             continue;
         }
-        records.extend(peer.members.iter().filter(|member| overlap(&member.peer_urls, urls)));
+        records.extend(peer.members.iter().filter(|member| share_url(&member.peer_urls, urls)));
     }
     records
 }

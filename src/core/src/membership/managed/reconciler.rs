@@ -4,8 +4,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::report::{
-    List, Managed, Reports, Urls, empty, explain_no_quorum, has_quorum, is_expected, is_replica, label,
-    lists, overlap, report_of, running_in, urls_of, voters,
+    List, Managed, Reports, Urls, empty_peers, explain_no_quorum, has_quorum, is_expected, is_listed,
+    is_replica, label, report_of, running_in, share_url, urls_of, voters,
 };
 use crate::{
     membership::Member,
@@ -103,7 +103,7 @@ pub struct Reconciler {
 struct Outage {
     /// The member's record during that time.
     member: Member,
-    since: Instant,
+    unreachable_since: Instant,
 }
 
 impl Local {
@@ -166,7 +166,7 @@ impl Reconciler {
             self.listed.retain(|id| local.members.iter().any(|member| member.id == *id));
         }
         for member in &local.members {
-            if lists(&self.list, member) {
+            if is_listed(&self.list, member) {
                 self.listed.insert(member.id);
             }
         }
@@ -175,13 +175,13 @@ impl Reconciler {
     /// Returns the members that the operator has taken off this member's `--initial-cluster`. The set is empty if `me`
     /// is not on that list itself.
     pub fn dropped(&self, me: NodeId, members: &[Member]) -> BTreeSet<NodeId> {
-        let is_self_listed = members.iter().any(|member| member.id == me && lists(&self.list, member));
+        let is_self_listed = members.iter().any(|member| member.id == me && is_listed(&self.list, member));
         if !is_self_listed {
             return BTreeSet::new();
         }
         members
             .iter()
-            .filter(|member| self.listed.contains(&member.id) && !lists(&self.list, member))
+            .filter(|member| self.listed.contains(&member.id) && !is_listed(&self.list, member))
             .map(|member| member.id)
             .collect()
     }
@@ -205,7 +205,7 @@ impl Reconciler {
     pub fn targets(&self, local: &Local) -> BTreeSet<Urls> {
         let own = local.me().map(urls_of).unwrap_or_default();
         let all = local.members.iter().map(urls_of).chain(self.list.values().cloned());
-        all.filter(|urls| !overlap(urls, &own)).collect()
+        all.filter(|urls| !share_url(urls, &own)).collect()
     }
 
     /// Decides like [`Self::step`], but first checks for a second cluster with the same id. Of two such clusters, the
@@ -220,7 +220,7 @@ impl Reconciler {
         serves: bool,
         is_removed: impl Fn(NodeId) -> bool,
     ) -> Verdict {
-        let Some(leader) = self.rival(local, reports, is_removed) else {
+        let Some(leader) = self.rival_leader(local, reports, is_removed) else {
             return match self.step(now, local, reports) {
                 Step::Idle if self.removed_since.is_some() => Verdict::InDoubt,
                 step => Verdict::Step(step),
@@ -240,7 +240,7 @@ impl Reconciler {
     ///
     /// Two things are impossible with a single log: two members both remain after each has removed the other, or a
     /// quorum confirms a member after its removal was reported.
-    fn rival(
+    fn rival_leader(
         &mut self,
         local: &Local,
         reports: &Reports,
@@ -288,10 +288,10 @@ impl Reconciler {
             return Step::Idle;
         }
 
-        if !lists(&self.list, me) {
+        if !is_listed(&self.list, me) {
             // During a scale-down, no listed voter may be left that could admit a pod without data.
             let listed_voter_responds =
-                local.voters().any(|voter| lists(&self.list, voter) && responds(voter));
+                local.voters().any(|voter| is_listed(&self.list, voter) && responds(voter));
             if !me.learner
                 && !listed_voter_responds
                 && let Some(step) = self.admit(now, local, reports)
@@ -324,11 +324,11 @@ impl Reconciler {
                 continue;
             }
             // A member that has published its URLs or promoted itself was running between two rounds.
-            let since = match earlier.get(&member.id) {
-                Some(outage) if outage.member == *member => outage.since,
+            let unreachable_since = match earlier.get(&member.id) {
+                Some(outage) if outage.member == *member => outage.unreachable_since,
                 _ => now,
             };
-            self.outages.insert(member.id, Outage { member: member.clone(), since });
+            self.outages.insert(member.id, Outage { member: member.clone(), unreachable_since });
         }
     }
 
@@ -337,14 +337,16 @@ impl Reconciler {
     }
 
     fn is_long_unreachable(&self, now: Instant, member: &Member) -> bool {
-        self.outages.get(&member.id).is_some_and(|outage| now.since(outage.since) >= UNREACHABLE_MS)
+        self.outages
+            .get(&member.id)
+            .is_some_and(|outage| now.since(outage.unreachable_since) >= UNREACHABLE_MS)
     }
 
     /// Returns the removal of an unreachable member that a scale-down has taken off `--initial-cluster`, if there is
     /// one.
     fn remove_unlisted(&self, now: Instant, local: &Local, reports: &Reports) -> Option<Step> {
         let (listed, unlisted): (Vec<&Member>, Vec<&Member>) =
-            local.members.iter().partition(|member| lists(&self.list, member));
+            local.members.iter().partition(|member| is_listed(&self.list, member));
         let peer_reports: Vec<_> = listed
             .iter()
             .filter(|member| member.id != local.id)
@@ -369,8 +371,9 @@ impl Reconciler {
                 ));
             }
 
-            let listed_by_peer = local.managed_peers(reports).any(|peer| lists(&peer.list, member));
-            let listed_by_newcomer = empty(reports).any(|(_, newcomer)| lists(&newcomer.list, member));
+            let listed_by_peer = local.managed_peers(reports).any(|peer| is_listed(&peer.list, member));
+            let listed_by_newcomer =
+                empty_peers(reports).any(|(_, newcomer)| is_listed(&newcomer.list, member));
             let agreed = adopts || (all_managed && self.is_long_unreachable(now, member));
             if agreed && !listed_by_peer && !listed_by_newcomer && is_replica(&self.list, member) {
                 return Some(Step::Remove(
@@ -387,7 +390,7 @@ impl Reconciler {
     fn admit(&self, now: Instant, local: &Local, reports: &Reports) -> Option<Step> {
         let learners: Vec<&Member> = local.members.iter().filter(|member| member.learner).collect();
         let mut blocked = None;
-        for (urls, newcomer) in empty(reports) {
+        for (urls, newcomer) in empty_peers(reports) {
             let is_added = local.members.iter().any(|member| member.id == newcomer.id);
             let is_at_own_urls = newcomer.list.get(&newcomer.name) == Some(urls);
             let wants_to_join = newcomer.joins == Some(local.cluster);
@@ -398,7 +401,7 @@ impl Reconciler {
             // The member that the newcomer replaces, if any.
             let old = local.members.iter().find(|member| {
                 let has_moved = member.name == newcomer.name && self.is_unreachable(member);
-                overlap(&member.peer_urls, urls) || has_moved
+                share_url(&member.peer_urls, urls) || has_moved
             });
             // The newcomer takes the id of a voter that never started.
             if old.is_some_and(|old| !old.learner && !old.is_started() && urls_of(old) == *urls) {
@@ -428,7 +431,7 @@ impl Reconciler {
         let blocked = blocked?;
         for learner in &learners {
             // Any other learner was added by hand.
-            let is_managed = lists(&self.list, learner) || is_replica(&self.list, learner);
+            let is_managed = is_listed(&self.list, learner) || is_replica(&self.list, learner);
             if is_managed && self.is_long_unreachable(now, learner) {
                 return Some(Step::Remove(
                     learner.id,
@@ -470,7 +473,7 @@ impl Reconciler {
         }
         let Some(me) = local.me() else { return false };
         let dropped_by_peer = local.managed_peers(reports).any(|peer| peer.dropped.contains(&local.id));
-        dropped_by_peer || !lists(&self.list, me)
+        dropped_by_peer || !is_listed(&self.list, me)
     }
 }
 

@@ -123,7 +123,7 @@ fn has_lost_data(reports: &Reports, member: &Member) -> bool {
     matches!(reports.get(&urls_of(member)), Some(Some(Report::Empty(_))))
 }
 
-pub(super) fn running(reports: &Reports) -> impl Iterator<Item = (&Urls, &Running)> {
+pub(super) fn running_peers(reports: &Reports) -> impl Iterator<Item = (&Urls, &Running)> {
     reports.iter().filter_map(|(urls, report)| match report {
         Some(Report::Running(running)) => Some((urls, running)),
         Some(Report::Empty(_)) | None => None,
@@ -131,10 +131,10 @@ pub(super) fn running(reports: &Reports) -> impl Iterator<Item = (&Urls, &Runnin
 }
 
 pub(super) fn running_in(reports: &Reports, cluster: ClusterId) -> impl Iterator<Item = (&Urls, &Running)> {
-    running(reports).filter(move |(_, peer)| peer.cluster == cluster)
+    running_peers(reports).filter(move |(_, peer)| peer.cluster == cluster)
 }
 
-pub(super) fn empty(reports: &Reports) -> impl Iterator<Item = (&Urls, &Empty)> {
+pub(super) fn empty_peers(reports: &Reports) -> impl Iterator<Item = (&Urls, &Empty)> {
     reports.iter().filter_map(|(urls, report)| match report {
         Some(Report::Empty(empty)) => Some((urls, empty)),
         Some(Report::Running(_)) | None => None,
@@ -154,14 +154,14 @@ pub(super) fn report_of<'a>(
     if is_same_member && running.cluster == cluster { Some(running) } else { None }
 }
 
-pub(super) fn overlap(these: &[String], those: &[String]) -> bool {
+pub(super) fn share_url(these: &[String], those: &[String]) -> bool {
     these.iter().any(|url| those.contains(url))
 }
 
 /// Whether `list` contains `member`. A matching name or one matching URL is enough, because URLs change when a cluster
 /// moves to TLS.
-pub(super) fn lists(list: &List, member: &Member) -> bool {
-    list.contains_key(&member.name) || list.values().any(|urls| overlap(urls, &member.peer_urls))
+pub(super) fn is_listed(list: &List, member: &Member) -> bool {
+    list.contains_key(&member.name) || list.values().any(|urls| share_url(urls, &member.peer_urls))
 }
 
 /// Whether a process at `urls` is on `list`, or could be after a scale-up: each of its URLs equals a listed one except
@@ -227,7 +227,7 @@ pub(super) fn explain_no_quorum(
     text += ". Do not delete any volume: it may hold the only copy. ";
     text += if !has_quorum(voters(members), |member| !has_lost_data(reports, member)) {
         "Put the lost volumes back. If they are gone, "
-    } else if unreachable.iter().any(|member| !lists(list, member)) {
+    } else if unreachable.iter().any(|member| !is_listed(list, member)) {
         "The cluster was scaled down by too many members at once: scale it up again, with the old volumes. \
          If they are gone, "
     } else {

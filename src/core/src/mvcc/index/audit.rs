@@ -3,7 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
-use super::{Account, Entry, KeyIndex, Size, weight};
+use super::{Account, Entry, KeyIndex, Size, cache_size};
 use crate::{
     error::Fault,
     mvcc::{
@@ -91,8 +91,8 @@ impl KeyIndex {
     }
 
     fn audit_sums(&self, fresh: &Self) {
-        let cached_bytes: usize = self.from(b"").map(|entry| weight(entry.bytes())).sum();
-        assert_eq!(self.held(), cached_bytes, "derived/cached-bytes");
+        let cached_bytes: usize = self.from(b"").map(|entry| cache_size(entry.bytes())).sum();
+        assert_eq!(self.cached_bytes(), cached_bytes, "derived/cached-bytes");
 
         let readable = fresh.compacted.0.max(1)..=fresh.published.0;
         for revision in readable.rev().take(COUNTED_REVISIONS) {

@@ -29,7 +29,7 @@ impl Older {
     }
 
     /// Returns what a reader sees of this revision: nothing if it is a tombstone.
-    fn seen(&self) -> Option<Seen<'static>> {
+    fn visible(&self) -> Option<Seen<'static>> {
         if self.tombstone { None } else { Some(Seen::Older(self.at(), self.size)) }
     }
 }
@@ -151,22 +151,22 @@ impl Entry {
     }
 
     /// Returns the state of the key at `revision`, or `None` if the key did not exist then.
-    pub(in crate::mvcc) fn seen(&self, revision: Revision) -> Option<Seen<'_>> {
+    pub(in crate::mvcc) fn visible_at(&self, revision: Revision) -> Option<Seen<'_>> {
         if self.main <= revision.0 {
             return if self.tombstone { None } else { Some(Seen::Head(self)) };
         }
-        self.older_up_to(revision).last()?.seen()
+        self.older_up_to(revision).last()?.visible()
     }
 
     /// Returns the state of the key just before sub-revision `sub` of `revision`, or `None` if the key did not exist
     /// then.
-    pub(in crate::mvcc) fn seen_before(&self, revision: Revision, sub: u32) -> Option<Seen<'_>> {
+    pub(in crate::mvcc) fn visible_before(&self, revision: Revision, sub: u32) -> Option<Seen<'_>> {
         if (self.main, self.sub) < (revision.0, sub) {
-            return self.seen(revision);
+            return self.visible_at(revision);
         }
         let older = self.older();
         let earlier = older.partition_point(|old| (old.main, old.sub) < (revision.0, sub));
-        older[..earlier].last()?.seen()
+        older[..earlier].last()?.visible()
     }
 
     pub(in crate::mvcc) fn size(&self) -> Size {

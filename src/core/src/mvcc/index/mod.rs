@@ -47,7 +47,7 @@ pub(super) use size::Size;
 pub(super) struct KeyIndex {
     root: Node,
     /// The memory used by cached values, in bytes.
-    held: usize,
+    cached_bytes: usize,
     /// A value that has not been read is cached only while all cached values total at most this many bytes.
     unread_max: usize,
     /// The key at which the next cache eviction sweep resumes, like the hand of the CLOCK algorithm.
@@ -71,7 +71,7 @@ pub(super) struct KeyCount<'a> {
 
 /// Estimates the memory that a cached value uses, in bytes. The allocator rounds its size up, and `Bytes` allocates a
 /// reference count.
-fn weight(bytes: Option<&Bytes>) -> usize {
+fn cache_size(bytes: Option<&Bytes>) -> usize {
     bytes.map_or(0, |bytes| bytes.len() + bytes.len() / 8 + 32)
 }
 
@@ -79,7 +79,7 @@ impl KeyIndex {
     pub(super) fn new(unread_max: usize) -> Self {
         Self {
             root: Node::default(),
-            held: 0,
+            cached_bytes: 0,
             unread_max,
             clock_hand: Box::default(),
             published: Revision(1),
@@ -92,18 +92,18 @@ impl KeyIndex {
     /// Moves all entries into a separate index, and returns that. The revisions and the quotas stay.
     pub(super) fn take_entries(&mut self) -> Self {
         let root = std::mem::take(&mut self.root);
-        let held = std::mem::take(&mut self.held);
-        Self { root, held, ..Self::new(self.unread_max) }
+        let cached_bytes = std::mem::take(&mut self.cached_bytes);
+        Self { root, cached_bytes, ..Self::new(self.unread_max) }
     }
 
     /// Returns the memory used by cached values, in bytes.
-    pub(super) fn held(&self) -> usize {
-        self.held
+    pub(super) fn cached_bytes(&self) -> usize {
+        self.cached_bytes
     }
 
     /// Returns whether the cache would accept a value of `bytes` bytes that has not been read yet.
     pub(super) fn has_capacity(&self, bytes: usize) -> bool {
-        self.held + bytes <= self.unread_max
+        self.cached_bytes + bytes <= self.unread_max
     }
 
     pub(super) fn get(&self, key: &[u8]) -> Option<&Entry> {
@@ -146,9 +146,9 @@ impl KeyIndex {
     /// Makes `head` the newest state of `key`. The value is cached only if the cache has capacity or the key was read
     /// recently, so that writes that nobody reads do not fill the memory.
     pub(super) fn push(&mut self, key: &[u8], head: Head) -> Result<(), NotNewer> {
-        let has_capacity = self.has_capacity(weight(head.bytes.as_ref()));
+        let has_capacity = self.has_capacity(cache_size(head.bytes.as_ref()));
         self.changes += 1;
-        let held = &mut self.held;
+        let cached_bytes = &mut self.cached_bytes;
         let quotas = &mut self.quotas;
         self.root.push(key, head, |before, head| {
             let new = Older { main: head.main.0, sub: head.sub, tombstone: head.tombstone, size: head.size };
@@ -158,8 +158,8 @@ impl KeyIndex {
             if !should_cache {
                 head.bytes = None;
             }
-            *held += weight(head.bytes.as_ref());
-            *held -= weight(before.and_then(Entry::bytes));
+            *cached_bytes += cache_size(head.bytes.as_ref());
+            *cached_bytes -= cache_size(before.and_then(Entry::bytes));
         })
     }
 
@@ -182,7 +182,7 @@ impl KeyIndex {
                     (entry.main, entry.sub) < (main.0, sub),
                     "tombstone is not its key's newest revision"
                 );
-                self.held -= weight(entry.bytes());
+                self.cached_bytes -= cache_size(entry.bytes());
                 let new = Older { main: main.0, sub, tombstone: true, size };
                 self.quotas.count_write(&entry.key, Some(entry), new);
                 entry.push(Head::tombstone(main, sub, size));
@@ -195,10 +195,10 @@ impl KeyIndex {
     }
 
     /// Caches a value that was read from the backend, if `at` is still the key's newest revision.
-    pub(super) fn warm(&mut self, key: &[u8], at: SubRevision, bytes: Bytes) {
+    pub(super) fn cache_value(&mut self, key: &[u8], at: SubRevision, bytes: Bytes) {
         let Some(entry) = self.root.get_mut(key) else { return };
         if entry.at() == at && entry.bytes.is_none() && !entry.tombstone {
-            self.held += weight(Some(&bytes));
+            self.cached_bytes += cache_size(Some(&bytes));
             *entry.hot.get_mut() = true;
             entry.bytes = Some(bytes);
         }
@@ -207,18 +207,18 @@ impl KeyIndex {
     /// Evicts cached values that have not been read since the previous sweep. Stops when the cache holds at most `max`
     /// bytes, or after about `visits` entries. Returns whether it still holds more than `max` bytes.
     pub(super) fn evict_unread(&mut self, max: usize, visits: usize) -> bool {
-        let Self { root, held, clock_hand, .. } = self;
+        let Self { root, cached_bytes, clock_hand, .. } = self;
         let mut visited = 0;
-        while *held > max && visited < visits {
+        while *cached_bytes > max && visited < visits {
             let next_leaf = root.edit_leaf(clock_hand, |leaf| {
                 visited += leaf.len().max(1);
                 for entry in leaf {
-                    if *held <= max {
+                    if *cached_bytes <= max {
                         break;
                     }
                     let was_read = std::mem::take(entry.hot.get_mut());
                     if !was_read {
-                        *held -= weight(entry.bytes());
+                        *cached_bytes -= cache_size(entry.bytes());
                         entry.bytes = None;
                     }
                 }
@@ -226,7 +226,7 @@ impl KeyIndex {
             // After the last leaf, the sweep starts again at the empty key.
             *clock_hand = next_leaf.unwrap_or_default();
         }
-        *held > max
+        *cached_bytes > max
     }
 
     /// Removes the revisions that a compaction to `at` makes invisible, from the key `start` on, and adds them to
@@ -262,7 +262,7 @@ impl KeyIndex {
                         true
                     }
                     Compacted::Gone => {
-                        self.held -= weight(entry.bytes());
+                        self.cached_bytes -= cache_size(entry.bytes());
                         false
                     }
                 }

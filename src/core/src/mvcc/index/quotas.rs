@@ -141,7 +141,7 @@ pub(in crate::mvcc) struct Quotas(pub BTreeMap<Bytes, Account>);
 
 impl Quotas {
     /// The longest prefix of `key` that has a quota.
-    fn longest(&self, mut key: &[u8]) -> Option<&Bytes> {
+    fn longest_prefix_of(&self, mut key: &[u8]) -> Option<&Bytes> {
         loop {
             let (before, _) =
                 self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key))).next_back()?;
@@ -153,20 +153,20 @@ impl Quotas {
     }
 
     /// Returns all prefixes of `key` that have a quota, longest first.
-    pub fn over(&self, key: &[u8]) -> impl Iterator<Item = &Bytes> {
-        std::iter::successors(self.longest(key), |prefix| {
+    pub fn prefixes_of(&self, key: &[u8]) -> impl Iterator<Item = &Bytes> {
+        std::iter::successors(self.longest_prefix_of(key), |prefix| {
             let (_, shorter) = prefix.split_last()?;
-            self.longest(shorter)
+            self.longest_prefix_of(shorter)
         })
     }
 
     /// Calls `change` with the account of each quota that covers `key`, longest prefix first.
-    fn for_each_over(&mut self, key: &[u8], change: impl Fn(&mut Account)) {
+    fn for_each_account_of(&mut self, key: &[u8], change: impl Fn(&mut Account)) {
         if is_bump_marker(key) {
             return;
         }
         let mut rest = key;
-        while let Some(length) = self.longest(rest).map(Bytes::len)
+        while let Some(length) = self.longest_prefix_of(rest).map(Bytes::len)
             && let Some(account) = self.0.get_mut(&key[..length])
         {
             change(account);
@@ -180,7 +180,7 @@ impl Quotas {
     /// Adds a `new` revision of `key` to the usage of every quota that covers the key. `before` is the key's index
     /// entry before the write, if it had one.
     pub(super) fn count_write(&mut self, key: &[u8], before: Option<&Entry>, new: Older) {
-        self.for_each_over(key, |account| {
+        self.for_each_account_of(key, |account| {
             let live = before.filter(|entry| !entry.tombstone);
             account.quota.used.keys += u64::from(!new.tombstone);
             account.quota.used.keys -= u64::from(live.is_some());
@@ -207,7 +207,7 @@ impl Quotas {
     /// Subtracts `bytes`, which a compaction has freed from old values of `key`, from the usage of every quota that
     /// covers the key.
     pub(super) fn count_removal(&mut self, key: &[u8], bytes: u64) {
-        self.for_each_over(key, |account| account.free(bytes));
+        self.for_each_account_of(key, |account| account.free(bytes));
     }
 
     /// Stops counting the tombstones up to `revision` against any quota. Called when a compaction to `revision` is

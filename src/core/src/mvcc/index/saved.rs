@@ -216,7 +216,7 @@ impl Builder {
 
     fn finish(self, unread_max: usize) -> KeyIndex {
         let leaves = self.leaves.into_iter().map(|(first, entries)| Node::leaf(first, entries));
-        KeyIndex { root: Node::above(leaves.collect()), ..KeyIndex::new(unread_max) }
+        KeyIndex { root: Node::build_root(leaves.collect()), ..KeyIndex::new(unread_max) }
     }
 }
 

@@ -11,8 +11,8 @@ use crate::types::Revision;
 pub(super) struct Tally {
     now: usize,
     /// The oldest revision at which the subtree's key count is still known.
-    since: Revision,
-    /// The revisions after `since` that created or deleted keys, in order, each with the count before it.
+    known_since: Revision,
+    /// The revisions after `known_since` that created or deleted keys, in order, each with the count before it.
     changes: VecDeque<(Revision, usize)>,
 }
 
@@ -21,12 +21,12 @@ impl Tally {
     /// it; the sum is known from the newest of those revisions on.
     pub fn sum(parts: impl Iterator<Item = (usize, Revision)>) -> Self {
         let mut now = 0;
-        let mut since = Revision(0);
+        let mut known_since = Revision(0);
         for (keys, changed_at) in parts {
             now += keys;
-            since = since.max(changed_at);
+            known_since = known_since.max(changed_at);
         }
-        Self { now, since, changes: VecDeque::new() }
+        Self { now, known_since, changes: VecDeque::new() }
     }
 
     /// Returns the current key count.
@@ -38,13 +38,13 @@ impl Tally {
     pub fn latest(&self) -> (usize, Revision) {
         match self.changes.back() {
             Some(&(changed_at, _)) => (self.now, changed_at),
-            None => (self.now, self.since),
+            None => (self.now, self.known_since),
         }
     }
 
     /// Returns the key count at `revision`, or `None` if that revision is older than the recorded changes.
     pub fn at(&self, revision: Revision) -> Option<usize> {
-        if revision < self.since {
+        if revision < self.known_since {
             return None;
         }
         let next_change = self.changes.partition_point(|(at, _)| *at <= revision);
@@ -68,13 +68,13 @@ impl Tally {
         }
 
         if self.changes.len() == changes_max {
-            self.since = match self.changes.pop_front() {
+            self.known_since = match self.changes.pop_front() {
                 Some((forgotten, _)) => forgotten,
                 // A leaf records no changes, so its count is known only from this revision on.
                 None => at,
             };
         }
-        if at > self.since {
+        if at > self.known_since {
             self.changes.push_back((at, before));
         }
     }

@@ -109,13 +109,13 @@ fn eviction_keeps_recently_read_values() {
     for n in 0..100_i64 {
         push(&mut index, format!("{n:04}").as_bytes(), head(n + 2, Some(b"0123456789")));
     }
-    assert_eq!(index.held, 100 * TEN);
+    assert_eq!(index.cached_bytes, 100 * TEN);
     for n in 0..10 {
         index.get(format!("{n:04}").as_bytes()).expect("it was put").touch();
     }
     while index.evict_unread(10 * TEN, 30) {}
     let kept: Vec<_> = index.from(b"").filter(|entry| entry.bytes().is_some()).map(Entry::key).collect();
-    assert_eq!((index.held, kept.len()), (10 * TEN, 10));
+    assert_eq!((index.cached_bytes, kept.len()), (10 * TEN, 10));
     assert_eq!(kept[9], b"0009");
 }
 
@@ -132,14 +132,18 @@ fn unread_values_are_cached_only_up_to_a_limit() {
     assert_eq!(held(&index), ["a", "b"]);
     index.get(b"b").expect("it was put").touch();
     let older = SubRevision { main: Revision(3), sub: 0 };
-    index.warm(b"c", older, Bytes::from_static(b"an older one"));
+    index.cache_value(b"c", older, Bytes::from_static(b"an older one"));
     assert_eq!(held(&index), ["a", "b"], "what was read is its newest no more");
-    index.warm(b"c", index.get(b"c").expect("it was put").at(), Bytes::from_static(b"0123456789"));
+    index.cache_value(b"c", index.get(b"c").expect("it was put").at(), Bytes::from_static(b"0123456789"));
     assert_eq!(held(&index), ["a", "b", "c"], "what is read is held beyond it");
     for (n, key) in ["a", "b", "c"].into_iter().enumerate() {
         push(&mut index, key.as_bytes(), head(n as i64 + 7, Some(b"abcdefghij")));
     }
-    assert_eq!((held(&index), index.held), (vec!["b".into(), "c".into()], 2 * TEN), "what was read stays so");
+    assert_eq!(
+        (held(&index), index.cached_bytes),
+        (vec!["b".into(), "c".into()], 2 * TEN),
+        "what was read stays so"
+    );
 }
 
 /// Calls `KeyIndex::count` until the range is exhausted. Returns the number of keys and the number of calls.
@@ -211,7 +215,7 @@ compacted = now;
                 let end = end.to_be_bytes();
                 let at = compacted.max(now - back);
                 let within = index.from(&start).take_while(|entry| entry.key() < &end[..]);
-                let scanned = within.filter(|entry| entry.seen(Revision(at)).is_some()).count();
+                let scanned = within.filter(|entry| entry.visible_at(Revision(at)).is_some()).count();
                 prop_assert_eq!(count(&index, &start, Some(&end), at, 100).0, scanned);
             }
             let living = exists.values().filter(|exists| **exists).count();

@@ -25,13 +25,13 @@ pub(super) const CHILDREN_MAX: Knob<usize> = Knob::new("tree.children_max", 64, 
 const CHANGES_MAX: Knob<usize> = Knob::new("tree.changes_max", 512, 1..=8);
 
 /// Returns by how many children a full node's vector grows. A small step leaves little memory unused.
-fn growth() -> usize {
+fn growth_step() -> usize {
     CHILDREN_MAX.get().div_ceil(8)
 }
 
 /// Returns how many children each node gets when a tree is bulk-loaded, which leaves capacity for later insertions.
 pub(super) fn loaded_children() -> usize {
-    CHILDREN_MAX.get() - growth()
+    CHILDREN_MAX.get() - growth_step()
 }
 
 /// A node of the key index's B+ tree, either a leaf or an inner node, with the count of live keys below it.
@@ -86,7 +86,7 @@ impl Node {
     }
 
     /// Builds the inner levels above `nodes`, and returns the root. The nodes must be in key order and of equal height.
-    pub fn above(mut nodes: Vec<Self>) -> Self {
+    pub fn build_root(mut nodes: Vec<Self>) -> Self {
         while nodes.len() > 1 {
             let mut below = nodes.into_iter().peekable();
             let mut parents = Vec::new();
@@ -143,7 +143,7 @@ impl Node {
     ) -> Result<(), NotNewer> {
         let pushed = self.push_below(key, head, before)?;
         if let Some(right) = pushed.split_off {
-            *self = Self::above(vec![std::mem::take(self), right]);
+            *self = Self::build_root(vec![std::mem::take(self), right]);
         }
         Ok(())
     }
@@ -276,7 +276,8 @@ impl Node {
                 let to = end.map_or(entries.len(), |end| entries_before(entries, end));
                 let within = &entries[from..to];
                 count.visits_left = count.visits_left.saturating_sub(within.len());
-                count.keys += within.iter().filter(|entry| entry.seen(count.revision).is_some()).count();
+                count.keys +=
+                    within.iter().filter(|entry| entry.visible_at(count.revision).is_some()).count();
             }
             Children::Nodes(nodes) => {
                 let first = start.map_or(0, |start| child_of(nodes, start));
@@ -297,7 +298,7 @@ impl Node {
     pub fn audit_tallies(&self, revision: Revision) -> usize {
         let keys = match &self.children {
             Children::Entries(entries) => {
-                entries.iter().filter(|entry| entry.seen(revision).is_some()).count()
+                entries.iter().filter(|entry| entry.visible_at(revision).is_some()).count()
             }
             Children::Nodes(nodes) => nodes.iter().map(|node| node.audit_tallies(revision)).sum(),
         };
@@ -382,14 +383,14 @@ fn insert<T>(children: &mut Vec<T>, at: usize, child: T) -> Option<Vec<T>> {
     } else {
         grow_and_insert(&mut right, at - cut, child);
     }
-    children.shrink_to(children.len() + growth());
+    children.shrink_to(children.len() + growth_step());
     Some(right)
 }
 
-/// Inserts `child` at position `at`. A vector without spare capacity grows by [`growth`], instead of doubling.
+/// Inserts `child` at position `at`. A vector without spare capacity grows by [`growth_step`], instead of doubling.
 fn grow_and_insert<T>(children: &mut Vec<T>, at: usize, child: T) {
     if children.len() == children.capacity() {
-        children.reserve_exact(growth());
+        children.reserve_exact(growth_step());
     }
     children.insert(at, child);
 }

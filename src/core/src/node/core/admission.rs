@@ -51,7 +51,7 @@ impl<W> Node<W> {
     ///
     /// An append that contains such an entry is dropped whole. The leader then can't count this member towards
     /// committing the entry, and the next leader may not have it.
-    pub(super) fn screen(&mut self, mut message: Message) -> Option<Message> {
+    pub(super) fn drop_unsupported(&mut self, mut message: Message) -> Option<Message> {
         let accepts = self.options.accepts;
         if let Body::Propose { payloads } = &mut message.body {
             payloads.retain(|payload| accepts(payload).is_ok());
@@ -77,7 +77,7 @@ impl<W> Node<W> {
 
         let has_change = proposes_change(&message);
         let from_member = self.raft.configuration().contains(message.from);
-        // This may start a leadership transfer, so it must come before Raft is asked whether it takes proposals.
+        // `defers_own_removal` may start a leadership transfer, so call it before `takes_proposals`.
         let is_deferred = match &message.body {
             Body::Propose { payloads } if from_member => {
                 payloads.iter().any(|payload| self.defers_own_removal(payload))
@@ -97,7 +97,7 @@ impl<W> Node<W> {
             // Each follower admits only a share of the leader's limit, so their proposals together fit in the queue.
             let options = &self.options.raft;
             let bytes_max = options.inflight_bytes_max.max(options.uncommitted_bytes_max);
-            self.forwarded.keep(message, deadline, bytes_max);
+            self.forwarded.push_if_fits(message, deadline, bytes_max);
         }
     }
 
@@ -113,10 +113,10 @@ impl<W> Node<W> {
         self.drop_abandoned();
 
         while !self.unproposed.is_empty() && !self.forwarded.has_commands() {
-            let count = self.proposed_together();
+            let count = self.proposal_batch_len();
             let payloads = self.unproposed.iter().take(count).map(|(_, payload)| payload.clone()).collect();
             let Ok(bound) = self.propose_own(payloads) else {
-                self.forget_expired();
+                self.drop_expired_proposals();
                 break;
             };
             for (id, payload) in self.unproposed.drain(..count) {
@@ -147,7 +147,7 @@ impl<W> Node<W> {
 
     /// Returns how many queued commands to propose as one batch: up to `append_bytes_max` bytes, and at least one. A
     /// follower forwards the batch as a single message, which must fit a peer link's size limit.
-    fn proposed_together(&self) -> usize {
+    fn proposal_batch_len(&self) -> usize {
         let mut bytes = 0;
         for (count, (_, payload)) in self.unproposed.iter().enumerate() {
             if bytes > 0 && bytes + payload.size() > self.options.raft.append_bytes_max {

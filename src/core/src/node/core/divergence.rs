@@ -16,6 +16,6 @@ impl<W> Node<W> {
     /// difference.
     #[doc(hidden)]
     pub fn state_hashes_agree(&self) -> bool {
-        self.leads() && self.state_hashes.agree()
+        self.is_leader() && self.state_hashes.agree()
     }
 }

@@ -31,16 +31,16 @@ impl<W> Node<W> {
 
     /// Starts lease expiry on a leader once it has applied an entry of its own term, and so all earlier entries. What a
     /// previous leader told a client about a lease may depend on one of those.
-    pub(super) fn lead_leases(&mut self) {
+    pub(super) fn start_lease_expiry(&mut self) {
         let applied_in_term = self.raft.term_at(self.raft.applied()) == Some(self.raft.term());
-        if !self.leads() || !applied_in_term || self.leases.expirer().is_some() {
+        if !self.is_leader() || !applied_in_term || self.leases.expirer().is_some() {
             return;
         }
         // The node's clock advances only at ticks, so it may lag by one tick.
         let options = ExpirerOptions { slack_ms: self.options.tick_ms, ..self.options.expirer };
         // An etcd leader may have renewed a lease without clearing its checkpoint: see the module `mixed`.
         let trusts_checkpoints = !self.has_etcd_members();
-        self.leases.lead(options, self.options.election_ms(), self.now, trusts_checkpoints);
+        self.leases.start_expiry(options, self.options.election_ms(), self.now, trusts_checkpoints);
         self.leases.schedule_batch(self.leases_per_tick());
     }
 
@@ -52,7 +52,7 @@ impl<W> Node<W> {
 
     pub(super) fn tick_leases(&mut self) {
         // A leader that has just stepped down must not expire leases, because its successor extends them.
-        if !self.leads() {
+        if !self.is_leader() {
             return;
         }
         self.leases.schedule_batch(self.leases_per_tick());
@@ -86,8 +86,8 @@ impl<W> Node<W> {
     }
 
     /// Returns the lease expirer if this member is still the leader of `term` and has one, or else `NotLeader`.
-    pub(super) fn leading_in(&mut self, term: Term) -> Result<&mut Expirer, Refusal> {
-        if !self.leads() || self.raft.term() != term {
+    pub(super) fn expirer_in_term(&mut self, term: Term) -> Result<&mut Expirer, Refusal> {
+        if !self.is_leader() || self.raft.term() != term {
             return Err(Refusal::NotLeader);
         }
         self.leases.expirer().ok_or(Refusal::NotLeader)

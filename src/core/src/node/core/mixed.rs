@@ -48,7 +48,7 @@ impl<W> Node<W> {
     pub(super) fn clear_lease_checkpoints(&mut self) {
         let term = self.raft.term();
         let responsible = match self.raft.leader() {
-            Some(_) if self.leads() => self.has_etcd_members(),
+            Some(_) if self.is_leader() => self.has_etcd_members(),
             Some(leader) => self.etcd.ids.contains(&leader) && self.etcd.cleared_in != term,
             None => false,
         };

@@ -45,7 +45,7 @@ struct Successor {
 }
 
 impl Successors {
-    pub fn hear(&mut self, message: &Message) {
+    pub fn record_heartbeat_response(&mut self, message: &Message) {
         if matches!(message.body, Body::HeartbeatReply { .. })
             && let Some(voter) = self.voters.get_mut(&message.from)
         {
@@ -61,8 +61,8 @@ impl<W> Node<W> {
         self.raft.set_priorities(priorities);
     }
 
-    pub(super) fn follow_priorities(&mut self) {
-        if !self.leads() || self.raft.transferee().is_some() {
+    pub(super) fn transfer_by_priority(&mut self) {
+        if !self.is_leader() || self.raft.transferee().is_some() {
             self.successors.voters.clear();
             return;
         }
@@ -100,7 +100,7 @@ impl<W> Node<W> {
         if let Some(transferee) = transferee {
             successors.transferred_at = self.now;
             successors.recent_transfers = (recent_transfers + 1).min(DOUBLINGS_MAX);
-            self.input(Input::Transfer(transferee));
+            self.step_raft(Input::Transfer(transferee));
             return;
         }
 
@@ -108,7 +108,7 @@ impl<W> Node<W> {
         // the next one records the new index, and the one after it requires that index.
         let is_idle = required_index == successors.checked_index;
         if is_idle && successors.voters.values().any(|voter| voter.checks_passed + 2 == checks_required) {
-            self.input(Input::Propose(vec![Payload::Empty]));
+            self.step_raft(Input::Propose(vec![Payload::Empty]));
         }
     }
 }

@@ -28,14 +28,14 @@ pub(super) struct Retries {
     /// never forwards.
     binding: Option<Term>,
     /// The term up to which lost proposals have been retried: no pending proposal is bound to an earlier term.
-    settled: Term,
+    retried_through: Term,
 }
 
 impl<W> Node<W> {
     /// Records that the current leader supports term-bound proposals: it appends them only in the term that they name,
     /// and never forwards them. That makes it safe to retry them after a leader change.
     #[doc(hidden)]
-    pub fn leader_takes_bound_proposals(&mut self) {
+    pub fn enable_bound_proposals(&mut self) {
         self.retries.binding = Some(self.raft.term());
     }
 
@@ -58,13 +58,13 @@ impl<W> Node<W> {
 
         self.raft.step(Input::Propose(payloads))?;
         // Raft forwards a follower's proposals without a term, so a later leader may append them.
-        if self.leads() { Ok(Some(term)) } else { Ok(None) }
+        if self.is_leader() { Ok(Some(term)) } else { Ok(None) }
     }
 
     /// Whether a peer's proposals must be dropped, because they name a term of which this member is not the current
     /// leader. Term 0 means any term.
     pub(super) fn is_for_other_leader(&self, proposals: &Message) -> bool {
-        proposals.term != Term(0) && !(self.leads() && proposals.term == self.raft.term())
+        proposals.term != Term(0) && !(self.is_leader() && proposals.term == self.raft.term())
     }
 
     /// Excludes all pending proposals from retries. Called after installing a snapshot, which may already include any
@@ -77,10 +77,10 @@ impl<W> Node<W> {
     /// removed first.
     pub(super) fn retry_lost(&mut self) {
         let Some(applied_term) = self.raft.term_at(self.raft.applied()) else { return };
-        if applied_term <= self.retries.settled {
+        if applied_term <= self.retries.retried_through {
             return;
         }
-        self.retries.settled = applied_term;
+        self.retries.retried_through = applied_term;
 
         // Pushing in reverse puts the lost proposals before the queued ones, in the order of their request ids.
         for (id, payload) in self.proposals.unbind_before(applied_term).into_iter().rev() {

@@ -8,7 +8,7 @@ use crate::{error::Refusal, node::Effect, types::Instant};
 
 impl<W> Node<W> {
     /// Fails the proposals and reads whose deadline has passed.
-    pub(super) fn time_out(&mut self, now: Instant) {
+    pub(super) fn expire_requests(&mut self, now: Instant) {
         self.expire_proposals(now);
         for reader in self.reads.expire(now) {
             self.effects.push(Effect::Answer(reader.waiter, Err(Refusal::Timeout)));
@@ -34,7 +34,7 @@ impl<W> Node<W> {
             };
             self.effects.push(Effect::Answer(waiter, Err(refusal)));
         }
-        self.forget_expired();
+        self.drop_expired_proposals();
     }
 
     /// Whether a proposal may have been lost in a leader change. As in etcd, that is assumed if it was made less than
@@ -44,9 +44,9 @@ impl<W> Node<W> {
         proposed_at < led_since && led_since.since(proposed_at) < 2 * self.options.election_ms()
     }
 
-    pub(super) fn forget_expired(&mut self) {
+    pub(super) fn drop_expired_proposals(&mut self) {
         let proposals = &self.proposals;
-        self.unproposed.retain(|(id, _)| proposals.waits(*id));
-        self.unproposed_changes.retain(|(id, _)| proposals.waits(*id));
+        self.unproposed.retain(|(id, _)| proposals.is_pending(*id));
+        self.unproposed_changes.retain(|(id, _)| proposals.is_pending(*id));
     }
 }

@@ -11,7 +11,7 @@ use crate::{
 
 impl<W> Node<W> {
     pub(super) fn transfer_to(&mut self, to: NodeId, waiter: W) {
-        if !self.leads() {
+        if !self.is_leader() {
             self.effects.push(Effect::Answer(waiter, Err(Refusal::NotLeader)));
             return;
         }
@@ -28,7 +28,7 @@ impl<W> Node<W> {
         // Raft aborts an earlier transfer for this one. Its caller keeps waiting, because its transferee may already be
         // campaigning.
         self.transfers.push(Transfer { to, waiter, deadline });
-        self.input(Input::Transfer(to));
+        self.step_raft(Input::Transfer(to));
     }
 
     /// Returns whether a proposal must wait because it removes this member, which has to transfer leadership first, and
@@ -43,7 +43,7 @@ impl<W> Node<W> {
         if let Some(started_at) = self.removal_transfer
             && self.now.since(started_at) < self.options.request_timeout_ms
         {
-            return !self.leads() && !self.new_leader_takes_changes();
+            return !self.is_leader() && !self.new_leader_takes_changes();
         }
 
         let Some(transferee) = self.best_transferee() else { return false };
@@ -51,7 +51,7 @@ impl<W> Node<W> {
             return false;
         }
         self.removal_transfer = Some(self.now);
-        self.input(Input::Transfer(transferee));
+        self.step_raft(Input::Transfer(transferee));
         true
     }
 

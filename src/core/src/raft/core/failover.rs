@@ -47,9 +47,9 @@ pub(super) struct Failover {
 impl Raft {
     /// Reports that the current leader's process has exited, which starts a pre-vote immediately. Does nothing if
     /// pre-vote is disabled, because a false report would then depose the leader.
-    pub(crate) fn leader_gone(&mut self) {
+    pub(crate) fn report_leader_exit(&mut self) {
         if self.common.options.pre_vote && self.leader().is_some_and(|leader| leader != self.id()) {
-            self.follow(self.term(), None);
+            self.become_follower(self.term(), None);
             self.begin_round(self.term(), TIMEOUTS_MAX * self.common.options.election_ticks);
         }
     }
@@ -86,7 +86,7 @@ impl Raft {
 
         // The election timeout is random, so it also supplies the jitter of the round.
         let round_ticks = ROUND_TICKS_MIN + common.timeout % (ROUND_TICKS_MIN + 1);
-        if common.elapsed >= round_ticks {
+        if common.election_elapsed >= round_ticks {
             self.begin_round(term, ticks_left);
         }
     }
@@ -99,7 +99,7 @@ impl Raft {
         if failover.best.is_none_or(|best| rival >= best) {
             failover.best = Some(rival);
             if matches!(&self.role, Role::PreCandidate(own) if own.undecided.is_none()) {
-                self.follow(self.term(), None);
+                self.become_follower(self.term(), None);
             }
             return false;
         }

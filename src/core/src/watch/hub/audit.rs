@@ -30,21 +30,21 @@ impl Hub {
             for key in stream.slots.keys().map(|&watch| WatchKey { stream: id, id: watch }) {
                 let Some(watch) = self.watch(key) else { continue };
                 let mut is_indexed = false;
-                self.synced.matches(&watch.span.shown(usize::MAX).start, |found| {
+                self.synced.matches(&watch.span.truncated_range(usize::MAX).start, |found| {
                     assert!(self.watch(found).is_some(), "derived/watches: {found:?} has ended");
                     is_indexed |= found == key;
                 });
-                assert_ne!(is_indexed, watch.behind, "derived/watches: {key:?}");
-                if watch.behind {
+                assert_ne!(is_indexed, watch.is_unsynced, "derived/watches: {key:?}");
+                if watch.is_unsynced {
                     own.insert(key.id);
                     behind.insert((watch.next, key));
                 }
             }
 
             let bytes = stream.queue.iter().map(Queued::bytes).sum();
-            assert_eq!((&stream.behind, stream.queued_bytes), (&own, bytes), "derived/watches");
+            assert_eq!((&stream.unsynced, stream.queued_bytes), (&own, bytes), "derived/watches");
             assert!(
-                !stream.is_parked || self.parked.iter().any(|lane| lane.contains(&id)),
+                !stream.is_parked || self.parked_streams.iter().any(|lane| lane.contains(&id)),
                 "derived/watches: {id:?} is forgotten"
             );
             if stream.has_credit(&self.options) {
@@ -57,7 +57,7 @@ impl Hub {
         }
 
         assert_eq!(
-            (&self.behind, &self.ready, &self.lagging),
+            (&self.unsynced, &self.ready, &self.lagging),
             (&behind, &ready, &lagging),
             "derived/watches"
         );
@@ -78,7 +78,7 @@ impl Hub {
         let all = self.lags(self.revision, usize::MAX);
         let worst = self.lags(self.revision, 1);
         let lagging = all.watches.iter().filter(|watch| watch.lacks <= self.revision).count();
-        assert_eq!(self.watches(), (all.watches.len(), self.behind.len()), "derived/lags");
+        assert_eq!(self.watches(), (all.watches.len(), self.unsynced.len()), "derived/lags");
         assert_eq!((all.count, all.lagging), (all.watches.len() as u64, lagging as u64), "derived/lags");
         assert!(worst.watches.iter().eq(all.watches.first()), "derived/lags");
     }

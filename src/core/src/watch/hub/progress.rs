@@ -6,7 +6,7 @@ use crate::{
     types::Instant,
     watch::{
         StreamId, WatchId,
-        index::{WatchKey, scramble},
+        index::{WatchKey, mix_hash},
         stream::Queued,
     },
 };
@@ -14,9 +14,9 @@ use crate::{
 impl Hub {
     /// Returns the interval between a stream's progress notifications, in milliseconds. It is up to a tenth longer than
     /// configured, so that not all streams are notified at once.
-    pub(super) fn interval(&self, stream: StreamId) -> u64 {
+    pub(super) fn progress_interval(&self, stream: StreamId) -> u64 {
         let interval = self.options.progress_interval_ms.max(1);
-        interval + scramble(stream.0) % (interval / 10 + 1)
+        interval + mix_hash(stream.0) % (interval / 10 + 1)
     }
 
     /// Advances the time to `now`, and queues the periodic progress notifications that are due.
@@ -28,7 +28,7 @@ impl Hub {
                 break;
             }
             self.idle_due.remove(&(due, key));
-            let interval = self.interval(key.stream);
+            let interval = self.progress_interval(key.stream);
             let Some(idle) = self.idle.get_mut(&key) else { continue };
             let quiet_until = idle.last_event.after(interval);
             let is_quiet = quiet_until <= soon;
@@ -39,7 +39,7 @@ impl Hub {
                 .get(&key.stream)
                 .is_some_and(|stream| stream.queue.len() >= self.options.stream_queue_max);
             // The jitter differs at each attempt. A fixed one can keep a watch behind the others for ever.
-            let jitter = scramble(key.id.0 as u64 ^ scramble(self.now.0)) % interval;
+            let jitter = mix_hash(key.id.0 as u64 ^ mix_hash(self.now.0)) % interval;
             let pause = if is_crowded { jitter } else { interval };
             // Always later than `soon`, so that each watch is handled at most once per tick.
             idle.due = if is_quiet { self.now.after(pause).max(soon.after(1)) } else { quiet_until };
@@ -84,7 +84,7 @@ impl Hub {
         }
 
         let up_to_date =
-            stream.watch(key.id).is_some_and(|watch| !watch.behind && watch.next <= revision.next());
+            stream.watch(key.id).is_some_and(|watch| !watch.is_unsynced && watch.next <= revision.next());
         if up_to_date && stream.has_capacity(0, &self.options) {
             self.push(key.stream, Queued::Progress { id: key.id, revision });
         }
@@ -105,14 +105,14 @@ impl Hub {
             stream.starts.remove(&(start, watch_id));
         }
 
-        let is_up_to_date = wanted <= revision && stream.behind.is_empty() && stream.starts.is_empty();
+        let is_up_to_date = wanted <= revision && stream.unsynced.is_empty() && stream.starts.is_empty();
         if !is_up_to_date || !stream.has_capacity(0, &self.options) {
-            self.waiting.insert(id);
+            self.awaiting_progress.insert(id);
             return;
         }
 
         stream.progress_wanted = None;
-        self.waiting.remove(&id);
+        self.awaiting_progress.remove(&id);
         self.push(id, Queued::Progress { id: WatchId::NONE, revision });
     }
 }

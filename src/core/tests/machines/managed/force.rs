@@ -46,11 +46,11 @@ fn log_is_the_newest_only_if_some_peer_has_reported_and_all_are_older() {
 #[test]
 fn two_members_with_the_same_log_are_not_forced_at_once() {
     let own = survivor("1*,2*,3*");
-    let objection = own.other_force(&logs(&[69, 70], true)).expect("it objects");
+    let objection = own.other_force_objection(&logs(&[69, 70], true)).expect("it objects");
     assert!(objection.contains(&urls(3)[0]), "{objection}");
 
-    assert_eq!(own.other_force(&logs(&[70], false)), None);
-    assert_eq!(own.other_force(&logs(&[69], true)), None);
+    assert_eq!(own.other_force_objection(&logs(&[70], false)), None);
+    assert_eq!(own.other_force_objection(&logs(&[69], true)), None);
 }
 
 #[test]

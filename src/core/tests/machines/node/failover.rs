@@ -35,7 +35,7 @@ impl Follower {
     /// Returns a follower that has sent its first pre-vote requests.
     fn without_leader(seed: u64) -> Self {
         let mut follower = Self::new(RaftOptions::new(OWN_ID, seed));
-        follower.node.leader_gone();
+        follower.node.report_leader_exit();
         assert_eq!(follower.sent_to(NodeId(3)), [PRE_VOTE_REQUEST]);
         follower
     }
@@ -105,14 +105,14 @@ fn node_that_supports_a_better_pre_candidate_does_not_ask_again() {
 #[test]
 fn report_is_ignored_without_pre_vote() {
     let mut follower = Follower::new(RaftOptions { pre_vote: false, ..RaftOptions::new(OWN_ID, 0) });
-    follower.node.leader_gone();
+    follower.node.report_leader_exit();
     assert_eq!(follower.sent_to(NodeId(3)), NOTHING);
 }
 
 #[test]
 fn repeated_report_starts_no_further_round() {
     let mut follower = Follower::without_leader(0);
-    follower.node.leader_gone();
+    follower.node.report_leader_exit();
     assert_eq!(follower.sent_to(NodeId(3)), NOTHING);
 }
 

@@ -272,8 +272,8 @@ impl Runner {
                 members.event(id, Event::Applied(Report { flushed, ..Report::default() }));
             }
             "unreachable" => members.event(id, Event::Unreachable(NodeId(named(args, "peer")?))),
-            "binds" => members.member(id).node.leader_takes_bound_proposals(),
-            "gone" => members.member(id).node.leader_gone(),
+            "binds" => members.member(id).node.enable_bound_proposals(),
+            "gone" => members.member(id).node.report_leader_exit(),
             "priority" => {
                 let priorities = [(id, next(args, "the priority")?)];
                 members.all.values_mut().for_each(|member| member.node.set_priorities(priorities.into()));

@@ -24,7 +24,7 @@ fn filled() -> Member {
 fn blank_scan_has_zeros_for_exactly_the_revisions_within_its_bounds() {
     let member = filled();
     let view = member.backend.copy();
-    let blank = member.store().blank(&view).expect("it is read").expect("no compaction is running");
+    let blank = member.store().blank_view(&view).expect("it is read").expect("no compaction is running");
 
     let mut expected = rows(&view, Table::Rev, &row_of(4), Some(&row_of(7)));
     assert_eq!(expected.len(), 3);
@@ -38,7 +38,7 @@ fn blank_scan_has_zeros_for_exactly_the_revisions_within_its_bounds() {
 fn blank_view_has_the_true_rows_of_other_tables() {
     let member = filled();
     let view = member.backend.copy();
-    let blank = member.store().blank(&view).expect("it is read").expect("no compaction is running");
+    let blank = member.store().blank_view(&view).expect("it is read").expect("no compaction is running");
 
     let expected = rows(&view, Table::Meta, b"", None);
     assert!(!expected.is_empty());
