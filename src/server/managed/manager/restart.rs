@@ -174,7 +174,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 Advice::SALVAGE_NEWEST
             )),
             Some(why) => Some(why.into()),
-            None => own.newer_log(&reports, &logs).or_else(|| own.other_force(&logs)),
+            None => own.newer_log_objection(&reports, &logs).or_else(|| own.other_force_objection(&logs)),
         }
     }
 
