@@ -27,29 +27,32 @@ const PASSWORD_BYTES_MAX: usize = 72;
 const LOGGED_NAME_BYTES_MAX: usize = 256;
 
 /// Proposes an auth action and waits until it is applied. Returns the response header and the action's outcome.
-async fn act(client: &Client, action: Action) -> Result<(Option<ResponseHeader>, Outcome), Status> {
+async fn propose_action(
+    client: &Client,
+    action: Action,
+) -> Result<(Option<ResponseHeader>, Outcome), Status> {
     client.admit(OnLearner::Refuse)?;
     match client.propose(Command::Auth(action)).await? {
-        (Reply::Auth(outcome), header) => Ok((Some(convert::full(header)), outcome)),
+        (Reply::Auth(outcome), header) => Ok((Some(convert::response_header(header)), outcome)),
         _ => Err(error::internal(error::OTHER_REPLY)),
     }
 }
 
 /// Proposes an auth action that has no result, waits until it is applied, and returns the response header.
-async fn change(client: &Client, action: Action) -> Result<Option<ResponseHeader>, Status> {
-    match act(client, action).await? {
+async fn propose_change(client: &Client, action: Action) -> Result<Option<ResponseHeader>, Status> {
+    match propose_action(client, action).await? {
         (header, Outcome::Done) => Ok(header),
         _ => Err(error::internal(error::OTHER_REPLY)),
     }
 }
 
 /// Hashes a password with bcrypt, because the Raft log must never contain it as plain text.
-async fn hashed(client: &Client, password: &str, requester: Requester) -> Result<Password, Refusal> {
+async fn hash_password(client: &Client, password: &str, requester: Requester) -> Result<Password, Refusal> {
     if password.len() > PASSWORD_BYTES_MAX {
         return Err(Refusal::PasswordTooLong);
     }
     let hashing = client.member().hash_password(password.to_owned(), requester);
-    let hash = client.during(Stage::Authorize, hashing).await?;
+    let hash = client.time_stage(Stage::Authorize, hashing).await?;
     Ok(Password::hashed(&hash))
 }
 
@@ -96,7 +99,7 @@ pub(super) async fn auth_enable(
     client: Client,
     _: pb::AuthEnableRequest,
 ) -> Result<pb::AuthEnableResponse, Status> {
-    let header = change(&client, Action::Enable).await?;
+    let header = propose_change(&client, Action::Enable).await?;
     Ok(pb::AuthEnableResponse { header })
 }
 
@@ -104,7 +107,7 @@ pub(super) async fn auth_disable(
     client: Client,
     _: pb::AuthDisableRequest,
 ) -> Result<pb::AuthDisableResponse, Status> {
-    let header = change(&client, Action::Disable).await?;
+    let header = propose_change(&client, Action::Disable).await?;
     Ok(pb::AuthDisableResponse { header })
 }
 
@@ -112,7 +115,7 @@ pub(super) async fn auth_status(
     client: Client,
     _: pb::AuthStatusRequest,
 ) -> Result<pb::AuthStatusResponse, Status> {
-    match act(&client, Action::Status).await? {
+    match propose_action(&client, Action::Status).await? {
         (header, Outcome::Status { enabled, revision: auth_revision }) => {
             Ok(pb::AuthStatusResponse { header, enabled, auth_revision })
         }
@@ -131,7 +134,7 @@ pub(super) async fn authenticate(
     loop {
         let requester = Requester { user: name.clone(), connection: client.connection().clone() };
         let checked_revision = client
-            .during(Stage::Authorize, check_password(&client, &password, requester))
+            .time_stage(Stage::Authorize, check_password(&client, &password, requester))
             .await
             .map_err(|refusal| refuse_login(&client, &name, refusal))?;
 
@@ -147,9 +150,9 @@ pub(super) async fn authenticate(
         }
 
         // Signing a token takes time, too.
-        client.usage().awaits(Stage::Authorize);
+        client.usage().record_waiting_for(Stage::Authorize);
         let token = client.member().token(token, &name, revision)?;
-        return Ok(pb::AuthenticateResponse { header: Some(convert::full(header)), token });
+        return Ok(pb::AuthenticateResponse { header: Some(convert::response_header(header)), token });
     }
 }
 
@@ -159,16 +162,16 @@ pub(super) async fn user_add(
 ) -> Result<pb::AuthUserAddResponse, Status> {
     // Check permissions first, because hashing is expensive.
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
+    client.authorize(&[Need::Root]).await?;
     let requester = client.connection().clone().into();
 
     let no_password = request.options.as_ref().map(|options| options.no_password);
     let password = match no_password {
         Some(true) => Password::default(),
-        Some(false) | None => hashed(&client, &request.password, requester).await?,
+        Some(false) | None => hash_password(&client, &request.password, requester).await?,
     };
     let action = Action::UserAdd { user: request.name, password, no_password };
-    let header = change(&client, action).await?;
+    let header = propose_change(&client, action).await?;
     Ok(pb::AuthUserAddResponse { header })
 }
 
@@ -176,7 +179,7 @@ pub(super) async fn user_get(
     client: Client,
     request: pb::AuthUserGetRequest,
 ) -> Result<pb::AuthUserGetResponse, Status> {
-    match act(&client, Action::UserGet { user: request.name }).await? {
+    match propose_action(&client, Action::UserGet { user: request.name }).await? {
         (header, Outcome::User(roles)) => Ok(pb::AuthUserGetResponse { header, roles }),
         _ => Err(error::internal(error::OTHER_REPLY)),
     }
@@ -186,7 +189,7 @@ pub(super) async fn user_list(
     client: Client,
     _: pb::AuthUserListRequest,
 ) -> Result<pb::AuthUserListResponse, Status> {
-    match act(&client, Action::UserList).await? {
+    match propose_action(&client, Action::UserList).await? {
         (header, Outcome::Users(users)) => Ok(pb::AuthUserListResponse { header, users }),
         _ => Err(error::internal(error::OTHER_REPLY)),
     }
@@ -197,7 +200,7 @@ pub(super) async fn user_delete(
     request: pb::AuthUserDeleteRequest,
 ) -> Result<pb::AuthUserDeleteResponse, Status> {
     let user = request.name;
-    let header = change(&client, Action::UserDelete { user }).await?;
+    let header = propose_change(&client, Action::UserDelete { user }).await?;
     Ok(pb::AuthUserDeleteResponse { header })
 }
 
@@ -206,16 +209,16 @@ pub(super) async fn user_change_password(
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
+    client.authorize(&[Need::Root]).await?;
     let requester = client.connection().clone().into();
 
     // Without a plain-text password, the client supplies a hash. If that is empty too, no password will match.
     let password = match &*request.password {
         "" => Password { plain: String::new(), hashed: request.hashed_password },
-        password => hashed(&client, password, requester).await?,
+        password => hash_password(&client, password, requester).await?,
     };
     let action = Action::UserChangePassword { user: request.name, password };
-    let header = change(&client, action).await?;
+    let header = propose_change(&client, action).await?;
     Ok(pb::AuthUserChangePasswordResponse { header })
 }
 
@@ -224,7 +227,7 @@ pub(super) async fn user_grant_role(
     request: pb::AuthUserGrantRoleRequest,
 ) -> Result<pb::AuthUserGrantRoleResponse, Status> {
     let pb::AuthUserGrantRoleRequest { user, role } = request;
-    let header = change(&client, Action::UserGrantRole { user, role }).await?;
+    let header = propose_change(&client, Action::UserGrantRole { user, role }).await?;
     Ok(pb::AuthUserGrantRoleResponse { header })
 }
 
@@ -233,7 +236,7 @@ pub(super) async fn user_revoke_role(
     request: pb::AuthUserRevokeRoleRequest,
 ) -> Result<pb::AuthUserRevokeRoleResponse, Status> {
     let pb::AuthUserRevokeRoleRequest { name: user, role } = request;
-    let header = change(&client, Action::UserRevokeRole { user, role }).await?;
+    let header = propose_change(&client, Action::UserRevokeRole { user, role }).await?;
     Ok(pb::AuthUserRevokeRoleResponse { header })
 }
 
@@ -242,7 +245,7 @@ pub(super) async fn role_add(
     request: pb::AuthRoleAddRequest,
 ) -> Result<pb::AuthRoleAddResponse, Status> {
     let role = request.name;
-    let header = change(&client, Action::RoleAdd { role }).await?;
+    let header = propose_change(&client, Action::RoleAdd { role }).await?;
     Ok(pb::AuthRoleAddResponse { header })
 }
 
@@ -250,7 +253,7 @@ pub(super) async fn role_get(
     client: Client,
     request: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse, Status> {
-    match act(&client, Action::RoleGet { role: request.role }).await? {
+    match propose_action(&client, Action::RoleGet { role: request.role }).await? {
         (header, Outcome::Role(permissions)) => {
             let perm = permissions.into_iter().map(messages::permission_to_wire).collect();
             Ok(pb::AuthRoleGetResponse { header, perm })
@@ -263,7 +266,7 @@ pub(super) async fn role_list(
     client: Client,
     _: pb::AuthRoleListRequest,
 ) -> Result<pb::AuthRoleListResponse, Status> {
-    match act(&client, Action::RoleList).await? {
+    match propose_action(&client, Action::RoleList).await? {
         (header, Outcome::Roles(roles)) => Ok(pb::AuthRoleListResponse { header, roles }),
         _ => Err(error::internal(error::OTHER_REPLY)),
     }
@@ -274,7 +277,7 @@ pub(super) async fn role_delete(
     request: pb::AuthRoleDeleteRequest,
 ) -> Result<pb::AuthRoleDeleteResponse, Status> {
     let role = request.role;
-    let header = change(&client, Action::RoleDelete { role }).await?;
+    let header = propose_change(&client, Action::RoleDelete { role }).await?;
     Ok(pb::AuthRoleDeleteResponse { header })
 }
 
@@ -284,7 +287,7 @@ pub(super) async fn role_grant_permission(
 ) -> Result<pb::AuthRoleGrantPermissionResponse, Status> {
     let pb::AuthRoleGrantPermissionRequest { name: role, perm } = request;
     let permission = perm.map(messages::permission);
-    let header = change(&client, Action::RoleGrant { role, permission }).await?;
+    let header = propose_change(&client, Action::RoleGrant { role, permission }).await?;
     Ok(pb::AuthRoleGrantPermissionResponse { header })
 }
 
@@ -293,6 +296,6 @@ pub(super) async fn role_revoke_permission(
     request: pb::AuthRoleRevokePermissionRequest,
 ) -> Result<pb::AuthRoleRevokePermissionResponse, Status> {
     let pb::AuthRoleRevokePermissionRequest { role, key, range_end } = request;
-    let header = change(&client, Action::RoleRevoke { role, key, range_end }).await?;
+    let header = propose_change(&client, Action::RoleRevoke { role, key, range_end }).await?;
     Ok(pb::AuthRoleRevokePermissionResponse { header })
 }

@@ -104,12 +104,12 @@ pub(super) fn unary<Q: RequestMessage + 'static, A: Message + 'static, F>(
 where
     F: Future<Output = Result<A, Status>> + Send + 'static,
 {
-    large(call, move |client, request| handler(client, request).map_ok(encoded))
+    large_unary(call, move |client, request| handler(client, request).map_ok(encoded))
 }
 
 /// Serves a unary call whose response may be large. Values that do not fit in memory are read from the backend as the
 /// client consumes the response.
-pub(super) fn large<Q: RequestMessage + 'static, A: Split, F>(
+pub(super) fn large_unary<Q: RequestMessage + 'static, A: Split, F>(
     call: Call,
     handler: impl FnOnce(Client, Q) -> F + Send + 'static,
 ) -> Responding
@@ -126,7 +126,7 @@ where
 
 /// Serves a unary read whose response must be built in full. If the memory budget can't hold the response, this drops
 /// it, waits for memory, and runs the handler again.
-pub(super) fn whole<Q: RequestMessage + Clone + Sync + 'static, A: Split, F>(
+pub(super) fn buffered_unary<Q: RequestMessage + Clone + Sync + 'static, A: Split, F>(
     call: Call,
     handler: fn(Client, Q) -> F,
 ) -> Responding
@@ -144,7 +144,7 @@ where
         if !reservation.try_reserve(bytes) {
             drop(response);
             let who = client.who().await?;
-            client.during(Stage::Read, reservation.reserve(&who.user, bytes)).await;
+            client.time_stage(Stage::Read, reservation.reserve(&who.user, bytes)).await;
             response = handler(client.clone(), request).await?;
         }
         Ok(encoder.unary(reservation.attach(response)))
@@ -153,7 +153,7 @@ where
 
 /// Serves a unary call that may block on other clients, such as `Lock`. While it blocks, a compressed request holds
 /// only its decoded size, in a pool that no other request waits for.
-pub(super) fn waiting<Q: Message + Default + 'static, A: Message + 'static, F>(
+pub(super) fn blocking_unary<Q: Message + Default + 'static, A: Message + 'static, F>(
     call: Call,
     handler: fn(Client, Q) -> F,
 ) -> Responding
@@ -179,7 +179,7 @@ where
 }
 
 /// Serves a server-streaming call: one request, and a stream of responses.
-pub(super) fn responses<Q: RequestMessage + 'static, A: Split, F>(
+pub(super) fn server_stream<Q: RequestMessage + 'static, A: Split, F>(
     call: Call,
     handler: fn(Client, Q) -> F,
 ) -> Responding
@@ -196,7 +196,7 @@ where
 }
 
 /// Serves a bidirectional streaming call whose responses are small enough to need no memory reservation.
-pub(crate) fn streams<Q: Message + Default + 'static, A: Split, F>(
+pub(crate) fn bidi_stream<Q: Message + Default + 'static, A: Split, F>(
     call: Call,
     handler: impl FnOnce(Client, Messages<Q>) -> F,
 ) -> Responding
@@ -213,7 +213,7 @@ where
 
 /// Serves a bidirectional `Watch` call. The encoder reports how fast the client reads the responses, so that the watch
 /// hub can adapt to it.
-pub(crate) fn watches<F>(
+pub(crate) fn watch_stream<F>(
     call: Call,
     handler: impl FnOnce(Client, Arc<WatchClient>, Messages<pb::WatchRequest>) -> F,
 ) -> Responding

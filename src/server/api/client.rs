@@ -2,7 +2,7 @@
 //! [`Client`].
 //!
 //! ```text
-//!   context ─ token ─► Client ── who ──► need, propose, read ──► member
+//!   context ─ token ─► Client ── who ──► authorize, propose, read ──► member
 //! ```
 //!
 //! A proposal carries the user and the auth revision, and is checked when it is applied. A read is checked before it
@@ -92,12 +92,12 @@ impl Client {
     /// Returns a response header with the member's current revision. For a relayed request, it names the member that
     /// the client contacted.
     pub fn header(&self) -> Header {
-        self.of_endpoint(self.member().header())
+        self.with_endpoint_identity(self.member().header())
     }
 
     /// Rewrites `header` for a relayed request, so that it has the id and term of the member that the client contacted.
     /// Other requests get `header` unchanged.
-    fn of_endpoint(&self, header: Header) -> Header {
+    fn with_endpoint_identity(&self, header: Header) -> Header {
         let endpoint = self.context().relayed.as_ref().and_then(|relayed| relayed.endpoint);
         match endpoint {
             Some((member, term)) => Header { member, term, ..header },
@@ -116,17 +116,17 @@ impl Client {
         Reservation::new(None, self.connection().clone())
     }
 
-    fn passed(&self, stage: Stage, next: Option<Stage>) {
+    fn record_stage_end(&self, stage: Stage, next: Option<Stage>) {
         let micros = self.member().micros();
-        self.usage().passed(stage, micros, next);
+        self.usage().record_stage_end(stage, micros, next);
     }
 
     /// Awaits `work`, and attributes the time to the request's `stage`, even if the work fails or the client cancels.
-    pub async fn during<T>(&self, stage: Stage, work: impl Future<Output = T>) -> T {
+    pub async fn time_stage<T>(&self, stage: Stage, work: impl Future<Output = T>) -> T {
         let micros = self.member().micros();
         self.usage().begin(stage, micros);
         let result = work.await;
-        self.passed(stage, None);
+        self.record_stage_end(stage, None);
         result
     }
 
@@ -140,8 +140,8 @@ impl Client {
             match &self.context().redirect {
                 Some(redirect) if !self.context().has_proposed() => {
                     let member = self.member();
-                    let sleep_for_hold = || member.sleep(redirect.hold(member.request_timeout()));
-                    redirect.until_due(member.leader().clone(), sleep_for_hold).await;
+                    let sleep_for_hold = || member.sleep(redirect.hold_duration(member.request_timeout()));
+                    redirect.wait_until_due(member.leader().clone(), sleep_for_hold).await;
                 }
                 _ => std::future::pending().await,
             }
@@ -175,7 +175,7 @@ impl Client {
     pub fn admit(&self, learner: OnLearner) -> Result<(), Refusal> {
         // Validating a token may have to wait until this member has applied the login.
         let next_stage = if self.token().is_some() { Some(Stage::Authorize) } else { None };
-        self.passed(Stage::Receive, next_stage);
+        self.record_stage_end(Stage::Receive, next_stage);
 
         let member = self.member();
         let context = self.context();
@@ -237,7 +237,7 @@ impl Client {
 
     /// Checks that the caller has all permissions in `needs`, and returns the caller's identity. Always succeeds while
     /// auth is disabled.
-    pub async fn need(&self, needs: &[Need]) -> Result<Who, Refusal> {
+    pub async fn authorize(&self, needs: &[Need]) -> Result<Who, Refusal> {
         if self.member().auth_revision().is_none() {
             return Ok(Who::default());
         }
@@ -249,7 +249,7 @@ impl Client {
     /// Checks that the caller may watch `range`, and records the user in `watcher` for later permission checks. Returns
     /// whether the caller was authenticated, which is `false` while auth is disabled.
     pub async fn authorize_watch(&self, watcher: &WatchClient, range: &KeyRange) -> Result<bool, Refusal> {
-        let who = self.need(&[Need::of_watch(range)]).await?;
+        let who = self.authorize(&[Need::of_watch(range)]).await?;
         if who == Who::default() {
             if let RequestContext { token: None, name: Some(CommonName(name)), .. } = self.context() {
                 watcher.user.get_or_init(|| name.to_string());
@@ -272,9 +272,9 @@ impl Client {
     /// Waits until this member has applied every entry that the cluster had committed when the call began, as a
     /// linearizable read requires.
     pub async fn read_barrier(&self) -> Result<(), Refusal> {
-        self.usage().awaits(Stage::Confirm);
+        self.usage().record_waiting_for(Stage::Confirm);
         self.unless_cut_off(self.member().read_barrier()).await?;
-        self.passed(Stage::Confirm, None);
+        self.record_stage_end(Stage::Confirm, None);
         Ok(())
     }
 
@@ -310,15 +310,15 @@ impl Client {
         command: Command,
         reservation: &mut Reservation,
     ) -> Result<(Reply, Header), WriteError> {
-        self.passed(Stage::Authorize, Some(Stage::Propose));
+        self.record_stage_end(Stage::Authorize, Some(Stage::Propose));
         self.await_leader_or_redirect().await?;
         let (reply, header) = self.member().write(self.context(), who, command, reservation).await?;
-        Ok((reply, self.of_endpoint(header)))
+        Ok((reply, self.with_endpoint_identity(header)))
     }
 
     /// Returns the detailed quota error if one of this request's writes exceeded a prefix quota, and otherwise `status`
     /// unchanged.
-    pub fn explain(&self, status: Status) -> Status {
+    pub fn with_quota_detail(&self, status: Status) -> Status {
         self.0.over_quota.get().map_or(status, Status::resource_exhausted)
     }
 
@@ -332,15 +332,15 @@ impl Client {
         let (checked_revision, user) = match self.member().auth_revision() {
             None => (None, String::new()),
             Some(revision) => {
-                let who = Box::pin(self.need(&needs())).await?;
+                let who = Box::pin(self.authorize(&needs())).await?;
                 // If the check accepted a token from an older auth revision, only later changes matter.
                 (Some(who.revision.max(revision)), who.user)
             }
         };
 
-        self.passed(Stage::Authorize, Some(Stage::Read));
+        self.record_stage_end(Stage::Authorize, Some(Stage::Read));
         let result = read(user).await?;
-        self.passed(Stage::Read, None);
+        self.record_stage_end(Stage::Read, None);
 
         let current_revision = self.member().auth_revision();
         if current_revision.is_some() && current_revision != checked_revision {

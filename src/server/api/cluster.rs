@@ -17,7 +17,7 @@ use crate::{
 };
 
 fn cluster_header(client: &Client) -> Option<ResponseHeader> {
-    convert::without_revision(client.header())
+    convert::header_without_revision(client.header())
 }
 
 pub(super) async fn member_add(
@@ -26,9 +26,9 @@ pub(super) async fn member_add(
 ) -> Result<pb::MemberAddResponse, Status> {
     client.admit(OnLearner::Refuse)?;
     let urls = urls::normalize(&request.peer_ur_ls).map_err(|_| Refusal::BadMemberUrls)?;
-    client.need(&[Need::Root]).await?;
+    client.authorize(&[Need::Root]).await?;
     let (added, members) =
-        client.during(Stage::Commit, client.member().member_add(urls, request.is_learner)).await?;
+        client.time_stage(Stage::Commit, client.member().member_add(urls, request.is_learner)).await?;
     let Some(added) = added else { return Err(error::internal("MemberAdd response has no member")) };
     Ok(pb::MemberAddResponse {
         header: cluster_header(&client),
@@ -42,9 +42,9 @@ pub(super) async fn member_remove(
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
+    client.authorize(&[Need::Root]).await?;
     let (_, members) =
-        client.during(Stage::Commit, client.member().member_remove(NodeId(request.id))).await?;
+        client.time_stage(Stage::Commit, client.member().member_remove(NodeId(request.id))).await?;
     let members = convert::members(members);
     Ok(pb::MemberRemoveResponse { header: cluster_header(&client), members })
 }
@@ -54,10 +54,10 @@ pub(super) async fn member_update(
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
+    client.authorize(&[Need::Root]).await?;
     let pb::MemberUpdateRequest { id, peer_ur_ls } = request;
     let (_, members) =
-        client.during(Stage::Commit, client.member().member_update(NodeId(id), peer_ur_ls)).await?;
+        client.time_stage(Stage::Commit, client.member().member_update(NodeId(id), peer_ur_ls)).await?;
     let members = convert::members(members);
     Ok(pb::MemberUpdateResponse { header: cluster_header(&client), members })
 }
@@ -70,7 +70,7 @@ pub(super) async fn member_list(
     if request.linearizable {
         client.read_barrier().await?;
     }
-    client.need(&[Need::User]).await?;
+    client.authorize(&[Need::User]).await?;
     let members = convert::members(client.member().members());
     Ok(pb::MemberListResponse { header: cluster_header(&client), members })
 }
@@ -80,10 +80,10 @@ pub(super) async fn member_promote(
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
+    client.authorize(&[Need::Root]).await?;
     let id = NodeId(request.id);
     let (_, members) =
-        client.during(Stage::Commit, client.member().member_promote(id, client.token())).await?;
+        client.time_stage(Stage::Commit, client.member().member_promote(id, client.token())).await?;
     let members = convert::members(members);
     Ok(pb::MemberPromoteResponse { header: cluster_header(&client), members })
 }

@@ -92,7 +92,7 @@ struct Held {
     first_bytes: Bytes,
     progress: Progress,
     /// A handle that is alive while the client still waits for this request. Writes are proposed only while it is
-    /// alive. Set by [`RequestContext::work_for`].
+    /// alive. Set by [`RequestContext::tie_to_caller`].
     caller: Option<Weak<()>>,
 }
 
@@ -219,8 +219,8 @@ impl RequestContext {
     /// for logging.
     pub fn note_received(&self, data: &Bytes, has_single_message: bool) {
         let mut usage = self.usage();
-        let is_first = usage.received == 0;
-        usage.received += data.len() as u64;
+        let is_first = usage.received_bytes == 0;
+        usage.received_bytes += data.len() as u64;
         drop(usage);
 
         if has_single_message && is_first {
@@ -256,7 +256,7 @@ impl RequestContext {
     }
 
     /// Records the request id and log entry of this request's latest proposal. Returns the caller's liveness handle, if
-    /// one was set with [`Self::work_for`].
+    /// one was set with [`Self::tie_to_caller`].
     pub fn note_proposed(&self, id: u64, entry: Bytes) -> Option<Weak<()>> {
         let mut held = lock(&self.held);
         held.progress.proposal = Some((id, entry));
@@ -265,7 +265,7 @@ impl RequestContext {
 
     /// Ties a request that runs in a separate task to its caller: further writes are proposed only while `caller` is
     /// alive. `None` removes the condition.
-    pub(super) fn work_for(&self, caller: Option<Weak<()>>) {
+    pub(super) fn tie_to_caller(&self, caller: Option<Weak<()>>) {
         lock(&self.held).caller = caller;
     }
 

@@ -14,13 +14,8 @@ use crate::{
     },
 };
 
-/// Returns `header` as the optional `header` field of a response, with the revision that it already has.
-pub(crate) fn now(header: Header) -> Option<ResponseHeader> {
-    Some(full(header))
-}
-
 /// Converts `header` to a protobuf `ResponseHeader`, with all fields set.
-pub(super) fn full(header: Header) -> ResponseHeader {
+pub(crate) fn response_header(header: Header) -> ResponseHeader {
     ResponseHeader {
         cluster_id: header.cluster.0,
         member_id: header.member.0,
@@ -31,17 +26,17 @@ pub(super) fn full(header: Header) -> ResponseHeader {
 
 /// Returns a response header that reports `revision`, the revision at which the request ran, instead of the one in
 /// `header`.
-pub(crate) fn at(header: Header, revision: Revision) -> Option<ResponseHeader> {
-    Some(full(Header { revision, ..header }))
+pub(crate) fn header_at_revision(header: Header, revision: Revision) -> Option<ResponseHeader> {
+    Some(response_header(Header { revision, ..header }))
 }
 
 /// Returns a response header with revision 0, as the `Cluster` service sends it.
-pub(super) fn without_revision(header: Header) -> Option<ResponseHeader> {
-    at(header, Revision(0))
+pub(super) fn header_without_revision(header: Header) -> Option<ResponseHeader> {
+    header_at_revision(header, Revision(0))
 }
 
 /// Returns the header for one operation's response inside a transaction. Only the revision is set.
-fn inner(revision: Revision) -> Option<ResponseHeader> {
+fn op_header(revision: Revision) -> Option<ResponseHeader> {
     Some(ResponseHeader { revision: revision.0, ..Default::default() })
 }
 
@@ -50,21 +45,21 @@ fn raw(kv: KvBytes) -> RawKeyValue {
 }
 
 // Collecting into the same layout reuses the vector's memory.
-fn raws(kvs: Vec<KvBytes>) -> Vec<RawKeyValue> {
+fn raw_kvs(kvs: Vec<KvBytes>) -> Vec<RawKeyValue> {
     kvs.into_iter().map(raw).collect()
 }
 
 pub(super) fn range(header: Option<ResponseHeader>, result: RangeResponse) -> pb::RangeResponse {
-    pb::RangeResponse { header, kvs: raws(result.kvs), more: result.more, count: result.count }
+    pb::RangeResponse { header, kvs: raw_kvs(result.kvs), more: result.more, count: result.count }
 }
 
 /// Converts one chunk of a streamed range to a `RangeResponse`. Only the last chunk carries the header, `more` and
 /// `count`.
 pub(super) fn range_chunk(header: Header, chunk: RangeChunk) -> pb::RangeResponse {
-    let kvs = raws(chunk.kvs);
+    let kvs = raw_kvs(chunk.kvs);
     match chunk.tail {
         Some(RangeTail { revision, more, count }) => {
-            pb::RangeResponse { header: at(header, revision), kvs, more, count }
+            pb::RangeResponse { header: header_at_revision(header, revision), kvs, more, count }
         }
         None => pb::RangeResponse { kvs, ..Default::default() },
     }
@@ -75,7 +70,7 @@ pub(super) fn put(header: Option<ResponseHeader>, result: PutResponse) -> pb::Pu
 }
 
 pub(super) fn delete(header: Option<ResponseHeader>, result: DeleteResponse) -> pb::DeleteRangeResponse {
-    pb::DeleteRangeResponse { header, deleted: result.deleted, prev_kvs: raws(result.prev_kvs) }
+    pb::DeleteRangeResponse { header, deleted: result.deleted, prev_kvs: raw_kvs(result.prev_kvs) }
 }
 
 /// Converts a transaction's result to a `TxnResponse`. A nested transaction gets a header that is present but empty.
@@ -85,12 +80,14 @@ pub(super) fn txn(header: Option<ResponseHeader>, result: TxnResponse) -> pb::Tx
         .into_iter()
         .map(|response| {
             let response = match response {
-                OpResponse::Range(result) => Response::ResponseRange(range(inner(result.revision), result)),
-                OpResponse::Put(result) => Response::ResponsePut(put(inner(result.revision), result)),
-                OpResponse::Delete(result) => {
-                    Response::ResponseDeleteRange(delete(inner(result.revision), result))
+                OpResponse::Range(result) => {
+                    Response::ResponseRange(range(op_header(result.revision), result))
                 }
-                OpResponse::Txn(result) => Response::ResponseTxn(txn(inner(Revision(0)), result)),
+                OpResponse::Put(result) => Response::ResponsePut(put(op_header(result.revision), result)),
+                OpResponse::Delete(result) => {
+                    Response::ResponseDeleteRange(delete(op_header(result.revision), result))
+                }
+                OpResponse::Txn(result) => Response::ResponseTxn(txn(op_header(Revision(0)), result)),
             };
             ResponseOp { response: Some(response) }
         })

@@ -15,7 +15,7 @@ use super::{
     encode::CHUNK_BYTES,
     error,
     queue_keys::{self, Position},
-    stream_end::closing,
+    stream_end::wait_for_close_reason,
     wait_queue::{self, Claim},
 };
 use crate::{
@@ -37,13 +37,14 @@ pub(super) async fn campaign(
         value,
         overwrite: true,
         _delays_stop: client.services().claims.subscribe(),
-        lost: Refusal::NotElected,
+        key_deleted_error: Refusal::NotElected,
     };
     let acquired = wait_queue::acquire(&client, claim).await?;
 
     let Position { key, created, lease } = acquired.position;
     let leader = Some(pb::LeaderKey { name, key, rev: created.0, lease: lease.0 });
-    Ok(pb::CampaignResponse { header: Some(convert::full(acquired.joined)), leader })
+    // As in etcd, the header is that of the transaction that joined the queue, however long the wait was.
+    Ok(pb::CampaignResponse { header: Some(convert::response_header(acquired.joined)), leader })
 }
 
 pub(super) async fn proclaim(
@@ -53,19 +54,23 @@ pub(super) async fn proclaim(
     client.admit(OnLearner::Refuse)?;
     let pb::ProclaimRequest { leader, value } = request;
     let proclaimed = async {
-        let mut position = position_of(leader)?;
+        let mut position = parse_position(leader)?;
+        // etcd opens a session for each `Proclaim`, which grants a new lease if the request names none. The put then
+        // attaches the key to that lease.
         if position.lease == LeaseId(0) {
-            position.lease = wait_queue::new_session(&client).await?;
+            position.lease = wait_queue::grant_session_lease(&client).await?;
         }
         queue_keys::put_at(&client, &position, value).await?.ok_or(Refusal::NotElected)
     };
-    let header = proclaimed.await.map_err(|refusal| client.explain(error::without_code(refusal)))?;
-    Ok(pb::ProclaimResponse { header: Some(convert::full(header)) })
+    let header =
+        proclaimed.await.map_err(|refusal| client.with_quota_detail(error::without_code(refusal)))?;
+    Ok(pb::ProclaimResponse { header: Some(convert::response_header(header)) })
 }
 
 pub(super) async fn leader(client: Client, request: pb::LeaderRequest) -> Result<pb::LeaderResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    let (leader, header) = queue_keys::first_of(&client, &request.name).await.map_err(error::without_code)?;
+    let (leader, header) =
+        queue_keys::read_owner(&client, &request.name).await.map_err(error::without_code)?;
     let Some(leader) = leader else { return Err(error::without_code(Refusal::NobodyElected)) };
     Ok(leader_response(header, RawKeyValue::encode(&leader)))
 }
@@ -75,7 +80,9 @@ pub(super) async fn observe(
     request: pb::LeaderRequest,
 ) -> Result<BoxStream<'static, Result<Reserved<pb::LeaderResponse>, Status>>, Status> {
     client.admit(OnLearner::Refuse)?;
-    let leaders = leaders(client.clone(), request.name, closing(&client, None));
+    let is_relayed = None;
+    let closing = wait_for_close_reason(&client, is_relayed);
+    let leaders = leader_stream(client.clone(), request.name, closing);
     Ok(leaders.map(move |leader| Ok(reserve_value(&client, leader?))).boxed())
 }
 
@@ -86,7 +93,8 @@ fn reserve_value(client: &Client, mut leader: pb::LeaderResponse) -> Reserved<pb
     if let Some(RawKeyValue(encoded)) = &mut leader.kv
         && encoded.len() > CHUNK_BYTES
     {
-        reservation.held_elsewhere = encoded.len();
+        // The shared buffer owns the permit, but stall detection must still count its bytes against this client.
+        reservation.externally_held_bytes = encoded.len();
         *encoded = client.services().budget.hold(client.connection(), encoded.clone());
     }
     (leader, Some(Box::new(reservation)))
@@ -94,30 +102,30 @@ fn reserve_value(client: &Client, mut leader: pb::LeaderResponse) -> Reserved<pb
 
 pub(super) async fn resign(client: Client, request: pb::ResignRequest) -> Result<pb::ResignResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    let position = position_of(request.leader).map_err(error::without_code)?;
+    let position = parse_position(request.leader).map_err(error::without_code)?;
     let header = queue_keys::leave(&client, &position).await.map_err(error::without_code)?;
-    Ok(pb::ResignResponse { header: Some(convert::full(header)) })
+    Ok(pb::ResignResponse { header: Some(convert::response_header(header)) })
 }
 
-fn position_of(leader: Option<pb::LeaderKey>) -> Result<Position, Refusal> {
+fn parse_position(leader: Option<pb::LeaderKey>) -> Result<Position, Refusal> {
     let pb::LeaderKey { name: _, key, rev, lease } = leader.ok_or(Refusal::LeaderKeyMissing)?;
     Ok(Position { key, created: Revision(rev), lease: LeaseId(lease) })
 }
 
 fn leader_response(header: Header, kv: RawKeyValue) -> pb::LeaderResponse {
-    pb::LeaderResponse { header: Some(convert::full(header)), kv: Some(kv) }
+    pb::LeaderResponse { header: Some(convert::response_header(header)), kv: Some(kv) }
 }
 
 /// Returns the response stream for `Observe`: the election's current leader, each new value that it proclaims, and then
 /// the next leader. The stream runs until the client disconnects, or until `closing` resolves to an error.
-fn leaders(
+fn leader_stream(
     client: Client,
     name: bytes::Bytes,
     closing: impl Future<Output = Refusal> + Send + 'static,
 ) -> impl futures_util::Stream<Item = Result<pb::LeaderResponse, Status>> + Send {
     let leaders = try_stream! {
         loop {
-            let (header, leader) = elected(&client, &name).await.map_err(error::without_code)?;
+            let (header, leader) = wait_for_leader(&client, &name).await.map_err(error::without_code)?;
             let create = Create::of(KeyRange::single(leader.key.to_vec().into()), header.revision.next());
             // The stream keeps no copy of the value.
             let response = leader_response(header, RawKeyValue::encode(&leader));
@@ -125,15 +133,15 @@ fn leaders(
             yield response;
 
             let mut watch = queue_keys::open_watch(&client, create).await.map_err(error::without_code)?;
-            'led: loop {
+            'while_leader: loop {
                 let frame = next_frame(&mut watch).await.map_err(error::without_code)?;
                 // The watch's start revision was compacted, so values may be missing. The next round reads the newest.
                 if frame.canceled {
-                    break;
+                    break 'while_leader;
                 }
                 for event in frame.events {
                     if event.deleted {
-                        break 'led;
+                        break 'while_leader;
                     }
                     let header = Header { revision: frame.revision, ..client.header() };
                     yield leader_response(header, RawKeyValue(event.kv.0));
@@ -162,9 +170,9 @@ fn leaders(
 
 /// Returns the key-value of the leader of the election `name`, waiting for a leader if there is none. The returned
 /// header has a revision at which that key was the leader.
-async fn elected(client: &Client, name: &[u8]) -> Result<(Header, KeyValue), Refusal> {
+async fn wait_for_leader(client: &Client, name: &[u8]) -> Result<(Header, KeyValue), Refusal> {
     loop {
-        let (first, header) = queue_keys::first_of(client, name).await?;
+        let (first, header) = queue_keys::read_owner(client, name).await?;
         if let Some(leader) = first {
             return Ok((header, leader));
         }

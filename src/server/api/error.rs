@@ -71,13 +71,13 @@ const TONIC_DECOMPRESSING: &str = "Error decompressing: ";
 /// Rewords tonic's own errors to the codes and texts that etcd's clients expect. Any other status is returned
 /// unchanged.
 pub(super) fn from_transport(status: Status, message_bytes_max: usize) -> Status {
-    match reworded(status.code(), status.message(), message_bytes_max) {
+    match etcd_wording(status.code(), status.message(), message_bytes_max) {
         Some((code, text)) => Status::new(code, text),
         None => status,
     }
 }
 
-/// Returns whether `status` says that a request was larger than the member allows, before or after [`reworded`].
+/// Returns whether `status` says that a request was larger than the member allows, before or after [`etcd_wording`].
 pub(super) fn is_too_large(status: &Status) -> bool {
     let text = status.message();
     if text.starts_with(TONIC_TOO_LARGE) || text.starts_with(GRPC_TOO_LARGE) {
@@ -90,7 +90,7 @@ pub(super) fn is_too_large(status: &Status) -> bool {
 const GRPC_TOO_LARGE: &str = "grpc: received message larger than max";
 
 /// Returns etcd's code and text for one of tonic's own errors, or `None` if the error needs no rewording.
-pub(super) fn reworded(code: Code, text: &str, message_bytes_max: usize) -> Option<(Code, String)> {
+pub(super) fn etcd_wording(code: Code, text: &str, message_bytes_max: usize) -> Option<(Code, String)> {
     if let Some(rest) = text.strip_prefix(TONIC_TOO_LARGE) {
         let found = rest.split(' ').next().unwrap_or_default();
         let text = format!("{GRPC_TOO_LARGE} ({found} vs. {message_bytes_max})");

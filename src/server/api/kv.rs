@@ -34,13 +34,13 @@ fn admit_range(
 ) -> Result<mvcc::RangeRequest, Refusal> {
     client.admit(if request.serializable { OnLearner::Serve } else { OnLearner::Refuse })?;
     let request = requests::range(request);
-    client.usage().keys(&request.range, false);
+    client.usage().attribute_to_range(&request.range, false);
     check(&request)?;
     Ok(request)
 }
 
 /// Waits for the linearizable read barrier, unless the read is `serializable`.
-async fn confirm(client: &Client, serializable: bool) -> Result<(), Refusal> {
+async fn read_barrier_unless_serializable(client: &Client, serializable: bool) -> Result<(), Refusal> {
     if serializable { Ok(()) } else { client.read_barrier().await }
 }
 
@@ -61,7 +61,7 @@ pub(super) async fn range(
     let serializable = request.serializable;
     let request = admit_range(&client, request, mvcc::check_range)?;
     let timer = RequestTimer::request(member, "Range");
-    confirm(&client, serializable).await?;
+    read_barrier_unless_serializable(&client, serializable).await?;
 
     let mut reservation = client.reservation();
     let result = client
@@ -69,7 +69,7 @@ pub(super) async fn range(
         .await?;
     timer.succeeded();
 
-    let header = convert::at(client.header(), result.revision);
+    let header = convert::header_at_revision(client.header(), result.revision);
     Ok(respond(&client, reservation, convert::range(header, result)))
 }
 
@@ -79,7 +79,7 @@ pub(super) async fn range_stream(
 ) -> Result<Messages<Reserved<pb::RangeStreamResponse>>, Status> {
     let serializable = request.serializable;
     let request = admit_range(&client, request, mvcc::check_range_stream)?;
-    confirm(&client, serializable).await?;
+    read_barrier_unless_serializable(&client, serializable).await?;
     // All chunks are read at one revision: the one at the time of this call.
     let chunks = client
         .read(
@@ -99,7 +99,7 @@ pub(super) async fn put(
     request: pb::PutRequest,
 ) -> Result<Reserved<pb::PutResponse>, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.usage().put(&request.key);
+    client.usage().attribute_to_put(&request.key);
     quota::check(client.member(), quota::put(&request.key, &request.value)).await?;
     let request = requests::put(request);
     let mut reservation = client.reservation();
@@ -107,7 +107,7 @@ pub(super) async fn put(
 
     let (reply, header) = client.write(Command::Put(request), &mut reservation).await?;
     let Reply::Put(result) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    let response = convert::put(convert::at(header, result.revision), result);
+    let response = convert::put(convert::header_at_revision(header, result.revision), result);
     Ok(respond(&client, reservation, response))
 }
 
@@ -118,12 +118,12 @@ pub(super) async fn delete_range(
     client.admit(OnLearner::Refuse)?;
     let request = requests::delete(request);
     let mut reservation = client.reservation();
-    client.usage().keys(&request.range, true);
+    client.usage().attribute_to_range(&request.range, true);
     mvcc::check_delete(&request)?;
 
     let (reply, header) = client.write(Command::Delete(request), &mut reservation).await?;
     let Reply::Delete(result) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    let response = convert::delete(convert::at(header, result.revision), result);
+    let response = convert::delete(convert::header_at_revision(header, result.revision), result);
     Ok(respond(&client, reservation, response))
 }
 
@@ -133,9 +133,9 @@ pub(super) async fn txn(
 ) -> Result<Reserved<pb::TxnResponse>, Status> {
     client.admit(OnLearner::Refuse)?;
     let member = client.member();
-    let kind = kind(&request);
+    let kind = classify_txn(&request);
     let mut reservation = client.reservation();
-    client.usage().keys(&first_keys(&request), kind == Kind::Write);
+    client.usage().attribute_to_range(&first_keys(&request), kind == Kind::Write);
 
     // The quota does not apply to a transaction that puts nothing, as in etcd since 3.5.7.
     if let Some(cost) = quota::txn(&request) {
@@ -147,7 +147,7 @@ pub(super) async fn txn(
     let (reply, header) = if kind == Kind::Write {
         client.write(Command::Txn(request), &mut reservation).await?
     } else {
-        confirm(&client, kind == Kind::SerializableRead).await?;
+        read_barrier_unless_serializable(&client, kind == Kind::SerializableRead).await?;
         let result = client
             .read(|| Need::of_txn(&request), |user| member.read_txn(&request, user, &mut reservation))
             .await?;
@@ -155,7 +155,7 @@ pub(super) async fn txn(
     };
 
     let Reply::Txn(result) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    let response = convert::txn(convert::at(header, result.revision), result);
+    let response = convert::txn(convert::header_at_revision(header, result.revision), result);
     Ok(respond(&client, reservation, response))
 }
 
@@ -164,14 +164,14 @@ pub(super) async fn compact(
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
+    client.authorize(&[Need::Root]).await?;
     let revision = Revision(request.revision);
     let (reply, header) = client.propose(Command::Compact { revision }).await?;
     let Reply::Compact = reply else { return Err(error::internal(error::OTHER_REPLY)) };
     if request.physical {
-        client.during(Stage::Apply, client.member().compaction_finished(revision)).await?;
+        client.time_stage(Stage::Apply, client.member().compaction_finished(revision)).await?;
     }
-    Ok(pb::CompactionResponse { header: Some(convert::full(header)) })
+    Ok(pb::CompactionResponse { header: Some(convert::response_header(header)) })
 }
 
 /// Returns the key range of a transaction's first write, or else of its first read or comparison. Usage accounting
@@ -207,7 +207,7 @@ enum Kind {
 
 /// Classifies a transaction as a write, a linearizable read or a serializable read. Both branches count, because it is
 /// not yet known which will run. A nested transaction always counts as a write.
-fn kind(request: &pb::TxnRequest) -> Kind {
+fn classify_txn(request: &pb::TxnRequest) -> Kind {
     let mut kind = Kind::SerializableRead;
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
@@ -236,7 +236,7 @@ mod tests {
 
     #[test]
     fn transaction_is_read_only_if_both_branches_only_read() {
-        let of = |success, failure| kind(&pb::TxnRequest { compare: vec![], success, failure });
+        let of = |success, failure| classify_txn(&pb::TxnRequest { compare: vec![], success, failure });
         assert_eq!(of(vec![], vec![]), Kind::SerializableRead);
         assert_eq!(of(vec![read(true)], vec![read(true)]), Kind::SerializableRead);
         assert_eq!(of(vec![read(true)], vec![read(false)]), Kind::Read);

@@ -12,7 +12,7 @@ use super::{
     client::{Client, OnLearner},
     convert, error, quota,
     receive::Messages,
-    stream_end::{IsRelayed, closing},
+    stream_end::{IsRelayed, wait_for_close_reason},
     when_woken::WhenWoken,
 };
 use crate::{
@@ -29,16 +29,16 @@ pub(super) async fn lease_grant(
 ) -> Result<pb::LeaseGrantResponse, Status> {
     client.admit(OnLearner::Refuse)?;
     let pb::LeaseGrantRequest { ttl, id } = request;
-    client.need(&[Need::User]).await?;
+    client.authorize(&[Need::User]).await?;
     quota::check(client.member(), quota::LEASE_BYTES).await?;
 
     let id = if id == 0 { client.member().new_lease_id() } else { LeaseId(id) };
     let ttl = ttl.max(client.member().limits().lease_ttl_min);
     let (reply, header) = client.write(Command::LeaseGrant { id, ttl }, &mut client.reservation()).await?;
     let Reply::LeaseGrant { id, ttl } = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    client.usage().granted(id);
+    client.usage().record_lease_grant(id);
 
-    let header = Some(convert::full(header));
+    let header = Some(convert::response_header(header));
     Ok(pb::LeaseGrantResponse { header, id: id.0, ttl, error: String::new() })
 }
 
@@ -47,11 +47,11 @@ pub(super) async fn lease_revoke(
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::User]).await?;
+    client.authorize(&[Need::User]).await?;
     let id = LeaseId(request.id);
     let (reply, header) = client.write(Command::LeaseRevoke { id }, &mut client.reservation()).await?;
     let Reply::LeaseRevoke = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    Ok(pb::LeaseRevokeResponse { header: Some(convert::full(header)) })
+    Ok(pb::LeaseRevokeResponse { header: Some(convert::response_header(header)) })
 }
 
 pub(super) async fn lease_time_to_live(
@@ -60,14 +60,14 @@ pub(super) async fn lease_time_to_live(
 ) -> Result<pb::LeaseTimeToLiveResponse, Status> {
     client.admit(OnLearner::Refuse)?;
     let pb::LeaseTimeToLiveRequest { id, keys } = request;
-    client.need(&[Need::User]).await?;
+    client.authorize(&[Need::User]).await?;
 
     // Take the header before the read. A client that watches the keys from that revision on then misses
     // nothing.
-    let header = convert::now(client.header());
+    let header = Some(convert::response_header(client.header()));
     // Only the leader knows the time that is left.
     let from_leader = client.unless_cut_off(client.member().lease_info(LeaseId(id), keys));
-    let lookup = client.during(Stage::Confirm, from_leader);
+    let lookup = client.time_stage(Stage::Confirm, from_leader);
     // Reading a lease's time to live needs no permission. Reading its keys does.
     let info = client
         .read(|| if keys { vec![Need::ReadLeased(LeaseId(id))] } else { Vec::new() }, |_| lookup)
@@ -80,7 +80,7 @@ pub(super) async fn lease_time_to_live(
     if client.member().auth_revision().is_some() {
         let key_needs: Vec<_> =
             info.keys.iter().map(|key| Need::Read(KeyRange::single(key.clone()))).collect();
-        client.need(&key_needs).await?;
+        client.authorize(&key_needs).await?;
     }
     Ok(pb::LeaseTimeToLiveResponse { header, id, ttl: info.ttl, granted_ttl: info.granted, keys: info.keys })
 }
@@ -90,7 +90,7 @@ pub(super) async fn lease_leases(
     _: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    let header = convert::now(client.header());
+    let header = Some(convert::response_header(client.header()));
     let ids = client.read(|| vec![Need::User, Need::ReadAllLeased], |_| client.member().lease_list()).await?;
     let leases = ids.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
     Ok(pb::LeaseLeasesResponse { header, leases })
@@ -120,8 +120,8 @@ pub(crate) fn keep_alive_with(
     renew: Renew,
 ) -> Result<Messages<pb::LeaseKeepAliveResponse>, Status> {
     client.admit(OnLearner::Refuse)?;
-    let closing = closing(&client, is_relayed);
-    Ok(keep_alives(client, renew, requests, closing).boxed())
+    let closing = wait_for_close_reason(&client, is_relayed);
+    Ok(keep_alive_stream(client, renew, requests, closing).boxed())
 }
 
 /// What follows a batch of renewals on a keep-alive stream.
@@ -160,7 +160,7 @@ fn read_batch(
 
 /// Returns the responses of a keep-alive stream, in request order. Requests that have already arrived are renewed as
 /// one batch. The stream fails when `closing` resolves.
-fn keep_alives(
+fn keep_alive_stream(
     client: Client,
     renew: Renew,
     requests: Messages<pb::LeaseKeepAliveRequest>,
@@ -199,7 +199,7 @@ fn keep_alives(
                         yield response;
                         return;
                     };
-                    client.usage().renewed(LeaseId(id), ttl > 0);
+                    client.usage().record_lease_renewal(LeaseId(id), ttl > 0);
                     yield response;
                 }
             }
@@ -220,8 +220,8 @@ fn keep_alives(
 /// Renews the leases `ids` through this member, stopping at the first one that the client has no permission to renew.
 pub(crate) async fn renew(client: &Client, mut ids: &[LeaseId]) -> Renewed {
     // Take the header before the renewal, so that its revision is never newer than the renewal.
-    let header = convert::now(client.header());
-    let denied = refused_lease(client, &mut ids).await;
+    let header = Some(convert::response_header(client.header()));
+    let denied = truncate_at_denied_lease(client, &mut ids).await;
 
     let renewed = if ids.is_empty() { Ok(Vec::new()) } else { client.member().lease_renew(ids).await };
     let ttls = match renewed {
@@ -237,12 +237,12 @@ pub(crate) async fn renew(client: &Client, mut ids: &[LeaseId]) -> Renewed {
 
 /// Checks the client's permission to renew `ids`. If a lease is denied, truncates `ids` to the leases before it, which
 /// can still be renewed, and returns the error.
-async fn refused_lease(client: &Client, ids: &mut &[LeaseId]) -> Option<Refusal> {
-    let Err(batch_refusal) = client.need(&renewal_needs(ids)).await else { return None };
+async fn truncate_at_denied_lease(client: &Client, ids: &mut &[LeaseId]) -> Option<Refusal> {
+    let Err(batch_refusal) = client.authorize(&renewal_needs(ids)).await else { return None };
 
     // The check of the whole batch does not say which lease was denied.
     for position in 0..ids.len() {
-        if let Err(refusal) = client.need(&renewal_needs(&ids[position..=position])).await {
+        if let Err(refusal) = client.authorize(&renewal_needs(&ids[position..=position])).await {
             *ids = &ids[..position];
             return Some(refusal);
         }

@@ -25,10 +25,10 @@ pub(super) async fn lock(client: Client, request: pb::LockRequest) -> Result<pb:
         value: bytes::Bytes::new(),
         overwrite: false,
         _delays_stop: client.services().claims.subscribe(),
-        lost: Refusal::SessionExpired,
+        key_deleted_error: Refusal::SessionExpired,
     };
     let acquired = wait_queue::acquire(&client, claim).await?;
-    let header = Some(convert::full(acquired.found_first));
+    let header = Some(convert::response_header(acquired.found_first));
     Ok(pb::LockResponse { header, key: acquired.position.key })
 }
 
@@ -41,5 +41,5 @@ pub(super) async fn unlock(client: Client, request: pb::UnlockRequest) -> Result
     let delete = DeleteRequest { range: KeyRange::single(key), prev_kv: false };
     let (reply, header) = client.propose(Command::Delete(delete)).await.map_err(error::without_code)?;
     let Reply::Delete(result) = reply else { return Err(error::internal(error::OTHER_REPLY)) };
-    Ok(pb::UnlockResponse { header: convert::at(header, result.revision) })
+    Ok(pb::UnlockResponse { header: convert::header_at_revision(header, result.revision) })
 }

@@ -33,14 +33,14 @@ impl LogLimit {
         if window.admit(member.micros(), source) {
             return true;
         }
-        let is_first = window.suppressed == 1;
+        let is_first = window.suppressed_lines == 1;
         drop(window);
         if is_first {
             let this = Arc::clone(self);
             let window_over = member.sleep(WINDOW);
             member.spawn(Box::pin(async move {
                 window_over.await;
-                let suppressed = std::mem::take(&mut this.window().suppressed);
+                let suppressed = std::mem::take(&mut this.window().suppressed_lines);
                 tracing::warn!(suppressed, "too many {}; suppressed log messages", this.events);
             }));
         }
@@ -58,7 +58,7 @@ struct Window {
     /// The number of lines logged in the current window, by client IP address.
     lines: BTreeMap<Option<IpAddr>, u32>,
     /// The number of lines suppressed since that count was last logged.
-    suppressed: u64,
+    suppressed_lines: u64,
 }
 
 impl Window {
@@ -70,7 +70,7 @@ impl Window {
 
         let source_lines = self.lines.get(&source).copied().unwrap_or(0);
         if source_lines >= LINES_PER_SOURCE_MAX || self.lines.values().sum::<u32>() >= LINES_MAX {
-            self.suppressed += 1;
+            self.suppressed_lines += 1;
             return false;
         }
         self.lines.insert(source, source_lines + 1);
@@ -89,6 +89,6 @@ mod tests {
         assert_eq!((0..50).filter(|_| admit(5, 1)).count(), 3);
         assert_eq!((2..52).filter(|last| admit(1_000_004, *last)).count(), 7);
         assert!(admit(1_000_005, 1));
-        assert_eq!((window.suppressed, window.lines.len()), (90, 1));
+        assert_eq!((window.suppressed_lines, window.lines.len()), (90, 1));
     }
 }

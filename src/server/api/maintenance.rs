@@ -16,7 +16,7 @@ use super::{
     budget::Reserved,
     client::{Client, OnLearner},
     convert, error,
-    stream_end::closing,
+    stream_end::wait_for_close_reason,
     version::{TOO_OLD, Version},
 };
 use crate::{
@@ -38,7 +38,7 @@ pub(super) async fn alarm(client: Client, request: pb::AlarmRequest) -> Result<p
     client.admit(OnLearner::Refuse)?;
     let pb::AlarmRequest { action, member_id, alarm } = request;
     let only_lists = action == alarm_request::AlarmAction::Get as i32;
-    client.need(&[if only_lists { Need::User } else { Need::Root }]).await?;
+    client.authorize(&[if only_lists { Need::User } else { Need::Root }]).await?;
 
     let kind = match AlarmType::try_from(alarm) {
         Ok(AlarmType::None) => AlarmKind::None,
@@ -61,27 +61,27 @@ pub(super) async fn alarm(client: Client, request: pb::AlarmRequest) -> Result<p
         .into_iter()
         .map(|alarm| pb::AlarmMember { member_id: alarm.member.0, alarm: wire_kind(alarm.kind) as i32 })
         .collect();
-    Ok(pb::AlarmResponse { header: Some(convert::full(header)), alarms })
+    Ok(pb::AlarmResponse { header: Some(convert::response_header(header)), alarms })
 }
 
 pub(super) async fn status(client: Client, _: pb::StatusRequest) -> Result<pb::StatusResponse, Status> {
     client.admit(OnLearner::Serve)?;
-    client.need(&[Need::User]).await?;
+    client.authorize(&[Need::User]).await?;
     let status = client.member().status();
     let downgrade = client.member().downgrade_target();
     Ok(pb::StatusResponse {
-        header: convert::now(client.header()),
+        header: Some(convert::response_header(client.header())),
         version: client.member().reported_version().as_str().to_owned(),
         db_size: i64::try_from(status.db_size).unwrap_or(i64::MAX),
         leader: status.leader.unwrap_or_default().0,
         raft_index: status.committed.0,
         raft_term: status.term.0,
         raft_applied_index: status.applied.0,
-        errors: errors(&status),
+        errors: status_errors(&status),
         db_size_in_use: i64::try_from(status.db_size_in_use).unwrap_or(i64::MAX),
         is_learner: status.learner,
         storage_version: STORAGE_VERSION.to_owned(),
-        // A negative flag turns the quota off.
+        // A negative `--quota-backend-bytes` turns the quota off. The limit is then `u64::MAX`, reported as -1.
         db_size_quota: i64::try_from(client.member().limits().quota_bytes_max).unwrap_or(-1),
         downgrade_info: Some(pb::DowngradeInfo {
             enabled: downgrade.is_some(),
@@ -95,16 +95,16 @@ pub(super) async fn defragment(
     _: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
-    client.during(Stage::Apply, client.member().defragment()).await?;
+    client.authorize(&[Need::Root]).await?;
+    client.time_stage(Stage::Apply, client.member().defragment()).await?;
     Ok(pb::DefragmentResponse { header: None })
 }
 
 pub(super) async fn hash(client: Client, _: pb::HashRequest) -> Result<pb::HashResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
-    let header = convert::now(client.header());
-    let hash = client.during(Stage::Read, client.member().hash(client.connection().clone())).await?;
+    client.authorize(&[Need::Root]).await?;
+    let header = Some(convert::response_header(client.header()));
+    let hash = client.time_stage(Stage::Read, client.member().hash(client.connection().clone())).await?;
     Ok(pb::HashResponse { header, hash })
 }
 
@@ -113,12 +113,13 @@ pub(super) async fn hash_kv(
     request: pb::HashKvRequest,
 ) -> Result<pb::HashKvResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
+    client.authorize(&[Need::Root]).await?;
     let revision = Revision(request.revision);
-    let hash =
-        client.during(Stage::Read, client.member().hash_kv(revision, client.connection().clone())).await?;
+    let hash = client
+        .time_stage(Stage::Read, client.member().hash_kv(revision, client.connection().clone()))
+        .await?;
     Ok(pb::HashKvResponse {
-        header: convert::at(client.header(), hash.current),
+        header: convert::header_at_revision(client.header(), hash.current),
         hash: hash.hash,
         compact_revision: hash.compacted.0,
         hash_revision: hash.revision.0,
@@ -130,10 +131,15 @@ pub(super) async fn snapshot(
     _: pb::SnapshotRequest,
 ) -> Result<BoxStream<'static, Result<Reserved<pb::SnapshotResponse>, Status>>, Status> {
     client.admit(OnLearner::Serve)?;
-    client.need(&[Need::Root]).await?;
-    let closing = closing(&client, None);
-    let body = client.during(Stage::Read, client.member().snapshot()).await?;
-    Ok(blobs(body).take_until(closing).map(|blob| Ok((blob?, None))).boxed())
+    client.authorize(&[Need::Root]).await?;
+    let is_relayed = None;
+    let closing = wait_for_close_reason(&client, is_relayed);
+    let body = client.time_stage(Stage::Read, client.member().snapshot()).await?;
+    let responses = blob_stream(body).take_until(closing).map(|blob| {
+        let reservation = None;
+        Ok((blob?, reservation))
+    });
+    Ok(responses.boxed())
 }
 
 pub(super) async fn move_leader(
@@ -141,11 +147,11 @@ pub(super) async fn move_leader(
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
+    client.authorize(&[Need::Root]).await?;
     if client.member().status().leader != Some(client.header().member) {
         return Err(Refusal::NotLeader.into());
     }
-    client.during(Stage::Commit, client.member().move_leader(NodeId(request.target_id))).await?;
+    client.time_stage(Stage::Commit, client.member().move_leader(NodeId(request.target_id))).await?;
     Ok(pb::MoveLeaderResponse { header: None })
 }
 
@@ -154,15 +160,15 @@ pub(super) async fn downgrade(
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse, Status> {
     client.admit(OnLearner::Refuse)?;
-    client.need(&[Need::Root]).await?;
+    client.authorize(&[Need::Root]).await?;
     let pb::DowngradeRequest { action, version } = request;
     let command = match DowngradeAction::try_from(action) {
         Ok(DowngradeAction::Validate) => {
-            downgrade_to(&client, &version).await?;
+            validate_downgrade_target(&client, &version).await?;
             None
         }
         Ok(DowngradeAction::Enable) => {
-            let version = downgrade_to(&client, &version).await?.to_string();
+            let version = validate_downgrade_target(&client, &version).await?.to_string();
             Some(Command::SetDowngrade { enabled: true, version })
         }
         Ok(DowngradeAction::Cancel) => {
@@ -183,12 +189,12 @@ pub(super) async fn downgrade(
         None => client.header(),
     };
     let version = cluster_version(&client)?.major_minor();
-    Ok(pb::DowngradeResponse { header: Some(convert::full(header)), version })
+    Ok(pb::DowngradeResponse { header: Some(convert::response_header(header)), version })
 }
 
 /// Parses and validates the target version of a downgrade. It must be one minor version below the cluster's version,
 /// and no other downgrade may be in progress.
-async fn downgrade_to(client: &Client, target: &str) -> Result<Version, Status> {
+async fn validate_downgrade_target(client: &Client, target: &str) -> Result<Version, Status> {
     client.read_barrier().await?;
     let target = Version::of_target(target).ok_or(Refusal::WrongDowngradeFormat)?;
     if Some(target) != cluster_version(client)?.one_minor_down() {
@@ -218,7 +224,7 @@ fn wire_kind(kind: AlarmKind) -> AlarmType {
 
 /// Builds the `errors` field of a `StatusResponse`: one string for a missing leader, and one per alarm. An alarm's
 /// string ends with a space, as in etcd.
-fn errors(status: &super::Status) -> Vec<String> {
+fn status_errors(status: &super::Status) -> Vec<String> {
     let mut errors = Vec::new();
     if status.leader.is_none() {
         errors.push(Refusal::NoLeader.to_string());
@@ -239,7 +245,7 @@ fn errors(status: &super::Status) -> Vec<String> {
 
 /// Streams a backup in messages of `BLOB_BYTES`, followed by one with the SHA-256 of the whole backup. The messages'
 /// `remaining_bytes` excludes the hash.
-fn blobs(body: SnapshotBody) -> impl Stream<Item = Result<pb::SnapshotResponse, Status>> + Send {
+fn blob_stream(body: SnapshotBody) -> impl Stream<Item = Result<pb::SnapshotResponse, Status>> + Send {
     let SnapshotBody { bytes: mut remaining_bytes, pieces: mut chunks } = body;
     stream! {
         let mut hash = Sha256::new();
@@ -283,7 +289,7 @@ mod tests {
             sender.send(chunk.into()).await.expect("the receiver is held");
         }
         drop(sender);
-        blobs(SnapshotBody { bytes, pieces: receiver }).collect().await
+        blob_stream(SnapshotBody { bytes, pieces: receiver }).collect().await
     }
 
     #[tokio::test]
@@ -314,7 +320,7 @@ mod tests {
             ..Default::default()
         };
         assert_eq!(
-            errors(&status),
+            status_errors(&status),
             ["etcdserver: no leader", "memberID:77 alarm:NOSPACE ", "alarm:CORRUPT "]
         );
     }

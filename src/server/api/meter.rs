@@ -61,9 +61,9 @@ pub(crate) struct Metered {
     /// The most recent body frame, withheld until the next frame arrives or the body would block. The final frame is
     /// withheld until the request has a concurrency slot.
     held: Option<Frame<Bytes>>,
-    /// Body data that was read ahead, such as by [`Metered::whole`]. The next poll returns it first.
+    /// Body data that was read ahead, such as by [`Metered::peek_whole_body`]. The next poll returns it first.
     peeked: Option<Frame<Bytes>>,
-    ended: bool,
+    has_ended: bool,
     slot: Slot,
 }
 
@@ -99,7 +99,7 @@ impl Metered {
             admission: None,
             held: None,
             peeked: None,
-            ended: false,
+            has_ended: false,
             slot,
         }
     }
@@ -153,7 +153,7 @@ impl Metered {
         }
 
         let has_single_message = self.admission_mode != AdmissionMode::Messages;
-        let awaits_end_of_body = has_single_message && !self.ended;
+        let awaits_end_of_body = has_single_message && !self.has_ended;
         if self.messages.is_in_message() || awaits_end_of_body {
             upload.expect_more();
             return Poll::Ready(Ok(()));
@@ -171,7 +171,7 @@ impl Metered {
     /// exceeds the size limit.
     pub async fn buffer(&mut self) -> Result<Option<Bytes>, Status> {
         let bytes_max = self.counting.message_bytes_max;
-        if let Some(whole) = self.whole().await?
+        if let Some(whole) = self.peek_whole_body().await?
             && unframed(whole.clone(), bytes_max).is_some()
         {
             return Ok(Some(whole));
@@ -196,7 +196,7 @@ impl Metered {
     }
 
     /// Peeks at the first frame, and returns its bytes if they are the entire body. The frame is not consumed.
-    pub async fn whole(&mut self) -> Result<Option<Bytes>, Status> {
+    pub async fn peek_whole_body(&mut self) -> Result<Option<Bytes>, Status> {
         let first = self.frame().await.transpose()?;
         let whole = match &first {
             Some(frame) if self.is_end_stream() => frame.data_ref().cloned(),
@@ -209,7 +209,7 @@ impl Metered {
     /// Counts the `next` frame of the body, where `None` is its end, and withholds it. Returns the frame that was
     /// withheld before, if `next` replaces it.
     fn withhold(&mut self, next: Option<Frame<Bytes>>) -> Result<Option<Frame<Bytes>>, Refusal> {
-        self.ended = next.is_none() || self.body.is_end_stream();
+        self.has_ended = next.is_none() || self.body.is_end_stream();
         let Some(frame) = next else { return Ok(None) };
         if let Some(data) = frame.data_ref() {
             // Some clients end the body with an empty frame.
@@ -242,7 +242,7 @@ impl HttpBody for Metered {
             return Poll::Ready(Some(Ok(frame)));
         }
 
-        while !this.ended {
+        while !this.has_ended {
             ready!(this.poll_admission(context))?;
             let passed = match Pin::new(&mut this.body).poll_frame(context) {
                 Poll::Pending if this.held.is_none() => return Poll::Pending,
@@ -262,7 +262,7 @@ impl HttpBody for Metered {
     }
 
     fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream() && self.ended && self.held.is_none() && self.peeked.is_none()
+        self.body.is_end_stream() && self.has_ended && self.held.is_none() && self.peeked.is_none()
     }
 }
 
@@ -287,7 +287,7 @@ impl Slot {
                 match slots.clone().try_acquire_owned() {
                     Ok(slot) => Ok(slot),
                     Err(_) => {
-                        Limit::Requests.reached();
+                        Limit::Requests.record_reached();
                         *self = Self::Waits(Box::pin(slots.clone().acquire_owned()));
                         return self.poll(request, context);
                     }

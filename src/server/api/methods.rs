@@ -107,9 +107,9 @@ macro_rules! methods {
             serve: |call| call::$form(call, $handler),
         },)+)+]
     };
-    (@streaming responses) => { "server_stream" };
-    (@streaming streams) => { "bidi_stream" };
-    (@streaming watches) => { "bidi_stream" };
+    (@streaming server_stream) => { "server_stream" };
+    (@streaming bidi_stream) => { "bidi_stream" };
+    (@streaming watch_stream) => { "bidi_stream" };
     (@streaming $form:ident) => { "unary" };
 }
 
@@ -117,74 +117,74 @@ macro_rules! methods {
 /// come first.
 pub(crate) static METHODS: &[Method] = methods! {
     "etcdserverpb.KV" {
-        Range:                large(kv::range),                         Queued,   Unordered,      Inline;
-        Put:                  large(kv::put),                           Queued,   Write,          Inline;
-        Txn:                  large(kv::txn),                           Queued,   Write,          Inline;
-        DeleteRange:          large(kv::delete_range),                  Queued,   Write,          Task;
-        Compact:              unary(kv::compact),                       Queued,   Unordered,      Task;
-        RangeStream:          responses(kv::range_stream),              Queued,   Unordered,      Task;
+        Range:                large_unary(kv::range),                    Queued,   Unordered,      Inline;
+        Put:                  large_unary(kv::put),                      Queued,   Write,          Inline;
+        Txn:                  large_unary(kv::txn),                      Queued,   Write,          Inline;
+        DeleteRange:          large_unary(kv::delete_range),             Queued,   Write,          Task;
+        Compact:              unary(kv::compact),                        Queued,   Unordered,      Task;
+        RangeStream:          server_stream(kv::range_stream),           Queued,   Unordered,      Task;
     }
     "etcdserverpb.Watch" {
-        Watch:                watches(watch::watch),                    Messages, Watch,          Inline;
+        Watch:                watch_stream(watch::watch),                Messages, Watch,          Inline;
     }
     "etcdserverpb.Lease" {
-        LeaseKeepAlive:       streams(lease::lease_keep_alive),         Messages, KeepAlive,      Inline;
-        LeaseGrant:           unary(lease::lease_grant),                Queued,   Write,          Task;
-        LeaseRevoke:          unary(lease::lease_revoke),               Queued,   Write,          Task;
-        LeaseTimeToLive:      whole(lease::lease_time_to_live),         Queued,   Unordered,      Task;
-        LeaseLeases:          whole(lease::lease_leases),               Queued,   Unordered,      Task;
+        LeaseKeepAlive:       bidi_stream(lease::lease_keep_alive),      Messages, KeepAlive,      Inline;
+        LeaseGrant:           unary(lease::lease_grant),                 Queued,   Write,          Task;
+        LeaseRevoke:          unary(lease::lease_revoke),                Queued,   Write,          Task;
+        LeaseTimeToLive:      buffered_unary(lease::lease_time_to_live), Queued,   Unordered,      Task;
+        LeaseLeases:          buffered_unary(lease::lease_leases),       Queued,   Unordered,      Task;
     }
     "etcdserverpb.Cluster" {
-        MemberAdd:            unary(cluster::member_add),               Queued,   Change,         Task;
-        MemberRemove:         unary(cluster::member_remove),            Queued,   Change,         Task;
-        MemberUpdate:         unary(cluster::member_update),            Queued,   Change,         Task;
-        MemberList:           unary(cluster::member_list),              Queued,   Unordered,      Task;
-        MemberPromote:        unary(cluster::member_promote),           Queued,   Change,         Task;
+        MemberAdd:            unary(cluster::member_add),                Queued,   Change,         Task;
+        MemberRemove:         unary(cluster::member_remove),             Queued,   Change,         Task;
+        MemberUpdate:         unary(cluster::member_update),             Queued,   Change,         Task;
+        MemberList:           unary(cluster::member_list),               Queued,   Unordered,      Task;
+        MemberPromote:        unary(cluster::member_promote),            Queued,   Change,         Task;
     }
     "etcdserverpb.Maintenance" {
-        Alarm:                unary(maintenance::alarm),                Queued,   Local(Data),    Task;
-        Status:               unary(maintenance::status),               Queued,   Local(Token),   Task;
-        Defragment:           unary(maintenance::defragment),           Queued,   Local(Users),   Task;
-        Hash:                 unary(maintenance::hash),                 Queued,   Local(Data),    Task;
-        HashKV:               unary(maintenance::hash_kv),              Queued,   Local(Data),    Task;
-        Snapshot:             responses(maintenance::snapshot),         Queued,   Local(Data),    Task;
-        MoveLeader:           unary(maintenance::move_leader),          Queued,   Local(Data),    Task;
-        Downgrade:            unary(maintenance::downgrade),            Queued,   Local(Data),    Task;
+        Alarm:                unary(maintenance::alarm),                 Queued,   Local(Data),    Task;
+        Status:               unary(maintenance::status),                Queued,   Local(Token),   Task;
+        Defragment:           unary(maintenance::defragment),            Queued,   Local(Users),   Task;
+        Hash:                 unary(maintenance::hash),                  Queued,   Local(Data),    Task;
+        HashKV:               unary(maintenance::hash_kv),               Queued,   Local(Data),    Task;
+        Snapshot:             server_stream(maintenance::snapshot),      Queued,   Local(Data),    Task;
+        MoveLeader:           unary(maintenance::move_leader),           Queued,   Local(Data),    Task;
+        Downgrade:            unary(maintenance::downgrade),             Queued,   Local(Data),    Task;
     }
     "etcdserverpb.Auth" {
-        AuthEnable:           unary(auth::auth_enable),                 Queued,   Change,         Task;
-        AuthDisable:          unary(auth::auth_disable),                Queued,   Change,         Task;
-        AuthStatus:           unary(auth::auth_status),                 Queued,   Change,         Task;
-        Authenticate:         unary(auth::authenticate),                Queued,   Unordered,      Task;
-        UserAdd:              unary(auth::user_add),                    Queued,   Change,         Task;
-        UserGet:              unary(auth::user_get),                    Queued,   Change,         Task;
-        UserList:             unary(auth::user_list),                   Queued,   Change,         Task;
-        UserDelete:           unary(auth::user_delete),                 Queued,   Change,         Task;
-        UserChangePassword:   unary(auth::user_change_password),        Queued,   Change,         Task;
-        UserGrantRole:        unary(auth::user_grant_role),             Queued,   Change,         Task;
-        UserRevokeRole:       unary(auth::user_revoke_role),            Queued,   Change,         Task;
-        RoleAdd:              unary(auth::role_add),                    Queued,   Change,         Task;
-        RoleGet:              unary(auth::role_get),                    Queued,   Change,         Task;
-        RoleList:             unary(auth::role_list),                   Queued,   Change,         Task;
-        RoleDelete:           unary(auth::role_delete),                 Queued,   Change,         Task;
-        RoleGrantPermission:  unary(auth::role_grant_permission),       Queued,   Change,         Task;
-        RoleRevokePermission: unary(auth::role_revoke_permission),      Queued,   Change,         Task;
+        AuthEnable:           unary(auth::auth_enable),                  Queued,   Change,         Task;
+        AuthDisable:          unary(auth::auth_disable),                 Queued,   Change,         Task;
+        AuthStatus:           unary(auth::auth_status),                  Queued,   Change,         Task;
+        Authenticate:         unary(auth::authenticate),                 Queued,   Unordered,      Task;
+        UserAdd:              unary(auth::user_add),                     Queued,   Change,         Task;
+        UserGet:              unary(auth::user_get),                     Queued,   Change,         Task;
+        UserList:             unary(auth::user_list),                    Queued,   Change,         Task;
+        UserDelete:           unary(auth::user_delete),                  Queued,   Change,         Task;
+        UserChangePassword:   unary(auth::user_change_password),         Queued,   Change,         Task;
+        UserGrantRole:        unary(auth::user_grant_role),              Queued,   Change,         Task;
+        UserRevokeRole:       unary(auth::user_revoke_role),             Queued,   Change,         Task;
+        RoleAdd:              unary(auth::role_add),                     Queued,   Change,         Task;
+        RoleGet:              unary(auth::role_get),                     Queued,   Change,         Task;
+        RoleList:             unary(auth::role_list),                    Queued,   Change,         Task;
+        RoleDelete:           unary(auth::role_delete),                  Queued,   Change,         Task;
+        RoleGrantPermission:  unary(auth::role_grant_permission),        Queued,   Change,         Task;
+        RoleRevokePermission: unary(auth::role_revoke_permission),       Queued,   Change,         Task;
     }
     "v3lockpb.Lock" {
-        Lock:                 waiting(lock::lock),                      Exempt,   Queue,          Task;
-        Unlock:               unary(lock::unlock),                      Exempt,   Change,         Task;
+        Lock:                 blocking_unary(lock::lock),                Exempt,   Queue,          Task;
+        Unlock:               unary(lock::unlock),                       Exempt,   Change,         Task;
     }
     "v3electionpb.Election" {
-        Campaign:             waiting(election::campaign),              Exempt,   Queue,          Task;
-        Proclaim:             unary(election::proclaim),                Exempt,   Change,         Task;
-        Leader:               whole(election::leader),                  Exempt,   Unordered,      Task;
-        Observe:              responses(election::observe),             Exempt,   Observe,        Task;
-        Resign:               unary(election::resign),                  Exempt,   Change,         Task;
+        Campaign:             blocking_unary(election::campaign),        Exempt,   Queue,          Task;
+        Proclaim:             unary(election::proclaim),                 Exempt,   Change,         Task;
+        Leader:               buffered_unary(election::leader),          Exempt,   Unordered,      Task;
+        Observe:              server_stream(election::observe),          Exempt,   Observe,        Task;
+        Resign:               unary(election::resign),                   Exempt,   Change,         Task;
     }
     "grpc.health.v1.Health" {
-        Check:                unary(health::check),                     Queued,   Local(Nothing), Task;
-        List:                 unary(health::list),                      Queued,   Local(Nothing), Task;
-        Watch:                responses(health::watch),                 Exempt,   Local(Nothing), Task;
+        Check:                unary(health::check),                      Queued,   Local(Nothing), Task;
+        List:                 unary(health::list),                       Queued,   Local(Nothing), Task;
+        Watch:                server_stream(health::watch),              Exempt,   Local(Nothing), Task;
     }
 };
 

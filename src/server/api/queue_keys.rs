@@ -1,6 +1,8 @@
 //! The keys in the queue of a lock or an election: their names, and the reads, transactions and watches on them.
 //! `wait_queue` decides when a waiting call uses which, and `election` uses them for the calls that do not queue.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 
 use super::{Header, WatchStream, client::Client, quota};
@@ -55,7 +57,7 @@ pub(super) fn end_of_queue(queue_range: KeyRange, order: SortOrder, created_max:
 }
 
 /// Builds a range request for the oldest key in the queue of the lock or election `name`.
-pub(super) fn oldest(name: &[u8]) -> RangeRequest {
+pub(super) fn oldest_key_request(name: &[u8]) -> RangeRequest {
     end_of_queue(queue_range(name), SortOrder::Ascend, Revision(0))
 }
 
@@ -82,13 +84,18 @@ fn decode_first(kvs: &[KvBytes]) -> Result<Option<KeyValue>, Refusal> {
 
 /// Reads the oldest key in the queue of the lock or election `name`, which is its current owner. Also returns the
 /// header of that linearizable read.
-pub(super) async fn first_of(client: &Client, name: &[u8]) -> Result<(Option<KeyValue>, Header), Refusal> {
-    read_one(client, &oldest(name)).await
+pub(super) async fn read_owner(client: &Client, name: &[u8]) -> Result<(Option<KeyValue>, Header), Refusal> {
+    read_one(client, &oldest_key_request(name)).await
 }
 
 /// Builds a transaction that is conditional on `key` having the create revision `created`. A revision of 0 requires
 /// that the key does not exist.
-pub(super) fn guarded(key: &Bytes, created: Revision, success: Vec<Op>, failure: Vec<Op>) -> TxnRequest {
+pub(super) fn txn_if_created_at(
+    key: &Bytes,
+    created: Revision,
+    success: Vec<Op>,
+    failure: Vec<Op>,
+) -> TxnRequest {
     let same_creation = Compare {
         range: KeyRange::single(key.clone()),
         target: CompareTarget::Create(created),
@@ -98,7 +105,7 @@ pub(super) fn guarded(key: &Bytes, created: Revision, success: Vec<Op>, failure:
 }
 
 /// Builds a transaction that runs `success` only if `key` still has the mod revision `modified`.
-pub(super) fn if_unchanged(key: &Bytes, modified: Revision, success: Vec<Op>) -> TxnRequest {
+pub(super) fn txn_if_unmodified(key: &Bytes, modified: Revision, success: Vec<Op>) -> TxnRequest {
     let unchanged = Compare {
         range: KeyRange::single(key.clone()),
         target: CompareTarget::Mod(modified),
@@ -140,7 +147,7 @@ pub(super) async fn put_at(
     let put = PutRequest { key: position.key.clone(), value, lease: position.lease, ..PutRequest::default() };
     quota::check(client.member(), quota::put(&put.key, &put.value)).await?;
 
-    let txn = guarded(&position.key, position.created, vec![Op::Put(put)], Vec::new());
+    let txn = txn_if_created_at(&position.key, position.created, vec![Op::Put(put)], Vec::new());
     let (response, header) = propose_txn(client, txn).await?;
     if response.succeeded { Ok(Some(header)) } else { Ok(None) }
 }
@@ -150,17 +157,17 @@ pub(super) async fn leave(client: &Client, position: &Position) -> Result<Header
     if position.key.is_empty() {
         return Err(Refusal::EmptyKey);
     }
-    let (_, header) = propose_txn(client, deletion(position)).await?;
+    let (_, header) = propose_txn(client, delete_txn(position)).await?;
     Ok(header)
 }
 
-pub(super) fn deletion(position: &Position) -> TxnRequest {
+pub(super) fn delete_txn(position: &Position) -> TxnRequest {
     let delete = DeleteRequest { range: KeyRange::single(position.key.clone()), prev_kv: false };
-    guarded(&position.key, position.created, vec![Op::Delete(delete)], Vec::new())
+    txn_if_created_at(&position.key, position.created, vec![Op::Delete(delete)], Vec::new())
 }
 
 /// Builds a put that keeps the value and lease of `key`, and changes only its mod revision and version.
-pub(super) fn unchanged(key: &Bytes) -> PutRequest {
+pub(super) fn touch_request(key: &Bytes) -> PutRequest {
     PutRequest { key: key.clone(), ignore_value: true, ignore_lease: true, ..PutRequest::default() }
 }
 
@@ -174,7 +181,7 @@ pub(super) fn first_kv(response: &OpResponse) -> Result<Option<KeyValue>, Refusa
 }
 
 /// Waits until any watch on the stream delivers an event or is cancelled, in which case it may have missed one.
-pub(super) async fn any_event(mut watch: WatchStream) -> Result<(), Refusal> {
+pub(super) async fn wait_for_any_event(mut watch: WatchStream) -> Result<(), Refusal> {
     loop {
         match watch.frame().await {
             None => return Err(Refusal::Stopped),
@@ -187,7 +194,7 @@ pub(super) async fn any_event(mut watch: WatchStream) -> Result<(), Refusal> {
 
 /// Opens an internal watch stream with the single watch `create`, after checking that the client may read its range.
 pub(super) async fn open_watch(client: &Client, create: Create) -> Result<WatchStream, Refusal> {
-    let watch = client.member().open_watch(Default::default()).await?;
+    let watch = client.member().open_watch(Arc::default()).await?;
     client.authorize_watch(&watch.client, &create.range).await?;
     watch.submit(WatchRequest::Create(create)).await;
     Ok(watch)

@@ -55,7 +55,7 @@ impl RequestMessage for Transaction {
     fn from_bytes(bytes: Bytes) -> Result<Self, Status> {
         let decoded = decode_txn(bytes);
         if matches!(decoded, Err(TxnError::TooDeep)) {
-            Limit::Nesting.reached();
+            Limit::Nesting.record_reached();
         }
         decoded.map(Self).map_err(txn_status)
     }
@@ -167,13 +167,14 @@ impl RequestBody {
     ) -> Result<(Bytes, Option<Permit>), Status> {
         let bytes_max = client.member().limits().message_bytes_max();
         // A body that is one frame with one uncompressed message needs no stream decoder.
-        let message = match self.metered.whole().await?.and_then(|whole| unframed(whole, bytes_max)) {
+        let message = match self.metered.peek_whole_body().await?.and_then(|whole| unframed(whole, bytes_max))
+        {
             Some(message) => message,
             None if self.is_compressed => {
-                let (message, permit) = Box::pin(decompressed(client, *self.metered, expansion)).await?;
+                let (message, permit) = Box::pin(read_decompressed(client, *self.metered, expansion)).await?;
                 return Ok((message, Some(permit)));
             }
-            None => Box::pin(only_message(Body::new(self.metered), None, bytes_max)).await?,
+            None => Box::pin(read_only_message(Body::new(self.metered), None, bytes_max)).await?,
         };
 
         let bytes = expansion(&message, client.member().limits())?;
@@ -206,7 +207,7 @@ pub(crate) fn encoded_messages(body: Body) -> Streaming<Bytes> {
     Streaming::new_response(Raw, body, http::StatusCode::OK, None, Some(usize::MAX))
 }
 
-async fn only_message(
+async fn read_only_message(
     body: Body,
     encoding: Option<CompressionEncoding>,
     bytes_max: usize,
@@ -219,7 +220,7 @@ async fn only_message(
 
 /// Reads and decompresses a gzip-compressed request message, and reserves memory for it. If memory is short, drops the
 /// result, waits for memory, and decompresses again.
-async fn decompressed(
+async fn read_decompressed(
     client: &Client,
     mut body: Metered,
     expansion: Expansion,
@@ -237,8 +238,9 @@ async fn decompressed(
 
     let framed = Bytes::from(framed);
     let pool = &client.services().budget.operations;
-    let decompress =
-        || only_message(Body::new(Full::new(framed.clone())), Some(CompressionEncoding::Gzip), bytes_max);
+    let decompress = || {
+        read_only_message(Body::new(Full::new(framed.clone())), Some(CompressionEncoding::Gzip), bytes_max)
+    };
     let message = decompress().await?;
     let bytes = message.len() + expansion(&message, client.member().limits())?;
     if let Some(permit) = pool.try_acquire(client.connection(), bytes) {

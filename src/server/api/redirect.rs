@@ -60,16 +60,16 @@ impl Redirect {
     }
 
     /// Returns for how long the call waits for a leader before it is redirected.
-    pub(super) fn hold(&self, request_timeout: Duration) -> Duration {
+    pub(super) fn hold_duration(&self, request_timeout: Duration) -> Duration {
         match self.timeout {
             Some(timeout) => request_timeout.min(timeout / DEADLINE_PARTS),
             None => request_timeout,
         }
     }
 
-    /// Completes once there has been no `leader` for a whole `hold`, which sleeps for the time of [`Self::hold`]. It
+    /// Completes once there has been no `leader` for a whole `hold`, which sleeps for [`Self::hold_duration`]. It
     /// never completes on a member that has stopped, whose calls fail with an error of their own.
-    pub(super) async fn until_due(
+    pub(super) async fn wait_until_due(
         &self,
         mut leader: watch::Receiver<Option<NodeId>>,
         hold: impl Fn() -> BoxFuture<'static, ()>,
@@ -88,7 +88,7 @@ impl Redirect {
         std::future::pending().await
     }
 
-    /// Returns whether [`Self::until_due`] has completed.
+    /// Returns whether [`Self::wait_until_due`] has completed.
     pub(super) fn is_due(&self) -> bool {
         self.is_due.load(Relaxed)
     }
@@ -139,7 +139,7 @@ mod tests {
         for _ in 0..100 {
             let timeout = timeout.map(|timeout| timeout.saturating_sub(waited));
             let attempt = Redirect { timeout, is_due: AtomicBool::new(false) };
-            waited += attempt.hold(Duration::from_secs(7)) + Duration::from_millis(25);
+            waited += attempt.hold_duration(Duration::from_secs(7)) + Duration::from_millis(25);
         }
         waited.as_secs()
     }

@@ -148,7 +148,7 @@ impl Connection {
     pub(crate) fn evict(&self, held_bytes: usize) {
         if !self.0.evicted.is_closed() {
             self.0.evicted.close();
-            Limit::StalledClient.reached();
+            Limit::StalledClient.record_reached();
             let remote = self.remote().map(|remote| remote.to_string());
             tracing::warn!(
                 "remote-addr" = remote,

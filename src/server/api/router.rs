@@ -25,7 +25,7 @@ use super::{
     meter::{AdmissionMode, Counting, Metered},
     methods::Method,
     observe::{
-        accounts::{Account, Accounts, UsageRecorder},
+        accounts::{ConnectionUsage, UsageRecorder, UsageStats},
         spans::{self, Spans},
         stopwatch::Stopwatch,
         usage::RequestUsage,
@@ -58,7 +58,7 @@ pub(crate) enum BodyMemory {
 pub(crate) struct GrpcRouter {
     services: Arc<Services>,
     connection: Connection,
-    account: Arc<Account>,
+    connection_usage: Arc<ConnectionUsage>,
     spans: Option<Arc<Spans>>,
     own: Option<Arc<dyn OwnServices>>,
     interceptor: Option<Arc<dyn Interceptor>>,
@@ -70,7 +70,7 @@ impl GrpcRouter {
         Self {
             services: Arc::new(Services::new(member)),
             connection: Connection::default(),
-            account: Account::new(Arc::new(Accounts::new()), None),
+            connection_usage: ConnectionUsage::new(Arc::new(UsageStats::new()), None),
             spans,
             own: None,
             interceptor: None,
@@ -94,8 +94,8 @@ impl GrpcRouter {
     }
 
     /// Returns the usage statistics of the requests that this router has served.
-    pub fn accounts(&self) -> Arc<Accounts> {
-        self.account.accounts()
+    pub fn usage_stats(&self) -> Arc<UsageStats> {
+        self.connection_usage.usage_stats()
     }
 
     /// Returns a future that completes once no call is waiting for a lock or an election, and all cancelled calls have
@@ -135,7 +135,7 @@ impl GrpcRouter {
         }
 
         let client = Client::new(self.services.clone(), context);
-        let recorder = Some(self.account.open(&head.headers, client.clone()));
+        let recorder = Some(self.connection_usage.open(&head.headers, client.clone()));
         let inner = match method {
             Some(method) => {
                 self.dispatch(method, client.clone(), (head, body), memory).unwrap_or_else(call::refuse)
@@ -147,8 +147,9 @@ impl GrpcRouter {
         // hung members, and would crowd the interesting requests out of the list of slow ones.
         let is_timed =
             method.is_some_and(|method| method.admission_mode == AdmissionMode::Queued && !method.is_own());
-        let expected = if is_timed { self.services.member.limits().slow_request } else { Duration::MAX };
-        let stopwatch = Stopwatch { uri, started: self.services.instant(micros), expected };
+        let slow_threshold =
+            if is_timed { self.services.member.limits().slow_request } else { Duration::MAX };
+        let stopwatch = Stopwatch { uri, started: self.services.instant(micros), slow_threshold };
         ResponseFuture { inner, client, recorder, traced, stopwatch }
     }
 
@@ -193,7 +194,7 @@ impl PerConnection for GrpcRouter {
         Self {
             services: Arc::new(Services::clone(&self.services)),
             connection: connection.clone(),
-            account: Account::new(self.accounts(), connection.remote()),
+            connection_usage: ConnectionUsage::new(self.usage_stats(), connection.remote()),
             ..self.clone()
         }
     }
@@ -262,13 +263,15 @@ impl Future for ResponseFuture {
                 response = error::unknown_method(self.stopwatch.uri.path()).into_http();
             }
             let message_bytes_max = self.client.member().limits().message_bytes_max();
-            if let Some((code, text)) = error::reworded(status.code(), status.message(), message_bytes_max) {
+            if let Some((code, text)) =
+                error::etcd_wording(status.code(), status.message(), message_bytes_max)
+            {
                 response = Status::new(code, text).into_http();
             }
         }
 
         if let Some(recorder) = uncounted {
-            response = response.map(|body| recorder.count(body));
+            response = response.map(|body| recorder.count_body(body));
         }
         Poll::Ready(Ok(response))
     }
@@ -290,8 +293,8 @@ impl ResponseFuture {
     fn settle(&mut self, code: Code, response: Option<&mut Body>) -> Option<UsageRecorder> {
         let recorder = self.recorder.take()?;
         let ended = self.client.services().now();
-        self.stopwatch.responded(&recorder, ended, code, response);
+        self.stopwatch.record_response(&recorder, ended, code, response);
         self.client.context().release();
-        recorder.responded(ended, code)
+        recorder.record_response(ended, code)
     }
 }

@@ -26,7 +26,7 @@ pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool
             let Some(pace) = pace.upgrade() else { return };
 
             let held = pool.held_by(&pace.connection).max(shared);
-            let blocks_others = held > 0 && pool.keeps_waiting(&pace.connection, held);
+            let blocks_others = held > 0 && pool.is_blocking_others(&pace.connection, held);
             stalled.tick(&pace, TICK_MS);
             if !blocks_others {
                 stalled.reset();
@@ -36,7 +36,7 @@ pub(crate) fn watch_for_stall(budget: &Budget, pace: &Arc<Pace>, pool: &Arc<Pool
             let buffered = buffers.held_by(&pace.connection);
             let blocks_buffers = stalled.is_frozen()
                 && buffered > LARGE_VALUE_BYTES
-                && buffers.keeps_waiting(&pace.connection, buffered);
+                && buffers.is_blocking_others(&pace.connection, buffered);
             if blocks_buffers
                 || stalled.has_timed_out(held, pool.capacity())
                 || stalled.idle_millis() >= IDLE_MS

@@ -12,7 +12,7 @@ pub(crate) type IsRelayed = Box<dyn Fn() -> bool + Send + Sync>;
 
 /// Waits until a stream must be closed, and returns the reason: the member has stopped or was removed, or the client
 /// requires a leader and there has been none for too long.
-pub(super) fn closing(
+pub(super) fn wait_for_close_reason(
     client: &Client,
     is_relayed: Option<IsRelayed>,
 ) -> impl Future<Output = Refusal> + Send + use<> {

@@ -18,10 +18,10 @@ impl Version {
     pub(crate) fn of_target(text: &str) -> Option<Self> {
         let numbers = text.split(['-', '+']).next()?;
         let mut parts = numbers.split('.');
-        let major = number(parts.next()?)?;
-        let minor = number(parts.next()?)?;
+        let major = parse_number(parts.next()?)?;
+        let minor = parse_number(parts.next()?)?;
 
-        let has_valid_patch = parts.next().is_none_or(|patch| number(patch).is_some());
+        let has_valid_patch = parts.next().is_none_or(|patch| parse_number(patch).is_some());
         if !has_valid_patch || parts.next().is_some() {
             return None;
         }
@@ -82,7 +82,7 @@ pub(crate) fn next_step(cluster: Version, target: Option<Version>, etcd: &[Optio
 }
 
 /// Parses a decimal number that consists of digits only. The standard parser would also accept a sign.
-fn number(text: &str) -> Option<u64> {
+fn parse_number(text: &str) -> Option<u64> {
     if text.bytes().all(|c| c.is_ascii_digit()) { text.parse().ok() } else { None }
 }
 

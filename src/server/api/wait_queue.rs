@@ -45,8 +45,9 @@ use super::{
     client::Client,
     error::without_code,
     queue_keys::{
-        Position, any_event, deletion, end_of_queue, first_kv, guarded, if_unchanged, key_of, oldest,
-        open_watch, propose_txn, propose_txn_as, queue_range, read_one, unchanged,
+        Position, delete_txn, end_of_queue, first_kv, key_of, oldest_key_request, open_watch, propose_txn,
+        propose_txn_as, queue_range, read_one, touch_request, txn_if_created_at, txn_if_unmodified,
+        wait_for_any_event,
     },
     quota,
 };
@@ -84,9 +85,9 @@ pub(super) struct Acquired {
 }
 
 /// Grants a lease for a lock or election call whose client did not supply one.
-pub(super) async fn new_session(client: &Client) -> Result<LeaseId, Refusal> {
+pub(super) async fn grant_session_lease(client: &Client) -> Result<LeaseId, Refusal> {
     let member = client.member();
-    client.need(&[Need::User]).await?;
+    client.authorize(&[Need::User]).await?;
     quota::check(member, quota::LEASE_BYTES).await?;
     let ttl = SESSION_SECONDS.max(member.limits().lease_ttl_min);
     let command = Command::LeaseGrant { id: member.new_lease_id(), ttl };
@@ -98,7 +99,7 @@ pub(super) async fn new_session(client: &Client) -> Result<LeaseId, Refusal> {
 
 /// Renews `lease` periodically until the future is dropped. Failures are ignored: if the lease expires, the waiting
 /// call notices that its key is gone.
-async fn keep_session(member: &dyn LocalMember, lease: LeaseId) -> Infallible {
+async fn keep_session_alive(member: &dyn LocalMember, lease: LeaseId) -> Infallible {
     loop {
         member.sleep(SESSION_RENEWAL).await;
         let _ = member.lease_renew(&[lease]).await;
@@ -117,7 +118,7 @@ pub(super) struct Claim {
     /// Whether to overwrite the value if this lease already has a key in the queue.
     pub overwrite: bool,
     /// The error to return if the client's key is deleted while the client waits.
-    pub lost: Refusal,
+    pub key_deleted_error: Refusal,
     /// A guard that delays the member's graceful shutdown until this call has finished and cleaned up.
     pub _delays_stop: watch::Receiver<()>,
 }
@@ -128,7 +129,7 @@ pub(super) async fn acquire(client: &Client, claim: Claim) -> Result<Acquired, S
     let (result_sender, acquired) = oneshot::channel();
     // This guard must live as long as the wait: the call's writes are proposed only while it exists.
     let caller_waits = Arc::new(());
-    client.context().work_for(Some(Arc::downgrade(&caller_waits)));
+    client.context().tie_to_caller(Some(Arc::downgrade(&caller_waits)));
 
     // A separate task does the work, so that it can clean up whenever the client cancels.
     client.member().spawn(Box::pin(run_call(client.clone(), claim, result_sender)));
@@ -144,7 +145,7 @@ async fn run_call(client: Client, claim: Claim, mut result_sender: ResultSender)
     let mut waiter = match join(client, &claim, &result_sender).await {
         Ok(waiter) => waiter,
         Err(refusal) => {
-            let _ = result_sender.send(Err(client.explain(without_code(refusal))));
+            let _ = result_sender.send(Err(client.with_quota_detail(without_code(refusal))));
             return;
         }
     };
@@ -156,7 +157,7 @@ async fn run_call(client: Client, claim: Claim, mut result_sender: ResultSender)
     }
     let renewals = async {
         if server_granted_lease {
-            keep_session(client.member(), lease).await
+            keep_session_alive(client.member(), lease).await
         } else {
             std::future::pending().await
         }
@@ -179,7 +180,7 @@ async fn run_call(client: Client, claim: Claim, mut result_sender: ResultSender)
         // Leave the queue before responding, as in etcd.
         Err(refusal) => {
             let cleanup = waiter.give_up().await;
-            let _ = result_sender.send(Err(client.explain(without_code(refusal))));
+            let _ = result_sender.send(Err(client.with_quota_detail(without_code(refusal))));
             cleanup
         }
     };
@@ -240,7 +241,7 @@ enum Step {
 
 /// Decides a waiting call's next action, or returns `None` to keep waiting. `own` is the call's latest put of its queue
 /// key, `last` is the key's latest put (`None` if deleted), and `is_first` is whether no older key remains.
-fn step(own: Write, last: Option<Write>, is_first: bool) -> Option<Step> {
+fn decide_step(own: Write, last: Option<Write>, is_first: bool) -> Option<Step> {
     match last {
         Some(last) if is_first && last == own => Some(Step::Acquire),
         Some(last) if is_first || last.is_release() => Some(Step::Claim(last)),
@@ -271,24 +272,26 @@ async fn join<'a>(
     result_sender: &ResultSender,
 ) -> Result<Waiter<'a>, Refusal> {
     client.outlive_token().await?;
-    let lease = if claim.lease == LeaseId(0) { new_session(client).await? } else { claim.lease };
+    let lease = if claim.lease == LeaseId(0) { grant_session_lease(client).await? } else { claim.lease };
     let key = key_of(&claim.name, lease);
     let put = PutRequest { key: key.clone(), value: claim.value.clone(), lease, ..PutRequest::default() };
     quota::check(client.member(), quota::put(&put.key, &put.value)).await?;
 
     let get = Op::Range(RangeRequest::of(KeyRange::single(key.clone())));
-    let head = Op::Range(oldest(&claim.name));
+    let head = Op::Range(oldest_key_request(&claim.name));
     let txn = match client.context().relayed.as_ref().and_then(|relayed| relayed.queued_at) {
         // The call is already queued at the relaying member, so it must not create another key.
-        Some(created) => guarded(&key, created, vec![get, head], Vec::new()),
-        None => guarded(&key, Revision(0), vec![Op::Put(put.clone()), head.clone()], vec![get, head]),
+        Some(created) => txn_if_created_at(&key, created, vec![get, head], Vec::new()),
+        None => {
+            txn_if_created_at(&key, Revision(0), vec![Op::Put(put.clone()), head.clone()], vec![get, head])
+        }
     };
 
     // The loop repeats only if the key changed between the transaction and the claim.
     while !result_sender.is_closed() {
         let (response, joined) = propose_txn(client, txn.clone()).await?;
         // Only a relayed call's transaction has an empty branch, which it takes if the key is gone.
-        let [own_key, head] = &response.responses[..] else { return Err(claim.lost) };
+        let [own_key, head] = &response.responses[..] else { return Err(claim.key_deleted_error) };
         let existing = first_kv(own_key)?;
         let created = match &existing {
             Some(kv) => kv.created,
@@ -307,7 +310,7 @@ async fn join<'a>(
         if is_first && !overwrite && waiter.was_created_first().await {
             return Ok(waiter);
         }
-        let put = if overwrite { put.clone() } else { unchanged(&key) };
+        let put = if overwrite { put.clone() } else { touch_request(&key) };
         if !result_sender.is_closed() && waiter.put(put, Write::of(&existing)).await? {
             return Ok(waiter);
         }
@@ -319,7 +322,8 @@ impl Waiter<'_> {
     /// Returns whether this call's key was first in the queue when it was created. Returns `false` if that can't be
     /// determined, such as after a compaction.
     async fn was_created_first(&self) -> bool {
-        let oldest_at_creation = RangeRequest { revision: self.position.created, ..oldest(&self.claim.name) };
+        let oldest_at_creation =
+            RangeRequest { revision: self.position.created, ..oldest_key_request(&self.claim.name) };
         match read_one(self.client, &oldest_at_creation).await {
             Ok((Some(kv), _)) => kv.created == self.position.created,
             Ok((None, _)) | Err(_) => false,
@@ -329,8 +333,8 @@ impl Waiter<'_> {
     /// Applies `put` to the queue key, provided that `last` is still the key's latest put. Returns `false` if it is
     /// not.
     async fn put(&mut self, put: PutRequest, last: Write) -> Result<bool, Refusal> {
-        let ops = vec![Op::Put(put), Op::Range(oldest(&self.claim.name))];
-        let txn = if_unchanged(&self.position.key, last.revision, ops);
+        let ops = vec![Op::Put(put), Op::Range(oldest_key_request(&self.claim.name))];
+        let txn = txn_if_unmodified(&self.position.key, last.revision, ops);
         let (response, header) = propose_txn(self.client, txn).await?;
         // The failure branch has no operations.
         let [_, head] = &response.responses[..] else { return Ok(false) };
@@ -346,7 +350,7 @@ impl Waiter<'_> {
     async fn wait(&mut self, result_sender: &mut ResultSender) -> Result<Header, Refusal> {
         // Claiming an already claimed key takes two puts, since only an even version is a claim.
         if self.first.is_none() && self.own.is_release() {
-            self.put(unchanged(&self.position.key), self.own).await?;
+            self.put(touch_request(&self.position.key), self.own).await?;
         }
         loop {
             if let Some(header) = self.first {
@@ -360,8 +364,8 @@ impl Waiter<'_> {
             };
             match step {
                 Step::Acquire => return Ok(header),
-                Step::Claim(last) => self.put(unchanged(&self.position.key), last).await?,
-                Step::Fail => return Err(self.claim.lost),
+                Step::Claim(last) => self.put(touch_request(&self.position.key), last).await?,
+                Step::Fail => return Err(self.claim.key_deleted_error),
             };
         }
     }
@@ -384,7 +388,7 @@ impl Waiter<'_> {
                 // A key with another create revision is a new position in the queue.
                 Some(_) | None => None,
             };
-            if let Some(step) = step(self.own, last, ahead.is_none()) {
+            if let Some(step) = decide_step(self.own, last, ahead.is_none()) {
                 return Ok((step, header));
             }
 
@@ -397,17 +401,17 @@ impl Waiter<'_> {
             let written = Create { no_delete: true, ..Create::of(key.clone(), header.revision.next()) };
             let watch = open_watch(client, deleted).await?;
             watch.submit(WatchRequest::Create(written)).await;
-            any_event(watch).await?;
+            wait_for_any_event(watch).await?;
         }
     }
 
     /// Leaves the queue by deleting this call's key, unless another call may rely on the key. Every write is
     /// conditional, so it is safe to retry after a failure.
     async fn give_up(&mut self) -> Result<(), Refusal> {
-        self.client.context().work_for(None);
+        self.client.context().tie_to_caller(None);
         // A lease that the server granted for this call is shared with no other call.
         if self.claim.lease == LeaseId(0) {
-            self.clean_up(deletion(&self.position)).await?;
+            self.clean_up(delete_txn(&self.position)).await?;
             return Ok(());
         }
         // No older key was ahead at this call's latest put, so another call with this lease may hold the name.
@@ -417,8 +421,8 @@ impl Waiter<'_> {
 
         let key = self.position.key.clone();
         if self.own.is_claim() {
-            let release = vec![Op::Put(unchanged(&key)), Op::Range(oldest(&self.claim.name))];
-            let response = self.clean_up(if_unchanged(&key, self.own.revision, release)).await?;
+            let release = vec![Op::Put(touch_request(&key)), Op::Range(oldest_key_request(&self.claim.name))];
+            let response = self.clean_up(txn_if_unmodified(&key, self.own.revision, release)).await?;
             if !response.succeeded {
                 return Ok(());
             }
@@ -429,7 +433,7 @@ impl Waiter<'_> {
         }
 
         let delete = Op::Delete(DeleteRequest { range: KeyRange::single(key.clone()), prev_kv: false });
-        self.clean_up(if_unchanged(&key, self.own.revision, vec![delete])).await?;
+        self.clean_up(txn_if_unmodified(&key, self.own.revision, vec![delete])).await?;
         Ok(())
     }
 

@@ -22,7 +22,7 @@ use super::{
     client::{Client, OnLearner},
     convert, error,
     receive::Messages,
-    stream_end::{IsRelayed, closing},
+    stream_end::{IsRelayed, wait_for_close_reason},
     watch_requests::{AdmitWatch, CheckedRequest, checked_requests},
     watch_table::WatchTable,
     when_woken::WhenWoken,
@@ -103,7 +103,7 @@ impl WatchSession {
         is_relayed: Option<IsRelayed>,
     ) -> Result<Self, Status> {
         client.admit(OnLearner::Refuse)?;
-        let closing = closing(&client, is_relayed).into_stream().boxed();
+        let closing = wait_for_close_reason(&client, is_relayed).into_stream().boxed();
         let hub = client.member().open_watch(watcher).await?;
         let requests = checked_requests(client.clone(), &hub, requests, admit);
         Ok(Self {
@@ -165,7 +165,7 @@ impl WatchSession {
                     }
                     self.batch.remaining.reverse();
                     self.batch.count = count;
-                    self.batch.header = convert::full(self.client.header());
+                    self.batch.header = convert::response_header(self.client.header());
                 }
             }
         }
@@ -217,9 +217,9 @@ impl WatchSession {
             return Err(error::auth_enabled());
         }
         if frame.created && frame.canceled && frame.cancel_reason == Refusal::TooManyRequests.to_string() {
-            Limit::Watches.reached();
+            Limit::Watches.record_reached();
         }
-        self.client.usage().frame(self.hub.id, &frame);
+        self.client.usage().record_watch_frame(self.hub.id, &frame);
 
         let work = if frame.created { Work::WatchCreated } else { Work::WatchEvents(frame.events.len()) };
         self.sending = Some((work, self.client.member().micros()));

@@ -82,7 +82,7 @@ impl Pool {
 
     /// Returns whether `holder`, which holds `held` bytes, blocks another connection: one that is waiting for this pool
     /// and holds no more than `held` itself.
-    pub fn keeps_waiting(&self, holder: &Connection, held: usize) -> bool {
+    pub fn is_blocking_others(&self, holder: &Connection, held: usize) -> bool {
         lock(&self.state).waiting.items().any(|(waiter, _)| waiter != holder && self.held_by(waiter) <= held)
     }
 
@@ -114,7 +114,7 @@ impl Pool {
             return None;
         }
         state.used += bytes;
-        Some(self.pooled(connection, bytes, cap))
+        Some(self.pooled_permit(connection, bytes, cap))
     }
 
     /// Acquires `bytes` from the connection's private allowance only. Returns `None` if the allowance can't cover them.
@@ -124,7 +124,7 @@ impl Pool {
         }
         let allowance = &connection.holding(self.resource).allowance;
         let taken = allowance.try_acquire_many(bytes as u32).ok()?;
-        Some(self.allowed(connection, taken))
+        Some(self.allowance_permit(connection, taken))
     }
 
     /// Returns the semaphore that enforces the per-connection cap, and the number of its permits that a request for
@@ -141,7 +141,7 @@ impl Pool {
             return permit;
         }
         lock(&self.state).used += bytes;
-        self.pooled(connection, bytes, None)
+        self.pooled_permit(connection, bytes, None)
     }
 
     /// Waits until `bytes` are available from the pool or from the connection's private allowance, and acquires them.
@@ -151,13 +151,15 @@ impl Pool {
         }
         // Waiting for the write window is normal, and does not count as reaching the memory limit.
         if !matches!(self.resource, Resource::Writes) {
-            Limit::Memory.reached();
+            Limit::Memory.record_reached();
         }
         let allowance = connection.holding(self.resource).allowance.acquire_many(bytes as u32);
         tokio::select! {
             biased;
             permit = self.wait_in_turn(user, connection, bytes) => permit,
-            Ok(taken) = allowance, if bytes <= self.resource.request_allowance() => self.allowed(connection, taken),
+            Ok(taken) = allowance, if bytes <= self.resource.request_allowance() => {
+                self.allowance_permit(connection, taken)
+            }
         }
     }
 
@@ -181,10 +183,10 @@ impl Pool {
 
         // The permit now owns the granted bytes, so the guard must not release them.
         std::mem::forget(queued);
-        self.pooled(connection, bytes, cap)
+        self.pooled_permit(connection, bytes, cap)
     }
 
-    fn pooled(
+    fn pooled_permit(
         self: &Arc<Self>,
         connection: &Connection,
         bytes: usize,
@@ -200,7 +202,7 @@ impl Pool {
         }
     }
 
-    fn allowed(&self, connection: &Connection, taken: SemaphorePermit<'_>) -> Permit {
+    fn allowance_permit(&self, connection: &Connection, taken: SemaphorePermit<'_>) -> Permit {
         let bytes = taken.num_permits();
         taken.forget();
         Permit { pool: None, resource: self.resource, connection: connection.clone(), bytes, cap: None }
@@ -321,7 +323,10 @@ mod tests {
         let mut oversized = pool.try_acquire(&heavy, 9 * MB).expect("the pool is empty");
         let mut waits = [&heavy, &heavy, &heavy, &light].map(|client| Box::pin(pool.acquire("", client, MB)));
         assert!(waits.iter_mut().all(|wait| wait.now_or_never().is_none()));
-        assert_eq!((pool.keeps_waiting(&heavy, 9 * MB), pool.keeps_waiting(&light, 0)), (true, false));
+        assert_eq!(
+            (pool.is_blocking_others(&heavy, 9 * MB), pool.is_blocking_others(&light, 0)),
+            (true, false)
+        );
         oversized.shrink_to(0);
         let granted = [1, 2, 3].map(|n| waits[n].as_mut().now_or_never());
         assert_eq!(granted.each_ref().map(Option::is_some), [false, false, true]);

@@ -33,7 +33,7 @@ pub struct Reservation {
     pub(crate) plan: Option<Permit>,
     /// Bytes of the `plans` pool that stay reserved until this message is sent, but whose permit is owned elsewhere,
     /// such as by the enclosing stream. Stall detection counts them against the client.
-    pub(crate) held_elsewhere: usize,
+    pub(crate) externally_held_bytes: usize,
     /// The deferred values, in response order: key-values that did not fit in memory, and are read while the response
     /// is sent.
     pub(crate) deferred: Vec<DeferredValues>,
@@ -63,7 +63,7 @@ impl Reservation {
             connection,
             values: Mutex::default(),
             plan: None,
-            held_elsewhere: 0,
+            externally_held_bytes: 0,
             deferred: Vec::new(),
             placeholders: None,
         }
@@ -171,7 +171,7 @@ impl Reservation {
     /// Returns whether the unsent message pins more than its own bytes: deferred values, a backend view, or memory
     /// whose permit is owned elsewhere.
     pub(crate) fn holds_more(&self) -> bool {
-        !self.deferred.is_empty() || self.placeholders.is_some() || self.held_elsewhere > 0
+        !self.deferred.is_empty() || self.placeholders.is_some() || self.externally_held_bytes > 0
     }
 
     /// Pairs `message` with this reservation. A reservation that holds nothing of the budget is dropped, and becomes

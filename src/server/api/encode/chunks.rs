@@ -44,7 +44,7 @@ const STARVED_AFTER: Duration = Duration::from_secs(1);
 pub(super) type Chunks = BoxStream<'static, Result<Bytes, Status>>;
 
 /// Returns the five-byte gRPC prefix for a message of length `bytes`. Fails if the length does not fit in 32 bits.
-fn prefix(is_compressed: bool, bytes: usize) -> Result<[u8; 5], Status> {
+fn grpc_prefix(is_compressed: bool, bytes: usize) -> Result<[u8; 5], Status> {
     let Ok(length) = u32::try_from(bytes) else {
         return Err(Status::resource_exhausted(format!("grpc: message too large ({bytes} bytes)")));
     };
@@ -55,7 +55,7 @@ fn prefix(is_compressed: bool, bytes: usize) -> Result<[u8; 5], Status> {
 
 /// Returns the stream of chunks for one message, starting with its gRPC prefix. Compression needs the whole message in
 /// memory. If the budget can't spare that, the message is sent uncompressed, which gRPC allows per message.
-pub(super) fn framed(
+pub(super) fn message_chunks(
     mut parts: Parts,
     budget: &Arc<Budget>,
     reservation: Reservation,
@@ -66,7 +66,7 @@ pub(super) fn framed(
         if parts.bytes > CHUNK_BYTES / 2 { parts.bytes.max(ALLOWANCE_BYTES + 1) } else { parts.bytes };
     let compression_permit = if compresses { budget.spare(reservation.connection(), bytes) } else { None };
     let Some(mut permit) = compression_permit else {
-        parts.prepend(Bytes::copy_from_slice(&prefix(false, parts.bytes)?));
+        parts.prepend(Bytes::copy_from_slice(&grpc_prefix(false, parts.bytes)?));
         return Ok(chunk_stream(parts, budget.clone(), reservation));
     };
 
@@ -77,7 +77,8 @@ pub(super) fn framed(
             plain.extend_from_slice(&chunk?);
         }
 
-        let mut zipped = if plain.len() > CHUNK_BYTES { compress_apart(plain).await? } else { compress(plain)? };
+        let mut zipped =
+            if plain.len() > CHUNK_BYTES { compress_on_blocking_thread(plain).await? } else { compress(plain)? };
         permit.shrink_to(zipped.len());
         zipped = Permit::tie(permit, zipped);
         while !zipped.is_empty() {
@@ -88,7 +89,7 @@ pub(super) fn framed(
 
 /// Runs [`compress`] on a blocking thread.
 #[allow(deprecated, reason = "madsim warns of blocking tasks, and runs them like any other")]
-async fn compress_apart(plain: Vec<u8>) -> Result<Bytes, Status> {
+async fn compress_on_blocking_thread(plain: Vec<u8>) -> Result<Bytes, Status> {
     /// Limits concurrent compressions, since each needs a thread and about a third of a megabyte.
     static THREADS: Semaphore = Semaphore::const_new(2);
     let thread_permit = THREADS.acquire().await;
@@ -106,7 +107,7 @@ fn compress(plain: Vec<u8>) -> Result<Bytes, Status> {
     encoder.write_all(&plain)?;
     let zipped = encoder.finish()?;
     drop(plain);
-    Ok([&prefix(true, zipped.len())?, &zipped[..]].concat().into())
+    Ok([&grpc_prefix(true, zipped.len())?, &zipped[..]].concat().into())
 }
 
 /// Returns the chunks of `parts`, uncompressed. Starts stall detection if the message pins memory or backend rows.
@@ -118,7 +119,7 @@ fn chunk_stream(mut parts: Parts, budget: Arc<Budget>, reservation: Reservation)
         || parts.has_unread()
         || reservation.bytes() > LARGE_VALUE_BYTES
     {
-        watch_for_stall(&budget, &pace, &budget.plans, reservation.held_elsewhere);
+        watch_for_stall(&budget, &pace, &budget.plans, reservation.externally_held_bytes);
     }
 
     let mut buffers = Buffers {
@@ -142,7 +143,7 @@ fn chunk_stream(mut parts: Parts, budget: Arc<Budget>, reservation: Reservation)
                 let chunk = match &value_permits {
                     Some(value_permits) => Permit::tie(value_permits.clone(), parts.encode(bytes)),
                     None => {
-                        let (bytes, buffer) = buffers.chunk(bytes).await;
+                        let (bytes, buffer) = buffers.reserve_chunk(bytes).await;
                         Permit::tie(buffer, parts.encode(bytes))
                     }
                 };
@@ -155,7 +156,7 @@ fn chunk_stream(mut parts: Parts, budget: Arc<Budget>, reservation: Reservation)
             value_permits = None;
             unsent_bytes -= deferred.unread();
             while let Some(locators) = deferred.chunks.front() {
-                let (bytes, permit) = buffers.batch(locators).await;
+                let (bytes, permit) = buffers.reserve_batch(locators).await;
                 let values = pace.server_work(deferred.read(number, bytes)).await?;
                 let mut batch = Permit::tie(permit, values);
                 while !batch.is_empty() {
@@ -188,7 +189,7 @@ struct Buffers {
 impl Buffers {
     /// Reserves memory for the next response chunk. Returns the granted size, which is at most `bytes`, and the
     /// permits.
-    async fn chunk(&mut self, bytes: usize) -> (usize, Buffer) {
+    async fn reserve_chunk(&mut self, bytes: usize) -> (usize, Buffer) {
         let pool = &self.budget.buffers;
         let connection = &self.connection;
         let is_heavy = pool.held_by(connection) >= OVERDRAFT_BYTES_MAX;
@@ -212,7 +213,7 @@ impl Buffers {
 
     /// Reserves memory for the next backend read of the deferred values at `locators`. Returns how many bytes to read,
     /// and the permits.
-    async fn batch(&mut self, locators: &RowLocators) -> (usize, Buffer) {
+    async fn reserve_batch(&mut self, locators: &RowLocators) -> (usize, Buffer) {
         let pool = &self.budget.buffers;
         let connection = &self.connection;
         let field = locators.next_field();
@@ -242,6 +243,6 @@ impl Buffers {
                 () = timeout => self.waits = false,
             }
         }
-        self.chunk(batch.min(CHUNK_BYTES)).await
+        self.reserve_chunk(batch.min(CHUNK_BYTES)).await
     }
 }

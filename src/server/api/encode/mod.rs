@@ -47,7 +47,7 @@ impl Encoder {
             .map(DeferredValues::unread)
             .sum();
         let bytes = message.encoded_len();
-        self.client.usage().sent += (PREFIX_BYTES + bytes + unread) as u64;
+        self.client.usage().sent_bytes += (PREFIX_BYTES + bytes + unread) as u64;
         if bytes > SMALL_BYTES || self.compresses || reservation.is_some() {
             return self.stream(stream::iter([Ok((message, reservation))]), None);
         }
@@ -140,7 +140,7 @@ impl<A: Split, S: Stream<Item = Result<Reserved<A>, Status>> + Unpin> Encoding<S
 
     /// Encodes the small messages that are ready into one buffer. Stops at the first large message, or when the batch
     /// is full.
-    fn gather(&mut self, context: &mut Context<'_>) -> Bytes {
+    fn encode_ready_messages(&mut self, context: &mut Context<'_>) -> Bytes {
         let mut out = Vec::new();
         let mut permits = Vec::new();
         while out.len() < SMALL_BYTES
@@ -185,14 +185,15 @@ impl<A: Split, S: Stream<Item = Result<Reserved<A>, Status>> + Unpin> Encoding<S
             None => client.reservation(),
         };
         let parts = Parts::of(message, std::mem::take(&mut reservation.deferred));
-        self.large = Some(chunks::framed(parts, &client.services().budget, reservation, *compresses)?);
+        self.large =
+            Some(chunks::message_chunks(parts, &client.services().budget, reservation, *compresses)?);
         Ok(None)
     }
 
     fn poll_data(&mut self, context: &mut Context<'_>) -> Poll<Option<Bytes>> {
         loop {
-            let small = self.gather(context);
-            // The gathered messages precede the large one that `gather` may have begun.
+            let small = self.encode_ready_messages(context);
+            // The gathered messages precede the large one that `encode_ready_messages` may have begun.
             if !small.is_empty() {
                 return Poll::Ready(Some(small));
             }

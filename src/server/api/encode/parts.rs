@@ -149,12 +149,12 @@ impl Parts {
         }
     }
 
-    fn fields(&mut self, message: &impl Message) {
+    fn push_fields(&mut self, message: &impl Message) {
         let bytes = message.encode_to_vec();
         self.push(bytes.len(), Part::Encoded(bytes.into()));
     }
 
-    fn nested(&mut self, number: u8, messages: impl IntoIterator<Item: Split>) {
+    fn push_nested(&mut self, number: u8, messages: impl IntoIterator<Item: Split>) {
         for message in messages {
             let position = self.parts.len();
             let bytes_before = self.bytes;
@@ -171,7 +171,7 @@ impl Parts {
 
     /// Adds the key-values of the response's next operation as the repeated field `number`, followed by that
     /// operation's deferred values, if any.
-    fn operation(&mut self, number: u8, kvs: Vec<RawKeyValue>) {
+    fn push_operation(&mut self, number: u8, kvs: Vec<RawKeyValue>) {
         self.push(
             message::encoded_len_repeated(number.into(), &kvs),
             Part::KeyValues(number, kvs.into_iter()),
@@ -194,7 +194,7 @@ fn fill(
     for next in messages {
         if out.len() + message::encoded_len(number.into(), &next) > bytes_max {
             let mut parts = Parts::default();
-            parts.nested(number, [next]);
+            parts.push_nested(number, [next]);
             return Some(parts);
         }
         message::encode(number.into(), &next, out);
@@ -206,7 +206,7 @@ fn fill(
 /// hard-code the field numbers from `proto/`.
 pub(crate) trait Split: Message + Sized + 'static {
     fn split(self, parts: &mut Parts) {
-        parts.fields(&self);
+        parts.push_fields(&self);
     }
 }
 
@@ -220,8 +220,8 @@ impl Split for tonic_health::pb::HealthCheckResponse {}
 
 impl Split for pb::SnapshotResponse {
     fn split(self, parts: &mut Parts) {
-        parts.fields(&Self { blob: Bytes::new(), ..self });
-        parts.nested(3, [RawKeyValue(self.blob)]);
+        parts.push_fields(&Self { blob: Bytes::new(), ..self });
+        parts.push_nested(3, [RawKeyValue(self.blob)]);
     }
 }
 
@@ -234,46 +234,46 @@ impl Split for RawKeyValue {
 impl Split for pb::RangeResponse {
     fn split(self, parts: &mut Parts) {
         let Self { header, kvs, more, count } = self;
-        parts.fields(&Self { header, ..Self::default() });
-        parts.operation(2, kvs);
-        parts.fields(&Self { more, count, ..Self::default() });
+        parts.push_fields(&Self { header, ..Self::default() });
+        parts.push_operation(2, kvs);
+        parts.push_fields(&Self { more, count, ..Self::default() });
     }
 }
 
 impl Split for pb::RangeStreamResponse {
     fn split(self, parts: &mut Parts) {
-        parts.nested(1, self.range_response);
+        parts.push_nested(1, self.range_response);
     }
 }
 
 impl Split for pb::PutResponse {
     fn split(self, parts: &mut Parts) {
-        parts.fields(&Self { prev_kv: None, ..self });
-        parts.operation(2, Vec::from_iter(self.prev_kv));
+        parts.push_fields(&Self { prev_kv: None, ..self });
+        parts.push_operation(2, Vec::from_iter(self.prev_kv));
     }
 }
 
 impl Split for pb::DeleteRangeResponse {
     fn split(self, parts: &mut Parts) {
-        parts.fields(&Self { prev_kvs: Vec::new(), ..self });
-        parts.operation(3, self.prev_kvs);
+        parts.push_fields(&Self { prev_kvs: Vec::new(), ..self });
+        parts.push_operation(3, self.prev_kvs);
     }
 }
 
 impl Split for pb::TxnResponse {
     fn split(self, parts: &mut Parts) {
-        parts.fields(&Self { responses: Vec::new(), ..self });
-        parts.nested(3, self.responses);
+        parts.push_fields(&Self { responses: Vec::new(), ..self });
+        parts.push_nested(3, self.responses);
     }
 }
 
 impl Split for pb::ResponseOp {
     fn split(self, parts: &mut Parts) {
         match self.response {
-            Some(Response::ResponseRange(range)) => parts.nested(1, [range]),
-            Some(Response::ResponsePut(put)) => parts.nested(2, [put]),
-            Some(Response::ResponseDeleteRange(delete)) => parts.nested(3, [delete]),
-            Some(Response::ResponseTxn(txn)) => parts.nested(4, [txn]),
+            Some(Response::ResponseRange(range)) => parts.push_nested(1, [range]),
+            Some(Response::ResponsePut(put)) => parts.push_nested(2, [put]),
+            Some(Response::ResponseDeleteRange(delete)) => parts.push_nested(3, [delete]),
+            Some(Response::ResponseTxn(txn)) => parts.push_nested(4, [txn]),
             None => {}
         }
     }
@@ -281,7 +281,7 @@ impl Split for pb::ResponseOp {
 
 impl Split for pb::WatchResponse {
     fn split(self, parts: &mut Parts) {
-        parts.fields(&Self { events: Vec::new(), ..self });
+        parts.push_fields(&Self { events: Vec::new(), ..self });
 
         let bytes = self.events.iter().map(sent_bytes).sum();
         let has_placeholders = self.events.iter().any(|event| unread_bytes(event).is_some());
@@ -315,16 +315,16 @@ fn unread_bytes(event: &Event) -> Option<usize> {
 
 impl Split for Event {
     fn split(self, parts: &mut Parts) {
-        parts.fields(&Self { kv: None, prev_kv: None, ..self });
-        parts.nested(2, self.kv);
-        parts.nested(3, self.prev_kv);
+        parts.push_fields(&Self { kv: None, prev_kv: None, ..self });
+        parts.push_nested(2, self.kv);
+        parts.push_nested(3, self.prev_kv);
     }
 }
 
 impl Split for LeaderResponse {
     fn split(self, parts: &mut Parts) {
-        parts.fields(&Self { kv: None, ..self });
-        parts.nested(2, self.kv);
+        parts.push_fields(&Self { kv: None, ..self });
+        parts.push_nested(2, self.kv);
     }
 }
 

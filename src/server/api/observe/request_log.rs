@@ -35,10 +35,10 @@ pub(in crate::server::api) fn log_stats(
                     remote = context.connection.remote().map_or_else(|| "unix".to_owned(), |remote| remote.to_string()),
                     "response type" = path,
                     "request count" = tally.map_or(-1, |tally| tally.request_count),
-                    "request size" = request_summary::size(first).map_or(-1, i64::from),
+                    "request size" = request_summary::message_bytes(first).map_or(-1, i64::from),
                     "response count" = tally.map_or(-1, |tally| tally.response_count),
                     "response size" = tally.map_or(-1, |tally| tally.response_bytes),
-                    "request content" = request_summary::content(service, method, first).unwrap_or_default(),
+                    "request content" = request_summary::format_request(service, method, first).unwrap_or_default(),
                     ?code,
                     "expected-duration" = is_slow.then(|| go::format_duration(expected)),
                     "request stats"

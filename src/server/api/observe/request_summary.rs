@@ -12,14 +12,14 @@ use crate::{
 };
 
 /// Returns the length of a request's message, read from the gRPC prefix at the start of `body`.
-pub(in crate::server::api) fn size(body: &[u8]) -> Option<u32> {
+pub(in crate::server::api) fn message_bytes(body: &[u8]) -> Option<u32> {
     let length = body.get(1..PREFIX_BYTES)?;
     length.try_into().ok().map(u32::from_be_bytes)
 }
 
 /// Formats a `KV` request as text from `body`, the start of its body; fields beyond that are omitted. Returns `None`
 /// for a compressed request, and for other services, whose requests may contain a password.
-pub(in crate::server::api) fn content(service: &str, method: &str, body: &[u8]) -> Option<String> {
+pub(in crate::server::api) fn format_request(service: &str, method: &str, body: &[u8]) -> Option<String> {
     let is_compressed = *body.first()? != 0;
     if is_compressed {
         return None;
@@ -90,9 +90,10 @@ mod tests {
     #[test]
     fn keys_are_logged_and_values_are_not() {
         let put = PutRequest { key: "slow".into(), value: "secret".into(), lease: 7, ..Default::default() };
-        let summary = |method, body: &[u8]| content("etcdserverpb.KV", method, body).expect("it is known");
+        let summary =
+            |method, body: &[u8]| format_request("etcdserverpb.KV", method, body).expect("it is known");
         assert_eq!(summary("Put", &body(&put)), r#"key:"slow" value_size:6 lease:7 "#);
-        assert_eq!(size(&body(&put)), Some(16));
+        assert_eq!(message_bytes(&body(&put)), Some(16));
         assert_eq!(summary("Put", &body(&put)[..12]), r#"key:"slow" "#, "the first frame of several");
         let range =
             RangeRequest { key: "a".into(), range_end: "\0".into(), sort_order: 2, ..Default::default() };
@@ -105,6 +106,6 @@ mod tests {
             summary("Txn", &body(&txn)),
             r#"compare:<key:"k" version:0 > success:<request_put:<key:"slow" value_size:6 lease:7 > > "#
         );
-        assert_eq!(content("etcdserverpb.Auth", "UserAdd", &body(&range)), None);
+        assert_eq!(format_request("etcdserverpb.Auth", "UserAdd", &body(&range)), None);
     }
 }

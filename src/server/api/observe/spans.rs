@@ -66,7 +66,7 @@ impl Spans {
         }
 
         let provider = SdkTracerProvider::builder()
-            .with_batch_exporter(Collector { exporter, lost: AtomicBool::new(false) })
+            .with_batch_exporter(Collector { exporter, is_failing: AtomicBool::new(false) })
             .with_sampler(Sampler::ParentBased(Box::new(Sampler::TraceIdRatioBased(settings.ratio()))))
             .with_resource(resource.build())
             .build();
@@ -87,10 +87,10 @@ impl Spans {
         let (service, method) = name.rsplit_once('/').unwrap_or_default();
         let parent = self.parents.extract_with_context(&Parent::new(), &Headers(headers));
         let started = Instant::now();
-        let since = SystemTime::now();
+        let started_wall_time = SystemTime::now();
         let span = SpanBuilder::from_name(name.to_owned())
             .with_kind(SpanKind::Server)
-            .with_start_time(since)
+            .with_start_time(started_wall_time)
             .with_attributes([
                 KeyValue::new("rpc.system", "grpc"),
                 KeyValue::new("rpc.service", service.to_owned()),
@@ -106,7 +106,7 @@ impl Spans {
             span: Parent::new().with_span(span),
             stages: Arc::default(),
             started,
-            since,
+            started_wall_time,
             // A request that ends before it has a response was cancelled by the client.
             code: Code::Cancelled,
         })
@@ -133,7 +133,7 @@ pub(in crate::server::api) struct Request {
     span: Parent,
     stages: Arc<Trace>,
     started: Instant,
-    since: SystemTime,
+    started_wall_time: SystemTime,
     code: Code,
 }
 
@@ -147,11 +147,11 @@ impl Request {
     /// gRPC status.
     pub fn end_with(mut self, response: hyper::Response<Body>) -> hyper::Response<Body> {
         // A response without a message carries its status in the headers.
-        self.note(response.headers());
+        self.record_status(response.headers());
         response.map(|body| self.wrap(body))
     }
 
-    fn note(&mut self, headers: &HeaderMap) {
+    fn record_status(&mut self, headers: &HeaderMap) {
         if let Some(status) = Status::from_header_map(headers) {
             self.code = status.code();
         }
@@ -161,9 +161,9 @@ impl Request {
 impl Drop for Request {
     fn drop(&mut self) {
         self.stages.passed(Stage::Answer, Instant::now());
-        let mut begun = self.since;
+        let mut begun = self.started_wall_time;
         for (stage, when) in self.stages.take() {
-            let ended = self.since + when.saturating_duration_since(self.started);
+            let ended = self.started_wall_time + when.saturating_duration_since(self.started);
             let span = SpanBuilder::from_name(stage.name()).with_start_time(begun);
             span.start_with_context(&self.spans.tracer, &self.span).end_with_timestamp(ended);
             begun = ended;
@@ -184,7 +184,7 @@ impl Tap for Request {
         if let Some(Ok(frame)) = &frame
             && let Some(trailers) = frame.trailers_ref()
         {
-            self.note(trailers);
+            self.record_status(trailers);
         }
         Poll::Ready(frame)
     }
@@ -194,14 +194,14 @@ impl Tap for Request {
 #[derive(Debug)]
 struct Collector {
     exporter: SpanExporter,
-    lost: AtomicBool,
+    is_failing: AtomicBool,
 }
 
 impl opentelemetry_sdk::trace::SpanExporter for Collector {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
         let result = self.exporter.export(batch).await;
-        let was_lost = self.lost.swap(result.is_err(), Relaxed);
-        match (&result, was_lost) {
+        let was_failing = self.is_failing.swap(result.is_err(), Relaxed);
+        match (&result, was_failing) {
             (Err(error), false) => {
                 tracing::warn!(%error, "failed to export traces to --distributed-tracing-address; they are dropped");
             }

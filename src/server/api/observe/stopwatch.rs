@@ -30,17 +30,23 @@ pub(in crate::server::api) struct Stopwatch {
     pub uri: http::Uri,
     pub started: Instant,
     /// The slow-request threshold: a request that takes longer is logged as slow. `Duration::MAX` disables the check.
-    pub expected: Duration,
+    pub slow_threshold: Duration,
 }
 
 impl Stopwatch {
     /// Stops timing the request, now that its handler has finished. For a large or streamed `response`, wraps the body
     /// instead, so that timing stops once the body has been sent.
-    pub fn responded(&self, recorder: &UsageRecorder, now: Instant, code: Code, response: Option<&mut Body>) {
+    pub fn record_response(
+        &self,
+        recorder: &UsageRecorder,
+        now: Instant,
+        code: Code,
+        response: Option<&mut Body>,
+    ) {
         let context = recorder.client.context();
         match response {
             Some(body) if code == Code::Ok && self.has_long_response(recorder) => {
-                recorder.client.usage().awaits(Stage::Answer);
+                recorder.client.usage().record_waiting_for(Stage::Answer);
                 // A copy, so that the request's buffer is freed.
                 let first_bytes = Bytes::copy_from_slice(&context.first_bytes());
                 let long = LongResponse {
@@ -59,29 +65,29 @@ impl Stopwatch {
     /// key-values may be read only as it is sent.
     fn has_long_response(&self, recorder: &UsageRecorder) -> bool {
         let usage = recorder.client.usage();
-        if self.expected == Duration::MAX || usage.subject.is_none() {
+        if self.slow_threshold == Duration::MAX || usage.subject.is_none() {
             return false;
         }
         // Only a unary response records its size before it is sent.
-        if usage.sent > 0 {
-            return usage.sent > LONG_RESPONSE_BYTES;
+        if usage.sent_bytes > 0 {
+            return usage.sent_bytes > LONG_RESPONSE_BYTES;
         }
         Method::find(self.uri.path()).is_some_and(|method| method.streaming != "unary")
     }
 
     fn stop(&self, recorder: &UsageRecorder, now: Instant, code: Code, first_bytes: impl FnOnce() -> Bytes) {
         let took = now - self.started;
-        if took <= self.expected && !tracing::enabled!(Level::DEBUG) {
+        if took <= self.slow_threshold && !tracing::enabled!(Level::DEBUG) {
             return;
         }
 
         let path = self.uri.path();
         let first_bytes = first_bytes();
-        log_stats(path, recorder.client.context(), &first_bytes, took, self.expected, code);
-        if took > self.expected {
+        log_stats(path, recorder.client.context(), &first_bytes, took, self.slow_threshold, code);
+        if took > self.slow_threshold {
             let (service, method) = split_path(path);
-            let content = request_summary::content(service, method, &first_bytes).unwrap_or_default();
-            recorder.was_slow(Slow::new(method, &content, code));
+            let content = request_summary::format_request(service, method, &first_bytes).unwrap_or_default();
+            recorder.record_slow(Slow::new(method, &content, code));
         }
     }
 }

@@ -46,25 +46,25 @@ pub(crate) struct RequestUsage {
     /// A hash of the request's auth token, or else of its client certificate's common name.
     pub credentials: Option<u64>,
     pub subject: Option<Subject>,
-    pub received: u64,
-    pub sent: u64,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
     /// The number of requests on a watch or keep-alive stream that have not been added to the usage statistics yet.
     pub requests: u64,
     /// The leases that this request has granted or renewed, and that are not in the usage statistics yet.
     pub leases: Vec<LeaseId>,
-    pub granted: bool,
+    pub is_lease_grant: bool,
     /// The id of the watch stream, set when a watch is created on it so that the usage statistics record the stream's
     /// owner.
-    pub watches: Option<StreamId>,
+    pub new_watch_stream: Option<StreamId>,
     /// The trace that receives this request's stages, if the request was sampled for tracing.
     pub trace: Option<Arc<Trace>>,
     /// The response's counts and size for the request log. Set only if debug logging is enabled.
     pub tally: Option<Tally>,
     /// The microseconds spent in each stage, indexed by `Stage`: 0 if the request never passed the stage, and otherwise
     /// at least 1. `passed_micros` is when the latest stage ended.
-    spent: [u32; STAGES.len()],
+    stage_micros: [u32; STAGES.len()],
     passed_micros: u64,
-    awaited: Option<Stage>,
+    awaited_stage: Option<Stage>,
 }
 
 impl RequestUsage {
@@ -79,7 +79,7 @@ impl RequestUsage {
         self.end_stage(self.current_or(Stage::Answer), micros);
         STAGES
             .into_iter()
-            .map(|stage| (stage, Duration::from_micros(self.spent[stage as usize].into())))
+            .map(|stage| (stage, Duration::from_micros(self.stage_micros[stage as usize].into())))
             .filter(|(_, took)| !took.is_zero())
             .collect()
     }
@@ -87,8 +87,8 @@ impl RequestUsage {
     /// Returns the stage that the request is in: the awaited one if any, `Receive` if the request is still being
     /// received, and otherwise `default`.
     fn current_or(&self, default: Stage) -> Stage {
-        let is_received = self.spent[Stage::Receive as usize] > 0;
-        match self.awaited {
+        let is_received = self.stage_micros[Stage::Receive as usize] > 0;
+        match self.awaited_stage {
             Some(awaited) => awaited,
             None if is_received => default,
             None => Stage::Receive,
@@ -97,7 +97,7 @@ impl RequestUsage {
 
     /// Ends the request's current stage at the time `micros`, and begins `stage`.
     pub fn begin(&mut self, stage: Stage, micros: u64) {
-        self.passed(self.current_or(Stage::Authorize), micros, Some(stage));
+        self.record_stage_end(self.current_or(Stage::Authorize), micros, Some(stage));
     }
 
     fn end_stage(&mut self, stage: Stage, micros: u64) {
@@ -105,24 +105,24 @@ impl RequestUsage {
         self.passed_micros = micros;
 
         // At least 1, because 0 means that the request never passed the stage.
-        let spent = &mut self.spent[stage as usize];
+        let spent = &mut self.stage_micros[stage as usize];
         *spent = spent.saturating_add(took).max(1);
-        self.awaited = None;
+        self.awaited_stage = None;
     }
 
     /// Records that the request completed `stage` at `micros`. `next` is the stage that it waits for next, which gets
     /// the remaining time if the request ends early.
-    pub fn passed(&mut self, stage: Stage, micros: u64, next: Option<Stage>) {
+    pub fn record_stage_end(&mut self, stage: Stage, micros: u64, next: Option<Stage>) {
         self.end_stage(stage, micros);
         if let Some(trace) = &self.trace {
             trace.passed(stage, Instant::now());
         }
-        self.awaited = next;
+        self.awaited_stage = next;
     }
 
     /// Records that the request is waiting for `stage`, which gets the remaining time if the request ends early.
-    pub fn awaits(&mut self, stage: Stage) {
-        self.awaited = Some(stage);
+    pub fn record_waiting_for(&mut self, stage: Stage) {
+        self.awaited_stage = Some(stage);
     }
 
     /// Records that the request's write finished applying at `micros`. Of the time since the proposal, `applying` is
@@ -134,13 +134,13 @@ impl RequestUsage {
     }
 
     /// Attributes the request to a write of `key` in the usage statistics.
-    pub fn put(&mut self, key: &Bytes) {
+    pub fn attribute_to_put(&mut self, key: &Bytes) {
         self.subject = Some(Subject { start: key.clone(), is_key: true, writes: true });
     }
 
     /// Attributes the request to the common prefix of `range` in the usage statistics. Does nothing if the request
     /// already has keys recorded.
-    pub fn keys(&mut self, range: &KeyRange, writes: bool) {
+    pub fn attribute_to_range(&mut self, range: &KeyRange, writes: bool) {
         if self.subject.is_some() {
             return;
         }
@@ -157,10 +157,10 @@ impl RequestUsage {
 
     /// Records a watch response that is being sent on `stream`. Responses that are sent together are attributed to the
     /// key of their first event.
-    pub fn frame(&mut self, stream: StreamId, frame: &Frame) {
+    pub fn record_watch_frame(&mut self, stream: StreamId, frame: &Frame) {
         if frame.created {
             self.requests += 1;
-            self.watches = Some(stream);
+            self.new_watch_stream = Some(stream);
         }
         if self.subject.is_none()
             && let Some(first) = frame.events.first()
@@ -170,13 +170,13 @@ impl RequestUsage {
         }
     }
 
-    pub fn granted(&mut self, lease: LeaseId) {
+    pub fn record_lease_grant(&mut self, lease: LeaseId) {
         self.leases = vec![lease];
-        self.granted = true;
+        self.is_lease_grant = true;
     }
 
     /// Counts one renewal on a keep-alive stream and, if the lease `exists`, records this client as its holder.
-    pub fn renewed(&mut self, lease: LeaseId, exists: bool) {
+    pub fn record_lease_renewal(&mut self, lease: LeaseId, exists: bool) {
         self.requests += 1;
         if exists {
             self.leases.push(lease);
@@ -210,7 +210,7 @@ mod tests {
             ("/a/", "\0", ""),
         ] {
             let mut usage = RequestUsage::default();
-            usage.keys(&KeyRange::from_wire(start.into(), end.into()), false);
+            usage.attribute_to_range(&KeyRange::from_wire(start.into(), end.into()), false);
             assert_eq!(usage.subject.expect("it is noted").start, shared, "{start}..{end}");
         }
     }
@@ -221,7 +221,7 @@ mod tests {
         let told = |passed: &[(Stage, u64)], awaited| {
             let mut usage = RequestUsage::new(0, None);
             passed.iter().for_each(|(stage, when)| usage.end_stage(*stage, at(*when)));
-            usage.awaited = awaited;
+            usage.awaited_stage = awaited;
             let stages = usage.stages(at(10)).into_iter();
             stages.map(|(stage, took)| format!("{} {} ", stage.name(), took.as_millis())).collect::<String>()
         };

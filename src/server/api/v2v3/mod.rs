@@ -107,7 +107,7 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
                     break;
                 }
             }
-            attach(&mut node, &mut children, request.sorted);
+            attach_children(&mut node, &mut children, request.sorted);
         }
         Ok(Event::new(Action::Get, node, index))
     }
@@ -168,13 +168,13 @@ impl<M: LocalMember + V2Api> V2OverV3<M> {
 
 /// Builds the tree under `directory`, by recursively moving in the nodes from `children`, which is keyed by parent
 /// path.
-fn attach(directory: &mut Node, children: &mut BTreeMap<String, Vec<Node>>, sorted: bool) {
+fn attach_children(directory: &mut Node, children: &mut BTreeMap<String, Vec<Node>>, sorted: bool) {
     directory.nodes = children.remove(&directory.key).unwrap_or_default();
     if sorted {
         directory.nodes.sort_by(|a, b| a.key.cmp(&b.key));
     }
     for child in directory.nodes.iter_mut().filter(|child| child.dir) {
-        attach(child, children, sorted);
+        attach_children(child, children, sorted);
     }
 }
 
@@ -183,26 +183,26 @@ fn directory(mut node: Node) -> Node {
     node
 }
 
-fn cleaned(mut request: Request) -> Request {
+fn with_clean_path(mut request: Request) -> Request {
     request.path = v2::clean(&request.path);
     request
 }
 
 impl<M: LocalMember + V2Api> V2Api for V2OverV3<M> {
     fn request(&self, request: Request) -> BoxFuture<'_, Result<Event, V2Error>> {
-        let request = cleaned(request);
+        let request = with_clean_path(request);
         Box::pin(async move {
             match request.method {
                 Method::Get => self.get(&request).await,
                 Method::Put | Method::Post | Method::Delete => self.write(&request).await,
                 // `Sync`, which expires nodes.
-                _ => Err(write::no_ttls()),
+                _ => Err(write::ttl_unsupported_error()),
             }
         })
     }
 
     fn watch(&self, request: Request) -> BoxFuture<'_, Result<V2Watch, V2Error>> {
-        self.open_watch(cleaned(request)).boxed()
+        self.open_watch(with_clean_path(request)).boxed()
     }
 
     fn result_bytes(&self, request: &Request) -> usize {

@@ -43,7 +43,7 @@ impl<'a> Write<'a> {
             return Err(v2::Error::new(ErrorCode::ROOT_READ_ONLY, &request.path, 0).into());
         }
         if request.method != Method::Delete && (request.refresh || request.expiration.is_some()) {
-            return Err(no_ttls());
+            return Err(ttl_unsupported_error());
         }
         let path = match request.method {
             Method::Post => format!("{}/{}", request.path, in_order()),
@@ -87,34 +87,42 @@ impl<'a> Write<'a> {
         let Self { layout, request, path, .. } = self;
         let file = KeyRange::single(layout.file(path));
         let directory = KeyRange::single(layout.directory(path));
-        let parents =
-            self.ancestors().map(|path| (absent(KeyRange::single(layout.file(path))), ErrorCode::NOT_DIR));
+        let parents = self
+            .ancestors()
+            .map(|path| (compare_absent(KeyRange::single(layout.file(path))), ErrorCode::NOT_DIR));
         match self.action {
-            Action::Set if request.dir => parents.chain([(absent(file), ErrorCode::NOT_DIR)]).collect(),
-            Action::Set => parents.chain([(absent(directory), ErrorCode::NOT_FILE)]).collect(),
+            Action::Set if request.dir => {
+                parents.chain([(compare_absent(file), ErrorCode::NOT_DIR)]).collect()
+            }
+            Action::Set => parents.chain([(compare_absent(directory), ErrorCode::NOT_FILE)]).collect(),
             Action::Create => [file, directory]
-                .map(|key| (absent(key), ErrorCode::NODE_EXIST))
+                .map(|key| (compare_absent(key), ErrorCode::NODE_EXIST))
                 .into_iter()
                 .chain(parents)
                 .collect(),
             Action::Update => {
-                vec![(absent(directory), ErrorCode::NOT_FILE), (present(file), ErrorCode::NOT_FILE)]
+                vec![
+                    (compare_absent(directory), ErrorCode::NOT_FILE),
+                    (compare_present(file), ErrorCode::NOT_FILE),
+                ]
             }
-            Action::Delete if request.recursive => vec![(present(directory), ErrorCode::NODE_EXIST)],
-            Action::Delete if request.dir => vec![(absent(layout.below(path, 1)), ErrorCode::DIR_NOT_EMPTY)],
-            Action::Delete => vec![(absent(directory), ErrorCode::NOT_FILE)],
+            Action::Delete if request.recursive => vec![(compare_present(directory), ErrorCode::NODE_EXIST)],
+            Action::Delete if request.dir => {
+                vec![(compare_absent(layout.below(path, 1)), ErrorCode::DIR_NOT_EMPTY)]
+            }
+            Action::Delete => vec![(compare_absent(directory), ErrorCode::NOT_FILE)],
             // Compare-and-swap and compare-and-delete.
             _ => {
                 let mut conditions = Vec::with_capacity(4);
-                conditions.push((absent(directory), ErrorCode::NOT_FILE));
-                conditions.push((present(file.clone()), ErrorCode::KEY_NOT_FOUND));
+                conditions.push((compare_absent(directory), ErrorCode::NOT_FILE));
+                conditions.push((compare_present(file.clone()), ErrorCode::KEY_NOT_FOUND));
                 if request.prev_index != 0 {
                     let target = CompareTarget::Mod(layout::revision(request.prev_index));
-                    conditions.push((equal(file.clone(), target), ErrorCode::TEST_FAILED));
+                    conditions.push((compare_equal(file.clone(), target), ErrorCode::TEST_FAILED));
                 }
                 if !request.prev_value.is_empty() {
                     let target = CompareTarget::Value(request.prev_value.clone().into());
-                    conditions.push((equal(file, target), ErrorCode::TEST_FAILED));
+                    conditions.push((compare_equal(file, target), ErrorCode::TEST_FAILED));
                 }
                 conditions
             }
@@ -141,7 +149,7 @@ impl<'a> Write<'a> {
         if matches!(self.action, Action::Set | Action::Create) {
             for ancestor in self.ancestors() {
                 let key = layout.directory(ancestor);
-                let is_missing = absent(KeyRange::single(key.clone()));
+                let is_missing = compare_absent(KeyRange::single(key.clone()));
                 changes.push(only_if(is_missing, vec![put(key, "", false)]));
             }
         }
@@ -164,7 +172,7 @@ impl<'a> Write<'a> {
             if code == ErrorCode::TEST_FAILED
                 && let Some(node) = &previous
             {
-                return Err(v2::Error::new(code, self.mismatch(node), index).into());
+                return Err(v2::Error::new(code, self.describe_mismatch(node), index).into());
             }
             return Err(v2::Error::new(code, &self.request.path, index).into());
         }
@@ -207,7 +215,7 @@ impl<'a> Write<'a> {
 
     /// Formats the `cause` text for a failed compare-and-swap or compare-and-delete. As in etcd, it shows the key's v3
     /// revision instead of its v2 index.
-    fn mismatch(&self, node: &Node) -> String {
+    fn describe_mismatch(&self, node: &Node) -> String {
         let Request { prev_value, prev_index, .. } = self.request;
         let value = node.value.as_deref().unwrap_or_default();
         let revision = node.modified_index + 1;
@@ -224,7 +232,7 @@ impl<'a> Write<'a> {
     }
 }
 
-pub(super) fn no_ttls() -> V2Error {
+pub(super) fn ttl_unsupported_error() -> V2Error {
     v2::Error::new(ErrorCode::RAFT_INTERNAL, "TTLs are unsupported", 0).into()
 }
 
@@ -240,16 +248,16 @@ fn action(request: &Request) -> Action {
     }
 }
 
-fn equal(range: KeyRange, target: CompareTarget) -> Compare {
+fn compare_equal(range: KeyRange, target: CompareTarget) -> Compare {
     Compare { range, target, result: CompareResult::Equal }
 }
 
-fn absent(range: KeyRange) -> Compare {
-    equal(range, CompareTarget::Version(0))
+fn compare_absent(range: KeyRange) -> Compare {
+    compare_equal(range, CompareTarget::Version(0))
 }
 
-fn present(range: KeyRange) -> Compare {
-    Compare { result: CompareResult::Greater, ..absent(range) }
+fn compare_present(range: KeyRange) -> Compare {
+    Compare { result: CompareResult::Greater, ..compare_absent(range) }
 }
 
 fn only_if(compare: Compare, success: Vec<Op>) -> Op {

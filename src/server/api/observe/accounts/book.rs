@@ -1,4 +1,4 @@
-//! Defines `Accounts`, the member-wide store of usage statistics: recent load, slow requests, and the clients behind
+//! Defines `UsageStats`, the member-wide store of usage statistics: recent load, slow requests, and the clients behind
 //! leases and watch streams. All connections write to it, and `inspect` reads it.
 #![allow(clippy::disallowed_types, reason = "under madsim, tokio's Instant is std's on a simulated clock")]
 
@@ -34,7 +34,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 pub(crate) const SLOW_MAX: usize = 100;
 
 #[derive(Debug)]
-pub(crate) struct Accounts {
+pub(crate) struct UsageStats {
     load: Mutex<Windows>,
     refusals: Mutex<Refusals>,
     /// The most recent slow requests, newest first.
@@ -48,7 +48,7 @@ pub(crate) struct Accounts {
 struct Windows {
     current: Window,
     /// When the current load window began.
-    since: Instant,
+    current_began_at: Instant,
     previous: Option<Window>,
     /// The number of failed requests since the member started, across all windows.
     errors: u64,
@@ -56,7 +56,7 @@ struct Windows {
 
 impl Windows {
     fn advance(&mut self, now: Instant) {
-        let age = now.saturating_duration_since(self.since);
+        let age = now.saturating_duration_since(self.current_began_at);
         if age < WINDOW {
             return;
         }
@@ -64,20 +64,20 @@ impl Windows {
         let ended = std::mem::take(&mut self.current);
         if age < 2 * WINDOW {
             self.previous = Some(ended);
-            self.since += WINDOW;
+            self.current_began_at += WINDOW;
         } else {
             // A whole window has passed without a request.
             self.previous = Some(Window::default());
-            self.since = now;
+            self.current_began_at = now;
         }
     }
 }
 
-impl Accounts {
+impl UsageStats {
     pub(in crate::server::api) fn new() -> Self {
         let load = Mutex::new(Windows {
             current: Window::default(),
-            since: Instant::now(),
+            current_began_at: Instant::now(),
             previous: None,
             errors: 0,
         });
@@ -116,7 +116,7 @@ impl Accounts {
         let mut load = lock(&self.load);
         load.advance(now);
 
-        let mut period = now - load.since;
+        let mut period = now - load.current_began_at;
         if load.previous.is_some() {
             period += WINDOW;
         }
@@ -147,12 +147,12 @@ mod tests {
 
     #[test]
     fn a_request_is_reported_for_one_to_two_windows() {
-        let accounts = Accounts::new();
+        let stats = UsageStats::new();
         let mut now = Instant::now();
-        accounts.add(now, &Arc::default(), None, Counts { others: 1, ..Counts::default() });
+        stats.add(now, &Arc::default(), None, Counts { others: 1, ..Counts::default() });
         for (wait, requests, period) in [(4, 1, 4), (8, 1, 12), (7, 1, 19), (2, 0, 11), (600, 0, 10)] {
             now += Duration::from_secs(wait);
-            let (windows, lasted) = accounts.load(now);
+            let (windows, lasted) = stats.load(now);
             let counted: u64 = windows.iter().map(|window| window.total.others).sum();
             assert_eq!((counted, lasted.as_secs()), (requests, period));
         }

@@ -4,7 +4,7 @@
 /// The number of characters to which names and request summaries are truncated in the usage statistics.
 const TEXT_CHARS_MAX: usize = 200;
 
-pub(super) fn cut(text: &str) -> String {
+pub(super) fn truncate_name(text: &str) -> String {
     match text.char_indices().nth(TEXT_CHARS_MAX) {
         Some((end, _)) => format!("{}…", &text[..end]),
         None => text.to_owned(),
@@ -29,7 +29,7 @@ mod tests {
 
     #[test]
     fn long_texts_are_cut_between_characters() {
-        assert_eq!(cut(&"ä".repeat(200)).chars().count(), 200);
-        assert_eq!(cut(&"ä".repeat(900)), "ä".repeat(200) + "…");
+        assert_eq!(truncate_name(&"ä".repeat(200)).chars().count(), 200);
+        assert_eq!(truncate_name(&"ä".repeat(900)), "ä".repeat(200) + "…");
     }
 }

@@ -15,24 +15,24 @@ pub(crate) struct Counts {
     pub others: u64,
     /// The number of failed requests. These are also included in `reads`, `writes` or `others`.
     pub errors: u64,
-    pub received: u64,
-    pub sent: u64,
+    pub received_bytes: u64,
+    pub sent_bytes: u64,
 }
 
 impl Counts {
     /// Returns a rough cost of the counted requests, in bytes, which is used to rank callers and prefixes by load.
     pub fn weight(&self) -> u64 {
-        (self.reads + self.writes + self.others) * REQUEST_BYTES + self.received + self.sent
+        (self.reads + self.writes + self.others) * REQUEST_BYTES + self.received_bytes + self.sent_bytes
     }
 
-    pub(super) fn times(self, factor: u64) -> Self {
+    pub(super) fn scaled_by(self, factor: u64) -> Self {
         Self {
             reads: self.reads * factor,
             writes: self.writes * factor,
             others: self.others * factor,
             errors: self.errors * factor,
-            received: self.received * factor,
-            sent: self.sent * factor,
+            received_bytes: self.received_bytes * factor,
+            sent_bytes: self.sent_bytes * factor,
         }
     }
 }
@@ -43,7 +43,7 @@ impl AddAssign for Counts {
         self.writes += other.writes;
         self.others += other.others;
         self.errors += other.errors;
-        self.received += other.received;
-        self.sent += other.sent;
+        self.received_bytes += other.received_bytes;
+        self.sent_bytes += other.sent_bytes;
     }
 }

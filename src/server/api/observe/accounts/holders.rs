@@ -14,9 +14,9 @@ const LEASES_MAX: usize = 65_536;
 #[derive(Clone, Debug)]
 pub(crate) struct Holder {
     pub caller: Arc<Caller>,
-    /// When this member first saw a grant or renewal of the lease. `seen` is the time of the latest one.
-    pub since: Instant,
-    pub seen: Instant,
+    /// When this member first saw a grant or renewal of the lease. `last_seen_at` is the time of the latest one.
+    pub first_seen_at: Instant,
+    pub last_seen_at: Instant,
 }
 
 #[derive(Debug, Default)]
@@ -29,17 +29,17 @@ impl Holders {
         if let Some(holder) = self.0.get_mut(&lease)
             && !granted
         {
-            holder.seen = now;
+            holder.last_seen_at = now;
             if holder.caller.id != caller.id {
                 holder.caller = Arc::clone(caller);
             }
             return;
         }
         if self.0.len() == LEASES_MAX {
-            let stale = median(self.0.values().map(|holder| holder.seen).collect());
-            self.0.retain(|_, holder| holder.seen > stale);
+            let stale = median(self.0.values().map(|holder| holder.last_seen_at).collect());
+            self.0.retain(|_, holder| holder.last_seen_at > stale);
         }
-        self.0.insert(lease, Holder { caller: Arc::clone(caller), since: now, seen: now });
+        self.0.insert(lease, Holder { caller: Arc::clone(caller), first_seen_at: now, last_seen_at: now });
     }
 
     pub fn get(&self, lease: LeaseId) -> Option<Holder> {
@@ -66,7 +66,10 @@ mod tests {
             }
             assert!(holders.0.len() <= LEASES_MAX);
         }
-        assert_eq!(holders.get(LeaseId(1)).expect("it is kept").since, start + Duration::from_millis(1));
+        assert_eq!(
+            holders.get(LeaseId(1)).expect("it is kept").first_seen_at,
+            start + Duration::from_millis(1)
+        );
         assert!(holders.get(LeaseId(2)).is_none());
     }
 }

@@ -2,8 +2,8 @@
 //! memory. The router feeds it, and Kontiki's own services in `inspect` report from it.
 //!
 //! ```text
-//!   handler ─▶ UsageRecorder (a request) ─▶ Account (a connection) ─▶ Accounts: two windows of load, slow requests,
-//!                                                                               who holds leases and watch streams
+//!   handler ─▶ UsageRecorder (a request) ─▶ ConnectionUsage ─▶ UsageStats: two windows of load, slow requests,
+//!                                                                          who holds leases and watch streams
 //! ```
 //!
 //! Totals, users and clients are counted exactly. Under heavy load, the counts by prefix are estimated from a sample of
@@ -23,8 +23,8 @@ mod refusals;
 mod slow;
 mod window;
 
-pub(crate) use book::{Accounts, SLOW_MAX};
+pub(crate) use book::{SLOW_MAX, UsageStats};
 pub(crate) use caller::Caller;
 pub(crate) use counts::{Counts, REQUEST_BYTES};
-pub(in crate::server::api) use recorder::{Account, UsageRecorder};
+pub(in crate::server::api) use recorder::{ConnectionUsage, UsageRecorder};
 pub(crate) use slow::Slow;

@@ -1,4 +1,4 @@
-//! The record of one slow request. `stopwatch` creates it, and `Accounts` keeps the most recent ones for `inspect` to
+//! The record of one slow request. `stopwatch` creates it, and `UsageStats` keeps the most recent ones for `inspect` to
 //! report.
 #![allow(clippy::disallowed_types, reason = "wall-clock time, for display only")]
 
@@ -9,7 +9,7 @@ use std::{
 
 use tonic::Code;
 
-use super::caller::{Caller, cut};
+use super::caller::{Caller, truncate_name};
 use crate::server::api::Stage;
 
 /// The record of a request that exceeded the slow-request threshold: what it was, who sent it, and how long each stage
@@ -26,8 +26,8 @@ pub(crate) struct Slow {
 
 impl Slow {
     pub(in crate::server::api) fn new(method: &str, summary: &str, code: Code) -> Self {
-        let method = cut(method);
-        let summary = cut(summary.trim_end());
+        let method = truncate_name(method);
+        let summary = truncate_name(summary.trim_end());
         let caller = Arc::default();
         let at = SystemTime::now();
         Self { method, summary, code, caller, at, stages: Vec::new() }

@@ -1,5 +1,5 @@
-//! The request load in one time window: totals, and counts by key prefix, user and client. `Accounts` keeps the current
-//! window and the previous one.
+//! The request load in one time window: totals, and counts by key prefix, user and client. `UsageStats` keeps the
+//! current window and the previous one.
 
 use std::sync::Arc;
 
@@ -35,7 +35,7 @@ pub(super) struct Window {
     users: Busiest,
     clients: Busiest,
     /// How many requests for keys this window has seen. It drives the sampling for the statistics by prefix.
-    keyed: u64,
+    keyed_requests: u64,
 }
 
 impl Window {
@@ -44,13 +44,13 @@ impl Window {
         self.users.add(caller.user_id, caller, counts);
         self.clients.add(caller.id, caller, counts);
         let Some(subject) = subject else { return };
-        self.keyed += 1;
+        self.keyed_requests += 1;
         // A few large responses can make up most of the bytes, so they are never sampled.
-        if self.keyed <= EXACT_MAX || counts.received + counts.sent > LARGE_BYTES {
+        if self.keyed_requests <= EXACT_MAX || counts.received_bytes + counts.sent_bytes > LARGE_BYTES {
             self.prefixes.add(subject, counts);
-        } else if xxhash_rust::xxh3::xxh3_64(&self.keyed.to_le_bytes()).is_multiple_of(SAMPLE) {
+        } else if xxhash_rust::xxh3::xxh3_64(&self.keyed_requests.to_le_bytes()).is_multiple_of(SAMPLE) {
             // Sample by a hash of the counter, because clients repeat their requests in cycles.
-            self.prefixes.add(subject, counts.times(SAMPLE));
+            self.prefixes.add(subject, counts.scaled_by(SAMPLE));
         }
     }
 
@@ -68,7 +68,7 @@ mod tests {
     #[test]
     fn busiest_prefixes_and_clients_are_found_in_bounded_memory() {
         let mut window = Window::default();
-        let read = Counts { reads: 1, sent: 100, ..Counts::default() };
+        let read = Counts { reads: 1, sent_bytes: 100, ..Counts::default() };
         let heavy = Arc::new(Caller { host: "heavy".into(), id: u64::MAX, ..Caller::default() });
         let subject = |key: String| Subject { start: key.into(), is_key: true, writes: false };
         for n in 0..200_000 {
@@ -83,7 +83,7 @@ mod tests {
         assert!(load.prefixes.len() <= 1025 && load.clients.len() <= 257 && load.users.len() <= 257);
         assert_eq!(load.total.reads, 225_000);
         assert_eq!(load.clients.iter().map(|(_, counts)| counts.reads).sum::<u64>(), 225_000);
-        assert!(load.clients.contains(&(Some(heavy), read.times(25_000))));
+        assert!(load.clients.contains(&(Some(heavy), read.scaled_by(25_000))));
         for (prefix, reads) in [("", 225_000), ("/many/", 200_000), ("/late/", 25_000), ("/late/hot", 25_000)]
         {
             let (.., counts) = load.prefixes.iter().find(|(of, ..)| of == prefix.as_bytes()).expect(prefix);
