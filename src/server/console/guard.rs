@@ -89,14 +89,14 @@ fn is_same_origin(request: &Request<Body>) -> bool {
 
 /// Adds the security headers that every console response needs, and forbids caching unless `response` already has a
 /// `Cache-Control` header.
-pub(super) fn protect(mut response: Response<Body>) -> Response<Body> {
+pub(super) fn add_security_headers(mut response: Response<Body>) -> Response<Body> {
     let headers = response.headers_mut();
     for (name, value) in [
         ("content-security-policy", POLICY),
         ("cross-origin-opener-policy", "same-origin"),
         ("cross-origin-resource-policy", "same-origin"),
         ("referrer-policy", "no-referrer"),
-        // Otherwise nginx would buffer the events of a watch.
+        // Without this header, nginx would buffer the events of a watch.
         ("x-accel-buffering", "no"),
         ("x-content-type-options", "nosniff"),
         ("x-frame-options", "DENY"),

@@ -56,7 +56,7 @@ pub(super) fn router(
     let api = gateway::router_with_certificates(API, grpc.clone(), metrics);
     Router::new().fallback(async move |request| {
         let response = respond(&hosts, &startup, api, request).await;
-        guard::protect(response)
+        guard::add_security_headers(response)
     })
 }
 

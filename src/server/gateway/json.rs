@@ -28,12 +28,12 @@ impl Json {
         let mut serializer = serde_json::Serializer::new(&mut text);
         message.serialize_with_options(&mut serializer, &options).map_err(marshal_error)?;
         let text = String::from_utf8(text).map_err(marshal_error)?;
-        Ok(escaped(text))
+        Ok(escape_html(text))
     }
 
     /// Converts a client's JSON to an encoded protobuf message. Unknown fields are ignored.
     pub fn decode(&self, mut value: Value) -> Result<Vec<u8>, Status> {
-        check(&mut value, &self.0).map_err(Status::invalid_argument)?;
+        check_types(&mut value, &self.0).map_err(Status::invalid_argument)?;
         if value.is_null() {
             return Ok(Vec::new());
         }
@@ -50,7 +50,7 @@ fn marshal_error(error: impl std::fmt::Display) -> Status {
 
 /// Checks the types in a JSON `value` against the descriptor `message`, and returns Go's error text on a mismatch.
 /// `null` means that a field is unset. Also strips line breaks from base64 strings.
-fn check(value: &mut Value, message: &MessageDescriptor) -> Result<(), String> {
+fn check_types(value: &mut Value, message: &MessageDescriptor) -> Result<(), String> {
     let fields = match value {
         Value::Null => return Ok(()),
         Value::Object(fields) => fields,
@@ -75,7 +75,7 @@ fn check(value: &mut Value, message: &MessageDescriptor) -> Result<(), String> {
 
 fn check_one(value: &mut Value, kind: &Kind) -> Result<(), String> {
     match (kind, value) {
-        (Kind::Message(inner), value) => check(value, inner),
+        (Kind::Message(inner), value) => check_types(value, inner),
         (Kind::Enum(kind), Value::String(text)) if kind.get_value_by_name(text).is_none() => {
             // The error text quotes the value's JSON form, which has quotes of its own.
             let as_json = Value::from(text.as_str()).to_string();
@@ -161,12 +161,12 @@ fn type_error(value: &Value, go_type: &str) -> String {
 
 /// Quotes and escapes `text` as a JSON string, the way Go does.
 pub(super) fn text(text: &str) -> String {
-    escaped(Value::from(text).to_string())
+    escape_html(Value::from(text).to_string())
 }
 
 /// Escapes the characters in `json` that are special in HTML, as Go's JSON library does. A plain replacement is safe,
 /// because these characters can occur only inside JSON strings.
-fn escaped(mut json: String) -> String {
+fn escape_html(mut json: String) -> String {
     if !json.contains(['<', '>', '&', '\u{2028}', '\u{2029}']) {
         return json;
     }

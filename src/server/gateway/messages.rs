@@ -33,7 +33,7 @@ pub(super) struct RequestReader {
     json: Json,
     bytes_max: usize,
     buffer: BytesMut,
-    ended: bool,
+    has_ended: bool,
     upload: Upload,
     /// The memory permit for the most recently returned request message.
     pub memory: Option<Permit>,
@@ -89,7 +89,7 @@ impl RequestReader {
             json: Json(input),
             bytes_max,
             buffer: BytesMut::new(),
-            ended: false,
+            has_ended: false,
             upload,
             memory: None,
             txn_ops_max: None,
@@ -104,13 +104,13 @@ impl RequestReader {
         loop {
             if self.buffer.len() > 16 * SMALL_BYTES
                 && let Some(ops_max) = self.txn_ops_max
-                && let Some(ops) = operations::needed(&self.buffer)
+                && let Some(ops) = operations::txn_ops_needed(&self.buffer)
                 && ops > ops_max
             {
                 return Err(Refusal::TooManyOps.into());
             }
             if self.nesting.values_max * VALUE_BYTES > self.upload.budget_bytes() {
-                Limit::Memory.reached();
+                Limit::Memory.record_reached();
                 return Err(Refusal::RequestTooLarge.into());
             }
 
@@ -127,11 +127,11 @@ impl RequestReader {
                     let message = self.json.decode(value)?;
                     return Ok(Some(framed(&message)));
                 }
-                Some(Err(error)) if !error.is_eof() || self.ended => {
+                Some(Err(error)) if !error.is_eof() || self.has_ended => {
                     let text = syntax::error_text(&self.buffer).unwrap_or_else(|| error.to_string());
                     return Err(Status::invalid_argument(text));
                 }
-                None if self.ended => return Ok(None),
+                None if self.has_ended => return Ok(None),
                 Some(Err(_)) | None => loop {
                     let is_worth_parsing = self.read_frame().await?;
                     if is_worth_parsing {
@@ -158,7 +158,7 @@ impl RequestReader {
                 }
             }
             Some(Err(error)) => return Err(Status::invalid_argument(error.to_string())),
-            None => self.ended = true,
+            None => self.has_ended = true,
         }
         if self.buffer.len() > self.bytes_max {
             return Err(Status::resource_exhausted("etcdserver: request is too large"));
@@ -166,7 +166,7 @@ impl RequestReader {
         self.upload.advance(self.buffer.len() - before);
 
         let may_be_complete = self.nesting.scan(&self.buffer[before..]);
-        Ok(may_be_complete || self.ended || before < SMALL_BYTES)
+        Ok(may_be_complete || self.has_ended || before < SMALL_BYTES)
     }
 }
 
@@ -185,7 +185,7 @@ impl Deadline {
     }
 
     /// Awaits `work`, and fails with `DeadlineExceeded` if the deadline passes first.
-    pub async fn keep<T>(self, work: impl Future<Output = T>) -> Result<T, Status> {
+    pub async fn enforce<T>(self, work: impl Future<Output = T>) -> Result<T, Status> {
         let Some(deadline) = self.0 else { return Ok(work.await) };
         tokio::time::timeout_at(deadline, work)
             .await

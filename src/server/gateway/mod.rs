@@ -130,7 +130,7 @@ impl Gateway {
         }
         let first = match requests.next().await {
             Ok(first) => first,
-            Err(status) => return refusal(&status),
+            Err(status) => return error_response(&status),
         };
 
         // A request that may block on other clients must not hold memory that they are waiting for. A unary KV request
@@ -153,7 +153,7 @@ impl Gateway {
             Body::from(first.unwrap_or_else(|| crate::wire::grpc::framed(&[])))
         };
         let responses = match Deadline::of(&head.headers) {
-            Ok(deadline) => deadline.keep(self.call(rpc, &head, grpc_body, reserved, deadline)).await,
+            Ok(deadline) => deadline.enforce(self.call(rpc, &head, grpc_body, reserved, deadline)).await,
             Err(status) => Err(status),
         };
         match responses {
@@ -163,7 +163,7 @@ impl Gateway {
                 streaming_response(responses, move |bytes| budget.spare_of_pool(&connection, bytes)).await
             }
             Ok(responses) => unary_response(responses).await,
-            Err(status) => refusal(&status),
+            Err(status) => error_response(&status),
         }
     }
 
@@ -185,7 +185,7 @@ impl Gateway {
         *request.method_mut() = Method::POST;
         *request.version_mut() = Version::HTTP_2;
         *request.uri_mut() = rpc.uri.clone();
-        *request.headers_mut() = metadata(&head.headers);
+        *request.headers_mut() = grpc_metadata(&head.headers);
         if let Some(name) = head.extensions.get::<CommonName>() {
             request.extensions_mut().insert(name.clone());
         }
@@ -210,7 +210,7 @@ impl Gateway {
 
 /// Converts HTTP request headers to gRPC metadata. It keeps `Authorization`, `User-Agent` and `traceparent`, and
 /// headers with the prefix `Grpc-Metadata-`, which is stripped.
-fn metadata(headers: &HeaderMap) -> HeaderMap {
+fn grpc_metadata(headers: &HeaderMap) -> HeaderMap {
     let mut metadata = HeaderMap::from_iter([
         (header::CONTENT_TYPE, HeaderValue::from_static("application/grpc")),
         (header::TE, HeaderValue::from_static("trailers")),
@@ -238,14 +238,14 @@ fn metadata_name(name: &HeaderName) -> Option<HeaderName> {
 async fn unary_response(mut responses: ResponseReader) -> Response<Body> {
     let text = match responses.next().await {
         Ok(Some(Text::Whole(text))) => text,
-        Ok(Some(Text::Chunked)) => return success(Body::from_stream(chunks(responses))),
+        Ok(Some(Text::Chunked)) => return success_response(Body::from_stream(chunks(responses))),
         Ok(None) => "{}".into(),
-        Err(status) => return refusal(&status),
+        Err(status) => return error_response(&status),
     };
     // The status follows the message.
     match responses.next().await {
-        Ok(_) => success(Body::from(text)),
-        Err(status) => refusal(&status),
+        Ok(_) => success_response(Body::from(text)),
+        Err(status) => error_response(&status),
     }
 }
 
@@ -268,7 +268,7 @@ async fn streaming_response(
 ) -> Response<Body> {
     let first = match responses.next().await {
         Ok(Some(message)) => message,
-        Ok(None) => return success(Body::empty()),
+        Ok(None) => return success_response(Body::empty()),
         Err(status) => {
             let mut response = Response::new(Body::from(error_line(&status)));
             *response.status_mut() = http_status(status.code());
@@ -277,7 +277,7 @@ async fn streaming_response(
         }
     };
     let body = Body::from_stream(lines_from(first, responses, spare));
-    unbuffered(success(body))
+    unbuffered(success_response(body))
 }
 
 fn lines_from(
@@ -328,7 +328,7 @@ const LINE_BYTES_MAX: usize = 8 << 20;
 
 const JSON: &str = "application/json";
 
-fn success(body: Body) -> Response<Body> {
+fn success_response(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(header::CONTENT_TYPE, HeaderValue::from_static(JSON));
     let kind = HeaderName::from_static("grpc-metadata-content-type");
@@ -336,7 +336,7 @@ fn success(body: Body) -> Response<Body> {
     response
 }
 
-fn refusal(status: &Status) -> Response<Body> {
+fn error_response(status: &Status) -> Response<Body> {
     let text = json::text(status.message());
     let code = i32::from(status.code());
     let body = format!("{{\"error\":{text},\"code\":{code},\"message\":{text}}}");

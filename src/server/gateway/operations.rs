@@ -5,7 +5,7 @@ use serde::{Deserialize, Deserializer, de::IgnoredAny};
 
 /// Returns the smallest `--max-txn-ops` that admits the transaction at the start of `json`, counting as
 /// `mvcc::check_txn` does. Returns `None` if the JSON is malformed.
-pub(super) fn needed(json: &[u8]) -> Option<usize> {
+pub(super) fn txn_ops_needed(json: &[u8]) -> Option<usize> {
     limit_of(&mut serde_json::Deserializer::from_slice(json)).ok().map(|limit| limit as usize)
 }
 
@@ -38,6 +38,6 @@ mod tests {
     #[test]
     fn needed_limit_sums_the_longest_list_of_each_nesting_level() {
         let json = br#"{"compare": [{}, {}], "success": null, "failure": [{"requestTxn": {"success": [{}, {}, {"request_put": {}}]}}]}"#;
-        assert_eq!((super::needed(json), super::needed(b"{")), (Some(5), None));
+        assert_eq!((super::txn_ops_needed(json), super::txn_ops_needed(b"{")), (Some(5), None));
     }
 }

@@ -60,7 +60,7 @@ impl ResponseReader {
     /// of a failed one.
     pub async fn next(&mut self) -> Result<Option<Text>, Status> {
         // A gRPC message begins with a byte of flags, and its length in four bytes.
-        let Some(prefix) = self.deadline.keep(self.read_exact(5)).await?? else { return Ok(None) };
+        let Some(prefix) = self.deadline.enforce(self.read_exact(5)).await?? else { return Ok(None) };
         let bytes = (&prefix[1..]).get_u32() as usize;
         if bytes > CHUNK_BYTES && Transcoder::supports(&self.json.0) {
             self.large = Some((Transcoder::new(self.json.0.clone(), bytes), bytes));

@@ -162,14 +162,14 @@ async fn run_socket<F: Future<Output = Response<Body>>>(
         biased;
         () = responding => {}
         // Once the client has disconnected, it needs no response.
-        () = listen(from_client, sender) => {}
+        () = forward_client_messages(from_client, sender) => {}
     }
     // Closing fails if the client has already disconnected.
     let _ = to_client.close().await;
 }
 
 /// Forwards the payload of each WebSocket message from the client to `sender`, until the client closes the socket.
-async fn listen<E>(
+async fn forward_client_messages<E>(
     mut from_client: impl Stream<Item = Result<Message, E>> + Unpin,
     sender: mpsc::Sender<Bytes>,
 ) {

@@ -5,7 +5,7 @@
 /// is valid.
 pub(super) fn error_text(text: &[u8]) -> Option<String> {
     let mut reader = Reader { text, at: 0 };
-    let error = reader.value(0).err()?;
+    let error = reader.scan_value(0).err()?;
     Some(reader.describe(&error, "unexpected EOF"))
 }
 
@@ -14,7 +14,7 @@ pub(super) fn error_text(text: &[u8]) -> Option<String> {
 #[cfg(not(fuzzing))]
 pub(crate) fn document_error_text(text: &[u8]) -> Option<String> {
     let mut reader = Reader { text, at: 0 };
-    let error = match reader.value(0) {
+    let error = match reader.scan_value(0) {
         Ok(()) => match reader.skip_whitespace() {
             Ok(_) => SyntaxError::BadChar("after top-level value"),
             // The text ends after the value, as it should.
@@ -69,38 +69,38 @@ impl Reader<'_> {
         self.peek()
     }
 
-    fn value(&mut self, depth: usize) -> Result<(), SyntaxError> {
+    fn scan_value(&mut self, depth: usize) -> Result<(), SyntaxError> {
         if depth > DEPTH_MAX {
             return Err(SyntaxError::Deep);
         }
         match self.skip_whitespace()? {
-            b'{' => self.object(depth),
-            b'[' => self.list(depth),
-            b'"' => self.string(),
-            b't' => self.literal(&[
+            b'{' => self.scan_object(depth),
+            b'[' => self.scan_array(depth),
+            b'"' => self.scan_string(),
+            b't' => self.scan_literal(&[
                 ("true", "in literal true (expecting 'r')"),
                 ("rue", "in literal true (expecting 'u')"),
                 ("ue", "in literal true (expecting 'e')"),
             ]),
-            b'f' => self.literal(&[
+            b'f' => self.scan_literal(&[
                 ("false", "in literal false (expecting 'a')"),
                 ("alse", "in literal false (expecting 'l')"),
                 ("lse", "in literal false (expecting 's')"),
                 ("se", "in literal false (expecting 'e')"),
             ]),
-            b'n' => self.literal(&[
+            b'n' => self.scan_literal(&[
                 ("null", "in literal null (expecting 'u')"),
                 ("ull", "in literal null (expecting 'l')"),
                 ("ll", "in literal null (expecting 'l')"),
             ]),
-            b'-' | b'0'..=b'9' => self.number(),
+            b'-' | b'0'..=b'9' => self.scan_number(),
             _ => Err(SyntaxError::BadChar("looking for beginning of value")),
         }
     }
 
     /// Consumes a JSON literal such as `true`. Each of `steps` has the rest of the literal, and the error context to
     /// report if the second character of that rest does not match.
-    fn literal(&mut self, steps: &[(&str, &'static str)]) -> Result<(), SyntaxError> {
+    fn scan_literal(&mut self, steps: &[(&str, &'static str)]) -> Result<(), SyntaxError> {
         self.at += 1;
         for (rest, context) in steps {
             if Some(&self.peek()?) != rest.as_bytes().get(1) {
@@ -111,7 +111,7 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn object(&mut self, depth: usize) -> Result<(), SyntaxError> {
+    fn scan_object(&mut self, depth: usize) -> Result<(), SyntaxError> {
         self.at += 1;
         if self.skip_whitespace()? == b'}' {
             self.at += 1;
@@ -121,12 +121,12 @@ impl Reader<'_> {
             if self.skip_whitespace()? != b'"' {
                 return Err(SyntaxError::BadChar("looking for beginning of object key string"));
             }
-            self.string()?;
+            self.scan_string()?;
             if self.skip_whitespace()? != b':' {
                 return Err(SyntaxError::BadChar("after object key"));
             }
             self.at += 1;
-            self.value(depth + 1)?;
+            self.scan_value(depth + 1)?;
             let next = self.skip_whitespace()?;
             if next != b',' && next != b'}' {
                 return Err(SyntaxError::BadChar("after object key:value pair"));
@@ -138,14 +138,14 @@ impl Reader<'_> {
         }
     }
 
-    fn list(&mut self, depth: usize) -> Result<(), SyntaxError> {
+    fn scan_array(&mut self, depth: usize) -> Result<(), SyntaxError> {
         self.at += 1;
         if self.skip_whitespace()? == b']' {
             self.at += 1;
             return Ok(());
         }
         loop {
-            self.value(depth + 1)?;
+            self.scan_value(depth + 1)?;
             let next = self.skip_whitespace()?;
             if next != b',' && next != b']' {
                 return Err(SyntaxError::BadChar("after array element"));
@@ -157,7 +157,7 @@ impl Reader<'_> {
         }
     }
 
-    fn string(&mut self) -> Result<(), SyntaxError> {
+    fn scan_string(&mut self) -> Result<(), SyntaxError> {
         self.at += 1;
         loop {
             match self.peek()? {
@@ -186,30 +186,30 @@ impl Reader<'_> {
         Ok(())
     }
 
-    fn number(&mut self) -> Result<(), SyntaxError> {
+    fn scan_number(&mut self) -> Result<(), SyntaxError> {
         if self.peek()? == b'-' {
             self.at += 1;
-            self.digits("in numeric literal")?;
+            self.scan_digits("in numeric literal")?;
         } else if self.peek()? == b'0' {
             self.at += 1;
         } else {
-            self.digits("in numeric literal")?;
+            self.scan_digits("in numeric literal")?;
         }
         if self.text.get(self.at) == Some(&b'.') {
             self.at += 1;
-            self.digits("after decimal point in numeric literal")?;
+            self.scan_digits("after decimal point in numeric literal")?;
         }
         if matches!(self.text.get(self.at), Some(b'e' | b'E')) {
             self.at += 1;
             if matches!(self.peek()?, b'+' | b'-') {
                 self.at += 1;
             }
-            self.digits("in exponent of numeric literal")?;
+            self.scan_digits("in exponent of numeric literal")?;
         }
         Ok(())
     }
 
-    fn digits(&mut self, context: &'static str) -> Result<(), SyntaxError> {
+    fn scan_digits(&mut self, context: &'static str) -> Result<(), SyntaxError> {
         if !self.peek()?.is_ascii_digit() {
             return Err(SyntaxError::BadChar(context));
         }

@@ -83,7 +83,7 @@ impl Transcoder {
         let input = [&self.pending, chunk].concat();
         self.out.reserve(input.len() * 3 / 2);
         let mut rest = &input[..];
-        while let Some(used) = self.token(rest) {
+        while let Some(used) = self.convert_token(rest) {
             rest = &rest[used..];
             self.position += used;
         }
@@ -93,9 +93,9 @@ impl Transcoder {
 
     /// Converts the next protobuf token in `input` to JSON, and returns the number of input bytes consumed. Returns
     /// `None` if more input is needed.
-    fn token(&mut self, input: &[u8]) -> Option<usize> {
+    fn convert_token(&mut self, input: &[u8]) -> Option<usize> {
         if let Some(remaining) = self.bytes_remaining {
-            return self.base64(input, remaining);
+            return self.convert_base64(input, remaining);
         }
         if let Some(ended) = self.open.pop_if(|open| open.end <= self.position) {
             if ended.last.is_some_and(|field| field.is_list) {
@@ -140,8 +140,9 @@ impl Transcoder {
         Some(head + text.len())
     }
 
-    /// Converts the start of `input`, within a `bytes` field that has `remaining` bytes to go. Returns as `token` does.
-    fn base64(&mut self, input: &[u8], remaining: usize) -> Option<usize> {
+    /// Converts the start of `input`, within a `bytes` field that has `remaining` bytes to go. Returns as
+    /// `convert_token` does.
+    fn convert_base64(&mut self, input: &[u8], remaining: usize) -> Option<usize> {
         let used = if input.len() >= remaining {
             remaining
         } else if input.len() >= 3 {

@@ -35,7 +35,7 @@ impl<R: Runtime> Archive for Inspection<R> {
         &self,
         _: Request<ArchiveTimelineRequest>,
     ) -> Result<Response<ArchiveTimelineResponse>, Status> {
-        self.admit()?.need(&[Need::User]).await?;
+        self.admit()?.authorize(&[Need::User]).await?;
         for _ in 0..TIMELINE_POLLS {
             let owned = self.feed()?.summary().owned;
             if let Some(Ownership { timeline, history, link }) = owned {

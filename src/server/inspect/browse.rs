@@ -30,7 +30,7 @@ impl<R: Runtime> Browse for Inspection<R> {
         let is_known = users.enabled() && users.user(&identity.user).is_some();
         let permissions = users.permissions_of(&identity.user).cloned().map(permission_to_wire).collect();
         Ok(Response::new(pb::WhoAmIResponse {
-            header: convert::now(self.member.header()),
+            header: Some(convert::response_header(self.member.header())),
             auth_enabled: users.enabled(),
             by_certificate: is_known && client.token().is_none(),
             is_root: self.member.permits(&identity, &[Need::Root]).await.is_ok(),
@@ -58,7 +58,7 @@ impl<R: Runtime> Browse for Inspection<R> {
             let requester = self.client.connection().clone().into();
             async move {
                 let result = self.member.readers().chunked.run(requester, step).await?;
-                self.member.checked(result)
+                self.member.convert_read_result(result)
             }
         });
         let history = client.read(|| needs, |_| reading).await?;
@@ -69,7 +69,7 @@ impl<R: Runtime> Browse for Inspection<R> {
             prev_kv: None,
         });
         Ok(Response::new(pb::KeyHistoryResponse {
-            header: convert::at(self.member.header(), history.now),
+            header: convert::header_at_revision(self.member.header(), history.now),
             events: events.collect(),
             more: history.more,
             compact_revision: history.compacted.0.max(0),

@@ -116,7 +116,7 @@ impl<R: Runtime> Inspection<R> {
 
     /// Rejects the request unless its user has the role `root`, or auth is disabled.
     async fn require_root(&self) -> Result<(), Refusal> {
-        self.admit()?.need(&[Need::Root]).await?;
+        self.admit()?.authorize(&[Need::Root]).await?;
         Ok(())
     }
 }

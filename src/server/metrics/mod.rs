@@ -104,7 +104,7 @@ impl Builder<'_> {
 }
 
 /// Returns `count` exponential histogram bucket bounds: `start`, and then each twice the previous one.
-fn doubling(start: f64, count: usize) -> Vec<f64> {
+fn doubling_buckets(start: f64, count: usize) -> Vec<f64> {
     std::iter::successors(Some(start), |bound| Some(bound * 2.0)).take(count).collect()
 }
 
@@ -185,27 +185,29 @@ families! {
             counter("etcd_server_slow_apply_total", "Entries that took longer to apply than the warning threshold.");
         apply_seconds: HistogramVec = histograms(
             "etcd_server_apply_duration_seconds", "Time to apply an entry.", &["version", "op", "success"],
-            doubling(0.0001, 20));
+            doubling_buckets(0.0001, 20));
         snapshot_apply_in_progress: IntGauge = gauge(
             "etcd_server_snapshot_apply_in_progress_total", "1 while a received snapshot is being applied.");
         range_seconds: HistogramVec = histograms(
-            "etcd_server_range_duration_seconds", "Latency of range requests.", &["success"], doubling(0.0001, 20));
+            "etcd_server_range_duration_seconds", "Latency of range requests.", &["success"],
+            doubling_buckets(0.0001, 20));
         request_seconds: HistogramVec = histograms(
             "etcd_server_request_duration_seconds",
             "Latency of writes, ranges and read-only transactions, from validation to result.",
-            &["type", "success"], doubling(0.001, 14));
+            &["type", "success"], doubling_buckets(0.001, 14));
         watch_control_seconds: Histogram = histogram(
             "etcd_debugging_server_watch_send_loop_control_stream_duration_seconds",
-            "Time to send the response to a watch create request.", doubling(0.001, 14));
+            "Time to send the response to a watch create request.", doubling_buckets(0.001, 14));
         watch_stream_seconds: Histogram = histogram(
             "etcd_debugging_server_watch_send_loop_watch_stream_duration_seconds",
-            "Time to send a batch of watch events or a progress notification.", doubling(0.001, 14));
+            "Time to send a batch of watch events or a progress notification.", doubling_buckets(0.001, 14));
         watch_event_seconds: Histogram = histogram(
             "etcd_debugging_server_watch_send_loop_watch_stream_duration_per_event_seconds",
-            "Time to send a batch of watch events, per event. Excludes progress notifications.", doubling(0.001, 14));
+            "Time to send a batch of watch events, per event. Excludes progress notifications.",
+            doubling_buckets(0.001, 14));
         watch_progress_seconds: Histogram = histogram(
             "etcd_debugging_server_watch_send_loop_progress_duration_seconds",
-            "Time to find the watchers that are due a progress notification.", doubling(0.001, 14));
+            "Time to find the watchers that are due a progress notification.", doubling_buckets(0.001, 14));
         alarms: IntGaugeVec = gauges(
             "etcd_debugging_server_alarms", "1 for each active alarm.", &["server_id", "alarm_type"]);
         feature_enabled: IntGaugeVec = gauges(
@@ -218,32 +220,33 @@ families! {
     /// Metrics of disk I/O for the WAL, the backend and snapshots.
     DiskMetrics {
         wal_fsync: Histogram = histogram(
-            "etcd_disk_wal_fsync_duration_seconds", "Latency of WAL fsyncs.", doubling(0.001, 14));
+            "etcd_disk_wal_fsync_duration_seconds", "Latency of WAL fsyncs.", doubling_buckets(0.001, 14));
         wal_write: Histogram = histogram(
-            "etcd_disk_wal_write_duration_seconds", "Latency of WAL writes.", doubling(0.001, 14));
+            "etcd_disk_wal_write_duration_seconds", "Latency of WAL writes.", doubling_buckets(0.001, 14));
         wal_write_bytes: IntGauge = gauge("etcd_disk_wal_write_bytes_total", "Bytes written to the WAL.");
         backend_commit: Histogram = histogram(
-            "etcd_disk_backend_commit_duration_seconds", "Latency of backend commits.", doubling(0.001, 14));
+            "etcd_disk_backend_commit_duration_seconds", "Latency of backend commits.", doubling_buckets(0.001, 14));
         backend_snapshot: Histogram = histogram(
             "etcd_disk_backend_snapshot_duration_seconds", "Time that a backend snapshot was held open.",
-            doubling(0.01, 17));
+            doubling_buckets(0.01, 17));
         backend_defrag: Histogram = histogram(
-            "etcd_disk_backend_defrag_duration_seconds", "Duration of backend defragmentations.", doubling(0.1, 13));
+            "etcd_disk_backend_defrag_duration_seconds", "Duration of backend defragmentations.",
+            doubling_buckets(0.1, 13));
         defrag_inflight: IntGauge = gauge("etcd_disk_defrag_inflight", "1 while defragmenting.");
         snap_fsync: Histogram = histogram(
-            "etcd_snap_fsync_duration_seconds", "Latency of snapshot file fsyncs.", doubling(0.001, 14));
+            "etcd_snap_fsync_duration_seconds", "Latency of snapshot file fsyncs.", doubling_buckets(0.001, 14));
         snap_db_fsync: Histogram = histogram(
             "etcd_snap_db_fsync_duration_seconds", "Latency of fsyncs of received database snapshots.",
-            doubling(0.001, 14));
+            doubling_buckets(0.001, 14));
         snap_db_save: Histogram = histogram(
             "etcd_snap_db_save_total_duration_seconds", "Time to receive and save a database snapshot.",
-            doubling(0.1, 10));
+            doubling_buckets(0.1, 10));
         snap_save: Histogram = histogram(
             "etcd_debugging_snap_save_total_duration_seconds", "Time to write a snapshot file.",
-            doubling(0.001, 14));
+            doubling_buckets(0.001, 14));
         snap_marshal: Histogram = histogram(
             "etcd_debugging_snap_save_marshalling_duration_seconds", "Time to encode a snapshot file.",
-            doubling(0.001, 14));
+            doubling_buckets(0.001, 14));
     }
 }
 
@@ -265,7 +268,8 @@ families! {
         peer_received_failures: IntCounterVec = counters(
             "etcd_network_peer_received_failures_total", "Failures to receive from a peer.", &["From"]);
         peer_round_trip: HistogramVec = histograms(
-            "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a peer.", &["To"], doubling(0.0001, 16));
+            "etcd_network_peer_round_trip_time_seconds", "Round-trip time to a peer.", &["To"],
+            doubling_buckets(0.0001, 16));
         snapshot_sends: IntGaugeVec = gauges(
             "etcd_network_snapshot_send_inflights_total", "Snapshots being sent.", &["To"]);
         snapshot_send_success: IntCounterVec =
@@ -274,7 +278,7 @@ families! {
             counters("etcd_network_snapshot_send_failures", "Snapshots that could not be sent.", &["To"]);
         snapshot_send_seconds: HistogramVec = histograms(
             "etcd_network_snapshot_send_total_duration_seconds", "Time to send a snapshot.", &["To"],
-            doubling(0.1, 10));
+            doubling_buckets(0.1, 10));
         snapshot_receives: IntGaugeVec = gauges(
             "etcd_network_snapshot_receive_inflights_total", "Snapshots being received.", &["From"]);
         snapshot_receive_success: IntCounterVec =
@@ -283,7 +287,7 @@ families! {
             counters("etcd_network_snapshot_receive_failures", "Snapshots that could not be received.", &["From"]);
         snapshot_receive_seconds: HistogramVec = histograms(
             "etcd_network_snapshot_receive_total_duration_seconds", "Time to receive a snapshot.", &["From"],
-            doubling(0.1, 10));
+            doubling_buckets(0.1, 10));
         stream_failures: IntCounterVec = counters(
             "etcd_network_server_stream_failures_total", "Client streams that ended at a message that could not be received.", &["Type", "API"]);
     }
@@ -304,9 +308,9 @@ families! {
             gauge("etcd_mvcc_db_total_size_in_use_in_bytes", "Bytes of the backend database that are in use.");
         open_reads: IntGauge = gauge("etcd_mvcc_db_open_read_transactions", "Reads in progress that hold a revision.");
         hash_seconds: Histogram =
-            histogram("etcd_mvcc_hash_duration_seconds", "Latency of Hash requests.", doubling(0.01, 15));
+            histogram("etcd_mvcc_hash_duration_seconds", "Latency of Hash requests.", doubling_buckets(0.01, 15));
         hash_rev_seconds: Histogram =
-            histogram("etcd_mvcc_hash_rev_duration_seconds", "Latency of HashKV requests.", doubling(0.01, 15));
+            histogram("etcd_mvcc_hash_rev_duration_seconds", "Latency of HashKV requests.", doubling_buckets(0.01, 15));
         keys: IntGauge = gauge("etcd_debugging_mvcc_keys_total", "Keys in the store.");
         current_revision: IntGauge = gauge("etcd_debugging_mvcc_current_revision", "The current revision.");
         compact_revision: IntGauge = gauge("etcd_debugging_mvcc_compact_revision", "The compacted revision.");
@@ -318,13 +322,13 @@ families! {
             "etcd_debugging_mvcc_db_compaction_last", "Unix time in seconds at which the last compaction finished.");
         compaction_pause_ms: Histogram = histogram(
             "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds", "Duration of one compaction batch.",
-            doubling(1.0, 13));
+            doubling_buckets(1.0, 13));
         compaction_total_ms: Histogram = histogram(
             "etcd_debugging_mvcc_db_compaction_total_duration_milliseconds", "Duration of a whole compaction.",
-            doubling(100.0, 14));
+            doubling_buckets(100.0, 14));
         index_compaction_pause_ms: Histogram = histogram(
             "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
-            "Time that one compaction batch spent in the key index.", doubling(0.5, 14));
+            "Time that one compaction batch spent in the key index.", doubling_buckets(0.5, 14));
         events: IntCounter = counter("etcd_debugging_mvcc_events_total", "Events sent to watchers.");
         pending_events: IntGauge = gauge("etcd_debugging_mvcc_pending_events_total", "Events not yet sent.");
         watch_streams: IntGauge = gauge("etcd_debugging_mvcc_watch_stream_total", "Open watch streams.");
@@ -341,7 +345,8 @@ families! {
         revoked: IntCounter = counter("etcd_debugging_lease_revoked_total", "Leases revoked.");
         expired: IntCounter = counter("etcd_debugging_server_lease_expired_total", "Leases that expired.");
         ttl: Histogram =
-            histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases in seconds.", doubling(1.0, 24));
+            histogram("etcd_debugging_lease_ttl_total", "TTLs of granted leases in seconds.",
+                doubling_buckets(1.0, 24));
     }
 }
 

@@ -3,7 +3,7 @@
 
 use prometheus::{HistogramVec, IntCounter, IntCounterVec, IntGauge, Registry};
 
-use super::{Builder, GrpcMetrics, doubling, families, page, process::Process};
+use super::{Builder, GrpcMetrics, doubling_buckets, families, page, process::Process};
 
 families! {
     /// Metrics of the gRPC proxy's range cache, and of the client watches that it coalesces into shared upstream
@@ -63,7 +63,7 @@ families! {
             &["method", "proxying_error"]);
         duration: HistogramVec = histograms(
             "etcd_proxy_handling_duration_seconds", "Time until the head of a member's response has arrived.",
-            &["method"], doubling(0.0005, 13));
+            &["method"], doubling_buckets(0.0005, 13));
     }
 }
 

@@ -3,7 +3,7 @@
 
 use prometheus::{HistogramVec, IntCounter, IntCounterVec, IntGauge};
 
-use super::{Builder, Metrics, catch_up, doubling, families};
+use super::{Builder, Metrics, catch_up, doubling_buckets, families};
 use crate::v2::{Action, Stats};
 
 families! {
@@ -15,7 +15,7 @@ families! {
             "etcd_http_failed_total", "Valid and permitted v2 requests that failed.", &["method", "code"]);
         seconds: HistogramVec = histograms(
             "etcd_http_successful_duration_seconds", "Latency of successful v2 requests, waits excluded.", &["method"],
-            doubling(0.0005, 13));
+            doubling_buckets(0.0005, 13));
         reads: IntCounterVec = counters(
             "etcd_debugging_store_reads_total", "Reads of the v2 store; recursive ones count as get.", &["action"]);
         writes: IntCounterVec =
@@ -36,7 +36,7 @@ impl Metrics {
 impl V2Metrics {
     /// Updates the metrics from the v2 store's `stats`. As in etcd, the counts of reads and writes include failed
     /// operations.
-    pub fn show(&self, stats: &Stats) {
+    pub fn update(&self, stats: &Stats) {
         for (family, action, count) in [
             (&self.reads, Action::Get, stats.gets_success + stats.gets_fail),
             (&self.writes, Action::Set, stats.sets_success + stats.sets_fail),

@@ -59,7 +59,7 @@ pub(crate) fn links(
         // Leave most connections to Raft. If no client reads, the windows of all lanes add up to the memory budget.
         lanes_max: (connections_max / 4).clamp(1, LANES_MAX),
         window_bytes: (settings.memory.bytes() / LANES_MAX as u64).clamp(64 << 10, 32 << 20) as u32,
-        relayed: metrics.requests.clone(),
+        relayed_requests: metrics.requests.clone(),
     };
     Box::new(HttpLinks { peers, options, metrics, links: Mutex::default() })
 }
@@ -104,7 +104,7 @@ struct Options {
     election_timeout: Duration,
     lanes_max: usize,
     window_bytes: u32,
-    relayed: prometheus::IntCounter,
+    relayed_requests: prometheus::IntCounter,
 }
 
 struct HttpLinks {
@@ -191,7 +191,7 @@ impl RelayLink for HttpLink {
         mut request: Request<Body>,
     ) -> BoxFuture<'static, io::Result<Response<Body>>> {
         if lane != Lane::Probes {
-            self.options.relayed.inc();
+            self.options.relayed_requests.inc();
         }
         let connection = self.connection(lane);
         Box::pin(async move {
@@ -248,7 +248,7 @@ mod tests {
             election_timeout: Duration::ZERO,
             lanes_max: 3,
             window_bytes: 0,
-            relayed: prometheus::IntCounter::new("n", "n").expect("a name"),
+            relayed_requests: prometheus::IntCounter::new("n", "n").expect("a name"),
         };
         let link = HttpLink::new(Url::parse("http://127.0.0.1:1").expect("a URL"), 0.into(), options);
         let paused = link.connection(link.lane(1));

@@ -43,36 +43,36 @@ impl<R: Runtime> LogPosition for Handle<R> {
 
 pub(super) struct Floor {
     pub member: Arc<dyn LogPosition>,
-    relayed: AtomicU64,
+    relayed_index: AtomicU64,
     /// The highest revision seen on a relayed stream, or 0 once this member has applied that revision.
     revision: AtomicI64,
     /// The highest index of a relayed response whose auth revision differed from this member's. Until that index is
     /// applied, the local users and roles may be stale.
-    users: AtomicU64,
+    auth_index: AtomicU64,
 }
 
 impl Floor {
     pub fn new(member: Arc<dyn LogPosition>) -> Arc<Self> {
         Arc::new(Self {
             member,
-            relayed: AtomicU64::new(0),
+            relayed_index: AtomicU64::new(0),
             revision: AtomicI64::new(0),
-            users: AtomicU64::new(0),
+            auth_index: AtomicU64::new(0),
         })
     }
 
     /// Raises the floor, the index that must be applied before serving further calls, to the `index` of a relayed
     /// response. It must be called before the client receives that response.
     pub fn raise(&self, index: Index, auth_revision: Option<u64>) {
-        self.relayed.fetch_max(index.0, Relaxed);
+        self.relayed_index.fetch_max(index.0, Relaxed);
         if auth_revision != self.member.auth_revision() {
-            self.users.fetch_max(index.0, Relaxed);
+            self.auth_index.fetch_max(index.0, Relaxed);
         }
     }
 
     /// Wraps the body of a relayed stream, to record the revision in each message's header. Later calls are served only
     /// by a member that has applied that revision.
-    pub fn follow(self: Arc<Self>, body: Body) -> Body {
+    pub fn track_revisions(self: Arc<Self>, body: Body) -> Body {
         let mut headers = HeaderReader::default();
         Body::new(body.map_frame(move |frame| {
             if let Some(data) = frame.data_ref() {
@@ -86,7 +86,7 @@ impl Floor {
     /// everything that this member has relayed or served itself.
     pub fn for_target(&self) -> (Index, Revision) {
         let served_index = self.member.newest_index();
-        let relayed_index = Index(self.relayed.load(Relaxed));
+        let relayed_index = Index(self.relayed_index.load(Relaxed));
         let revision = Revision(self.revision.load(Relaxed));
         (served_index.max(relayed_index), revision)
     }
@@ -100,24 +100,24 @@ impl Floor {
             // If a stream has raised the revision in the meantime, the new one must stay.
             let _ = self.revision.compare_exchange(revision, 0, Relaxed, Relaxed);
         }
-        self.member.applied_index().0 >= self.relayed.load(Relaxed)
+        self.member.applied_index().0 >= self.relayed_index.load(Relaxed)
     }
 
     /// Waits until this member has applied everything that its relayed responses have reflected. It uses a read barrier
     /// if necessary, and fails as a linearizable read does.
-    pub async fn reach(&self) -> Result<(), Refusal> {
+    pub async fn catch_up(&self) -> Result<(), Refusal> {
         if self.is_reached() { Ok(()) } else { self.member.read_barrier().await }
     }
 
     /// Waits until this member's users and roles are at least as recent as those behind any relayed response. This
-    /// replaces [`Self::reach`] for calls that need no other state.
-    pub async fn reach_users(&self) -> Result<(), Refusal> {
-        if self.are_users_current() { Ok(()) } else { self.reach().await }
+    /// replaces [`Self::catch_up`] for calls that need no other state.
+    pub async fn catch_up_users(&self) -> Result<(), Refusal> {
+        if self.are_users_current() { Ok(()) } else { self.catch_up().await }
     }
 
     /// Returns whether this member's users and roles are at least as recent as those behind any relayed response.
     pub fn are_users_current(&self) -> bool {
-        self.member.applied_index().0 >= self.users.load(Relaxed)
+        self.member.applied_index().0 >= self.auth_index.load(Relaxed)
     }
 }
 

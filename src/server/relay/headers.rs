@@ -84,7 +84,7 @@ fn decode<T: FromStr>(headers: &HeaderMap, name: HeaderName) -> Option<T> {
     percent_decode(headers.get(name)?.as_bytes()).decode_utf8().ok()?.parse().ok()
 }
 
-fn of_user(user: Option<Who>) -> HeaderMap {
+fn encode_user(user: Option<Who>) -> HeaderMap {
     let mut headers = HeaderMap::new();
     if let Some(who) = user {
         headers.insert(TOKEN_USER, encode(&format!("{} {}", who.revision, who.user)));
@@ -100,13 +100,13 @@ fn user(headers: &HeaderMap) -> Option<TokenUser> {
 
 /// Builds the headers for forwarding `call` to the relay target. `user` is the owner of the call's token, `own` is this
 /// member's response header, and the pair is the index and revision that the target must have applied.
-pub(super) fn of_call(
+pub(super) fn encode_call(
     call: &Parts,
     user: Option<Who>,
     own: Header,
     (floor, revision): (Index, Revision),
 ) -> HeaderMap {
-    let mut headers = of_user(user);
+    let mut headers = encode_user(user);
     headers.insert(MEMBER, own.member.0.into());
     headers.insert(TERM, own.term.0.into());
     headers.insert(INDEX, floor.0.into());
@@ -175,12 +175,12 @@ pub(super) fn take_floor(response: &mut HeaderMap) -> Option<(Index, Option<u64>
 
 /// Builds the headers of the response to a health probe: this member's revision, its auth revision, and the user of the
 /// probe's token, if any.
-pub(super) fn of_probe_response(
+pub(super) fn encode_probe_response(
     revision: Revision,
     auth_revision: Option<u64>,
     user: Option<Who>,
 ) -> HeaderMap {
-    let mut headers = of_user(user);
+    let mut headers = encode_user(user);
     headers.insert(REVISION, revision.0.into());
     if let Some(auth_revision) = auth_revision {
         headers.insert(AUTH_REVISION, auth_revision.into());
@@ -188,7 +188,7 @@ pub(super) fn of_probe_response(
     headers
 }
 
-pub(super) fn probed(headers: &HeaderMap) -> Option<Probed> {
+pub(super) fn parse_probe_response(headers: &HeaderMap) -> Option<Probed> {
     Some(Probed {
         revision: Revision(decode(headers, REVISION)?),
         auth_revision: decode(headers, AUTH_REVISION),

@@ -131,11 +131,11 @@ impl<R: Runtime> Relay<R> {
     /// Waits until the next health check is due, runs it, and returns whether it has passed.
     async fn next_check(&self, is_healthy: bool) -> bool {
         if !is_healthy {
-            self.wait(1).await;
+            self.sleep_periods(1).await;
         } else if self.candidates().is_empty() {
             // The only member of a cluster won't get a relay target soon.
             let is_only_member = self.member.view().roster.members().count() == 1;
-            self.wait(if is_only_member { PERIODS } else { 1 }).await;
+            self.sleep_periods(if is_only_member { PERIODS } else { 1 }).await;
         } else if self.check_early().await {
             return true;
         }
@@ -155,7 +155,7 @@ impl<R: Runtime> Relay<R> {
                 lock(&self.order.proposed).settle(earlier);
                 true
             }
-            () = self.wait(1) => false,
+            () = self.sleep_periods(1) => false,
         }
     }
 
@@ -171,14 +171,14 @@ impl<R: Runtime> Relay<R> {
             // The barrier settles only the proposals that were in doubt before it began.
             let earlier = lock(&self.order.proposed).mark();
             while self.member.catch_up().await.is_err() {
-                self.wait(1).await;
+                self.sleep_periods(1).await;
             }
             lock(&self.order.proposed).settle(earlier);
         });
         tokio::select! {
             biased;
             () = &mut barrier => return true,
-            () = self.wait(OVERDUE) => {}
+            () = self.sleep_periods(OVERDUE) => {}
         }
 
         self.is_steady.store(false, Relaxed);
@@ -196,7 +196,7 @@ impl<R: Runtime> Relay<R> {
 
     /// Sleeps for `periods` monitor periods, one at a time, so that a long pause of the process counts as only one
     /// period.
-    pub(super) async fn wait(&self, periods: u32) {
+    pub(super) async fn sleep_periods(&self, periods: u32) {
         for _ in 0..periods {
             self.member.sleep(self.period()).await;
         }
@@ -216,7 +216,7 @@ impl<R: Runtime> Relay<R> {
         let is_quick = tokio::select! {
             biased;
             result = member.catch_up() => result.is_ok(),
-            () = self.wait(OVERDUE) => false,
+            () = self.sleep_periods(OVERDUE) => false,
         };
         // This member's health may have changed during the wait.
         if !is_quick || !self.can_be_target() {
@@ -224,7 +224,7 @@ impl<R: Runtime> Relay<R> {
         }
 
         let user = token(&probe.headers).and_then(|token| member.look_up_token(token));
-        Ok(headers::of_probe_response(member.header().revision, member.auth_revision(), user))
+        Ok(headers::encode_probe_response(member.header().revision, member.auth_revision(), user))
     }
 
     /// Returns whether this member may serve as a relay target: it is a steady voter without a corruption alarm.
@@ -281,7 +281,7 @@ impl<R: Runtime> Relay<R> {
                     self.relay_to(replacement);
                 }
             }
-            self.wait(1).await;
+            self.sleep_periods(1).await;
         }
     }
 
@@ -311,7 +311,7 @@ impl<R: Runtime> Relay<R> {
         let mut idle = OVERDUE;
         loop {
             let revision = self.member.header().revision;
-            self.wait(1).await;
+            self.sleep_periods(1).await;
             waited += 1;
             idle = if self.member.header().revision == revision { idle + 1 } else { 0 };
             if waited >= BLOCKED && self.member.relay_target().is_some() {

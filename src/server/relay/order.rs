@@ -78,10 +78,10 @@ impl WriteOrder {
 /// leader.
 #[derive(Default)]
 pub(super) struct ProposalsInDoubt {
-    /// The total number of proposals that have ever been in doubt. `settled` counts those that can no longer be
+    /// The total number of proposals that have ever been in doubt. `settled_count` counts those that can no longer be
     /// overtaken.
-    added: u64,
-    settled: u64,
+    added_count: u64,
+    settled_count: u64,
     /// The request ids of the unsettled proposals, oldest first. Only the newest `PROPOSALS_MAX` are kept.
     ids: VecDeque<u64>,
 }
@@ -97,17 +97,17 @@ impl ProposalsInDoubt {
             self.ids.pop_front();
         }
         self.ids.push_back(id);
-        self.added += 1;
+        self.added_count += 1;
     }
 
     pub fn mark(&self) -> Mark {
-        Mark(self.added)
+        Mark(self.added_count)
     }
 
     /// Returns the request ids of all proposals whose outcome is still in doubt, or `None` if there were too many to
     /// keep.
     pub fn ids(&self) -> Option<Vec<u64>> {
-        let unsettled = self.added - self.settled;
+        let unsettled = self.added_count - self.settled_count;
         if self.ids.len() as u64 != unsettled {
             return None;
         }
@@ -115,8 +115,8 @@ impl ProposalsInDoubt {
     }
 
     pub fn settle(&mut self, Mark(added): Mark) {
-        self.settled = self.settled.max(added);
-        let unsettled = (self.added - self.settled) as usize;
+        self.settled_count = self.settled_count.max(added);
+        let unsettled = (self.added_count - self.settled_count) as usize;
         let settled_ids = self.ids.len().saturating_sub(unsettled);
         self.ids.drain(..settled_ids);
     }

@@ -55,7 +55,7 @@ pub(super) fn serve(
     let for_stream_end = renewals.clone();
     let renew: Renew = Arc::new(move |client, ids| Box::pin(renewals.clone().renew(client, ids)));
     let is_relayed = Box::new(move || for_stream_end.has_target());
-    call::streams(call, |client, requests| {
+    call::bidi_stream(call, |client, requests| {
         std::future::ready(lease::keep_alive_with(client, requests, Some(is_relayed), renew))
     })
 }
@@ -69,7 +69,7 @@ impl Renewals {
                 client.member().sleep(HEAD_START).await;
             }
             // The leader does the renewal either way, so only this member's users and roles must be current.
-            if let Err(refusal) = self.floor.reach_users().await {
+            if let Err(refusal) = self.floor.catch_up_users().await {
                 return vec![Err(refusal.into())];
             }
             lease::renew(client, ids).await
@@ -77,7 +77,7 @@ impl Renewals {
         tokio::select! {
             biased;
             renewed = local => renewed,
-            Some(renewed) = self.at_any_target(client, ids) => renewed,
+            Some(renewed) = self.renew_at_any_target(client, ids) => renewed,
         }
     }
 
@@ -87,13 +87,13 @@ impl Renewals {
 
     /// Renews the leases `ids` through the relay target, waiting for a target and retrying until there is a final
     /// result. Returns `None` if the relay has shut down.
-    async fn at_any_target(&self, client: &Client, ids: &[LeaseId]) -> Option<Renewed> {
+    async fn renew_at_any_target(&self, client: &Client, ids: &[LeaseId]) -> Option<Renewed> {
         let mut conditions = self.conditions.clone();
         loop {
             let target = await_target(&mut conditions).await?;
             tokio::select! {
                 biased;
-                renewed = Box::pin(self.at(&target, client, ids)) => if renewed.is_some() { return renewed },
+                renewed = Box::pin(self.renew_at(&target, client, ids)) => if renewed.is_some() { return renewed },
                 _ = conditions.changed() => continue,
             }
             client.member().sleep(RETRY_AFTER).await;
@@ -103,7 +103,7 @@ impl Renewals {
     /// Tries once to renew the leases `ids` through `target`. Returns the responses if all were renewed, or if the
     /// target rejected the credentials of a client that can log in again. `None` means that the attempt should be
     /// retried.
-    async fn at(&self, target: &Target, client: &Client, ids: &[LeaseId]) -> Option<Renewed> {
+    async fn renew_at(&self, target: &Target, client: &Client, ids: &[LeaseId]) -> Option<Renewed> {
         let body: Bytes = ids
             .iter()
             .flat_map(|id| framed(&pb::LeaseKeepAliveRequest { id: id.0 }.encode_to_vec()))

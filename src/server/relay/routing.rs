@@ -116,23 +116,27 @@ impl<R: Runtime> Relay<R> {
         let stage = if method.relaying.is_ordered() { Stage::Commit } else { Stage::Confirm };
         if !method.relaying.is_ordered() {
             let choice = client.unless_cut_off(self.choose_target(method, context));
-            let Destination { target, .. } = client.during(stage, choice).await?;
+            let Destination { target, .. } = client.time_stage(stage, choice).await?;
             let Some(target) = target else {
                 return Ok(self.serve_here(method, client, call, None).await);
             };
-            client.usage().awaits(if method.may_have_password() { Stage::Authorize } else { stage });
+            client.usage().record_waiting_for(if method.may_have_password() {
+                Stage::Authorize
+            } else {
+                stage
+            });
             return Ok(self.forward(method, &target, target.lane(context), call.into_request()).await);
         }
 
         // Read the message first, so that a slow client can't delay a route change.
         while let Some(request) = call.copy_request().await? {
             let choice = client.unless_cut_off(self.choose_target(method, context));
-            let (target, permit) = match client.during(stage, self.with_timeout(choice)).await?? {
+            let (target, permit) = match client.time_stage(stage, self.with_timeout(choice)).await?? {
                 Destination { target: Some(target), permit: Some(permit) } => (target, permit),
                 Destination { permit, .. } => return Ok(self.serve_here(method, client, call, permit).await),
             };
 
-            client.usage().awaits(stage);
+            client.usage().record_waiting_for(stage);
             let sent_at = self.now();
             match self.forward_write(&target, context, request, permit).await {
                 Ok(response) => {
@@ -191,7 +195,7 @@ impl<R: Runtime> Relay<R> {
             Relaying::Watch => mirror::serve(method, call, self.conditions(), self.floor.clone()).await,
             Relaying::KeepAlive => renewals::serve(method, call, self.conditions(), self.floor.clone()).await,
             Relaying::Local(needs @ (Needs::Token | Needs::Users)) => {
-                match client.during(Stage::Confirm, Box::pin(self.await_users(needs, context))).await {
+                match client.time_stage(Stage::Confirm, Box::pin(self.await_users(needs, context))).await {
                     Ok(()) => (method.serve)(call).await,
                     Err(refusal) => Status::from(refusal).into_http(),
                 }
@@ -211,7 +215,7 @@ impl<R: Runtime> Relay<R> {
 
         let is_behind =
             self.member.applied() < relayed.floor || self.member.header().revision < relayed.floor_revision;
-        if is_behind && let Err(refusal) = client.during(Stage::Confirm, self.member.catch_up()).await {
+        if is_behind && let Err(refusal) = client.time_stage(Stage::Confirm, self.member.catch_up()).await {
             return Status::from(refusal).into_http();
         }
 
@@ -230,7 +234,7 @@ impl<R: Runtime> Relay<R> {
             if method.relaying == Relaying::Queue {
                 self.member.read_barrier().await
             } else {
-                self.floor.reach().await
+                self.floor.catch_up().await
             }
         }));
 
@@ -276,12 +280,13 @@ impl<R: Runtime> Relay<R> {
         if !matches!(method.relaying, Relaying::Watch | Relaying::Observe) {
             return target.forward(lane, request).await;
         }
-        // `Floor::follow` can't read compressed responses.
+        // `Floor::track_revisions` can't read compressed responses.
         request.headers_mut().remove("grpc-accept-encoding");
         let response = target.forward(lane, request).await;
         // A former relay target is no longer monitored, so close the stream then, and let the client reopen it.
-        response
-            .map(|body| ending_with_status(self.floor.clone().follow(body), self.target_lost(target.clone())))
+        response.map(|body| {
+            ending_with_status(self.floor.clone().track_revisions(body), self.target_lost(target.clone()))
+        })
     }
 
     /// Returns whether a new call should be forwarded while this member has a relay target. Streams stay local where
@@ -337,7 +342,7 @@ impl<R: Runtime> Relay<R> {
             () = member.sleep(self.election_timeout().saturating_sub(waited)) => {}
         }
         let ended = member.micros();
-        context.usage().passed(Stage::Confirm, ended, None);
+        context.usage().record_stage_end(Stage::Confirm, ended, None);
     }
 
     /// Waits until this member's users and roles are recent enough to check the client's permissions. If the call
@@ -357,7 +362,7 @@ impl<R: Runtime> Relay<R> {
             }
             _ => {}
         }
-        self.floor.reach_users().await
+        self.floor.catch_up_users().await
     }
 
     /// Waits for the `local` response to a call. If this member stalls in the meantime, falls back to the relay target:
@@ -376,7 +381,7 @@ impl<R: Runtime> Relay<R> {
         // If the call fails or is dropped, record its proposal as in doubt before the permit is released.
         let mut permit = guard(permit, |_permit| {
             if method.relaying.is_ordered() {
-                self.doubt_proposal(context);
+                self.record_proposal_in_doubt(context);
             }
         });
 
@@ -415,7 +420,7 @@ impl<R: Runtime> Relay<R> {
                 // The write may still be in transit, so wait for its receipt from the relay target, or for its own
                 // timeout.
                 (_, Relaying::Write, Progress { proposal: Some((id, entry)), .. }) => {
-                    let receipt = self.receipt(method, context, id, &entry);
+                    let receipt = self.fetch_receipt(method, context, id, &entry);
                     let local = self.holding_route_briefly(context, local, permit);
                     return tokio::select! {
                         biased;
@@ -463,7 +468,7 @@ impl<R: Runtime> Relay<R> {
             tokio::select! {
                 biased;
                 response = &mut local => return response,
-                () = self.wait(1) => {}
+                () = self.sleep_periods(1) => {}
             }
         }
     }

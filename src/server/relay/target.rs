@@ -62,7 +62,7 @@ impl Target {
         let (mut head, body) = request.into_parts();
         let floor = self.floor.clone();
         let user = token(&head.headers).and_then(&self.tokens);
-        head.headers = headers::of_call(&head, user, floor.member.header(), floor.for_target());
+        head.headers = headers::encode_call(&head, user, floor.member.header(), floor.for_target());
         head.method = Method::POST;
         head.extensions = Default::default();
 
@@ -96,7 +96,7 @@ impl Target {
 
         tokio::select! {
             biased;
-            response = self.link.clone().send(lane, request) => headers::probed(response.ok()?.headers()),
+            response = self.link.clone().send(lane, request) => headers::parse_probe_response(response.ok()?.headers()),
             () = self.floor.member.sleep(self.probe_timeout) => None,
         }
     }

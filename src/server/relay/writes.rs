@@ -64,7 +64,7 @@ impl<R: Runtime> Relay<R> {
                 lock(&self.order.proposed).settle(mark);
                 return;
             }
-            self.wait(1).await;
+            self.sleep_periods(1).await;
         }
     }
 
@@ -75,7 +75,7 @@ impl<R: Runtime> Relay<R> {
         while let Some(write) = self.order.relayed.of(connection) {
             let proof = async {
                 while write.target.probe_on(write.lane, None).await.is_none() {
-                    self.wait(1).await;
+                    self.sleep_periods(1).await;
                 }
             };
             tokio::select! {
@@ -159,7 +159,7 @@ impl<R: Runtime> Relay<R> {
 
     /// Records the latest proposal of a locally served call as in doubt, because the call failed or was cancelled, but
     /// the proposal may still reach the leader.
-    pub(super) fn doubt_proposal(&self, context: &RequestContext) {
+    pub(super) fn record_proposal_in_doubt(&self, context: &RequestContext) {
         if let Some((id, _)) = context.progress().proposal {
             lock(&self.order.proposed).add(id);
         }
@@ -177,7 +177,7 @@ impl<R: Runtime> Relay<R> {
         tokio::select! {
             biased;
             response = &mut local => return response,
-            () = self.member.sleep(2 * self.election_timeout()) => self.doubt_proposal(context),
+            () = self.member.sleep(2 * self.election_timeout()) => self.record_proposal_in_doubt(context),
         }
         *permit = None;
         local.await
@@ -185,7 +185,7 @@ impl<R: Runtime> Relay<R> {
 
     /// Fetches from a relay target the result of the write that this member proposed as `entry` under the request `id`,
     /// retrying until a target has applied it. Nothing is proposed again.
-    pub(super) async fn receipt(
+    pub(super) async fn fetch_receipt(
         &self,
         method: &Method,
         context: &RequestContext,

@@ -68,33 +68,33 @@ pub(super) fn is_form(content_type: &str) -> Result<bool, String> {
     let (media_type, mut parameters) =
         content_type.split_at(content_type.find(';').unwrap_or(content_type.len()));
     let media_type = media_type.trim();
-    let rest = after_token(media_type).ok_or("mime: no media type")?;
+    let rest = skip_token(media_type).ok_or("mime: no media type")?;
     if !rest.is_empty() {
         let subtype = rest.strip_prefix('/').ok_or("mime: expected slash after first token")?;
-        let after_subtype = after_token(subtype).ok_or("mime: expected token after slash")?;
+        let after_subtype = skip_token(subtype).ok_or("mime: expected token after slash")?;
         if !after_subtype.is_empty() {
             return Err("mime: unexpected content after media subtype".into());
         }
     }
     while !matches!(parameters.trim(), "" | ";") {
-        parameters = after_parameter(parameters).ok_or("mime: invalid media parameter")?;
+        parameters = skip_parameter(parameters).ok_or("mime: invalid media parameter")?;
     }
     Ok(media_type.eq_ignore_ascii_case("application/x-www-form-urlencoded"))
 }
 
 /// Skips the MIME token at the start of `text` and returns the rest. Returns `None` if `text` does not start with a
 /// token.
-fn after_token(text: &str) -> Option<&str> {
+fn skip_token(text: &str) -> Option<&str> {
     let rest = text.trim_start_matches(|c: char| c.is_ascii_graphic() && !r#"()<>@,;:\"/[]?="#.contains(c));
     if rest.len() < text.len() { Some(rest) } else { None }
 }
 
 /// Skips one media type parameter, `; name=value` or `; name="value"`, at the start of `text` and returns the rest.
 /// Returns `None` if the parameter is malformed.
-fn after_parameter(text: &str) -> Option<&str> {
+fn skip_parameter(text: &str) -> Option<&str> {
     let name = text.trim_start().strip_prefix(';')?.trim_start();
-    let value = after_token(name)?.trim_start().strip_prefix('=')?.trim_start();
-    let Some(quoted) = value.strip_prefix('"') else { return after_token(value) };
+    let value = skip_token(name)?.trim_start().strip_prefix('=')?.trim_start();
+    let Some(quoted) = value.strip_prefix('"') else { return skip_token(value) };
     let mut letters = quoted.chars();
     loop {
         match letters.next()? {

@@ -32,13 +32,13 @@ use crate::{
 const INLINE_BYTES_MAX: usize = 256 << 10;
 
 /// Estimates the length in bytes of the JSON for `node`, including its children.
-fn size(node: &Node) -> usize {
+fn estimate_json_bytes(node: &Node) -> usize {
     64 + node.key.len()
         + node.value.as_ref().map_or(0, String::len)
-        + node.nodes.iter().map(size).sum::<usize>()
+        + node.nodes.iter().map(estimate_json_bytes).sum::<usize>()
 }
 
-fn line(event: Event) -> Bytes {
+fn encode_event_line(event: Event) -> Bytes {
     json::line(&event).into_bytes().into_boxed_slice().into()
 }
 
@@ -62,7 +62,7 @@ impl<R: Runtime> Api<R> {
         let started = Instant::now();
         let form = read_form(call, body).await?;
         let KeysRequest { mut request, omits_nodes } =
-            parse(&call.head.method, key, &form, self.host.store.now())?;
+            parse_keys_request(&call.head.method, key, &form, self.host.store.now())?;
         drop(form);
 
         let permit = self.require_access(call, key, request.recursive).await?;
@@ -75,7 +75,7 @@ impl<R: Runtime> Api<R> {
         }
 
         let outcome = if request.wait {
-            self.wait(request, permit, call.connection().clone()).await
+            self.serve_watch(request, permit, call.connection().clone()).await
         } else {
             self.metrics.received.with_label_values(&[method]).inc();
             let outcome = self.execute(call, request, omits_nodes).await;
@@ -132,7 +132,7 @@ impl<R: Runtime> Api<R> {
         let budget = self.host.budget.clone();
         let connection = connection.clone();
         let is_long = event.bytes() > INLINE_BYTES_MAX;
-        let encode = move || budget.hold(&connection, line(event));
+        let encode = move || budget.hold(&connection, encode_event_line(event));
         if is_long { spawn_blocking(encode).await.map_err(|_| Refusal::Stopped) } else { Ok(encode()) }
     }
 
@@ -147,7 +147,8 @@ impl<R: Runtime> Api<R> {
             }
             let event = self.host.store.request(request.clone()).await.map_err(failure)?;
             let etcd_index = event.etcd_index;
-            let is_long = event.node.as_ref().is_some_and(|node| size(node) > INLINE_BYTES_MAX);
+            let is_long =
+                event.node.as_ref().is_some_and(|node| estimate_json_bytes(node) > INLINE_BYTES_MAX);
             if is_long && listing_guard.is_none() {
                 listing_guard = self.listing.try_lock().ok();
                 if listing_guard.is_none() {
@@ -162,7 +163,7 @@ impl<R: Runtime> Api<R> {
             let client = connection.clone();
             let reserved = permit.take();
             let encode = move || {
-                let text = line(for_client(event));
+                let text = encode_event_line(for_client(event));
                 budget.interned.hold(text, |bytes| {
                     reserved.or_else(|| budget.plans.try_acquire(&client, bytes)).ok_or(bytes)
                 })
@@ -183,7 +184,7 @@ impl<R: Runtime> Api<R> {
     ///
     /// The permission is checked again before each event, and the body ends if the client has lost it. A client that
     /// disconnects drops the body, which cancels the watch.
-    async fn wait(&self, request: v2::Request, permit: Permit, connection: Connection) -> Outcome {
+    async fn serve_watch(&self, request: v2::Request, permit: Permit, connection: Connection) -> Outcome {
         self.metrics.watch_requests.inc();
         let watch = self.host.store.watch(request).await.map_err(failure)?;
         let mut stopping = self.host.stopping.clone();
@@ -199,10 +200,13 @@ impl<R: Runtime> Api<R> {
         let lines = async_stream::stream! {
             loop {
                 if next.is_none() {
-                    next = events.next().await.map(|event| budget.hold(&connection, line(for_client(event))));
+                    next = events
+                        .next()
+                        .await
+                        .map(|event| budget.hold(&connection, encode_event_line(for_client(event))));
                 }
                 let Some(text) = next.take() else { return };
-                if !permit.holds(&*store).await.unwrap_or(false) {
+                if !permit.is_still_valid(&*store).await.unwrap_or(false) {
                     return;
                 }
                 for await chunk in chunks(text, &budget, &connection) {
@@ -251,25 +255,31 @@ fn invalid_value(code: ErrorCode, name: &str) -> Failure {
 }
 
 /// Parses the field `name` as a number, if it is present. A malformed one fails with `code`.
-fn number(form: &Form, name: &str, code: ErrorCode) -> Result<Option<u64>, Failure> {
+fn parse_number(form: &Form, name: &str, code: ErrorCode) -> Result<Option<u64>, Failure> {
     let Some(text) = form.get(name) else { return Ok(None) };
     go::unsigned(text, 10).map(Some).map_err(|_| invalid_value(code, &format!("{name:?}")))
 }
 
 /// Parses the field `name` as a boolean that is false by default.
-fn flag(form: &Form, name: &str) -> Result<bool, Failure> {
+fn parse_flag(form: &Form, name: &str) -> Result<bool, Failure> {
     let Some(text) = form.get(name) else { return Ok(false) };
     go::parse_bool(text).map_err(|_| invalid_value(ErrorCode::INVALID_FIELD, &format!("{name:?}")))
 }
 
-/// Parses the field `name` as a boolean, if it is present. Unlike that of [`flag`], the error does not quote the name.
-fn optional_flag(form: &Form, name: &str) -> Result<Option<bool>, Failure> {
+/// Parses the field `name` as a boolean, if it is present. Unlike that of [`parse_flag`], the error does not
+/// quote the name.
+fn parse_optional_flag(form: &Form, name: &str) -> Result<Option<bool>, Failure> {
     let Some(text) = form.get(name) else { return Ok(None) };
     go::parse_bool(text).map(Some).map_err(|_| invalid_value(ErrorCode::INVALID_FIELD, name))
 }
 
 /// Builds the v2 store request for `key` from the form's fields, validating them in etcd's order.
-fn parse(method: &Method, key: &str, form: &Form, now: Timestamp) -> Result<KeysRequest, Failure> {
+fn parse_keys_request(
+    method: &Method,
+    key: &str,
+    form: &Form,
+    now: Timestamp,
+) -> Result<KeysRequest, Failure> {
     let kind = match *method {
         Method::PUT => v2::Method::Put,
         Method::POST => v2::Method::Post,
@@ -277,14 +287,14 @@ fn parse(method: &Method, key: &str, form: &Form, now: Timestamp) -> Result<Keys
         _ => v2::Method::Get,
     };
     let mut request = v2::Request::new(kind, format!("{KEYS}{}", key.trim_end_matches('/')));
-    request.prev_index = number(form, "prevIndex", ErrorCode::INDEX_NAN)?.unwrap_or(0);
-    request.since = number(form, "waitIndex", ErrorCode::INDEX_NAN)?.unwrap_or(0);
-    request.recursive = flag(form, "recursive")?;
-    request.sorted = flag(form, "sorted")?;
-    let wait = flag(form, "wait")?;
-    request.dir = flag(form, "dir")?;
-    request.quorum = flag(form, "quorum")? && method == Method::GET;
-    request.stream = flag(form, "stream")?;
+    request.prev_index = parse_number(form, "prevIndex", ErrorCode::INDEX_NAN)?.unwrap_or(0);
+    request.since = parse_number(form, "waitIndex", ErrorCode::INDEX_NAN)?.unwrap_or(0);
+    request.recursive = parse_flag(form, "recursive")?;
+    request.sorted = parse_flag(form, "sorted")?;
+    let wait = parse_flag(form, "wait")?;
+    request.dir = parse_flag(form, "dir")?;
+    request.quorum = parse_flag(form, "quorum")? && method == Method::GET;
+    request.stream = parse_flag(form, "stream")?;
     request.hidden = form.get(HIDDEN_FIELD) == Some("true") && method == Method::GET;
     if wait && method != Method::GET {
         return Err(Failure::coded(ErrorCode::INVALID_FIELD, r#""wait" can only be used with GET requests"#));
@@ -296,12 +306,12 @@ fn parse(method: &Method, key: &str, form: &Form, now: Timestamp) -> Result<Keys
     }
     request.prev_value = form.get("prevValue").unwrap_or_default().to_owned();
     request.value = form.get("value").unwrap_or_default().to_owned();
-    let omits_nodes = flag(form, "noValueOnSuccess")?;
+    let omits_nodes = parse_flag(form, "noValueOnSuccess")?;
 
-    let ttl = if form.get("ttl") == Some("") { None } else { number(form, "ttl", ErrorCode::TTL_NAN)? };
+    let ttl = if form.get("ttl") == Some("") { None } else { parse_number(form, "ttl", ErrorCode::TTL_NAN)? };
     request.expiration = ttl.and_then(|seconds| expiration(now, seconds));
-    request.prev_exist = optional_flag(form, "prevExist")?;
-    request.refresh = optional_flag(form, "refresh")?.unwrap_or(false);
+    request.prev_exist = parse_optional_flag(form, "prevExist")?;
+    request.refresh = parse_optional_flag(form, "refresh")?.unwrap_or(false);
     if request.refresh && !request.value.is_empty() {
         return Err(Failure::coded(ErrorCode::REFRESH_VALUE, "A value was provided on a refresh"));
     }
@@ -322,7 +332,7 @@ fn expiration(now: Timestamp, seconds: u64) -> Option<Timestamp> {
 /// clearing the `refresh` flag.
 fn for_client(mut event: Event) -> Event {
     fn trim_node(node: &mut Node) {
-        trim(&mut node.key);
+        strip_store_prefix(&mut node.key);
         node.nodes.iter_mut().for_each(trim_node);
     }
     event.node.iter_mut().chain(&mut event.prev_node).for_each(trim_node);
@@ -332,12 +342,12 @@ fn for_client(mut event: Event) -> Event {
 
 fn failure(mut error: V2Error) -> Failure {
     if let V2Error::Store(error) = &mut error {
-        trim(&mut error.cause);
+        strip_store_prefix(&mut error.cause);
     }
     error.into()
 }
 
-fn trim(path: &mut String) {
+fn strip_store_prefix(path: &mut String) {
     if path.starts_with(KEYS) {
         path.replace_range(..KEYS.len(), "");
     }

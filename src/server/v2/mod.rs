@@ -106,13 +106,13 @@ impl<R: Runtime> Api<R> {
         if route.needs_root(&call.head.method)
             && let Err(failure) = self.require_root(&call).await
         {
-            return self.failed(&call, &route, failure);
+            return self.failure_response(&call, &route, failure);
         }
 
         let mut response = match self.handle(&call, &route, body).await {
             Ok(response) => response,
             Err(failure) => {
-                let response = self.failed(&call, &route, failure);
+                let response = self.failure_response(&call, &route, failure);
                 self.meter_failure(&call, response).await
             }
         };
@@ -143,7 +143,7 @@ impl<R: Runtime> Api<R> {
 
     /// Converts `failure` into the HTTP error response for `route`. Internal errors are also logged, because most
     /// routes do not reveal their cause to the client.
-    fn failed(&self, call: &Call, route: &Route, failure: Failure) -> Response<Body> {
+    fn failure_response(&self, call: &Call, route: &Route, failure: Failure) -> Response<Body> {
         if let Failure::Internal(cause) = &failure
             && self.failures.admit(&self.host.member, call.ip())
         {

@@ -135,7 +135,7 @@ pub(super) fn register(store: &Arc<dyn V2Api>, metrics: &Metrics) -> V2Metrics {
     let scraped = families.clone();
     metrics.on_scrape(move || {
         if let Some(store) = store.upgrade() {
-            scraped.show(&store.store_stats());
+            scraped.update(&store.store_stats());
         }
     });
     families

@@ -63,10 +63,10 @@ impl Machine {
         }
         self.readings += 1;
 
-        self.last.memory_bytes = field(&status, "RssAnon:") * 1024;
+        self.last.memory_bytes = parse_field(&status, "RssAnon:") * 1024;
         self.last.open_files_max = open_files_max;
         // Counting takes time for each file, and the size of the kernel's table is an upper bound.
-        let may_be_many = field(&status, "FDSize:") > open_files_max / 2;
+        let may_be_many = parse_field(&status, "FDSize:") > open_files_max / 2;
         self.last.open_files = if may_be_many { count_open_files() } else { 0 };
         self.last
     }
@@ -81,7 +81,7 @@ fn count_open_files() -> u64 {
 }
 
 /// Returns the number after `name` at the start of a line of `text`, or 0 if there is none.
-fn field(text: &str, name: &str) -> u64 {
+fn parse_field(text: &str, name: &str) -> u64 {
     let Some(rest) = text.lines().find_map(|line| line.strip_prefix(name)) else { return 0 };
     let number = rest.split_whitespace().next().unwrap_or_default();
     number.parse().unwrap_or(0)
@@ -104,7 +104,7 @@ fn has_cpu_limit(directory: &Path) -> bool {
 }
 
 fn throttled_periods(groups: &[PathBuf]) -> u64 {
-    groups.iter().map(|group| field(&cgroups::read(&group.join("cpu.stat")), "nr_throttled ")).sum()
+    groups.iter().map(|group| parse_field(&cgroups::read(&group.join("cpu.stat")), "nr_throttled ")).sum()
 }
 
 #[cfg(test)]

@@ -145,7 +145,7 @@ impl<R: Runtime> Overview for Inspection<R> {
             return Err(Status::failed_precondition(text));
         }
         self.transfer_leadership(target).await?;
-        Ok(Response::new(MoveLeaderResponse { header: convert::now(self.member.header()) }))
+        Ok(Response::new(MoveLeaderResponse { header: Some(convert::response_header(self.member.header())) }))
     }
 }
 
@@ -164,7 +164,7 @@ impl<R: Runtime> Inspector<R> {
         }
 
         let response = OverviewResponse {
-            header: convert::now(handle.header()),
+            header: Some(convert::response_header(handle.header())),
             restricted,
             quotas: if restricted { Vec::new() } else { super::quotas::list(handle) },
             backup: members::backup(&members),

@@ -22,7 +22,7 @@ use crate::{
     node::{Request, Response, Retention},
     runtime::{Clock as _, Runtime},
     server::{
-        api::{LocalMember as _, V2Api, observe::accounts::Accounts},
+        api::{LocalMember as _, V2Api, observe::accounts::UsageStats},
         backup::Feed,
         inspect::{
             machine::{Machine, Resources},
@@ -58,7 +58,7 @@ pub(crate) struct Sources<R: Runtime> {
     pub member: CheckedMember<R>,
     pub backup: Option<Arc<Feed>>,
     pub metrics: Arc<Metrics>,
-    pub accounts: Arc<Accounts>,
+    pub usage_stats: Arc<UsageStats>,
     /// The store behind the v2 API, if the member serves that.
     pub v2: Option<Arc<dyn V2Api>>,
     /// Returns how many client connections are open, and how many may be.
@@ -301,7 +301,7 @@ impl<R: Runtime> Reporter<R> {
 
     /// Fills in the parts of `report` that compare the counters in `now` with earlier readings.
     fn add_recent(&self, report: &mut MemberReport, now: &Totals, history_seconds: u32) {
-        let refusals = self.sources.accounts.refusals();
+        let refusals = self.sources.usage_stats.refusals();
         let history = lock(&self.history);
         let minute_ago = history.before(now, 60);
         report.fsync = now.fsyncs.latency_since(&minute_ago.fsyncs);
@@ -402,13 +402,13 @@ impl<R: Runtime> Reporter<R> {
 /// Takes a reading of the member's counters. For speed, it collects only two metric families: the WAL fsync and request
 /// latency histograms.
 fn totals<R: Runtime>(sources: &Sources<R>, resources: Resources) -> Totals {
-    let Sources { member, backup, metrics, accounts, .. } = sources;
+    let Sources { member, backup, metrics, usage_stats, .. } = sources;
     let clock = member.runtime().clock();
-    let refusals = accounts.refusals();
+    let refusals = usage_stats.refusals();
     let mut totals = Totals {
         unix_millis: clock.unix_millis(),
         millis: clock.now().0,
-        errors: accounts.errors(),
+        errors: usage_stats.errors(),
         // The first leader that the member sees does not count as a change.
         leader_changes: member.stats().leader_changes.get().saturating_sub(1),
         backup_failures: backup.as_ref().map_or(0, |feed| feed.failures.get()),
@@ -434,7 +434,7 @@ fn totals<R: Runtime>(sources: &Sources<R>, resources: Resources) -> Totals {
         } else {
             totals.writes += requests.count;
         }
-        // This is the value of the label `success`.
+        // A failed request has the label `success="false"`.
         if has_label(&metric, "false") {
             totals.failures += requests.count;
         }

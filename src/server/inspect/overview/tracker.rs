@@ -28,8 +28,8 @@ pub(super) enum Change {
 struct Tracked {
     /// The problem as it was last found.
     finding: Finding,
-    found: u32,
-    missed: u32,
+    times_found: u32,
+    times_missed: u32,
     has_begun: bool,
 }
 
@@ -43,22 +43,22 @@ impl Tracker {
     pub fn update(&mut self, findings: Vec<Finding>) -> Vec<Change> {
         let mut changes = Vec::new();
         for tracked in self.0.values_mut() {
-            tracked.missed += 1;
+            tracked.times_missed += 1;
         }
         for finding in findings {
             let key = (finding.kind, finding.subject.clone());
             let previous = self.0.get(&key);
-            let found = previous.map_or(0, |tracked| tracked.found) + 1;
+            let times_found = previous.map_or(0, |tracked| tracked.times_found) + 1;
             let had_begun = previous.is_some_and(|tracked| tracked.has_begun);
             let found_min = if finding.is_planned { PLANNED_FOUND_MIN } else { FOUND_MIN };
-            let has_begun = had_begun || found >= found_min;
+            let has_begun = had_begun || times_found >= found_min;
             if has_begun && !had_begun {
                 changes.push(Change::Began(finding.clone()));
             }
-            self.0.insert(key, Tracked { finding, found, missed: 0, has_begun });
+            self.0.insert(key, Tracked { finding, times_found, times_missed: 0, has_begun });
         }
         self.0.retain(|_, tracked| {
-            let is_over = tracked.missed >= MISSED_MIN;
+            let is_over = tracked.times_missed >= MISSED_MIN;
             if is_over && tracked.has_begun {
                 changes.push(Change::Ended(tracked.finding.clone()));
             }

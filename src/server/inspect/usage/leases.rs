@@ -49,7 +49,7 @@ impl<R: Runtime> Inspector<R> {
                 lease.held_seconds = holder.held_seconds;
             }
         }
-        Ok(LeasesResponse { header: convert::now(self.member.header()), absent, ..page })
+        Ok(LeasesResponse { header: Some(convert::response_header(self.member.header())), absent, ..page })
     }
 
     /// Returns the remaining TTL in seconds of each lease in `ids`, by lease id. A lease is omitted if the leader does
@@ -91,12 +91,12 @@ impl<R: Runtime> Inspector<R> {
         let now = Instant::now();
         let mut holders = Vec::new();
         for &lease in &request.leases {
-            let Some(holder) = self.usage.accounts.holder(LeaseId(lease)) else { continue };
+            let Some(holder) = self.usage.stats.holder(LeaseId(lease)) else { continue };
             holders.push(LeaseHolder {
                 lease,
                 caller: Some(caller(&holder.caller)),
-                held_seconds: (now - holder.since).as_secs_f64(),
-                idle_seconds: (now - holder.seen).as_secs_f64(),
+                held_seconds: (now - holder.first_seen_at).as_secs_f64(),
+                idle_seconds: (now - holder.last_seen_at).as_secs_f64(),
             });
         }
         HoldersResponse { holders }

@@ -23,7 +23,7 @@ const CALLERS_MAX: usize = 100;
 
 impl<R: Runtime> Inspector<R> {
     pub(super) fn own_load(&self) -> LoadResponse {
-        let (windows, period) = self.usage.accounts.load(Instant::now());
+        let (windows, period) = self.usage.stats.load(Instant::now());
         let seconds = period.as_secs_f64().max(1.0);
 
         // Each window's counts are divided by the whole period, so that the sum of the parts is the overall rate.
@@ -53,21 +53,21 @@ impl<R: Runtime> Inspector<R> {
         }
 
         let slow =
-            self.usage.accounts.slow().iter().map(|slow| slow_request(self.member.id().0, slow)).collect();
+            self.usage.stats.slow().iter().map(|slow| slow_request(self.member.id().0, slow)).collect();
         let slow_seconds = self.member.limits().slow_request.as_secs_f64();
         LoadResponse { seconds, slow, slow_seconds, ..merge(parts) }
     }
 }
 
 fn rates(counts: Counts, seconds: f64) -> Rates {
-    let Counts { reads, writes, others, errors, received, sent } = counts;
+    let Counts { reads, writes, others, errors, received_bytes, sent_bytes } = counts;
     Rates {
         reads: reads as f64 / seconds,
         writes: writes as f64 / seconds,
         others: others as f64 / seconds,
         errors: errors as f64 / seconds,
-        received_bytes: received as f64 / seconds,
-        sent_bytes: sent as f64 / seconds,
+        received_bytes: received_bytes as f64 / seconds,
+        sent_bytes: sent_bytes as f64 / seconds,
     }
 }
 

@@ -170,7 +170,7 @@ impl<R: Runtime> Inspector<R> {
             let requester = connection.clone().into();
             async move {
                 let result = handle.readers().chunked.run(requester, step).await?;
-                handle.checked(result)
+                handle.convert_read_result(result)
             }
         });
         let mut locks = reading.await?;
@@ -188,7 +188,12 @@ impl<R: Runtime> Inspector<R> {
 
         let released = found.result.by_name.len() - locks.len();
         let count = found.result.count - released as u64;
-        Ok(LocksResponse { header: convert::now(self.member.header()), absent, locks, count })
+        Ok(LocksResponse {
+            header: Some(convert::response_header(self.member.header())),
+            absent,
+            locks,
+            count,
+        })
     }
 }
 

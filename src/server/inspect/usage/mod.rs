@@ -4,7 +4,7 @@
 //! | data | source |
 //! |---|---|
 //! | sizes, locks | a scan of this member's key index (`survey`) |
-//! | load, slow requests, the holders of leases | each member's per-client statistics (`api::accounts`) |
+//! | load, slow requests, the holders of leases | each member's per-client statistics (`api::observe::accounts`) |
 //! | watches | each member's watch hub |
 
 mod leases;
@@ -34,7 +34,7 @@ use crate::{
     server::{
         api::{
             LocalMember as _, convert,
-            observe::accounts::{Accounts, Caller},
+            observe::accounts::{Caller, UsageStats},
         },
         member::{Handle, WeakHandle},
         metrics::Metrics,
@@ -50,7 +50,7 @@ const TICK: Duration = Duration::from_secs(1);
 /// A member's state for the `Usage` service: per-client statistics, cached scans of the key index, and the times of
 /// past revisions.
 pub(crate) struct UsageState {
-    pub(super) accounts: Arc<Accounts>,
+    pub(super) stats: Arc<UsageStats>,
     sizes: Surveys<Largest>,
     locks: Surveys<Queues>,
     timeline: Mutex<Timeline>,
@@ -61,13 +61,12 @@ impl UsageState {
     /// tasks exit when the result is dropped. `prefixes` is how many of the largest key prefixes to export as metrics.
     pub fn start<R: Runtime>(
         member: &Handle<R>,
-        accounts: Arc<Accounts>,
+        stats: Arc<UsageStats>,
         metrics: &Metrics,
         prefixes: Option<usize>,
     ) -> Arc<Self> {
         let timeline = Mutex::new(Timeline::new(member.state().store().revision(), Instant::now()));
-        let state =
-            Arc::new(Self { accounts, sizes: Surveys::default(), locks: Surveys::default(), timeline });
+        let state = Arc::new(Self { stats, sizes: Surveys::default(), locks: Surveys::default(), timeline });
         let weak = Arc::downgrade(&state);
         member.runtime().spawn(record_revisions(member.downgrade(), weak.clone()));
         member.runtime().spawn(metrics::feed(member, weak, metrics, prefixes));
@@ -137,7 +136,7 @@ impl<R: Runtime> Usage for Inspection<R> {
         let prefixes = found.result.clone();
         let age_seconds = found.age().as_secs_f64();
         Ok(Response::new(pb::SizesResponse {
-            header: convert::now(self.member.header()),
+            header: Some(convert::response_header(self.member.header())),
             prefixes,
             age_seconds,
         }))
@@ -148,7 +147,7 @@ impl<R: Runtime> Usage for Inspection<R> {
         let own = async { Ok(self.own_load()) };
         let (parts, absent) = self.parts(load::REQUEST_KIND, request.get_ref().scope, own).await?;
         Ok(Response::new(pb::LoadResponse {
-            header: convert::now(self.member.header()),
+            header: Some(convert::response_header(self.member.header())),
             absent,
             ..load::merge(parts)
         }))
@@ -162,7 +161,7 @@ impl<R: Runtime> Usage for Inspection<R> {
         let (parts, absent) =
             self.parts(watches::REQUEST_KIND, request.get_ref().scope, self.own_watches()).await?;
         Ok(Response::new(pb::WatchesResponse {
-            header: convert::now(self.member.header()),
+            header: Some(convert::response_header(self.member.header())),
             absent,
             ..watches::merge(parts)
         }))

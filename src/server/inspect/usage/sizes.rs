@@ -29,7 +29,7 @@ pub(super) struct Largest {
 
 impl Largest {
     /// Lists a prefix or key if it is among the largest so far, and evicts the smallest if the list is full.
-    fn offer(listed: &mut Listed, name: &[u8], is_key: bool, sizes: Sizes) {
+    fn insert_if_large(listed: &mut Listed, name: &[u8], is_key: bool, sizes: Sizes) {
         if listed.len() == LISTED_MAX {
             let Some(smallest) = listed.first_entry() else { return };
             let (bytes, Reverse((other, other_is_key))) = smallest.key();
@@ -50,7 +50,7 @@ impl Largest {
             && *end > length
         {
             *parent += *sizes;
-            Self::offer(&mut self.listed, &self.path[..*end], false, *sizes);
+            Self::insert_if_large(&mut self.listed, &self.path[..*end], false, *sizes);
             self.open.pop();
         }
     }
@@ -78,7 +78,7 @@ impl Survey for Largest {
             *innermost += sizes;
         }
         if key.len() <= KEY_BYTES_MAX {
-            Self::offer(&mut self.listed, key, true, sizes);
+            Self::insert_if_large(&mut self.listed, key, true, sizes);
         }
     }
 

@@ -43,14 +43,14 @@ pub(super) struct Found<T> {
     /// The store's revision and the revision of its last finished compaction when the scan began. While both are
     /// unchanged, the result is current.
     state: (Revision, Revision),
-    ended: Instant,
+    ended_at: Instant,
     /// The total duration of the scan's steps, excluding the pauses between them.
     took: Duration,
 }
 
 impl<T> Found<T> {
     pub fn age(&self) -> Duration {
-        self.ended.elapsed()
+        self.ended_at.elapsed()
     }
 }
 
@@ -78,7 +78,7 @@ impl<S: Survey> Surveys<S> {
         factor: u32,
         connection: Connection,
     ) -> Result<Arc<Found<S::Result>>, Refusal> {
-        // This is taken before the lock, so that a scan for the metrics stops pausing while a client waits behind it.
+        // A client counts as waiting before it takes the lock, so that a metrics scan ahead of it stops pausing.
         let _waiting = if factor == FOR_METRICS { None } else { Some(Arc::clone(&self.requests)) };
         let mut cache = self.cache.lock().await;
         let mut store = handle.readable_state().await?.store().clone();
@@ -121,7 +121,7 @@ impl<S: Survey> Surveys<S> {
         };
 
         let found =
-            Found { result: survey.finish(), prefix: prefix.to_vec(), state, ended: Instant::now(), took };
+            Found { result: survey.finish(), prefix: prefix.to_vec(), state, ended_at: Instant::now(), took };
         cache.retain(|other| other.prefix != found.prefix);
         cache.truncate(CACHED_MAX - 1);
         cache.push_front(Arc::new(found));

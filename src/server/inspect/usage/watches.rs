@@ -29,7 +29,7 @@ impl<R: Runtime> Inspector<R> {
             handle.inspect_hub(move |hub| hub.lags(overdue, WATCHES_MAX)).await?;
         let timeline = self.usage.timeline();
         let watches = watches.into_iter().map(|lag| {
-            let stream = self.usage.accounts.stream(lag.stream);
+            let stream = self.usage.stats.stream(lag.stream);
             let lag_revisions = revision.next().0 - lag.lacks.0;
             WatchInfo {
                 member_id: handle.id().0,

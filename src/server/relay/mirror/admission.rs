@@ -57,9 +57,9 @@ async fn admit(start: Revision, mut conditions: Conditions, floor: Arc<Floor>) -
     }
 
     if starts_now {
-        floor.reach().await?;
+        floor.catch_up().await?;
     } else {
-        floor.reach_users().await?;
+        floor.catch_up_users().await?;
     }
     Ok(target_revision)
 }

@@ -120,7 +120,7 @@ impl<'s> DegradedStream<'s> {
                 step = self.session.next_step() => match step? {
                     Some(WatchStep::Request(request)) => self.submit(request),
                     Some(WatchStep::Response((response, reservation))) => {
-                        if let Some(response) = self.merge.local(&mut self.session.table, response)? {
+                        if let Some(response) = self.merge.merge_local(&mut self.session.table, response)? {
                             self.ready.push_back((response, reservation));
                         }
                     }
@@ -221,7 +221,7 @@ impl<'s> DegradedStream<'s> {
         }
 
         // The last fragment holds the reservation, so that it lasts until all are sent.
-        let mut fragments = self.merge.mirrored(&mut self.session.table, response);
+        let mut fragments = self.merge.merge_mirrored(&mut self.session.table, response);
         let Some(last) = fragments.pop() else { return };
         self.ready.extend(fragments.into_iter().map(|fragment| (fragment, None)));
         self.ready.push_back((last, Some(Box::new(reservation))));
@@ -249,8 +249,8 @@ impl<'s> DegradedStream<'s> {
         let bytes_max = RESPONSE_BYTES_MAX.get() + 2 * client.member().limits().message_bytes_max();
         let floor = Arc::clone(&target.floor);
         let response = target.forward(target.lane(client.context()), request);
-        let messages =
-            response.map(move |response| response_messages(floor.follow(response.into_body()), bytes_max));
+        let messages = response
+            .map(move |response| response_messages(floor.track_revisions(response.into_body()), bytes_max));
         self.mirror = messages.flatten_stream().boxed();
     }
 

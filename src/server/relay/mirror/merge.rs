@@ -38,7 +38,7 @@ pub(super) struct Merge {
     relayed_revision: i64,
     /// The ids of the watches that the relay target has canceled for lost permissions, but that still exist on the
     /// local stream.
-    revoked: BTreeSet<i64>,
+    revoked_watch_ids: BTreeSet<i64>,
     local_progress: LocalProgress,
     fragment_bytes_max: usize,
 }
@@ -51,7 +51,7 @@ impl Merge {
         Self {
             mirror: None,
             relayed_revision: 0,
-            revoked: BTreeSet::new(),
+            revoked_watch_ids: BTreeSet::new(),
             local_progress,
             fragment_bytes_max,
         }
@@ -60,7 +60,7 @@ impl Merge {
     /// Returns whether the merge can be dropped: all further responses of the local stream are right for the client as
     /// they are, and none is missing.
     pub fn is_settled(&self, table: &WatchTable) -> bool {
-        let client_is_ahead = self.relayed_revision > 0 || !self.revoked.is_empty();
+        let client_is_ahead = self.relayed_revision > 0 || !self.revoked_watch_ids.is_empty();
         let bookmark_is_due = table.awaits_progress() || self.local_progress != LocalProgress::NotRequested;
         self.mirror.is_none() && !client_is_ahead && !bookmark_is_due
     }
@@ -70,7 +70,7 @@ impl Merge {
         self.mirror.as_ref().is_some_and(|mirror| mirror.watch_count() == table.ids().len())
     }
 
-    /// Returns whether [`Self::mirrored`] may be called now.
+    /// Returns whether [`Self::merge_mirrored`] may be called now.
     pub fn accepts_mirrored(&self, table: &WatchTable) -> bool {
         self.mirror.is_some() && !table.is_in_fragments()
     }
@@ -148,7 +148,7 @@ impl Merge {
 
     /// Processes a response of the local stream, and returns what to send to the client, if anything. An error means
     /// that the stream must fail, so that the client resumes on a new one.
-    pub fn local(
+    pub fn merge_local(
         &mut self,
         table: &mut WatchTable,
         mut response: pb::WatchResponse,
@@ -160,13 +160,13 @@ impl Merge {
             return Ok(Some(response));
         }
         if response.canceled {
-            return self.local_cancellation(table, response);
+            return self.merge_local_cancellation(table, response);
         }
         if is_bookmark(&response) {
-            return Ok(self.local_bookmark(table, response));
+            return Ok(self.merge_local_bookmark(table, response));
         }
 
-        if self.revoked.contains(&id) {
+        if self.revoked_watch_ids.contains(&id) {
             return Ok(None);
         }
         let may_repeat = self.relayed_revision > 0;
@@ -177,14 +177,14 @@ impl Merge {
         Ok(Some(response))
     }
 
-    fn local_cancellation(
+    fn merge_local_cancellation(
         &mut self,
         table: &mut WatchTable,
         mut response: pb::WatchResponse,
     ) -> Result<Option<pb::WatchResponse>, Refusal> {
         let id = response.watch_id;
         let is_requested = response.cancel_reason.is_empty() && response.compact_revision == 0;
-        let was_revoked = self.revoked.remove(&id);
+        let was_revoked = self.revoked_watch_ids.remove(&id);
         // The client knows already that a revoked watch has ended, but still expects a response to its own request.
         if was_revoked && !is_requested {
             return Ok(None);
@@ -206,7 +206,7 @@ impl Merge {
         Ok(Some(response))
     }
 
-    fn local_bookmark(
+    fn merge_local_bookmark(
         &mut self,
         table: &mut WatchTable,
         response: pb::WatchResponse,
@@ -216,12 +216,12 @@ impl Merge {
         if revision_of(&response) >= self.relayed_revision {
             self.relayed_revision = 0;
         }
-        self.bookmark(table, response, is_wanted)
+        self.record_bookmark(table, response, is_wanted)
     }
 
     /// Processes a response of the mirror, and returns the responses to send to the client: none, one, or several
     /// fragments.
-    pub fn mirrored(
+    pub fn merge_mirrored(
         &mut self,
         table: &mut WatchTable,
         mut response: pb::WatchResponse,
@@ -229,7 +229,7 @@ impl Merge {
         let Some(mirror) = &mut self.mirror else { return Vec::new() };
         let id = mirror.record_response(&response);
         if is_bookmark(&response) {
-            return Vec::from_iter(self.mirrored_bookmark(table, response));
+            return Vec::from_iter(self.merge_mirrored_bookmark(table, response));
         }
         let Some(id) = id else { return Vec::new() };
         response.watch_id = id;
@@ -241,7 +241,7 @@ impl Merge {
             if !mirror.is_authorized || response.cancel_reason != REVOKED {
                 return Vec::new();
             }
-            self.revoked.insert(id);
+            self.revoked_watch_ids.insert(id);
             response.created = false;
             table.record_response(&mut response);
             return vec![response];
@@ -260,7 +260,7 @@ impl Merge {
         kv::watch_fragments(response, bytes_max)
     }
 
-    fn mirrored_bookmark(
+    fn merge_mirrored_bookmark(
         &mut self,
         table: &mut WatchTable,
         response: pb::WatchResponse,
@@ -276,12 +276,12 @@ impl Merge {
             self.local_progress = LocalProgress::ForMerge;
         }
         let is_wanted = table.awaits_progress();
-        self.bookmark(table, response, is_wanted)
+        self.record_bookmark(table, response, is_wanted)
     }
 
     /// Records a bookmark of either stream, and returns it if the client should get it. One that is older than what the
     /// client has seen is withheld, because clients resume from the latest bookmark.
-    fn bookmark(
+    fn record_bookmark(
         &self,
         table: &mut WatchTable,
         mut response: pb::WatchResponse,

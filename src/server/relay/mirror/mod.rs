@@ -50,7 +50,7 @@ pub(super) fn serve(
     conditions: Conditions,
     floor: Arc<Floor>,
 ) -> Responding {
-    call::watches(call, move |client, watcher, requests| async move {
+    call::watch_stream(call, move |client, watcher, requests| async move {
         let admit = admission::admit_watches(conditions.clone(), floor);
         let is_covered = Arc::new(AtomicBool::new(false));
         let is_relayed = Box::new({

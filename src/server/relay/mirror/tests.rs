@@ -272,7 +272,7 @@ impl Model {
             self.client.receive(response);
             return;
         };
-        if let Some(response) = merge.local(&mut self.table, response).expect("nothing is compacted") {
+        if let Some(response) = merge.merge_local(&mut self.table, response).expect("nothing is compacted") {
             self.client.receive(response);
         }
     }
@@ -288,7 +288,7 @@ impl Model {
             side.request(request);
         }
         let Some(response) = side.response() else { return };
-        for response in merge.mirrored(&mut self.table, response) {
+        for response in merge.merge_mirrored(&mut self.table, response) {
             self.client.receive(response);
         }
     }

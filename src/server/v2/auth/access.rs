@@ -43,7 +43,7 @@ pub(in crate::server::v2) struct Permit {
 
 impl Permit {
     /// Returns whether the current v2 users and roles still permit the access that this `Permit` records.
-    pub async fn holds(&self, store: &dyn V2Api) -> Result<bool, Failure> {
+    pub async fn is_still_valid(&self, store: &dyn V2Api) -> Result<bool, Failure> {
         let records = Records(store);
         if !records.enabled().await? {
             return Ok(true);
@@ -94,7 +94,7 @@ impl<R: Runtime> Api<R> {
         if !self.records().enabled().await? {
             return Ok(());
         }
-        match self.sender(call).await? {
+        match self.authenticate(call).await? {
             Sender::User(user) if user.is_root() => Ok(()),
             _ => Err(Failure::Message(StatusCode::UNAUTHORIZED, INSUFFICIENT.into())),
         }
@@ -115,7 +115,7 @@ impl<R: Runtime> Api<R> {
             return Ok(permit);
         }
 
-        let sender = self.sender(call).await?;
+        let sender = self.authenticate(call).await?;
         if let Sender::User(user) = &sender {
             permit.user = Some(user.user.clone());
             if !call.header(header::AUTHORIZATION).is_empty() {
@@ -129,7 +129,7 @@ impl<R: Runtime> Api<R> {
     }
 
     /// Authenticates the sender of `call`. The `Authorization` header takes precedence over the client's certificate.
-    async fn sender(&self, call: &Call) -> Result<Sender, Failure> {
+    async fn authenticate(&self, call: &Call) -> Result<Sender, Failure> {
         let authorization = call.header(header::AUTHORIZATION);
         if authorization.is_empty() {
             let Some(CommonName(name)) = call.head.extensions.get() else { return Ok(Sender::Guest) };
@@ -139,7 +139,9 @@ impl<R: Runtime> Api<R> {
             };
         }
 
-        let Some((name, password)) = basic_credentials(authorization) else { return Ok(Sender::Rejected) };
+        let Some((name, password)) = parse_basic_credentials(authorization) else {
+            return Ok(Sender::Rejected);
+        };
         let Some(user) = self.records().user(&name, Read::Local).await? else { return Ok(Sender::Rejected) };
         let requester = Requester { user: name, connection: call.connection().clone() };
         if self.host.member.compare_password(password, user.password.clone().into(), requester).await? {
@@ -154,7 +156,7 @@ impl<R: Runtime> Api<R> {
 
 /// Parses the user name and password from an `Authorization` header with HTTP's Basic scheme. Returns `None` for any
 /// other value.
-fn basic_credentials(authorization: &[u8]) -> Option<(String, String)> {
+fn parse_basic_credentials(authorization: &[u8]) -> Option<(String, String)> {
     const SCHEME: &[u8] = b"Basic ";
     let (scheme, encoded) = authorization.split_at_checked(SCHEME.len())?;
     if !scheme.eq_ignore_ascii_case(SCHEME) {

@@ -68,7 +68,7 @@ impl<R: Runtime> Api<R> {
                 tracing::info!("disabled auth");
             }
         }
-        Ok(done())
+        Ok(empty_response())
     }
 
     pub(super) async fn users(&self) -> Outcome {
@@ -113,7 +113,7 @@ impl<R: Runtime> Api<R> {
                     return Err(refused(StatusCode::NOT_FOUND, format!("User {name} does not exist")));
                 }
                 tracing::info!("user-name" = name, "deleted a user");
-                Ok(done())
+                Ok(empty_response())
             }
         }
     }
@@ -151,7 +151,7 @@ impl<R: Runtime> Api<R> {
     }
 
     async fn update_user(&self, call: &Call, old: &User, change: User) -> Result<User, Failure> {
-        let mut user = old.changed(&change)?;
+        let mut user = old.with_changes(&change)?;
         if !change.password.is_empty() {
             user.password =
                 self.host.member.hash_password(change.password, call.connection().clone().into()).await?;
@@ -195,7 +195,7 @@ impl<R: Runtime> Api<R> {
                     return Err(refused(StatusCode::NOT_FOUND, format!("Role {name} doesn't exist.")));
                 }
                 tracing::info!("role-name" = name, "deleted a role");
-                Ok(done())
+                Ok(empty_response())
             }
         }
     }
@@ -214,7 +214,7 @@ impl<R: Runtime> Api<R> {
         }
         require_modifiable(name)?;
         let old = self.records().role(name, Read::Quorum).await?.ok_or_else(|| missing::<Role>(name))?;
-        let role = old.changed(change)?;
+        let role = old.with_changes(change)?;
         if role == old {
             return Err(refused(
                 StatusCode::BAD_REQUEST,
@@ -248,6 +248,6 @@ async fn read_record<T: Record>(call: &Call, name: &str, body: Body) -> Result<T
 }
 
 /// Returns a 200 response with an empty body.
-fn done() -> Response<Body> {
+fn empty_response() -> Response<Body> {
     response_with(StatusCode::OK, JSON, "")
 }

@@ -101,7 +101,7 @@ impl User {
 
     /// Returns a copy of this user with the role grants and revocations in `change` applied. Fails on a duplicate
     /// grant, or on revoking a role that the user lacks.
-    pub fn changed(&self, change: &Self) -> Result<Self, Failure> {
+    pub fn with_changes(&self, change: &Self) -> Result<Self, Failure> {
         let mut roles: BTreeSet<_> = self.roles().iter().collect();
         for role in &change.grant {
             if !roles.insert(role) {
@@ -184,7 +184,7 @@ impl Role {
 
     /// Returns a copy of this role with the permission grants and revocations in `change` applied. A duplicate grant is
     /// an error, but revoking a permission that the role lacks is not.
-    pub fn changed(&self, change: &Self) -> Result<Self, Failure> {
+    pub fn with_changes(&self, change: &Self) -> Result<Self, Failure> {
         let grant = change.grant.clone().unwrap_or_default();
         let revoke = change.revoke.clone().unwrap_or_default();
         let kv = Patterns {

@@ -69,14 +69,14 @@ impl Records<'_> {
     }
 
     pub async fn set_enabled(self, enabled: bool) -> Result<(), Failure> {
-        self.prepare().await?;
+        self.create_directories().await?;
         self.0.request(put(enabled_path(), enabled.to_string(), true)).await?;
         Ok(())
     }
 
     /// Creates the auth directories in the v2 store, unless `/2/enabled` exists. That key is created last, so its
     /// presence shows that the setup is complete.
-    async fn prepare(self) -> Result<(), Failure> {
+    async fn create_directories(self) -> Result<(), Failure> {
         if self.node(enabled_path(), Read::Local).await?.is_some() {
             return Ok(());
         }
@@ -131,7 +131,7 @@ impl Records<'_> {
     }
 
     pub async fn create<T: Record + Sync>(self, record: &T) -> Result<(), Failure> {
-        self.prepare().await?;
+        self.create_directories().await?;
         let request = put(path::<T>(record.name()), go::json(record), false);
         match self.attempt(request, ErrorCode::NODE_EXIST).await? {
             Some(_) => Ok(()),
@@ -151,7 +151,7 @@ impl Records<'_> {
 
     /// Deletes the v2 user or role `name`, and returns whether it existed.
     pub async fn delete<T: Record>(self, name: &str) -> Result<bool, Failure> {
-        self.prepare().await?;
+        self.create_directories().await?;
         let request = Request::new(Method::Delete, path::<T>(name));
         Ok(self.attempt(request, ErrorCode::KEY_NOT_FOUND).await?.is_some())
     }

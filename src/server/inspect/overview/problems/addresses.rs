@@ -8,7 +8,7 @@ use crate::types::NodeId;
 const LOOKUP_SECONDS_MAX: f64 = 1.0;
 
 impl Findings<'_> {
-    pub(super) fn moved_members(&mut self) {
+    pub(super) fn check_moved_members(&mut self) {
         let links = self.links;
         for (member, report) in self.reports().filter(|(_, report)| !report.other_peer_urls.is_empty()) {
             let advertised = report.other_peer_urls.join(",");
@@ -46,13 +46,13 @@ impl Findings<'_> {
     }
 
     /// Reports, for each member, its worst lookup of another member's name.
-    pub(super) fn lookups(&mut self) {
+    pub(super) fn check_lookups(&mut self) {
         let links = self.links;
         for (member, _) in self.reports() {
             let mut lookups = Vec::new();
             for link in links.iter().filter(|link| link.from.id == member.id) {
                 // Orchestrators remove the name of a member that is down.
-                let is_expected = !self.runs(link.to);
+                let is_expected = !self.is_running(link.to);
                 for lookup in &link.state.lookups {
                     if lookup.is_unknown_name && is_expected {
                         continue;
@@ -79,7 +79,8 @@ impl Findings<'_> {
             };
             let advice = "Repair the name servers in its /etc/resolv.conf, or their record of that name. Each new connection \
                 between members needs it.";
-            let is_cause = !link.state.is_connected && (kind == Kind::LookupFailed || self.runs(link.to));
+            let is_cause =
+                !link.state.is_connected && (kind == Kind::LookupFailed || self.is_running(link.to));
             let severity = if is_cause { Severity::Critical } else { Severity::Warning };
             self.add(severity, kind, member.id, summary, advice);
         }

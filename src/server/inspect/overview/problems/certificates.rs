@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{DAY, Findings, Kind, Severity, counted, label, listed, span};
+use super::{DAY, Findings, Kind, Severity, format_count, format_duration, format_list, label};
 use crate::wire::kontikipb::{CertificateState, MemberReport, MemberState};
 
 /// A certificate gets a warning when it expires within this many seconds and is also in the last fifth of its lifetime.
@@ -57,12 +57,12 @@ impl Uses<'_> {
     }
 
     fn member_names(&self) -> String {
-        listed(self.members.iter().copied().map(label))
+        format_list(self.members.iter().copied().map(label))
     }
 
     /// Returns the start of a sentence about a certificate in the members' files.
     fn in_files(&self, noun: &str) -> String {
-        let flags = listed(self.flags.iter().map(|flag| (*flag).to_owned()));
+        let flags = format_list(self.flags.iter().map(|flag| (*flag).to_owned()));
         format!("The {noun} \"{}\" ({flags} of {})", self.certificate.subject, self.member_names())
     }
 }
@@ -87,7 +87,7 @@ impl<'c> Findings<'c> {
         all.into_values().collect()
     }
 
-    pub(super) fn certificates(&mut self) {
+    pub(super) fn check_certificates(&mut self) {
         for (member, report) in self.reports() {
             let Some(error) = report.tls_file_errors.first() else { continue };
             let summary = format!(
@@ -99,18 +99,18 @@ impl<'c> Findings<'c> {
             self.add(Severity::Warning, Kind::TlsFilesInvalid, member.id, summary, advice);
         }
         for uses in self.uses(|report| &report.certificates) {
-            self.own_certificate(&uses);
+            self.check_own_certificate(&uses);
         }
         for uses in self.uses(|report| &report.other_authorities) {
-            self.other_authority(&uses);
+            self.check_other_authority(&uses);
         }
         for uses in self.uses(|report| &report.client_certificates) {
-            self.client_certificate(&uses);
+            self.check_client_certificate(&uses);
         }
     }
 
     /// Reports a port for which the members trust different CAs, as when a step of a rotation has missed one.
-    pub(super) fn differing_authorities(&mut self) {
+    pub(super) fn check_differing_authorities(&mut self) {
         let mut files: BTreeMap<&str, BTreeMap<(u64, u64), Vec<String>>> = BTreeMap::new();
         for (member, report) in self.reports() {
             for trusted in &report.trusted_authorities {
@@ -121,7 +121,7 @@ impl<'c> Findings<'c> {
         for (flag, groups) in files.into_iter().filter(|(_, groups)| groups.len() > 1) {
             let phrases: Vec<String> = groups
                 .into_iter()
-                .map(|((count, _), names)| format!("{} on {}", counted(count, "CA"), listed(names)))
+                .map(|((count, _), names)| format!("{} on {}", format_count(count, "CA"), format_list(names)))
                 .collect();
             let summary = format!("The members trust different CAs in {flag}: {}.", phrases.join("; "));
             let advice = "Copy the same CAs to all members, before the next step of a rotation. A member that has a retired CA \
@@ -131,15 +131,15 @@ impl<'c> Findings<'c> {
         }
     }
 
-    fn own_certificate(&mut self, uses: &Uses<'_>) {
+    fn check_own_certificate(&mut self, uses: &Uses<'_>) {
         let now = self.cluster.unix_seconds;
         let CertificateState { not_before, not_after, .. } = *uses.certificate;
-        let distance = span(not_after.abs_diff(now));
+        let distance = format_duration(not_after.abs_diff(now));
         let (severity, kind, what) = if now > not_after {
             let what = format!("expired {distance} ago. New connections that rely on it fail");
             (Severity::Critical, Kind::CertificateExpired, what)
         } else if now < not_before {
-            let what = format!("is not valid for another {}", span(not_before.abs_diff(now)));
+            let what = format!("is not valid for another {}", format_duration(not_before.abs_diff(now)));
             (Severity::Critical, Kind::CertificateNotYetValid, what)
         } else if now > warning_begins(not_before, not_after) {
             (Severity::Warning, Kind::CertificateExpires, format!("expires in {distance}"))
@@ -161,9 +161,9 @@ impl<'c> Findings<'c> {
         finding.subject = uses.subject();
     }
 
-    fn other_authority(&mut self, uses: &Uses<'_>) {
+    fn check_other_authority(&mut self, uses: &Uses<'_>) {
         let now = self.cluster.unix_seconds;
-        let distance = span(uses.certificate.not_after.abs_diff(now));
+        let distance = format_duration(uses.certificate.not_after.abs_diff(now));
         let (kind, what) = if now > uses.certificate.not_after {
             (
                 Kind::CertificateExpired,
@@ -182,9 +182,9 @@ impl<'c> Findings<'c> {
         finding.subject = uses.subject();
     }
 
-    fn client_certificate(&mut self, uses: &Uses<'_>) {
+    fn check_client_certificate(&mut self, uses: &Uses<'_>) {
         let now = self.cluster.unix_seconds;
-        let distance = span(uses.certificate.not_after.abs_diff(now));
+        let distance = format_duration(uses.certificate.not_after.abs_diff(now));
         let (severity, kind, what) = if now > uses.certificate.not_after {
             let what = format!("expired {distance} ago. Its new connections are rejected");
             (Severity::Critical, Kind::ClientCertificateExpired, what)

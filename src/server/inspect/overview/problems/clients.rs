@@ -1,6 +1,6 @@
 //! Finds the problems that concern clients: requests and watches that fail again and again, and an open v2 API.
 
-use super::{Findings, Kind, Severity, counted, label, listed};
+use super::{Findings, Kind, Severity, format_count, format_list, label};
 use crate::wire::kontikipb::{MemberReport, RefusedRequests};
 
 /// How many requests with an invalid token in a minute are reported. A client sends one whenever its token has expired.
@@ -10,13 +10,15 @@ const INVALID_TOKENS_MIN: u64 = 20;
 const WATCHES_COMPACTED_MIN: u64 = 10;
 
 impl Findings<'_> {
-    pub(super) fn clients(&mut self) {
-        if let Some(requests) = self.refused(|report| report.too_large.as_ref(), 1) {
+    pub(super) fn check_clients(&mut self) {
+        if let Some(requests) = self.describe_refused(|report| report.too_large.as_ref(), 1) {
             let summary = format!("In the last minute, a client exceeded --max-request-bytes in {requests}.");
             let advice = "Have it send less at once, or restart the members one at a time with a higher --max-request-bytes.";
             self.add(Severity::Warning, Kind::RequestsTooLarge, 0, summary, advice);
         }
-        if let Some(requests) = self.refused(|report| report.invalid_tokens.as_ref(), INVALID_TOKENS_MIN) {
+        if let Some(requests) =
+            self.describe_refused(|report| report.invalid_tokens.as_ref(), INVALID_TOKENS_MIN)
+        {
             let summary =
                 format!("In the last minute, a client sent an invalid or expired token in {requests}.");
             let advice = "If that client does not log in again by itself, restart it.";
@@ -42,7 +44,7 @@ impl Findings<'_> {
         if !names.is_empty() {
             let summary = format!(
                 "Authentication is on, but anybody may write through the v2 API of {}, which has its own users.",
-                listed(names)
+                format_list(names)
             );
             let advice = "If no client needs that API, restart the members without --enable-v2. Otherwise enable v2 \
                 authentication, and revoke the write permission of its role guest.";
@@ -51,13 +53,17 @@ impl Findings<'_> {
     }
 
     /// Describes the requests in the given `part` of all reports, if there are at least `count_min`.
-    fn refused(&self, part: fn(&MemberReport) -> Option<&RefusedRequests>, count_min: u64) -> Option<String> {
+    fn describe_refused(
+        &self,
+        part: fn(&MemberReport) -> Option<&RefusedRequests>,
+        count_min: u64,
+    ) -> Option<String> {
         let all: Vec<&RefusedRequests> = self.reports().filter_map(|(_, report)| part(report)).collect();
         let count = all.iter().map(|refused| refused.count).sum();
         if count < count_min {
             return None;
         }
-        let requests = counted(count, "request");
+        let requests = format_count(count, "request");
         let most_refused = all.iter().max_by_key(|refused| refused.count)?;
         match most_refused.last_host.as_str() {
             "" => Some(requests),

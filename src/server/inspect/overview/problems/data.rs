@@ -1,7 +1,7 @@
 //! Finds the problems that concern the safety of stored data: a CORRUPT alarm, a backup that is late, fails or lacks
 //! its key, and overdue scrubber passes.
 
-use super::{DAY, Findings, HOUR, Kind, Severity, counted, label, listed, span};
+use super::{DAY, Findings, HOUR, Kind, Severity, format_count, format_duration, format_list, label};
 use crate::{
     state::{Alarm, AlarmKind},
     wire::kontikipb::MemberState,
@@ -20,8 +20,8 @@ fn count_voters(members: &[&MemberState]) -> usize {
 }
 
 impl Findings<'_> {
-    pub(super) fn corruption(&mut self, alarms: &[Alarm]) {
-        if let Some(Alarmed { member_id, names }) = self.alarmed(alarms, AlarmKind::Corrupt) {
+    pub(super) fn check_corruption(&mut self, alarms: &[Alarm]) {
+        if let Some(Alarmed { member_id, names }) = self.alarmed_members(alarms, AlarmKind::Corrupt) {
             let summary = format!(
                 "The alarm CORRUPT is raised{names}: data is damaged, or differs between members. Writes are refused."
             );
@@ -53,7 +53,7 @@ impl Findings<'_> {
     }
 
     /// Returns the members that the alarms of `kind` name, or `None` if no such alarm is active.
-    pub(super) fn alarmed(&self, alarms: &[Alarm], kind: AlarmKind) -> Option<Alarmed> {
+    pub(super) fn alarmed_members(&self, alarms: &[Alarm], kind: AlarmKind) -> Option<Alarmed> {
         let ids: Vec<u64> =
             alarms.iter().filter(|alarm| alarm.kind == kind).map(|alarm| alarm.member.0).collect();
         if ids.is_empty() {
@@ -63,12 +63,15 @@ impl Findings<'_> {
         Some(match members[..] {
             [] => Alarmed { member_id: 0, names: String::new() },
             [only] => Alarmed { member_id: only.id, names: format!(" for {}", label(only)) },
-            _ => Alarmed { member_id: 0, names: format!(" for {}", listed(members.into_iter().map(label))) },
+            _ => Alarmed {
+                member_id: 0,
+                names: format!(" for {}", format_list(members.into_iter().map(label))),
+            },
         })
     }
 
     /// Reports the members of an older release that write to an encrypted archive.
-    pub(super) fn plain_uploads(&mut self) {
+    pub(super) fn check_plain_uploads(&mut self) {
         let mut keys = self.reports().filter_map(|(_, report)| report.backup_key.as_ref());
         let is_encrypted = keys.any(|key| !key.id.is_empty());
         let names: Vec<String> = self
@@ -81,14 +84,14 @@ impl Findings<'_> {
         }
         let summary = format!(
             "The continuous backup is encrypted, but an older release on {} uploads all changes in plain.",
-            listed(names)
+            format_list(names)
         );
         let advice = "Upgrade each such member, or restart it without --backup-url. kontiki utl archive verify counts the \
             plain objects.";
         self.add(Severity::Critical, Kind::BackupNotEncrypted, 0, summary, advice);
     }
 
-    pub(super) fn backup_key(&mut self) {
+    pub(super) fn check_backup_key(&mut self) {
         let keys = self.reports().filter_map(|(member, report)| Some((member, report.backup_key.as_ref()?)));
         let (lacking, uploaders): (Vec<_>, Vec<_>) = keys.partition(|(_, key)| key.is_missing);
         let Some((first, key)) = lacking.first() else { return };
@@ -100,7 +103,7 @@ impl Findings<'_> {
         let summary = format!(
             "The continuous backup is encrypted with the key {}, which is missing on {}. {effect}",
             key.id,
-            listed(lacking.iter().map(|(member, _)| label(member)))
+            format_list(lacking.iter().map(|(member, _)| label(member)))
         );
         let advice = "Restart each such member with a --backup-key-file that has this key. If the key is lost, so is that \
             archive: give all members a new --backup-url.";
@@ -110,7 +113,7 @@ impl Findings<'_> {
 
     /// Reports an archive whose key no member prefers. One outdated key file can switch a new archive to a retired key,
     /// and an archive never switches back.
-    pub(super) fn outdated_backup_key(&mut self) {
+    pub(super) fn check_outdated_backup_key(&mut self) {
         let keys: Vec<_> = self.reports().filter_map(|(_, report)| report.backup_key.as_ref()).collect();
         let is_outdated =
             keys.iter().all(|key| !key.id.is_empty() && !key.is_missing && key.id != key.first_id);
@@ -127,7 +130,7 @@ impl Findings<'_> {
         self.add(Severity::Warning, Kind::BackupKeyOutdated, 0, summary, advice);
     }
 
-    pub(super) fn backup(&mut self) {
+    pub(super) fn check_backup(&mut self) {
         const FAILING: &str = "The members' logs have the error. Check that --backup-url is reachable and has room, and \
             that its credentials are valid.";
         if self.has_critical(Kind::BackupKeyMissing) {
@@ -139,8 +142,8 @@ impl Findings<'_> {
             return;
         }
 
-        let age = span(backup.age_seconds);
-        let failures = counted(backup.failures, "time");
+        let age = format_duration(backup.age_seconds);
+        let failures = format_count(backup.failures, "time");
         let severity = if backup.age_seconds >= HOUR { Severity::Critical } else { Severity::Warning };
         let is_late = backup.age_seconds > backup.due_seconds;
         let has_failed = backup.failures > 0;
@@ -166,7 +169,7 @@ impl Findings<'_> {
         }
     }
 
-    pub(super) fn scrub(&mut self) {
+    pub(super) fn check_scrub(&mut self) {
         // Contents are compared only among several members that all run this release.
         let members = &self.cluster.members;
         let uptimes =
@@ -181,22 +184,24 @@ impl Findings<'_> {
             if unread > scrub.due_seconds {
                 let summary = format!(
                     "Member {name} has not finished a check of its files for {}. Damage could go unnoticed.",
-                    span(unread)
+                    format_duration(unread)
                 );
                 let advice = "Read its log. If its disk can take it, raise --scrub-bytes-per-second.";
                 self.add(Severity::Warning, Kind::ScrubOverdue, member.id, summary, advice);
             } else if uncompared > scrub.due_seconds {
                 let summary = format!(
                     "Member {name} has not found a majority with the same data for {}.",
-                    span(uncompared)
+                    format_duration(uncompared)
                 );
                 let advice = "Its log says which members differ, or do not finish their checks.";
                 self.add(Severity::Warning, Kind::ComparisonOverdue, member.id, summary, advice);
             }
             let repaired = self.age(scrub.repaired_at);
             if scrub.repairs > 0 && repaired < DAY {
-                let summary =
-                    format!("Member {name} had damaged data, and repaired itself {} ago.", span(repaired));
+                let summary = format!(
+                    "Member {name} had damaged data, and repaired itself {} ago.",
+                    format_duration(repaired)
+                );
                 let advice =
                     "Its log has the cause. Check its disk and its memory: a repair does not fix them.";
                 self.add(Severity::Warning, Kind::Repaired, member.id, summary, advice);

@@ -1,6 +1,6 @@
 //! Finds the problems with the members' disks: one that is full, low, filling or too small, and one that hangs.
 
-use super::{Findings, Kind, Severity, label, rate, span};
+use super::{Findings, Kind, Severity, format_duration, format_forecast, label};
 use crate::{
     go::human_size,
     storage::snapshot_space::MARGIN_BYTES,
@@ -11,7 +11,7 @@ use crate::{
 const STALL_ELECTIONS: u64 = 2;
 
 /// Returns which of a member's directories has less free space, and how many bytes that is.
-fn fuller(disk: &DiskState) -> (&'static str, u64) {
+fn fuller_directory(disk: &DiskState) -> (&'static str, u64) {
     if disk.wal_free_bytes < disk.data_free_bytes {
         ("WAL", disk.wal_free_bytes)
     } else {
@@ -20,22 +20,22 @@ fn fuller(disk: &DiskState) -> (&'static str, u64) {
 }
 
 impl Findings<'_> {
-    pub(super) fn disks(&mut self) {
+    pub(super) fn check_disks(&mut self) {
         for (member, report) in self.reports() {
             let Some(disk) = &report.disk else { continue };
             // A member also counts as low while the snapshot that it needs does not fit.
             let lacks_snapshot = disk.refused_snapshot_bytes > disk.data_free_bytes;
             if disk.is_full || (disk.is_low && !lacks_snapshot) {
-                self.out_of_space(member, disk);
+                self.report_out_of_space(member, disk);
             } else {
-                self.filling(member, disk);
-                self.too_small(member, disk);
+                self.check_disk_filling(member, disk);
+                self.check_disk_too_small(member, disk);
             }
             if disk.waiting_millis > STALL_ELECTIONS * report.election_timeout_millis {
                 let summary = format!(
                     "The disk of member {} hangs: a write to its WAL has waited for {}.",
                     label(member),
-                    span(disk.waiting_millis / 1000)
+                    format_duration(disk.waiting_millis / 1000)
                 );
                 let advice = "Repair the disk or the volume; the kernel's log may have the cause. The member resumes by itself.";
                 self.add(Severity::Critical, Kind::DiskStalled, member.id, summary, advice);
@@ -43,8 +43,8 @@ impl Findings<'_> {
         }
     }
 
-    fn out_of_space(&mut self, member: &MemberState, disk: &DiskState) {
-        let (directory, free_bytes) = fuller(disk);
+    fn report_out_of_space(&mut self, member: &MemberState, disk: &DiskState) {
+        let (directory, free_bytes) = fuller_directory(disk);
         let (severity, kind, state, effect) = if disk.is_full {
             (Severity::Critical, Kind::DiskFull, "is full", "The member stores no more writes.")
         } else if disk.refuses_writes {
@@ -75,21 +75,24 @@ impl Findings<'_> {
         self.add(severity, kind, member.id, summary, &advice);
     }
 
-    fn filling(&mut self, member: &MemberState, disk: &DiskState) {
+    fn check_disk_filling(&mut self, member: &MemberState, disk: &DiskState) {
         let forecasts = [("data", disk.data_forecast), ("WAL", disk.wal_forecast)];
         let known = forecasts.into_iter().filter_map(|(directory, forecast)| Some((directory, forecast?)));
         let Some((directory, forecast)) = known.min_by_key(|(_, forecast)| forecast.seconds_left) else {
             return;
         };
-        let summary =
-            format!("The {directory} disk of member {} will be full {}.", label(member), rate(&forecast));
+        let summary = format!(
+            "The {directory} disk of member {} will be full {}.",
+            label(member),
+            format_forecast(&forecast)
+        );
         let advice =
             "Stop what fills it, or enlarge it. If that is the store, kontiki ctl top shows who writes.";
         self.add(Severity::Warning, Kind::DiskFilling, member.id, summary, advice);
     }
 
     /// Reports a member that could not receive a snapshot, which it needs after a long absence.
-    fn too_small(&mut self, member: &MemberState, disk: &DiskState) {
+    fn check_disk_too_small(&mut self, member: &MemberState, disk: &DiskState) {
         let senders = self.reports().filter(|(sender, _)| sender.id != member.id);
         let largest = senders.filter_map(|(_, report)| Some(report.disk?.snapshot_bytes)).max();
         let (severity, needed, effect) = if disk.refused_snapshot_bytes > disk.data_free_bytes {

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Findings, Kind, Severity, label, listed, listed_few, span};
+use super::{Findings, Kind, Severity, format_duration, format_list, format_short_list, label};
 use crate::wire::kontikipb::{LinkState, MemberReport, MemberState, OverviewResponse, link_state::Rejected};
 
 /// How many seconds a member may run after its start before a missing link is reported.
@@ -50,7 +50,7 @@ impl Link<'_> {
     fn ends(&self) -> String {
         let mut names = [label(self.from), label(self.to)];
         names.sort();
-        listed(names)
+        format_list(names)
     }
 
     pub fn rejects_certificate(&self) -> bool {
@@ -113,7 +113,7 @@ impl<'c> Findings<'c> {
         self.add_once(severity, kind, member_id, summary, advice);
     }
 
-    pub(super) fn rejected_certificates(&mut self) {
+    pub(super) fn check_rejected_certificates(&mut self) {
         let mut links = self.links.to_vec();
         links.retain(Link::rejects_certificate);
         // Two members usually find the same fault, one as the client and one as the server.
@@ -132,7 +132,7 @@ impl<'c> Findings<'c> {
         }
         let mut summary = format!(
             "New connections fail because of peer certificates: {}.",
-            listed_few(failures.into_values())
+            format_short_list(failures.into_values())
         );
         if links.iter().all(|link| link.state.is_connected) {
             summary += " The open connections still work.";
@@ -143,7 +143,7 @@ impl<'c> Findings<'c> {
     }
 
     /// Reports members that run, but have no Raft streams between them for a reason that no earlier rule has found.
-    pub(super) fn links_down(&mut self) {
+    pub(super) fn check_links_down(&mut self) {
         let down: Vec<Link<'c>> = self
             .links
             .iter()
@@ -154,7 +154,7 @@ impl<'c> Findings<'c> {
             "" => format!("from {} to {}", label(link.from), label(link.to)),
             error => format!("from {} to {} ({error})", label(link.from), label(link.to)),
         });
-        let summary = format!("Members run, but have no connection {}.", listed_few(phrases));
+        let summary = format!("Members run, but have no connection {}.", format_short_list(phrases));
         let advice = "Repair the network between them: each member must reach the peer URLs of all others. Check firewalls, \
             routes, DNS records and --listen-peer-urls.";
         let severity = if self.has_leader() { Severity::Warning } else { Severity::Critical };
@@ -166,7 +166,7 @@ impl<'c> Findings<'c> {
         // A new member accepts streams only from the members that it has learned of.
         let has_joined = !link.to.client_urls.is_empty();
         !link.state.is_connected
-            && self.runs(link.to)
+            && self.is_running(link.to)
             && has_joined
             && is_settled(link.from)
             && is_settled(link.to)
@@ -186,7 +186,7 @@ impl<'c> Findings<'c> {
         self.has(Kind::ProcessPaused, member.id) || self.has(Kind::CpuThrottled, member.id)
     }
 
-    pub(super) fn slow_links(&mut self) {
+    pub(super) fn check_slow_links(&mut self) {
         let mut links = self.links.to_vec();
         // A member that can't run responds late to everybody.
         links.retain(|link| {
@@ -215,14 +215,14 @@ impl<'c> Findings<'c> {
                 seconds[seconds.len() - 1] * 1000.0,
             ));
         }
-        let summary = format!("The network is slow or loses packets {}.", listed_few(phrases));
+        let summary = format!("The network is slow or loses packets {}.", format_short_list(phrases));
         let advice = "Find what drops or delays packets on that path, such as a saturated interface. If the members are just \
             that far apart, restart them one at a time with an --election-timeout above ten round trips.";
         self.add_for_links(Severity::Warning, Kind::SlowLink, &slow, summary, advice);
     }
 
     /// Reports links that work only because their connections are still open.
-    pub(super) fn failing_connections(&mut self) {
+    pub(super) fn check_failing_connections(&mut self) {
         let mut links = self.links.to_vec();
         links.retain(|link| {
             let is_explained = link.rejects_certificate()
@@ -237,21 +237,21 @@ impl<'c> Findings<'c> {
         let phrases = links.iter().map(|link| {
             format!("from {} to {} ({})", label(link.from), label(link.to), link.state.connect_error)
         });
-        let summary = format!("The open connections work, but new ones fail {}.", listed_few(phrases));
+        let summary = format!("The open connections work, but new ones fail {}.", format_short_list(phrases));
         let advice = "Allow new connections to that peer URL before a member restarts: a firewall may let only the open \
             ones pass.";
         self.add_for_links(Severity::Warning, Kind::NewConnectionsFail, &links, summary, advice);
     }
 
-    pub(super) fn clocks(&mut self) {
-        self.measured_clocks();
+    pub(super) fn check_clocks(&mut self) {
+        self.check_measured_clocks();
         if !self.has_any(Kind::ClockDifference) {
-            self.inferred_clocks();
+            self.check_inferred_clocks();
         }
     }
 
     /// Reports a member that rejects valid certificates for their dates. No probe gets through to read its clock.
-    fn inferred_clocks(&mut self) {
+    fn check_inferred_clocks(&mut self) {
         if self.has_any(Kind::CertificateExpired) {
             return;
         }
@@ -270,7 +270,7 @@ impl<'c> Findings<'c> {
         self.add_once(Severity::Critical, Kind::ClockDifference, link.to.id, summary, CLOCK_ADVICE);
     }
 
-    fn measured_clocks(&mut self) {
+    fn check_measured_clocks(&mut self) {
         let mut links = self.links.to_vec();
         links.retain(|link| {
             link.state.is_connected && link.state.clock_ahead_seconds.abs() > CLOCK_SECONDS_MAX
@@ -282,11 +282,11 @@ impl<'c> Findings<'c> {
             format!(
                 "that of {} is {} ahead of {}'s",
                 label(ahead),
-                span(seconds.abs().round() as u64),
+                format_duration(seconds.abs().round() as u64),
                 label(behind)
             )
         });
-        let summary = format!("The members' clocks differ: {}.", listed_few(phrases));
+        let summary = format!("The members' clocks differ: {}.", format_short_list(phrases));
 
         let is_large =
             links.iter().any(|link| link.state.clock_ahead_seconds.abs() > CERTIFICATE_CLOCK_SECONDS);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Findings, Kind, Severity, counted, label, listed, span};
+use super::{Findings, Kind, Severity, format_count, format_duration, format_list, label};
 use crate::{membership::majority, types::NodeId, wire::kontikipb::MemberState};
 
 /// A member that is at least this many entries behind is reported as lagging. etcd rejects proposals at the same
@@ -55,7 +55,7 @@ impl Findings<'_> {
     }
 
     /// Returns whether there is a sign that the process of `member` runs, even if this member can't reach it.
-    pub(super) fn runs(&self, member: &MemberState) -> bool {
+    pub(super) fn is_running(&self, member: &MemberState) -> bool {
         if member.reachable || member.report.is_some() {
             return true;
         }
@@ -104,7 +104,7 @@ impl Findings<'_> {
     }
 
     /// Reports the voters that respond but store no entries, unless an earlier rule has found why.
-    pub(super) fn stalled_replication(&mut self) {
+    pub(super) fn check_stalled_replication(&mut self) {
         let needed = self.voter_counts().needed;
         let links = self.links;
         for member in self.cluster.members.iter().filter(|member| member.reachable && !member.is_learner) {
@@ -129,7 +129,7 @@ impl Findings<'_> {
             let summary = format!(
                 "Member {} responds, but has stored none of the leader's new entries for {}. {effect}",
                 label(member),
-                span(seconds)
+                format_duration(seconds)
             );
             let advice = "Unless its log says that it is receiving a snapshot, check that large packets reach it: a wrong MTU \
                 lets only small ones pass.";
@@ -143,7 +143,7 @@ impl Findings<'_> {
         states.any(|state| !state.is_connected && state.is_silent && state.connect_error.is_empty())
     }
 
-    pub(super) fn quorum(&mut self) {
+    pub(super) fn check_quorum(&mut self) {
         const EFFECT: &str = "This member has no leader, so its writes and linearizable reads fail.";
         if self.has_leader() {
             return;
@@ -163,28 +163,28 @@ impl Findings<'_> {
                 "There is no quorum: this member reaches {reachable} of {voters} members, itself included."
             )
         } else {
-            let names = listed(lost.iter().copied().map(label));
+            let names = format_list(lost.iter().copied().map(label));
             format!(
                 "There is no quorum: it takes {needed} of {voters} voters, and {names} cannot be reached."
             )
         };
-        let running = reachable + lost.iter().filter(|member| self.runs(member)).count() as u64;
+        let running = reachable + lost.iter().filter(|member| self.is_running(member)).count() as u64;
         let has_cause = running >= needed || self.has_wrong_addresses();
         let advice = if has_cause { CAUSE_ADVICE } else { NO_QUORUM_ADVICE };
         self.add(Severity::Critical, Kind::NoQuorum, 0, format!("{summary} {EFFECT}"), advice);
     }
 
-    pub(super) fn members(&mut self) {
+    pub(super) fn check_members(&mut self) {
         let cluster = self.cluster;
         for member in &cluster.members {
             let lacks_report =
                 member.etcd_version.is_empty() && member.report.is_none() && !cluster.restricted;
             if !member.reachable && !self.is_absence_explained(member) {
-                self.unreachable(member);
+                self.report_unreachable(member);
             } else if member.reachable && lacks_report {
-                self.silent(member);
+                self.report_silent(member);
             } else if self.has_leader() {
-                self.following(member);
+                self.check_following(member);
             }
         }
     }
@@ -197,10 +197,10 @@ impl Findings<'_> {
         }
         let causes =
             [Kind::LinkDown, Kind::PeerCertificateRejected, Kind::AddressMismatch, Kind::LookupFailed];
-        self.runs(member) && causes.iter().any(|kind| self.has_any(*kind))
+        self.is_running(member) && causes.iter().any(|kind| self.has_any(*kind))
     }
 
-    fn silent(&mut self, member: &MemberState) {
+    fn report_silent(&mut self, member: &MemberState) {
         if self.has_any(Kind::PeerCertificateRejected) || self.has_any(Kind::SlowLink) {
             return;
         }
@@ -213,7 +213,7 @@ impl Findings<'_> {
         self.add(Severity::Warning, Kind::NoReport, member.id, summary, advice);
     }
 
-    fn unreachable(&mut self, member: &MemberState) {
+    fn report_unreachable(&mut self, member: &MemberState) {
         let name = label(member);
         let needed = self.voter_counts().needed;
         let working = self.working_voters();
@@ -224,7 +224,7 @@ impl Findings<'_> {
         } else if working <= needed {
             (Severity::Critical, " If one more voter fails, the cluster stops.".into())
         } else {
-            let spare = counted(working - needed, "more voter");
+            let spare = format_count(working - needed, "more voter");
             (Severity::Warning, format!(" The cluster can lose {spare}."))
         };
 
@@ -266,7 +266,7 @@ impl Findings<'_> {
     }
 
     /// Reports a running member that relays, knows no leader or lags behind, and a learner that is ready for promotion.
-    fn following(&mut self, member: &MemberState) {
+    fn check_following(&mut self, member: &MemberState) {
         let name = label(member);
         let lag = member.lag_entries;
         let report = member.report.as_ref();
@@ -315,7 +315,7 @@ impl Findings<'_> {
         }
     }
 
-    pub(super) fn versions(&mut self) {
+    pub(super) fn check_versions(&mut self) {
         let mut runners: BTreeMap<String, Vec<String>> = BTreeMap::new();
         for member in &self.cluster.members {
             if !member.reachable || member.etcd_version.is_empty() {
@@ -331,7 +331,7 @@ impl Findings<'_> {
         if runners.len() > 1 {
             let phrases: Vec<String> = runners
                 .into_iter()
-                .map(|(program, names)| format!("{program} on {}", listed(names)))
+                .map(|(program, names)| format!("{program} on {}", format_list(names)))
                 .collect();
             let summary = format!("The members run different versions: {}.", phrases.join("; "));
             let advice = "That is safe during an upgrade. Finish it, one member at a time: until then, some checks and \

@@ -59,33 +59,33 @@ pub(super) fn find(cluster: &OverviewResponse, alarms: &[Alarm], detail: Detail)
     let links = links::of_cluster(cluster);
     let mut findings = Findings { cluster, links: &links, found: Vec::new() };
     // A rule may depend on what the rules before it have found.
-    findings.certificates();
-    findings.rejected_certificates();
-    findings.differing_authorities();
-    findings.clocks();
-    findings.moved_members();
-    findings.lookups();
-    findings.processes();
-    findings.disks();
-    findings.links_down();
-    findings.slow_links();
-    findings.failing_connections();
-    findings.stalled_replication();
-    findings.quorum();
-    findings.members();
-    findings.corruption(alarms);
-    findings.quota(alarms);
-    findings.v2_data();
-    findings.uncompacted_history();
-    findings.prefix_quotas(detail);
-    findings.clients();
-    findings.speed();
-    findings.plain_uploads();
-    findings.backup_key();
-    findings.outdated_backup_key();
-    findings.backup();
-    findings.scrub();
-    findings.versions();
+    findings.check_certificates();
+    findings.check_rejected_certificates();
+    findings.check_differing_authorities();
+    findings.check_clocks();
+    findings.check_moved_members();
+    findings.check_lookups();
+    findings.check_processes();
+    findings.check_disks();
+    findings.check_links_down();
+    findings.check_slow_links();
+    findings.check_failing_connections();
+    findings.check_stalled_replication();
+    findings.check_quorum();
+    findings.check_members();
+    findings.check_corruption(alarms);
+    findings.check_quota(alarms);
+    findings.check_v2_data();
+    findings.check_uncompacted_history();
+    findings.check_prefix_quotas(detail);
+    findings.check_clients();
+    findings.check_speed();
+    findings.check_plain_uploads();
+    findings.check_backup_key();
+    findings.check_outdated_backup_key();
+    findings.check_backup();
+    findings.check_scrub();
+    findings.check_versions();
     sort(&mut findings.found);
     findings.found
 }
@@ -187,33 +187,33 @@ fn label(member: &MemberState) -> String {
 }
 
 /// Joins `items` into an English list, such as "a, b and c".
-fn listed(items: impl IntoIterator<Item = String>) -> String {
+fn format_list(items: impl IntoIterator<Item = String>) -> String {
     let mut items: Vec<String> = items.into_iter().collect();
     let last = items.pop().unwrap_or_default();
     if items.is_empty() { last } else { format!("{} and {last}", items.join(", ")) }
 }
 
 /// Joins the first [`NAMED_MAX`] of `items` into an English list, and counts the others.
-fn listed_few(items: impl IntoIterator<Item = String>) -> String {
+fn format_short_list(items: impl IntoIterator<Item = String>) -> String {
     let mut items: Vec<String> = items.into_iter().collect();
     if items.len() > NAMED_MAX {
         let others = items.split_off(NAMED_MAX);
         items.push(format!("{} more", others.len()));
     }
-    listed(items)
+    format_list(items)
 }
 
 /// Formats a forecast as the end of a sentence, such as "in 2 days, at its present rate of 50 MB an hour".
-fn rate(forecast: &Forecast) -> String {
+fn format_forecast(forecast: &Forecast) -> String {
     format!(
         "in {}, at its present rate of {} an hour",
-        span(forecast.seconds_left),
+        format_duration(forecast.seconds_left),
         human_size(forecast.bytes_per_hour)
     )
 }
 
 /// Formats a count with its noun in the singular or plural, such as "1 voter" or "3 voters".
-fn counted(count: u64, noun: &str) -> String {
+fn format_count(count: u64, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
@@ -223,11 +223,11 @@ fn percent(used: u64, limit: u64) -> u64 {
 }
 
 /// Formats a duration in the largest unit that fits into it at least twice, such as "90 minutes" or "2 hours".
-fn span(seconds: u64) -> String {
+fn format_duration(seconds: u64) -> String {
     for (length, unit) in [(DAY, "day"), (HOUR, "hour"), (60, "minute")] {
         if seconds >= 2 * length {
-            return counted(seconds / length, unit);
+            return format_count(seconds / length, unit);
         }
     }
-    counted(seconds, "second")
+    format_count(seconds, "second")
 }

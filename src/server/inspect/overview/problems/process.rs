@@ -23,12 +23,12 @@ const PAUSED_ELECTIONS: u64 = 3;
 const CRASHES_MIN: u64 = 3;
 
 impl Findings<'_> {
-    pub(super) fn processes(&mut self) {
+    pub(super) fn check_processes(&mut self) {
         for (member, report) in self.reports() {
             let Some(process) = &report.process else { continue };
-            self.open_files(member, process);
-            self.memory(member, process);
-            self.cpu(member, process, report.election_timeout_millis);
+            self.check_open_files(member, process);
+            self.check_memory(member, process);
+            self.check_cpu(member, process, report.election_timeout_millis);
         }
 
         let links = self.links;
@@ -48,7 +48,7 @@ impl Findings<'_> {
         }
     }
 
-    fn open_files(&mut self, member: &MemberState, process: &ProcessState) {
+    fn check_open_files(&mut self, member: &MemberState, process: &ProcessState) {
         let ProcessState { connections, connections_max, open_files, open_files_max, .. } = *process;
         let name = label(member);
         let connections_percent = percent(connections, connections_max);
@@ -74,7 +74,7 @@ impl Findings<'_> {
         }
     }
 
-    fn memory(&mut self, member: &MemberState, process: &ProcessState) {
+    fn check_memory(&mut self, member: &MemberState, process: &ProcessState) {
         if percent(process.memory_bytes, process.memory_bytes_max) < MEMORY_PERCENT_MAX {
             return;
         }
@@ -88,7 +88,7 @@ impl Findings<'_> {
         self.add(Severity::Warning, Kind::LowMemory, member.id, summary, advice);
     }
 
-    fn cpu(&mut self, member: &MemberState, process: &ProcessState, election_millis: u64) {
+    fn check_cpu(&mut self, member: &MemberState, process: &ProcessState, election_millis: u64) {
         let name = label(member);
         if process.throttled_periods >= THROTTLED_PERIODS_MIN {
             let summary = format!(

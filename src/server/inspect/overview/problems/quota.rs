@@ -1,7 +1,10 @@
 //! Finds the problems with the backend quota and the quotas by prefix: one that is reached, nearly reached or filling,
 //! and the usual causes of that.
 
-use super::{Detail, Findings, HOUR, Kind, Severity, data::Alarmed, label, listed_few, percent, rate, span};
+use super::{
+    Detail, Findings, HOUR, Kind, Severity, data::Alarmed, format_duration, format_forecast,
+    format_short_list, label, percent,
+};
 use crate::{
     go::{self, human_size},
     state::{Alarm, AlarmKind},
@@ -33,8 +36,8 @@ impl<'c> Findings<'c> {
         self.reports().max_by_key(|(_, report)| (percent_used(report), report.quota_bytes > 0))
     }
 
-    pub(super) fn quota(&mut self, alarms: &[Alarm]) {
-        if let Some(Alarmed { member_id, names }) = self.alarmed(alarms, AlarmKind::NoSpace) {
+    pub(super) fn check_quota(&mut self, alarms: &[Alarm]) {
+        if let Some(Alarmed { member_id, names }) = self.alarmed_members(alarms, AlarmKind::NoSpace) {
             let usage = match self.fullest() {
                 Some((member, report)) if report.quota_bytes > 0 => {
                     format!(" Member {} now uses {}% of its quota.", label(member), percent_used(report))
@@ -61,8 +64,9 @@ impl<'c> Findings<'c> {
         } else {
             return;
         };
-        let forecast =
-            report.quota_forecast.map(|forecast| format!(", and will reach it {}", rate(&forecast)));
+        let forecast = report
+            .quota_forecast
+            .map(|forecast| format!(", and will reach it {}", format_forecast(&forecast)));
         let summary = format!(
             "Member {} uses {percent}% of its quota{}. At the quota, the cluster refuses writes.",
             label(member),
@@ -84,7 +88,7 @@ impl<'c> Findings<'c> {
         }
     }
 
-    pub(super) fn v2_data(&mut self) {
+    pub(super) fn check_v2_data(&mut self) {
         let Some((_, report)) = self.fullest() else { return };
         let bytes = report.v2.map_or(0, |v2| v2.bytes);
         if bytes == 0 {
@@ -103,7 +107,7 @@ impl<'c> Findings<'c> {
         self.add(severity, Kind::V2Data, 0, summary, advice);
     }
 
-    pub(super) fn uncompacted_history(&mut self) {
+    pub(super) fn check_uncompacted_history(&mut self) {
         let Some((_, report)) = self.fullest() else { return };
         let Some(compaction) = report.compaction else { return };
         let is_automatic =
@@ -120,7 +124,10 @@ impl<'c> Findings<'c> {
 
         let since = match compaction.compact_revision {
             0 => "has never been compacted".to_owned(),
-            _ => format!("has not been compacted for at least {}", span(compaction.unchanged_seconds)),
+            _ => format!(
+                "has not been compacted for at least {}",
+                format_duration(compaction.unchanged_seconds)
+            ),
         };
         let summary = format!(
             "The history {since}: the store keeps {revisions} revisions for {} keys, in {}.",
@@ -136,7 +143,7 @@ impl<'c> Findings<'c> {
         self.add(severity, Kind::NeverCompacted, 0, summary, &advice);
     }
 
-    pub(super) fn prefix_quotas(&mut self, detail: Detail) {
+    pub(super) fn check_prefix_quotas(&mut self, detail: Detail) {
         let mut near: Vec<_> = self
             .cluster
             .quotas
@@ -152,7 +159,7 @@ impl<'c> Findings<'c> {
             });
             let summary = format!(
                 "Most of the quota is used under {}. At its quota, writes that add to a prefix are refused.",
-                listed_few(named)
+                format_short_list(named)
             );
             let advice = format!("Raise the quota with kontiki ctl quota set. {WHAT_COUNTS}");
             self.add(Severity::Warning, Kind::NearPrefixQuota, 0, summary, &advice);

@@ -29,7 +29,7 @@ const LEADER_CHANGES_SECONDS: u64 = 15 * 60;
 
 /// Returns a phrase that describes `latency` if its median or 99th percentile exceeds the given limit in seconds, and
 /// there are enough measurements to tell.
-fn too_slow(latency: Option<&Latency>, limits: LatencyLimits) -> Option<String> {
+fn describe_if_slow(latency: Option<&Latency>, limits: LatencyLimits) -> Option<String> {
     let Latency { count, median_seconds: median, p99_seconds: p99 } = *latency?;
     let is_slow = (count >= FEW_COUNT_MIN && median > limits.p99_seconds)
         || (count >= MEDIAN_COUNT_MIN && median > limits.median_seconds)
@@ -45,15 +45,15 @@ fn too_slow(latency: Option<&Latency>, limits: LatencyLimits) -> Option<String> 
 }
 
 impl Findings<'_> {
-    pub(super) fn speed(&mut self) {
-        self.slow_fsyncs();
-        self.frequent_elections();
-        self.slow_requests();
+    pub(super) fn check_speed(&mut self) {
+        self.check_slow_fsyncs();
+        self.check_frequent_elections();
+        self.check_slow_requests();
     }
 
-    fn slow_fsyncs(&mut self) {
+    fn check_slow_fsyncs(&mut self) {
         for (member, report) in self.reports() {
-            let Some(how) = too_slow(report.fsync.as_ref(), FSYNC_MAX) else { continue };
+            let Some(how) = describe_if_slow(report.fsync.as_ref(), FSYNC_MAX) else { continue };
             let summary = format!("The disk of member {} syncs slowly: {how}.", label(member));
             let advice = "Writes wait for it, and it can cause elections. Give the WAL a fast disk of its own: stop the \
                 member, move its WAL directory (member/wal by default) to that disk, and start it with that directory's new path \
@@ -62,7 +62,7 @@ impl Findings<'_> {
         }
     }
 
-    fn frequent_elections(&mut self) {
+    fn check_frequent_elections(&mut self) {
         let frequent = self.reports().filter(|(_, report)| {
             let window = report.uptime_seconds.min(LEADER_CHANGES_SECONDS);
             let restarts = self.reports().filter(|(_, other)| other.uptime_seconds < window).count();
@@ -79,12 +79,12 @@ impl Findings<'_> {
     }
 
     /// Reports the member with the slowest requests, among those that have a leader.
-    fn slow_requests(&mut self) {
+    fn check_slow_requests(&mut self) {
         let mut slow = Vec::new();
         for (member, report) in self.reports() {
             if report.leader_id != 0
                 && let Some(latency) = &report.requests
-                && let Some(how) = too_slow(Some(latency), REQUEST_MAX)
+                && let Some(how) = describe_if_slow(Some(latency), REQUEST_MAX)
             {
                 slow.push((member, latency.p99_seconds, how));
             }
