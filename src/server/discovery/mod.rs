@@ -37,7 +37,7 @@ use crate::{
     server::{
         net::{
             Proxy,
-            resolver::{addresses, addresses_to_dial, host_addresses},
+            resolver::{self, resolve_for_dial, resolve_host},
         },
         settings::{
             Config, DiscoveryError,
@@ -123,14 +123,14 @@ pub async fn take_given_urls(config: &mut Config) {
 /// resolve to the same addresses, with an error that says what the names resolved to.
 pub(crate) async fn match_advertised_urls(config: &mut Config) -> Result<(), ConfigError> {
     let given = config.given_urls()?;
-    let resolved = resolve(resolved::names_to_resolve(&config.advertise_peer, &given)).await;
+    let resolved = resolve_concurrently(resolved::names_to_resolve(&config.advertise_peer, &given)).await;
     config.check_advertised_in_cluster(&given, &resolved)?;
     config.advertise_peer = given;
     Ok(())
 }
 
 /// Resolves `hosts` concurrently. Retries each failed DNS lookup for at most [`LOOKUP_TIMEOUT`].
-pub(crate) async fn resolve(hosts: impl IntoIterator<Item = String>) -> Resolved {
+pub(crate) async fn resolve_concurrently(hosts: impl IntoIterator<Item = String>) -> Resolved {
     let lookups = hosts.into_iter().map(|host| async move {
         let result = resolve_with_retries(&host).await;
         (host, result.map(|found| found.iter().map(|address| address.ip().to_string()).collect()))
@@ -143,7 +143,7 @@ async fn resolve_with_retries(host: &str) -> Result<Vec<SocketAddr>, String> {
     let mut result = Err(format!("lookup {host}: i/o timeout"));
     let attempts = async {
         loop {
-            result = host_addresses(host, 0).await;
+            result = resolve_host(host, 0).await;
             let Err(error) = &result else { break };
             tracing::warn!(host, "retry-interval" = "1s", error, "failed to resolve URL Host");
             sleep(LOOKUP_PAUSE).await;
@@ -175,7 +175,7 @@ async fn look_up_first_hop(url: &str) {
         Ok(None) => url.address().to_owned(),
         Err(_) => return,
     };
-    let _ = addresses_to_dial(&first_hop).await;
+    let _ = resolve_for_dial(&first_hop).await;
 }
 
 /// Registers this member with the discovery registry and waits until all initial members have registered. Stores the
@@ -206,14 +206,14 @@ async fn register(config: &mut Config, again: bool) -> Result<(), JoinError> {
 async fn discover_by_srv(config: &mut Config) -> Result<(), String> {
     let mut own = Vec::new();
     for url in &config.advertise_peer {
-        own.push(OwnUrl { url: url.clone(), addresses: addresses(url.host_port()).await? });
+        own.push(OwnUrl { url: url.clone(), addresses: resolver::resolve(url.host_port()).await? });
     }
 
     let mut found = Vec::new();
     let mut errors = Vec::new();
     for scheme in [Scheme::Https, Scheme::Http] {
         let service = srv::service("etcd-server", scheme.is_tls(), &config.discovery.srv_name);
-        let members = match peers(&service, &config.discovery.srv).await {
+        let members = match look_up_srv_peers(&service, &config.discovery.srv).await {
             Ok(peers) => names::members(&service, scheme, &peers, &config.name, &own),
             Err(error) => Err(error),
         };
@@ -249,12 +249,12 @@ async fn discover_by_srv(config: &mut Config) -> Result<(), String> {
 
 /// Looks up the SRV records of `service` in `domain` and resolves their targets. Skips targets that don't resolve, and
 /// fails if none is left.
-async fn peers(service: &str, domain: &str) -> Result<Vec<Peer>, String> {
+async fn look_up_srv_peers(service: &str, domain: &str) -> Result<Vec<Peer>, String> {
     let mut peers = Vec::new();
     let mut last_error = String::new();
     for target in srv::lookup(service, domain).await? {
         // The trailing dot stops the resolver from applying its search list to the name.
-        match host_addresses(&format!("{}.", target.host), target.port).await {
+        match resolve_host(&format!("{}.", target.host), target.port).await {
             Ok(addresses) => peers.push(Peer { host: target.address(), addresses }),
             Err(error) => last_error = error,
         }

@@ -11,19 +11,19 @@ use crate::{error::Fault, server::settings::Config};
 /// all members have registered.
 pub(crate) async fn peer_urls(config: &Config) -> Result<Vec<String>, Fault> {
     let mut config = config.clone();
-    if let Some(cluster) = discover(&config).await.map_err(setup_failed)? {
+    if let Some(cluster) = discover(&config).await.map_err(setup_error)? {
         config.initial_cluster = cluster;
     }
     let members = config.initial_members().map_err(|error| Fault::Refused(error.to_string()))?;
     let mut urls: Vec<String> = members.into_values().flatten().collect();
     if urls.is_empty() {
-        return Err(setup_failed(JoinError::Other("--initial-cluster names no member".into())));
+        return Err(setup_error(JoinError::Other("--initial-cluster names no member".into())));
     }
     urls.sort();
     Ok(urls)
 }
 
-fn setup_failed(error: JoinError) -> Fault {
+fn setup_error(error: JoinError) -> Fault {
     Fault::Refused(format!("error setting up initial cluster: {error}"))
 }
 

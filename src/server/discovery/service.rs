@@ -33,14 +33,14 @@ impl From<String> for JoinError {
 
 /// A client of the discovery service that stores the registry, using etcd's v2 or v3 API.
 pub(super) trait Service {
-    /// Reads the registry. Also returns the revision or v2 index of the read, to pass to [`Service::changed`].
+    /// Reads the registry. Also returns the revision or v2 index of the read, to pass to [`Service::wait_for_change`].
     async fn read(&mut self) -> Result<(Registry, i64), Failure>;
 
     /// Adds an entry for `member` to the registry. `urls` holds the member's `name=url` pairs.
     async fn register(&mut self, member: &str, urls: &str) -> Result<(), Failure>;
 
     /// Waits until the registry may have changed after the revision or v2 index `since`.
-    async fn changed(&mut self, since: i64) -> Result<(), Failure>;
+    async fn wait_for_change(&mut self, since: i64) -> Result<(), Failure>;
 }
 
 /// Caps the exponential backoff after a failed discovery request at 2 to the power of this value, in seconds, as in
@@ -50,16 +50,20 @@ const DOUBLINGS_MAX: u32 = 8;
 /// Registers the member with the id `me` and waits until enough members have registered. Returns the
 /// `--initial-cluster` that they all agree on.
 pub(super) async fn join(service: &mut impl Service, me: &str, urls: &str) -> Result<String, JoinError> {
-    follow(service, Some(me), urls).await
+    wait_for_members(service, Some(me), urls).await
 }
 
 /// Waits until enough members have registered and returns their `--initial-cluster`, without registering. Proxies use
 /// this.
 pub(super) async fn observe(service: &mut impl Service) -> Result<String, JoinError> {
-    follow(service, None, "").await
+    wait_for_members(service, None, "").await
 }
 
-async fn follow(service: &mut impl Service, me: Option<&str>, urls: &str) -> Result<String, JoinError> {
+async fn wait_for_members(
+    service: &mut impl Service,
+    me: Option<&str>,
+    urls: &str,
+) -> Result<String, JoinError> {
     let mut failures = 0;
     loop {
         let why = match step(service, me, urls).await {
@@ -94,7 +98,7 @@ async fn step(service: &mut impl Service, me: Option<&str>, urls: &str) -> Resul
         }
         Next::Wait(missing) => {
             tracing::info!(missing, "waiting for peers from discovery service");
-            service.changed(read_at).await?;
+            service.wait_for_change(read_at).await?;
         }
     }
     Ok(None)

@@ -37,7 +37,7 @@ pub fn service(service: &str, tls: bool, suffix: &str) -> String {
 /// descending weight. A domain without a trailing dot may be completed from the resolver's search list. Errors are
 /// worded as in Go.
 pub async fn lookup(service: &str, domain: &str) -> Result<Vec<Target>, String> {
-    let records = resolver::services(&format!("_{service}._tcp.{domain}")).await?;
+    let records = resolver::look_up_srv(&format!("_{service}._tcp.{domain}")).await?;
     // A target of "." means that the domain does not offer the service.
     let mut targets: Vec<Target> = records
         .into_iter()

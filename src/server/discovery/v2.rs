@@ -62,7 +62,7 @@ struct Node {
 }
 
 /// Parses an HTTP or HTTPS URL into its scheme, its `host:port` and the full URI. Returns `None` for any other URL.
-fn target(url: &str) -> Option<(Scheme, String, Uri)> {
+fn parse_url(url: &str) -> Option<(Scheme, String, Uri)> {
     let uri: Uri = url.parse().ok()?;
     let (scheme, port) = match uri.scheme_str()? {
         "http" => (Scheme::Http, 80),
@@ -77,7 +77,7 @@ impl Directory {
     /// Creates a client for the discovery directory at `url`, reached through `proxy` unless that is empty.
     /// `registered` says whether the member `me` may already have an entry there.
     pub(super) fn new(url: &str, proxy: &str, me: &str, registered: bool) -> Result<Self, String> {
-        let (scheme, address, uri) = target(url)
+        let (scheme, address, uri) = parse_url(url)
             .ok_or_else(|| format!("invalid --discovery={url}: expected a URL such as https://HOST/TOKEN"))?;
         let proxy = match proxy {
             "" => None,
@@ -135,7 +135,7 @@ fn read(status: StatusCode, body: &Bytes) -> io::Result<V2Response> {
 
 impl V2Response {
     /// Converts this error response into a permanent failure, with the message that etcd's v2 client would print.
-    fn failed(&self) -> Failure {
+    fn to_failure(&self) -> Failure {
         let Self { error_code, message, cause, index, .. } = self;
         Failure::Permanent(format!("{error_code}: {message} ({cause}) [{index}]").into())
     }
@@ -147,11 +147,11 @@ impl Service for Directory {
         let size = match size.error_code {
             0 => Some(size.node.value),
             NO_KEY => None,
-            _ => return Err(size.failed()),
+            _ => return Err(size.to_failure()),
         };
         let (directory, index) = self.send_with_timeout(Method::GET, "", String::new()).await?;
         if directory.error_code != 0 && size.is_some() {
-            return Err(directory.failed());
+            return Err(directory.to_failure());
         }
 
         let mut entries = Vec::new();
@@ -175,11 +175,11 @@ impl Service for Directory {
         self.registered = true;
         match response.error_code {
             0 | KEY_EXISTS => Ok(()),
-            _ => Err(response.failed()),
+            _ => Err(response.to_failure()),
         }
     }
 
-    async fn changed(&mut self, since: i64) -> Result<(), Failure> {
+    async fn wait_for_change(&mut self, since: i64) -> Result<(), Failure> {
         let path = format!("?recursive=true&wait=true&waitIndex={}", since + 1);
         match self.send_request(Method::GET, &path, String::new()).await {
             // Any response will do: the registry is read again.

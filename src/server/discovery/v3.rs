@@ -179,7 +179,7 @@ impl Service for Cluster {
         Ok(())
     }
 
-    async fn changed(&mut self, since: i64) -> Result<(), Failure> {
+    async fn wait_for_change(&mut self, since: i64) -> Result<(), Failure> {
         let opened = self.call_cluster(async |channel, this| {
             let (key, range_end) = this.range();
             let create =

@@ -64,7 +64,7 @@ impl Secure {
     /// Records the certificate of the client on `stream`, if it has one, for as long as the result is kept.
     pub(crate) fn track_certificate(&self, stream: &Stream) -> Option<InUse> {
         let chain: Vec<Certificate> =
-            presented(stream).iter().filter_map(|der| Certificate::parse(der).ok()).collect();
+            presented_certificates(stream).iter().filter_map(|der| Certificate::parse(der).ok()).collect();
         let (leaf, others) = chain.split_first()?;
         let now = unix_seconds(UnixTime::now());
         // The handshake has succeeded, so it did not need an expired one.
@@ -106,7 +106,7 @@ impl Secure {
 
     async fn try_accept(&self, socket: Socket, plain_too: bool) -> io::Result<(Stream, Option<String>)> {
         if let Some(HeldUntilServing(startup)) = &self.held_until_serving {
-            held_handshake::hold(&socket, startup).await?;
+            held_handshake::hold_until_serving(&socket, startup).await?;
         }
         let source = socket.remote_ip();
         let handshake = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.handshake(socket, plain_too));
@@ -117,7 +117,7 @@ impl Secure {
             }
         };
 
-        let Some(certificate) = presented(&stream).first() else { return Ok((stream, None)) };
+        let Some(certificate) = presented_certificates(&stream).first() else { return Ok((stream, None)) };
         if self.check_source
             && let Some(source) = source
         {
@@ -138,7 +138,7 @@ impl Secure {
             }
             // An HTTP request begins with its method, in capitals.
             if first[0].is_ascii_uppercase() {
-                return Err(refuse_plain(socket).await);
+                return Err(reject_plaintext(socket).await);
             }
         }
         Ok(Stream::Tls(Box::new(self.tls.accept(socket).await?)))
@@ -146,7 +146,7 @@ impl Secure {
 }
 
 /// Returns the certificates that the remote end of `stream` has presented, its own first.
-fn presented(stream: &Stream) -> &[CertificateDer<'static>] {
+fn presented_certificates(stream: &Stream) -> &[CertificateDer<'static>] {
     match stream {
         Stream::Tls(stream) => {
             let (_, connection) = stream.get_ref();
@@ -158,7 +158,7 @@ fn presented(stream: &Stream) -> &[CertificateDer<'static>] {
 
 /// Sends a 400 response to a client that speaks plain HTTP on a TLS port, so that its user sees what is wrong. Returns
 /// the error to log.
-async fn refuse_plain(mut socket: Socket) -> io::Error {
+async fn reject_plaintext(mut socket: Socket) -> io::Error {
     // It does not matter whether the client reads the response.
     let _ = socket.write_all(PLAIN_HTTP).await;
     socket.see_off().await;

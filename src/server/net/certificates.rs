@@ -54,7 +54,7 @@ fn read(path: &str) -> Result<Vec<u8>, FileError> {
 
 /// Reads a PEM file and returns the DER of each block whose label satisfies `is_wanted`. Fails if there is no such
 /// block.
-fn certificate_blocks(path: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Vec<u8>>, FileError> {
+fn read_certificate_blocks(path: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Vec<u8>>, FileError> {
     let file = read(path)?;
     let found: Vec<_> = pem::blocks(&file)
         .into_iter()
@@ -73,8 +73,8 @@ fn certificate_blocks(path: &str, is_wanted: fn(&str) -> bool) -> Result<Vec<Vec
 }
 
 /// Reads a PEM file of trusted CA certificates. Like etcd, it also accepts older labels such as `X509 CERTIFICATE`.
-pub(super) fn trusted(path: &str) -> Result<Vec<Certificate>, FileError> {
-    let blocks = certificate_blocks(path, |label| label.ends_with("CERTIFICATE"))?;
+pub(super) fn read_trusted_cas(path: &str) -> Result<Vec<Certificate>, FileError> {
+    let blocks = read_certificate_blocks(path, |label| label.ends_with("CERTIFICATE"))?;
     let mut certificates = Vec::new();
     for (index, der) in blocks.iter().enumerate() {
         match Certificate::parse(der) {
@@ -87,20 +87,20 @@ pub(super) fn trusted(path: &str) -> Result<Vec<Certificate>, FileError> {
 
 /// Reads a certificate chain from a PEM file. Returns the parsed leaf, and the DER of all certificates including the
 /// leaf. The others are not parsed, because the remote end verifies them.
-fn chain(path: &str) -> Result<(Certificate, Vec<CertificateDer<'static>>), FileError> {
-    let blocks = certificate_blocks(path, |label| label == "CERTIFICATE")?;
+fn read_chain(path: &str) -> Result<(Certificate, Vec<CertificateDer<'static>>), FileError> {
+    let blocks = read_certificate_blocks(path, |label| label == "CERTIFICATE")?;
     let leaf = Certificate::parse(&blocks[0]).map_err(|why| FileError::content(path, why))?;
     Ok((leaf, blocks.into_iter().map(Into::into).collect()))
 }
 
 /// Loads a certificate chain and its private key from the two files, and checks that the key matches. Returns the
 /// parsed leaf certificate, and the chain and key in the form that rustls needs.
-pub(super) fn identity(
+pub(super) fn load_identity(
     certificate: &str,
     key: &str,
     provider: &CryptoProvider,
 ) -> Result<(Certificate, Arc<CertifiedKey>), FileError> {
-    let (leaf, chain) = chain(certificate)?;
+    let (leaf, chain) = read_chain(certificate)?;
     let private = PrivateKey::from_pem(&read(key)?).map_err(|why| FileError::content(key, why))?;
     if private.public_key() != leaf.key {
         let why = format!("private key does not match public key of the certificate in {certificate}");
@@ -116,7 +116,7 @@ pub(super) fn identity(
 
 /// Reads a certificate revocation list, in PEM or DER, and returns the revoked serial numbers. As in etcd, the list's
 /// issuer and dates are not checked.
-pub(super) fn revoked(path: &str) -> Result<BTreeSet<Vec<u8>>, FileError> {
+pub(super) fn read_revoked_serials(path: &str) -> Result<BTreeSet<Vec<u8>>, FileError> {
     let bytes = read(path)?;
     let blocks: Vec<_> = pem::blocks(&bytes).into_iter().filter(|block| block.label == "X509 CRL").collect();
     // Reject a malformed list: skipping it would accept the certificates that it revokes.
@@ -151,7 +151,7 @@ pub(super) fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
 /// Fails if the certificate in the file at `path` has a common name. A proxy that presented such a certificate would
 /// authenticate all its clients as that user.
 pub fn without_name(path: &str) -> Result<(), String> {
-    let (leaf, _) = chain(path).map_err(|error| error.to_string())?;
+    let (leaf, _) = read_chain(path).map_err(|error| error.to_string())?;
     match leaf.common_name.filter(|name| !name.is_empty()) {
         Some(name) => Err(format!("cert has non empty Common Name ({name}): {path}")),
         None => Ok(()),
@@ -159,7 +159,7 @@ pub fn without_name(path: &str) -> Result<(), String> {
 }
 
 /// Returns the IP addresses and DNS names that a certificate is valid for. Both are empty if it can't be parsed.
-pub(super) fn hosts(certificate: &CertificateDer<'_>) -> (Vec<IpAddr>, Vec<String>) {
+pub(super) fn certificate_hosts(certificate: &CertificateDer<'_>) -> (Vec<IpAddr>, Vec<String>) {
     match Certificate::parse(certificate) {
         Ok(parsed) => (parsed.addresses().collect(), parsed.dns_names().to_vec()),
         Err(_) => (Vec::new(), Vec::new()),

@@ -57,7 +57,7 @@ impl DialFailure {
 }
 
 /// Awaits one step of a connection for at most `limit`.
-async fn attempt<T>(
+async fn run_step<T>(
     step: FailedStep,
     limit: Duration,
     work: impl Future<Output = io::Result<T>>,
@@ -79,21 +79,21 @@ impl Security {
         if proxy.is_some() {
             // The proxy resolves the name, so the lookup is no step of its own.
             let dial = self.clone().for_inspection().dial_grpc(endpoint.to_owned());
-            let stream = attempt(FailedStep::Connection, limit, dial).await?;
+            let stream = run_step(FailedStep::Connection, limit, dial).await?;
             return exchange_prefaces(stream, limit).await;
         }
 
         if !scheme.is_unix() {
-            let lookup = async { resolver::addresses(&address).await.map_err(io::Error::other) };
-            attempt(FailedStep::Name, limit, lookup).await?;
+            let lookup = async { resolver::resolve(&address).await.map_err(io::Error::other) };
+            run_step(FailedStep::Name, limit, lookup).await?;
         }
         let connect = Socket::connect(&address, scheme.is_unix(), None);
-        let socket = attempt(FailedStep::Connection, limit, connect).await?;
+        let socket = run_step(FailedStep::Connection, limit, connect).await?;
         if !scheme.is_tls() {
             return exchange_prefaces(Stream::Plain(socket), limit).await;
         }
         let handshake = self.tls.greet(socket, &address, Some(INSPECTION_PROTOCOL));
-        let stream = attempt(FailedStep::Connection, limit, handshake).await?;
+        let stream = run_step(FailedStep::Connection, limit, handshake).await?;
         exchange_prefaces(stream, limit).await
     }
 }

@@ -55,7 +55,7 @@ impl TlsFailure {
             ) => TlsCause::OwnCertificate,
             _ => TlsCause::Protocol,
         };
-        Self { text: text(error), cause }
+        Self { text: go_message(error), cause }
     }
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn request_error(error: hyper::Error) -> io::Error {
 /// Searches `error` and its causes for a TLS error, and returns the message that Go would give for it. Returns `None`
 /// if there is no TLS error.
 pub fn explanation(error: &(dyn Error + 'static)) -> Option<String> {
-    tls_error(error).map(text)
+    tls_error(error).map(go_message)
 }
 
 fn tls_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e TlsError> {
@@ -99,9 +99,9 @@ fn tls_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e TlsError> {
     None
 }
 
-fn text(error: &TlsError) -> String {
+fn go_message(error: &TlsError) -> String {
     match error {
-        TlsError::InvalidCertificate(error) => certificate(error),
+        TlsError::InvalidCertificate(error) => go_x509_message(error),
         TlsError::NoCertificatesPresented => "tls: client didn't provide a certificate".into(),
         TlsError::InvalidMessage(InvalidMessage::InvalidContentType) => {
             "tls: first record does not look like a TLS handshake".into()
@@ -123,7 +123,7 @@ fn text(error: &TlsError) -> String {
 
 /// Returns Go's `x509:` message for a certificate error of rustls. This is a fallback: handshakes made by
 /// [`Tls`](super::Tls) report their verifier's more precise message.
-fn certificate(error: &CertificateError) -> String {
+fn go_x509_message(error: &CertificateError) -> String {
     match error {
         CertificateError::Expired
         | CertificateError::ExpiredContext { .. }

@@ -22,7 +22,7 @@ const PEEK_EVERY: Duration = Duration::from_millis(250);
 
 /// Waits until the member serves clients, or `socket` turns out to come from an inspecting client. Fails if the client
 /// closes the connection first.
-pub(super) async fn hold(socket: &Socket, startup: &Startup) -> io::Result<()> {
+pub(super) async fn hold_until_serving(socket: &Socket, startup: &Startup) -> io::Result<()> {
     while !startup.is_serving() {
         let peek = async {
             if let Socket::Tcp(stream) = socket
@@ -34,7 +34,7 @@ pub(super) async fn hold(socket: &Socket, startup: &Startup) -> io::Result<()> {
         };
         tokio::select! {
             biased;
-            () = startup.until(Phase::Serving) => {}
+            () = startup.wait_for_phase(Phase::Serving) => {}
             peeked = timeout(PEEK_EVERY, peek) => {
                 if let Ok(result) = peeked {
                     return result;

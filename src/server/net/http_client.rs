@@ -106,7 +106,7 @@ pub(crate) async fn send_once(stream: Stream, request: Request<Body>) -> hyper::
 }
 
 /// Awaits `work` while polling the connection's I/O future, `driver`, in the same task.
-async fn driving<T>(
+async fn drive_until<T>(
     driver: &mut Option<Driver>,
     work: impl Future<Output = hyper::Result<T>>,
 ) -> hyper::Result<T> {
@@ -127,7 +127,7 @@ async fn driving<T>(
 fn driven_chunks(driver: Option<Driver>, body: Incoming) -> BoxStream<'static, io::Result<Bytes>> {
     let state = (driver, body.into_data_stream());
     let chunks = stream::try_unfold(state, |(mut driver, mut body)| async move {
-        let chunk = driving(&mut driver, body.try_next()).await.map_err(io::Error::other)?;
+        let chunk = drive_until(&mut driver, body.try_next()).await.map_err(io::Error::other)?;
         Ok(chunk.map(|chunk| (chunk, (driver, body))))
     });
     chunks.boxed()
@@ -178,7 +178,7 @@ impl HttpConnection {
     ) -> io::Result<Response<BoxStream<'static, io::Result<Bytes>>>> {
         self.route.prepare(&mut request)?;
         let mut driver = self.driver.take();
-        let response = driving(&mut driver, self.exchange(request)).await.map_err(request_error)?;
+        let response = drive_until(&mut driver, self.exchange(request)).await.map_err(request_error)?;
         Ok(response.map(|body| driven_chunks(driver, body)))
     }
 

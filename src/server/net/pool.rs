@@ -73,9 +73,9 @@ struct State {
     /// opened.
     channels: Vec<Option<Picked>>,
     /// The index of the endpoint to try first on the next round-robin pick.
-    next: usize,
+    next_index: usize,
     /// The number of connections opened so far, which provides the id of each connection.
-    connections: u64,
+    connections_opened: u64,
     /// The error of the last failed connection attempt, or empty if none has failed.
     error: String,
 }
@@ -107,7 +107,8 @@ impl Pool {
 
     fn start(reach: Reach, is_eager: bool) -> Arc<Self> {
         let count = reach.endpoints.len();
-        let state = State { channels: vec![None; count], next: 0, connections: 0, error: String::new() };
+        let state =
+            State { channels: vec![None; count], next_index: 0, connections_opened: 0, error: String::new() };
         let pool = Arc::new(Self { reach, is_eager, state: Mutex::new(state), ready: Notify::new() });
         for index in 0..count {
             pool.connect(index);
@@ -135,7 +136,7 @@ impl Pool {
         loop {
             // Subscribe before the check, so that a connection which opens in between is not missed.
             let ready = self.ready.notified();
-            if let Some(picked) = self.next(skipped) {
+            if let Some(picked) = self.try_pick(skipped) {
                 return picked;
             }
             ready.await;
@@ -159,15 +160,15 @@ impl Pool {
         lock(&self.state)
     }
 
-    fn next(&self, skipped: &[usize]) -> Option<Picked> {
+    fn try_pick(&self, skipped: &[usize]) -> Option<Picked> {
         let mut state = self.lock();
         let count = state.channels.len();
         for step in 0..count {
-            let index = (state.next + step) % count;
+            let index = (state.next_index + step) % count;
             if !skipped.contains(&index)
                 && let Some(picked) = state.channels[index].clone()
             {
-                state.next = index + 1;
+                state.next_index = index + 1;
                 return Some(picked);
             }
         }
@@ -189,8 +190,8 @@ async fn connect(pool: Weak<Pool>, reach: Reach, index: usize, is_eager: bool) {
         match dialled {
             Ok(channel) => {
                 let mut state = pool.lock();
-                state.connections += 1;
-                state.channels[index] = Some(Picked { index, connection: state.connections, channel });
+                state.connections_opened += 1;
+                state.channels[index] = Some(Picked { index, connection: state.connections_opened, channel });
                 drop(state);
                 pool.ready.notify_waiters();
                 return;
@@ -226,15 +227,17 @@ impl Reach {
         }
         let connected = self.security.connect(endpoint, |target| self.configure(target)).await;
         let (channel, preface) =
-            connected.map_err(|error| dial_failed(&self.security.address(endpoint), &error))?;
+            connected.map_err(|error| dial_error_message(&self.security.address(endpoint), &error))?;
 
         let preface_timeout = if is_eager { PREFACE_TIMEOUT_EAGER } else { PREFACE_TIMEOUT };
         let why = match tokio::time::timeout(preface_timeout, preface).await {
-            Ok(Ok(Ok(()))) => return Ok(channel),
-            Ok(Ok(Err(error))) => error.to_string(),
-            Ok(Err(_)) => "the connection was closed".into(),
-            Err(_) if is_eager => return Ok(channel),
-            Err(_) => "the server did not respond".into(),
+            Ok(Ok(read_result)) => match read_result {
+                Ok(()) => return Ok(channel),
+                Err(error) => error.to_string(),
+            },
+            Ok(Err(_sender_dropped)) => "the connection was closed".into(),
+            Err(_elapsed) if is_eager => return Ok(channel),
+            Err(_elapsed) => "the server did not respond".into(),
         };
         Err(format!("error reading server preface: {why}"))
     }
@@ -256,7 +259,7 @@ impl Reach {
 }
 
 /// Formats the error of a failed connection attempt to `address` as grpc-go would.
-fn dial_failed(address: &str, error: &(dyn Error + 'static)) -> String {
+fn dial_error_message(address: &str, error: &(dyn Error + 'static)) -> String {
     let mut cause = error;
     while let Some(source) = cause.source() {
         cause = source;

@@ -46,7 +46,7 @@ impl<T> Default for Reloaded<T> {
     }
 }
 
-fn stamp(path: &str) -> Option<Stamp> {
+fn read_stamp(path: &str) -> Option<Stamp> {
     let metadata = std::fs::metadata(path).ok()?;
     Some(Stamp {
         inode: metadata.ino(),
@@ -92,7 +92,7 @@ impl<T: Clone> Reloaded<T> {
         let Some(mut last_error) = reading else { return Ok(()) };
 
         // Take the stamps before reading the files, so that a change during the read is noticed next time.
-        let stamps: Vec<Option<Stamp>> = paths.iter().copied().map(stamp).collect();
+        let stamps: Vec<Option<Stamp>> = paths.iter().copied().map(read_stamp).collect();
         let is_unchanged = lock(&self.loaded).as_ref().is_some_and(|loaded| loaded.stamps == stamps);
         if is_unchanged {
             // A link may have been switched back to the files that are loaded.

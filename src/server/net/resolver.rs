@@ -5,8 +5,8 @@
 //! so `hickory-resolver` queries the servers in `/etc/resolv.conf` for those, or the server in
 //! `KONTIKI_DNS=ADDRESS:PORT`.
 //!
-//! The whole process shares its [`Lookups`] of hosts and of addresses. Only [`addresses_to_dial`] and
-//! [`host_addresses_to_dial`] may return an earlier answer, so no decision about identity may use them.
+//! The whole process shares its [`Lookups`] of hosts and of addresses. Only [`resolve_for_dial`] and
+//! [`resolve_host_for_dial`] may return an earlier answer, so no decision about identity may use them.
 
 use std::{
     collections::VecDeque,
@@ -50,19 +50,19 @@ static POINTERS: LazyLock<Lookups<Vec<String>>> = LazyLock::new(Lookups::default
 
 /// Resolves `host:port` to at least one socket address. An empty host gives the unspecified address, which means this
 /// machine.
-pub(crate) async fn addresses(host_port: &str) -> Result<Vec<SocketAddr>, String> {
-    let (host, port) = host_and_port(host_port)?;
-    host_addresses(host, port).await
+pub(crate) async fn resolve(host_port: &str) -> Result<Vec<SocketAddr>, String> {
+    let (host, port) = parse_host_port(host_port)?;
+    resolve_host(host, port).await
 }
 
-/// Like [`addresses`], but returns the host's last known addresses while the name servers fail or are slow.
-pub(crate) async fn addresses_to_dial(host_port: &str) -> Result<Vec<SocketAddr>, String> {
-    let (host, port) = host_and_port(host_port)?;
-    host_addresses_to_dial(host, port).await
+/// Like [`resolve`], but returns the host's last known addresses while the name servers fail or are slow.
+pub(crate) async fn resolve_for_dial(host_port: &str) -> Result<Vec<SocketAddr>, String> {
+    let (host, port) = parse_host_port(host_port)?;
+    resolve_host_for_dial(host, port).await
 }
 
 /// Resolves `host`, a DNS name or an IP address in any notation, to at least one socket address with `port`.
-pub(crate) async fn host_addresses(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+pub(crate) async fn resolve_host(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     if let Some(address) = literal_address(host) {
         return Ok(vec![(address, port).into()]);
     }
@@ -74,8 +74,8 @@ pub(crate) async fn look_up(host: &str) -> Result<Vec<SocketAddr>, LookupError> 
     HOSTS.current(host, query_system(host.to_owned())).await
 }
 
-/// Like [`host_addresses`], but returns the host's last known addresses while the name servers fail or are slow.
-pub(crate) async fn host_addresses_to_dial(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
+/// Like [`resolve_host`], but returns the host's last known addresses while the name servers fail or are slow.
+pub(crate) async fn resolve_host_for_dial(host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {
     if let Some(address) = literal_address(host) {
         return Ok(vec![(address, port).into()]);
     }
@@ -83,7 +83,7 @@ pub(crate) async fn host_addresses_to_dial(host: &str, port: u16) -> Result<Vec<
     with_port(found, host, port)
 }
 
-fn host_and_port(host_port: &str) -> Result<(&str, u16), String> {
+fn parse_host_port(host_port: &str) -> Result<(&str, u16), String> {
     let (host, port) = split_host_port(host_port)?;
     let host = if host.is_empty() { "0.0.0.0" } else { host };
     Ok((host, parse_port(port)?))
@@ -157,24 +157,24 @@ fn in_hosts_file(name: Name, kind: RecordType) -> Vec<Record> {
 /// Returns the host names that `/etc/hosts` lists for `address`, including aliases.
 pub(crate) async fn names_in_hosts_file(address: IpAddr) -> Vec<String> {
     let listed = spawn_blocking(move || in_hosts_file(address.into(), RecordType::PTR)).await;
-    pointers(listed.unwrap_or_default())
+    ptr_names(listed.unwrap_or_default())
 }
 
 /// Returns the host names of `address` from a reverse DNS lookup.
 pub(crate) async fn names_in_dns(address: IpAddr) -> Result<Vec<String>, String> {
     let name = Name::from(address).to_ascii();
-    let found = POINTERS.current(&name, query_pointers(name.clone())).await;
+    let found = POINTERS.current(&name, query_ptr_records(name.clone())).await;
     found.map_err(|error| error.to_string())
 }
 
-async fn query_pointers(name: String) -> Result<Vec<String>, LookupError> {
+async fn query_ptr_records(name: String) -> Result<Vec<String>, LookupError> {
     // The kind of error does not matter here, because nothing uses the last good answer of a reverse lookup.
     let dns = Dns::of_system().map_err(LookupError::Failed)?;
     let records = dns.lookup(&name, RecordType::PTR).await.map_err(LookupError::Failed)?;
-    Ok(pointers(records))
+    Ok(ptr_names(records))
 }
 
-fn pointers(records: Vec<Record>) -> Vec<String> {
+fn ptr_names(records: Vec<Record>) -> Vec<String> {
     let mut names = Vec::new();
     for record in records {
         if let RData::PTR(pointer) = record.data {
@@ -185,7 +185,7 @@ fn pointers(records: Vec<Record>) -> Vec<String> {
 }
 
 /// Looks up the SRV records of `name` in DNS. Fails if there are none.
-pub(crate) async fn services(name: &str) -> Result<Vec<SRV>, String> {
+pub(crate) async fn look_up_srv(name: &str) -> Result<Vec<SRV>, String> {
     let records = Dns::of_system()?.lookup(name, RecordType::SRV).await?;
     let mut services = Vec::new();
     for record in records {
@@ -387,7 +387,7 @@ mod tests {
             ("a:99999", Err("address 99999: invalid port")),
             ("a:1/x", Err("lookup tcp/1/x: unknown port")),
         ] {
-            let found = addresses(address).await.map(|found| found[0].to_string());
+            let found = resolve(address).await.map(|found| found[0].to_string());
             assert_eq!(found.as_deref().map_err(String::as_str), expected, "{address}");
         }
     }

@@ -38,7 +38,7 @@ const FILES: [&str; 2] = ["cert.pem", "key.pem"];
 pub fn self_signed(folder: &Path, hosts: Vec<String>, years: u64) -> Result<TlsFiles, FileError> {
     let [cert, key] = FILES.map(|name| folder.join(name).display().to_string());
     let folder_error = |error: io::Error| FileError::content(&folder.display().to_string(), error);
-    let unusable = match certificates::identity(&cert, &key, &aws_lc_rs::default_provider()) {
+    let unusable = match certificates::load_identity(&cert, &key, &aws_lc_rs::default_provider()) {
         Ok((leaf, _)) if leaf.not_after >= certificates::unix_seconds(UnixTime::now()) => None,
         Ok(_) => Some("the certificate has expired".to_owned()),
         // An unreadable file may still be valid, so don't replace it.
@@ -48,13 +48,13 @@ pub fn self_signed(folder: &Path, hosts: Vec<String>, years: u64) -> Result<TlsF
         Err(error) => Some(error.to_string()),
     };
     if let Some(reason) = unusable {
-        // This may also create the data directory. etcd uses the same mode for all these directories.
+        // The data directory, a parent of `folder`, may not exist yet. etcd creates both with the same mode.
         OsDisk.create_dir_all(folder).map_err(folder_error)?;
         if let Some(destination) = move_aside(folder).map_err(folder_error)? {
             let to = destination.display().to_string();
             tracing::warn!(reason, to, "moved aside an unusable self-signed certificate");
         }
-        make(&cert, &key, hosts, years)?;
+        generate_certificate(&cert, &key, hosts, years)?;
         fs::File::open(folder).and_then(|folder| folder.sync_all()).map_err(folder_error)?;
     }
     Ok(TlsFiles { cert, key, auto: true, trust_any: true, ..TlsFiles::default() })
@@ -84,7 +84,7 @@ fn move_aside(folder: &Path) -> io::Result<Option<PathBuf>> {
     Ok(Some(destination))
 }
 
-fn make(cert: &str, key: &str, hosts: Vec<String>, years: u64) -> Result<(), FileError> {
+fn generate_certificate(cert: &str, key: &str, hosts: Vec<String>, years: u64) -> Result<(), FileError> {
     let generation_error =
         |error: rcgen::Error| FileError::content(cert, format!("failed to generate a certificate: {error}"));
     let hosts: Vec<String> = hosts.iter().map(|host| host.trim_matches(['[', ']']).to_owned()).collect();

@@ -8,7 +8,7 @@ use std::net::IpAddr;
 use futures_util::{FutureExt as _, StreamExt as _, future::select_ok, stream};
 use rustls::pki_types::CertificateDer;
 
-use super::{certificates::hosts, resolver};
+use super::{certificates::certificate_hosts, resolver};
 use crate::go::quote_list;
 
 /// How many names of one certificate are looked up at the same time.
@@ -18,7 +18,7 @@ const LOOKUPS_MAX: usize = 16;
 /// certificate must list that address, a name that the address resolves back to, or a name that resolves to the
 /// address. A certificate without any addresses or names is always accepted.
 pub(super) async fn check(certificate: &CertificateDer<'_>, source: IpAddr) -> Result<(), String> {
-    let (addresses, names) = hosts(certificate);
+    let (addresses, names) = certificate_hosts(certificate);
     let names_no_host = addresses.is_empty() && names.is_empty();
     if addresses.contains(&source) || names_no_host {
         return Ok(());
@@ -31,7 +31,11 @@ pub(super) async fn check(certificate: &CertificateDer<'_>, source: IpAddr) -> R
         return Ok(());
     }
     // Both at once, because many name servers are slow to answer reverse lookups, or never do.
-    let found = select_ok([forward(&names, source).boxed(), reverse(&names, source).boxed()]).await;
+    let found = select_ok([
+        verify_by_forward_lookup(&names, source).boxed(),
+        verify_by_reverse_lookup(&names, source).boxed(),
+    ])
+    .await;
     let failure = match found {
         Ok(_) => return Ok(()),
         Err(Some(why)) => format!(" ({why})"),
@@ -42,11 +46,11 @@ pub(super) async fn check(certificate: &CertificateDer<'_>, source: IpAddr) -> R
 
 /// Succeeds if one of a certificate's DNS `names` resolves to `source`. The error holds the message of the last failed
 /// lookup, if any failed.
-async fn forward(names: &[String], source: IpAddr) -> Result<(), Option<String>> {
+async fn verify_by_forward_lookup(names: &[String], source: IpAddr) -> Result<(), Option<String>> {
     // With a name server down each lookup takes seconds, and the peer would not wait for one after another.
     let mut lookups = Vec::new();
     for name in names.iter().filter(|name| !name.starts_with("*.")) {
-        lookups.push(resolver::host_addresses(name, 0));
+        lookups.push(resolver::resolve_host(name, 0));
     }
     let mut results = stream::iter(lookups).buffer_unordered(LOOKUPS_MAX);
     let mut failure = None;
@@ -62,7 +66,7 @@ async fn forward(names: &[String], source: IpAddr) -> Result<(), Option<String>>
 
 /// Succeeds if a reverse DNS lookup of `source` yields a host that one of a certificate's `names` matches. The error
 /// holds a message if the lookup itself failed.
-async fn reverse(names: &[String], source: IpAddr) -> Result<(), Option<String>> {
+async fn verify_by_reverse_lookup(names: &[String], source: IpAddr) -> Result<(), Option<String>> {
     let found = resolver::names_in_dns(source).await?;
     if covers_any(names, &found) { Ok(()) } else { Err(None) }
 }

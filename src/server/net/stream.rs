@@ -58,7 +58,7 @@ pub(crate) async fn listen_at(address: &str, reuse_port: bool) -> io::Result<Tcp
         Some(port) => format!("127.0.0.1:{port}"),
         None => address.to_owned(),
     };
-    let found = resolver::addresses(&address).await.map_err(io::Error::other)?;
+    let found = resolver::resolve(&address).await.map_err(io::Error::other)?;
     let address = found.into_iter().min_by_key(SocketAddr::is_ipv6).ok_or(io::ErrorKind::AddrNotAvailable)?;
     if !address.ip().is_unspecified() {
         return listen(address, reuse_port);
@@ -117,7 +117,7 @@ impl Socket {
         if unix {
             return UnixStream::connect(address).await.map(Self::Unix);
         }
-        let found = resolver::addresses_to_dial(address).await.map_err(DialError::address)?;
+        let found = resolver::resolve_for_dial(address).await.map_err(DialError::address)?;
         let port = found.first().map_or(0, SocketAddr::port);
         // The connector's resolver ignores the host of this URI, and returns the addresses that were found.
         let uri = Uri::try_from(format!("http://resolved:{port}")).map_err(io::Error::other)?;

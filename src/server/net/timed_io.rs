@@ -25,13 +25,13 @@ use super::{
 /// frame above 256 bytes separately, and most key-value pairs are that large.
 pub(crate) struct TimedIo {
     io: TokioIo<Repaired<Stream>>,
-    /// The write buffer. The bytes before offset `written` have already been passed to the socket.
+    /// The write buffer. The bytes before offset `written_bytes` have already been passed to the socket.
     buffer: Vec<u8>,
-    written: usize,
+    written_bytes: usize,
     buffer_bytes_max: usize,
     timeout: Option<Duration>,
     deadline: Option<Pin<Box<Sleep>>>,
-    waiting: bool,
+    is_write_blocked: bool,
     /// Whether the client was sent a GOAWAY for too many pings.
     goaway_sent: bool,
 }
@@ -47,11 +47,11 @@ impl TimedIo {
         Self {
             io,
             buffer: Vec::new(),
-            written: 0,
+            written_bytes: 0,
             buffer_bytes_max: BUFFER_BYTES_MAX,
             timeout,
             deadline: None,
-            waiting: false,
+            is_write_blocked: false,
             goaway_sent: false,
         }
     }
@@ -78,30 +78,30 @@ impl TimedIo {
     }
 
     /// Waits until an HTTP/2 client starts its first request, without consuming any input.
-    pub(crate) async fn first_request(&mut self) -> io::Result<()> {
-        self.io.inner_mut().first_request().await
+    pub(crate) async fn wait_for_first_request(&mut self) -> io::Result<()> {
+        self.io.inner_mut().wait_for_first_request().await
     }
 
     /// Writes the buffered bytes to the socket, followed by `more`. Returns how many bytes of `more` were written,
     /// which is 0 only if `more` is empty.
     fn write_buffered(&mut self, context: &mut Context<'_>, more: &[u8]) -> Poll<io::Result<usize>> {
         loop {
-            let buffered = self.buffer.len() - self.written;
+            let buffered = self.buffer.len() - self.written_bytes;
             if buffered + more.len() == 0 {
                 return Poll::Ready(Ok(0));
             }
-            let slices = [io::IoSlice::new(&self.buffer[self.written..]), io::IoSlice::new(more)];
+            let slices = [io::IoSlice::new(&self.buffer[self.written_bytes..]), io::IoSlice::new(more)];
             let polled = Pin::new(&mut self.io).poll_write_vectored(context, &slices);
             let accepted = ready!(self.apply_timeout(context, polled))?;
             if accepted == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             if accepted < buffered {
-                self.written += accepted;
+                self.written_bytes += accepted;
                 continue;
             }
             self.buffer.clear();
-            self.written = 0;
+            self.written_bytes = 0;
             if accepted > buffered || more.is_empty() {
                 return Poll::Ready(Ok(accepted - buffered));
             }
@@ -117,12 +117,12 @@ impl TimedIo {
     ) -> Poll<io::Result<T>> {
         let Some(timeout) = self.timeout else { return polled };
         if polled.is_ready() {
-            self.waiting = false;
+            self.is_write_blocked = false;
             return polled;
         }
         let deadline = self.deadline.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
-        if !self.waiting {
-            self.waiting = true;
+        if !self.is_write_blocked {
+            self.is_write_blocked = true;
             deadline.as_mut().reset(Instant::now() + timeout);
         }
         match deadline.as_mut().poll(context) {
@@ -166,7 +166,7 @@ impl Write for TimedIo {
         if self.buffer.capacity() > BUFFER_BYTES_MAX {
             self.buffer = Vec::new();
         }
-        if self.io.inner().too_many_pings() {
+        if self.io.inner().has_too_many_pings() {
             // A flush that is pending is polled again, and must not queue a second GOAWAY.
             if !self.goaway_sent {
                 self.goaway_sent = true;

@@ -74,7 +74,7 @@ pub struct Tls {
     server_cert: Reloaded<Arc<CertifiedKey>>,
     client_cert: Reloaded<Arc<CertifiedKey>>,
     roots: Reloaded<Arc<Roots>>,
-    revoked: Reloaded<Arc<BTreeSet<Vec<u8>>>>,
+    revoked_serials: Reloaded<Arc<BTreeSet<Vec<u8>>>>,
     pub(super) clients: Arc<ClientCertificates>,
 }
 
@@ -88,7 +88,7 @@ pub(super) struct Loaded {
     /// The trusted CAs from the CA file. `None` means that the system's CAs are trusted.
     pub roots: Option<Arc<Roots>>,
     /// The serial numbers of the certificates in the revocation list.
-    revoked: Arc<BTreeSet<Vec<u8>>>,
+    revoked_serials: Arc<BTreeSet<Vec<u8>>>,
 }
 
 /// Returns the operating system's trusted CAs, which are loaded once, on first use.
@@ -152,13 +152,16 @@ impl Tls {
                 .client_cert
                 .refresh(&[client_cert, client_key], || self.load_identity(client_cert, client_key)),
             Part::Roots => self.roots.refresh(&[trusted_ca], || Roots::of_file(trusted_ca).map(Arc::new)),
-            Part::Revoked => self.revoked.refresh(&[crl], || certificates::revoked(crl).map(Arc::new)),
+            Part::Revoked => {
+                self.revoked_serials.refresh(&[crl], || certificates::read_revoked_serials(crl).map(Arc::new))
+            }
         }
     }
 
     /// Loads a certificate chain and its private key from their files, and logs the certificate.
     fn load_identity(&self, certificate: &str, key: &str) -> Result<Arc<CertifiedKey>, FileError> {
-        let (leaf, identity) = certificates::identity(certificate, key, &self.provider(Hello::Original))?;
+        let (leaf, identity) =
+            certificates::load_identity(certificate, key, &self.provider(Hello::Original))?;
         certificates::log_loaded(certificate, &leaf);
         Ok(identity)
     }
@@ -172,7 +175,7 @@ impl Tls {
                 Part::ServerCert => loaded.server_cert = Some(self.server_cert.get()?),
                 Part::ClientCert => loaded.client_cert = Some(self.client_cert.get()?),
                 Part::Roots => loaded.roots = Some(self.roots.get()?),
-                Part::Revoked => loaded.revoked = self.revoked.get()?,
+                Part::Revoked => loaded.revoked_serials = self.revoked_serials.get()?,
             }
         }
         Ok(loaded)
@@ -213,7 +216,7 @@ impl Tls {
         let builder = if self.files.requests_certificates() {
             let verifier = CertVerifier {
                 roots: Some(loaded.roots.clone().unwrap_or_else(system_roots)),
-                revoked: Arc::clone(&loaded.revoked),
+                revoked_serials: Arc::clone(&loaded.revoked_serials),
                 names: self.files.allowed_names.clone(),
                 hosts: self.files.allowed_hosts.clone(),
                 server: String::new(),
@@ -249,14 +252,21 @@ impl Tls {
     /// Returns a number that rises whenever one of the files is loaded anew. It is 0 without any files.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub(super) fn version(&self) -> u64 {
-        self.server_cert.loads() + self.client_cert.loads() + self.roots.loads() + self.revoked.loads()
+        self.server_cert.loads()
+            + self.client_cert.loads()
+            + self.roots.loads()
+            + self.revoked_serials.loads()
     }
 
     /// Returns why files could not be loaded when they were last checked for changes.
     #[cfg_attr(fuzzing, allow(dead_code))]
     pub(crate) fn file_errors(&self) -> Vec<FileError> {
-        let errors =
-            [self.server_cert.error(), self.client_cert.error(), self.roots.error(), self.revoked.error()];
+        let errors = [
+            self.server_cert.error(),
+            self.client_cert.error(),
+            self.roots.error(),
+            self.revoked_serials.error(),
+        ];
         errors.into_iter().flatten().collect()
     }
 
@@ -347,7 +357,7 @@ impl Tls {
         };
         let verifier = CertVerifier {
             roots,
-            revoked: Arc::default(),
+            revoked_serials: Arc::default(),
             names: self.files.allowed_names.clone(),
             hosts: self.files.allowed_hosts.clone(),
             server: host.into(),

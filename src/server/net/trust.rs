@@ -45,7 +45,7 @@ pub(super) struct Roots {
 impl Roots {
     /// Loads the trusted certificates from the PEM file at `path`, and logs each one.
     pub(super) fn of_file(path: &str) -> Result<Self, FileError> {
-        let certificates = certificates::trusted(path)?;
+        let certificates = certificates::read_trusted_cas(path)?;
         for certificate in &certificates {
             certificates::log_loaded(path, certificate);
         }
@@ -126,7 +126,7 @@ pub(super) struct CertVerifier {
     /// The trusted CAs. `None` disables the verification of servers.
     pub(super) roots: Option<Arc<Roots>>,
     /// The serial numbers of revoked certificates.
-    pub(super) revoked: Arc<BTreeSet<Vec<u8>>>,
+    pub(super) revoked_serials: Arc<BTreeSet<Vec<u8>>>,
     /// The allowed common names of the remote end's certificate. An empty list allows any name.
     pub(super) names: Vec<String>,
     /// The allowed hosts: the remote end's certificate must be valid for one of them. An empty list allows any host.
@@ -171,7 +171,7 @@ impl CertVerifier {
         }
 
         let mut sent = std::iter::once(&leaf).chain(&intermediates);
-        if let Some(revoked) = sent.find(|certificate| self.revoked.contains(&certificate.serial)) {
+        if let Some(revoked) = sent.find(|certificate| self.revoked_serials.contains(&certificate.serial)) {
             let serial: String = revoked.serial.iter().map(|byte| format!("{byte:02x}")).collect();
             return Err(reject(
                 CertificateError::Revoked,

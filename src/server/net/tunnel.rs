@@ -32,7 +32,7 @@ impl Tls {
         protocol: Option<&str>,
     ) -> io::Result<Stream> {
         let Some(proxy) = proxy else { return self.dial(scheme, address, protocol).await };
-        let stream = self.tunnel(proxy, address).await?;
+        let stream = self.open_tunnel(proxy, address).await?;
         if !scheme.is_tls() {
             return Ok(stream);
         }
@@ -42,31 +42,32 @@ impl Tls {
     /// Connects to the proxy server itself, without requesting a tunnel.
     pub(super) async fn dial_proxy(self: &Arc<Self>, proxy: &Proxy) -> io::Result<Stream> {
         let scheme = if proxy.protocol == Protocol::Https { Scheme::Https } else { Scheme::Http };
-        self.dial(scheme, &proxy.address(), None).await.map_err(|error| failed(proxy, &error))
+        self.dial(scheme, &proxy.address(), None).await.map_err(|error| proxy_error(proxy, &error))
     }
 
-    async fn tunnel(self: &Arc<Self>, proxy: &Proxy, address: &str) -> io::Result<Stream> {
-        // This also keeps line breaks out of the request.
+    async fn open_tunnel(self: &Arc<Self>, proxy: &Proxy, address: &str) -> io::Result<Stream> {
+        // The address goes into the `CONNECT` request verbatim. Parsing it as an authority rejects line breaks, which
+        // would inject headers.
         let target = match Authority::try_from(address) {
             Ok(target) if target.port().is_some() => target,
             _ => return Err(DialError::address(format!("address {address}: invalid host or port"))),
         };
         let stream = self.dial_proxy(proxy).await?;
         let opened = match proxy.protocol {
-            Protocol::Http | Protocol::Https => connect(stream, proxy, &target).await,
-            Protocol::Socks5 => socks(stream, proxy, target).await,
+            Protocol::Http | Protocol::Https => open_connect_tunnel(stream, proxy, &target).await,
+            Protocol::Socks5 => open_socks_tunnel(stream, proxy, target).await,
         };
-        opened.map_err(|error| failed(proxy, &error))
+        opened.map_err(|error| proxy_error(proxy, &error))
     }
 }
 
-fn failed(proxy: &Proxy, error: &io::Error) -> io::Error {
+fn proxy_error(proxy: &Proxy, error: &io::Error) -> io::Error {
     io::Error::new(error.kind(), DialError(format!("proxyconnect tcp {}: {error}", proxy.address())))
 }
 
 /// Requests a tunnel to `target` from an HTTP proxy with `CONNECT`. hyper's `Tunnel` is not used because it drops bytes
 /// that arrive right after the response, and a gRPC server sends data without waiting for the client.
-async fn connect(mut stream: Stream, proxy: &Proxy, target: &Authority) -> io::Result<Stream> {
+async fn open_connect_tunnel(mut stream: Stream, proxy: &Proxy, target: &Authority) -> io::Result<Stream> {
     let mut request = format!("CONNECT {target} HTTP/1.1\r\nHost: {target}\r\n").into_bytes();
     if let Some(value) = proxy.authorization() {
         request.extend([b"Proxy-Authorization: ", value.as_bytes(), b"\r\n"].concat());
@@ -91,7 +92,7 @@ async fn connect(mut stream: Stream, proxy: &Proxy, target: &Authority) -> io::R
     }
 }
 
-async fn socks(stream: Stream, proxy: &Proxy, target: Authority) -> io::Result<Stream> {
+async fn open_socks_tunnel(stream: Stream, proxy: &Proxy, target: Authority) -> io::Result<Stream> {
     // hyper's SOCKS client dials through a connector. This one returns the open connection, and ignores the URI.
     let mut stream = Some(TokioIo::new(stream));
     let connected = service_fn(move |_: Uri| ready(stream.take().ok_or(io::ErrorKind::NotConnected)));

@@ -38,8 +38,7 @@ pub async fn fetch_absence(
 pub async fn has_leader(dialer: &Arc<Tls>, urls: &[String]) -> bool {
     let request = client::PeerRequest::get("/downgrade/enabled");
     let timeout = Duration::from_secs(5);
-    let status =
-        client::request_any(dialer, urls, request, timeout, |response| Ok(Ok(response.status))).await;
+    let status = client::request_any(dialer, urls, request, timeout, |response| Ok(response.status)).await;
     matches!(status, Ok(StatusCode::OK))
 }
 

@@ -6,7 +6,7 @@ use std::{io, sync::Arc, time::Duration};
 use hyper::StatusCode;
 use serde::Deserialize;
 
-use super::client::{ClientError, PeerRequest, PeerResponse, request_any};
+use super::client::{ClientError, PeerRequest, PeerResponse, ResponseError, request_any};
 use crate::{
     server::{net::Tls, transport::headers},
     types::{ClusterId, Revision},
@@ -31,7 +31,7 @@ pub(crate) async fn call_member(
     // A backend row is never split, and its value may be as large as a WAL record.
     let response_bytes_max = crate::storage::wal::RECORD_MAX as usize + (64 << 20);
     let request = PeerRequest { response_bytes_max, ..PeerRequest::post(path, call) };
-    request_any(tls, urls, request, timeout, |response| Ok(call_result(response))).await
+    request_any(tls, urls, request, timeout, |response| Ok(call_result(response)?)).await
 }
 
 /// Returns the body of the response to one of Kontiki's own requests, or the error that it stands for.
@@ -66,12 +66,10 @@ pub(super) async fn hash_kv(
     headers::set_cluster(&mut request.headers, cluster);
     request_any(tls, urls, request, HASH_TIMEOUT, |response| {
         if response.status != StatusCode::OK {
-            return Ok(Err(response.unexpected()));
+            return Err(ResponseError::Unusable(response.unexpected()));
         }
-        match serde_json::from_slice::<Json>(&response.body) {
-            Ok(json) => Ok(Ok((json.hash, Revision(json.compact_revision)))),
-            Err(error) => Ok(Err(error.into())),
-        }
+        let json: Json = serde_json::from_slice(&response.body).map_err(io::Error::from)?;
+        Ok((json.hash, Revision(json.compact_revision)))
     })
     .await
 }

@@ -149,14 +149,24 @@ impl PeerResponse {
         io::Error::other(format!("{}: {}", self.status, text.trim_end()))
     }
 
-    /// Interprets the response body as an error message. Returns `Err` with the `Refusal` that has this text, or
-    /// `Ok(Err(_))` with an I/O error if there is no such `Refusal`.
-    fn refusal<T>(&self) -> Result<io::Result<T>, Refusal> {
+    /// Interprets the response body as the text of a `Refusal`. The response is unusable if no `Refusal` has that text.
+    fn parse_error(&self) -> ResponseError {
         match Refusal::of_text(String::from_utf8_lossy(&self.body).trim_end()) {
-            Some(refusal) => Err(refusal),
-            None => Ok(Err(self.unexpected())),
+            Some(refusal) => ResponseError::Refused(refusal),
+            None => ResponseError::Unusable(self.unexpected()),
         }
     }
+}
+
+/// Why a peer's response yields no value, which decides whether [`request_any`] tries another URL.
+#[derive(Debug, Error)]
+pub(super) enum ResponseError {
+    /// The peer has rejected the request, so no other URL is tried.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The response is unexpected or malformed, so the next URL is tried.
+    #[error(transparent)]
+    Unusable(#[from] io::Error),
 }
 
 /// An HTTP request to a peer port, held in a form that can be sent repeatedly, such as to each of the peer's URLs.
@@ -207,30 +217,31 @@ pub(super) async fn request_on(
     let PeerRequest { method, path, headers, body, response_bytes_max } = request;
     let content_type = if body.is_empty() { None } else { Some("application/protobuf") };
     let request =
-        headers::request(method.clone(), path, headers.clone(), content_type, Body::from(body.clone()));
+        headers::build_request(method.clone(), path, headers.clone(), content_type, Body::from(body.clone()));
 
     let (head, body) = connection.send(request, timeout).await?.into_parts();
     let body = Limited::new(body, *response_bytes_max).collect().await.map_err(io::Error::other)?.to_bytes();
     Ok(PeerResponse { status: head.status, headers: head.headers, body })
 }
 
-/// Sends `request` to each of a peer's `urls` in turn, until `read` accepts a response. `read` returns `Ok(Err(_))` to
-/// move on to the next URL, or a `Refusal` to fail at once. `timeout` applies to each URL.
+/// Sends `request` to each of a peer's `urls` in turn, until `read` finds a value or a `Refusal` in a response.
+/// `timeout` applies to each URL.
 pub(super) async fn request_any<T>(
     tls: &Arc<Tls>,
     urls: &[String],
     request: PeerRequest<'_>,
     timeout: Duration,
-    read: impl Fn(&PeerResponse) -> Result<io::Result<T>, Refusal>,
+    read: impl Fn(&PeerResponse) -> Result<T, ResponseError>,
 ) -> Result<T, ClientError> {
     let mut last_error =
         ClientError::Unreachable { url: String::new(), error: io::ErrorKind::NotFound.into() };
     for url in urls {
         let error = match send_to(tls, url, &request, timeout).await {
             Err(error) => error,
-            Ok(response) => match read(&response)? {
+            Ok(response) => match read(&response) {
                 Ok(value) => return Ok(value),
-                Err(error) => error,
+                Err(ResponseError::Refused(refusal)) => return Err(ClientError::Refused(refusal)),
+                Err(ResponseError::Unusable(error)) => error,
             },
         };
         last_error = ClientError::Unreachable { url: url.clone(), error };
@@ -246,7 +257,7 @@ pub async fn cluster_members(
     timeout: Duration,
 ) -> Result<ClusterView, ClientError> {
     request_any(tls, urls, PeerRequest::get("/members"), timeout, |response| {
-        Ok(decode_cluster_view(response))
+        Ok(decode_cluster_view(response)?)
     })
     .await
 }
@@ -255,8 +266,8 @@ fn decode_cluster_view(response: &PeerResponse) -> io::Result<ClusterView> {
     if response.status != StatusCode::OK {
         return Err(response.unexpected());
     }
-    let cluster =
-        headers::cluster(&response.headers).ok_or_else(|| io::Error::other("response has no cluster ID"))?;
+    let cluster = headers::cluster_id(&response.headers)
+        .ok_or_else(|| io::Error::other("response has no cluster ID"))?;
     Ok(ClusterView { cluster, members: decode_members(&response.body)? })
 }
 
@@ -282,9 +293,7 @@ pub(crate) async fn fetch_absence(
     let mut request = PeerRequest::get(&path);
     request.headers.insert(headers::VERSION, HeaderValue::from_static(own_version));
     headers::set_cluster(&mut request.headers, cluster);
-    request_any(tls, urls, request, TIMEOUT, |response| Ok(Ok(decode_absence(response, cluster))))
-        .await
-        .ok()?
+    request_any(tls, urls, request, TIMEOUT, |response| Ok(decode_absence(response, cluster))).await.ok()?
 }
 
 /// Returns the reason that a peer's rejection of a stream request gives for the sender's absence from `cluster`.
@@ -293,7 +302,7 @@ fn decode_absence(response: &PeerResponse, cluster: ClusterId) -> Option<Absence
     let unknown_sender = crate::server::transport::UNKNOWN_SENDER.as_bytes();
     match response.status {
         StatusCode::NOT_FOUND if response.body.starts_with(unknown_sender) => Some(Absence::Unknown),
-        StatusCode::GONE if headers::cluster(&response.headers) == Some(cluster) => Some(Absence::Removed),
+        StatusCode::GONE if headers::cluster_id(&response.headers) == Some(cluster) => Some(Absence::Removed),
         _ => None,
     }
 }
@@ -312,7 +321,7 @@ pub(crate) async fn post_to(
 
 /// Fetches a peer's server, cluster and storage versions from `/version`, trying each of its `urls` in turn.
 pub async fn version_of(tls: &Arc<Tls>, urls: &[String], timeout: Duration) -> Result<Versions, ClientError> {
-    request_any(tls, urls, PeerRequest::get("/version"), timeout, |response| Ok(decode_versions(response)))
+    request_any(tls, urls, PeerRequest::get("/version"), timeout, |response| Ok(decode_versions(response)?))
         .await
 }
 
@@ -367,17 +376,17 @@ pub(super) async fn promote_with_token(
     request_any(tls, urls, request, timeout, |response| {
         let text = String::from_utf8_lossy(&response.body);
         match response.status {
-            StatusCode::OK => Ok(decode_members(&response.body)),
-            StatusCode::NOT_FOUND => Err(Refusal::MemberNotFound),
-            StatusCode::REQUEST_TIMEOUT => Err(Refusal::Timeout),
+            StatusCode::OK => Ok(decode_members(&response.body)?),
+            StatusCode::NOT_FOUND => Err(Refusal::MemberNotFound.into()),
+            StatusCode::REQUEST_TIMEOUT => Err(Refusal::Timeout.into()),
             StatusCode::PRECONDITION_FAILED if text.contains("in sync with leader") => {
-                Err(Refusal::LearnerNotReady)
+                Err(Refusal::LearnerNotReady.into())
             }
             StatusCode::PRECONDITION_FAILED if text.contains("can only promote a learner") => {
-                Err(Refusal::MemberNotLearner)
+                Err(Refusal::MemberNotLearner.into())
             }
-            StatusCode::FORBIDDEN => response.refusal(),
-            _ => Ok(Err(response.unexpected())),
+            StatusCode::FORBIDDEN => Err(response.parse_error()),
+            _ => Err(ResponseError::Unusable(response.unexpected())),
         }
     })
     .await
@@ -393,8 +402,8 @@ pub(super) async fn check_promotion_on(
 ) -> Result<(), ClientError> {
     let path = format!("/kontiki/promotable/{}", id.0);
     request_any(tls, urls, PeerRequest::get(&path), timeout, |response| match response.status {
-        StatusCode::NO_CONTENT => Ok(Ok(())),
-        _ => response.refusal(),
+        StatusCode::NO_CONTENT => Ok(()),
+        _ => Err(response.parse_error()),
     })
     .await
 }
@@ -530,7 +539,7 @@ pub async fn lease_info_on(
     let request = PeerRequest::post(LEASE_INFO_PATH, lease_info_request(id, keys));
     request_any(tls, urls, request, timeout, |response| {
         lease_status(response)?;
-        Ok(decode_lease_info(response, id))
+        Ok(decode_lease_info(response, id)?)
     })
     .await
 }

@@ -40,19 +40,19 @@ impl Connection {
 
 impl transport::Connection for Connection {
     async fn send(&mut self, request: Request<transport::Body>) -> io::Result<Response<transport::Body>> {
-        Ok(self.0.send(request.map(outgoing)).await?.map(incoming))
+        Ok(self.0.send(request.map(to_hyper_body)).await?.map(from_hyper_body))
     }
 
     async fn open_stream(
         &mut self,
         request: Request<transport::Body>,
     ) -> io::Result<Response<transport::Body>> {
-        Ok(self.0.open_stream(request.map(outgoing)).await?.map(transport::Body::Chunks))
+        Ok(self.0.open_stream(request.map(to_hyper_body)).await?.map(transport::Body::Chunks))
     }
 }
 
 /// Converts a `transport::Body` into a body that hyper can send.
-pub(super) fn outgoing(body: transport::Body) -> Body {
+pub(super) fn to_hyper_body(body: transport::Body) -> Body {
     match body {
         transport::Body::Whole(bytes) => bytes.into(),
         transport::Body::Chunks(chunks) => Body::from_stream(chunks),
@@ -60,7 +60,7 @@ pub(super) fn outgoing(body: transport::Body) -> Body {
 }
 
 /// Wraps a body that hyper is receiving as a streaming `transport::Body`.
-pub(super) fn incoming<B>(body: B) -> transport::Body
+pub(super) fn from_hyper_body<B>(body: B) -> transport::Body
 where
     B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
 {

@@ -41,7 +41,7 @@ impl KeptConnection {
 
         let mut response = None;
         if let Some((_, connection)) = &mut kept {
-            // This fails if the peer has restarted since the last request.
+            // The kept connection is dead if the peer has restarted since the last request, so a failure is not final.
             response = request_on(connection, &request, limit).await.ok();
         }
         let Exchange { url, connection, response } = match (kept, response) {

@@ -169,7 +169,7 @@ impl Connections {
         let client = lock(&self.idle).pop().unwrap_or_else(|| Renewer::new(self.tls.clone()));
         let (result, client) = Box::pin(send(client)).await;
         if let Err(ClientError::Unreachable { url, .. }) = &result {
-            peer.url_failed(url);
+            peer.rotate_url_after_failure(url);
             // The idle connections may be dead too, and each would cost a timeout.
             lock(&self.idle).clear();
         } else {

@@ -22,7 +22,7 @@ pub(crate) struct Probes {
 }
 
 impl Probes {
-    pub(super) fn note_round_trip(&mut self, sent_at: Duration, round_trip: Duration) {
+    pub(super) fn record_round_trip(&mut self, sent_at: Duration, round_trip: Duration) {
         self.round_trips.retain(|(earlier, _)| sent_at < *earlier + WINDOW);
         if self.round_trips.len() == ROUND_TRIPS_MAX {
             self.round_trips.pop_front();
@@ -32,7 +32,7 @@ impl Probes {
 
     /// Compares the peer's time in the response `body` with this member's, which was `sent` before the probe and
     /// `received` after it, in Unix seconds.
-    pub(super) fn note_clock(&mut self, body: &str, sent: f64, received: f64) {
+    pub(super) fn record_clock_drift(&mut self, body: &str, sent: f64, received: f64) {
         #[derive(Deserialize)]
         struct Json {
             #[serde(rename = "Now")]
@@ -65,7 +65,7 @@ mod tests {
     fn clock_difference_excludes_the_round_trip() {
         let ahead = |now: &str| {
             let mut probes = Probes::default();
-            probes.note_clock(&format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"), 10.0, 14.0);
+            probes.record_clock_drift(&format!("{{\"OK\":true,\"Now\":\"{now}\"}}\n"), 10.0, 14.0);
             probes.clock_ahead_seconds
         };
         assert_eq!(ahead("1970-01-01T00:00:13.5Z"), 0.0);
@@ -79,13 +79,13 @@ mod tests {
         let seconds = Duration::from_secs;
         let mut probes = Probes::default();
         for number in 0..100 {
-            probes.note_round_trip(seconds(4 * number), seconds(number));
+            probes.record_round_trip(seconds(4 * number), seconds(number));
         }
         assert_eq!(probes.round_trips.len(), 15);
         assert_eq!(probes.round_trips(seconds(450)), [seconds(98), seconds(99)]);
 
         for _ in 0..100 {
-            probes.note_round_trip(seconds(1000), seconds(0));
+            probes.record_round_trip(seconds(1000), seconds(0));
         }
         assert_eq!(probes.round_trips.len(), ROUND_TRIPS_MAX);
     }

@@ -18,7 +18,7 @@ use serde_json::json;
 use super::{
     HttpPeers, Shared, checks,
     client::internal,
-    dial::{incoming, outgoing},
+    dial::{from_hyper_body, to_hyper_body},
 };
 use crate::{
     error::Refusal,
@@ -130,7 +130,7 @@ pub fn peer_router(peers: &HttpPeers, service: Arc<dyn PeerService>) -> Router {
 impl Port {
     /// Adds the cluster id header, which all responses of the Raft transport carry.
     fn with_cluster_id(&self, mut response: Response) -> Response {
-        self.shared.mark(response.headers_mut());
+        self.shared.add_cluster_header(response.headers_mut());
         response
     }
 
@@ -145,7 +145,7 @@ impl Port {
     }
 
     async fn read(&self, request: Request) -> Option<Bytes> {
-        self.shared.read_body(incoming(request.into_body())).await
+        self.shared.read_body(from_hyper_body(request.into_body())).await
     }
 }
 
@@ -164,10 +164,10 @@ async fn stream(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("GET");
     }
     let mut response = match port.shared.open_stream(request.uri().path(), request.headers()) {
-        Ok(body) => Response::new(outgoing(body)),
+        Ok(body) => Response::new(to_hyper_body(body)),
         Err((status, text)) => go_error(status, &text),
     };
-    port.shared.mark_stream(response.headers_mut());
+    port.shared.add_stream_headers(response.headers_mut());
     port.with_cluster_id(response)
 }
 
@@ -176,7 +176,7 @@ async fn post(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    let result = port.shared.receive_message(&head.headers, incoming(body)).await;
+    let result = port.shared.receive_message(&head.headers, from_hyper_body(body)).await;
     port.empty_response(result)
 }
 
@@ -185,7 +185,7 @@ async fn post_snapshot(State(port): State<Port>, request: Request) -> Response {
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    let result = port.shared.receive_snapshot(&head.headers, incoming(body)).await;
+    let result = port.shared.receive_snapshot(&head.headers, from_hyper_body(body)).await;
     port.empty_response(result)
 }
 
@@ -195,7 +195,7 @@ async fn post_table_files(State(port): State<Port>, request: Request) -> Respons
         return not_allowed("POST");
     }
     let (head, body) = request.into_parts();
-    let response = match port.shared.receive_table_files(&head, incoming(body)).await {
+    let response = match port.shared.receive_table_files(&head, from_hyper_body(body)).await {
         Ok(json) if json.is_empty() => no_content(),
         Ok(json) => response_with(StatusCode::OK, "application/json", json),
         Err((status, text)) => go_error(status, &text),
@@ -381,7 +381,7 @@ fn post_only() -> Response {
     go_error(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed")
 }
 
-fn protobuf(message: &impl prost::Message) -> Response {
+fn protobuf_response(message: &impl prost::Message) -> Response {
     response_with(StatusCode::OK, "application/protobuf", message.encode_to_vec())
 }
 
@@ -413,7 +413,9 @@ async fn renew_lease(State(port): State<Port>, request: Request) -> Response {
         Ok(Ok(renewed)) => match renewed[..] {
             // The lease has expired, but is not yet revoked.
             [Some(0)] => lease_timeout(),
-            [Some(ttl)] => protobuf(&LeaseKeepAliveResponse { id: request.id, ttl, ..Default::default() }),
+            [Some(ttl)] => {
+                protobuf_response(&LeaseKeepAliveResponse { id: request.id, ttl, ..Default::default() })
+            }
             _ => lease_refusal(Refusal::LeaseNotFound),
         },
     }
@@ -434,7 +436,7 @@ async fn renew_leases(State(port): State<Port>, request: Request) -> Response {
     match tokio::time::timeout(APPLY_TIMEOUT, renewed).await {
         Err(_) | Ok(Err(Refusal::Timeout)) => lease_timeout(),
         Ok(Err(refusal)) => lease_refusal(refusal),
-        Ok(Ok(renewed)) => protobuf(&internal::RenewResponse::new(renewed)),
+        Ok(Ok(renewed)) => protobuf_response(&internal::RenewResponse::new(renewed)),
     }
 }
 
@@ -461,7 +463,7 @@ async fn lease_info(State(port): State<Port>, request: Request) -> Response {
                 granted_ttl: info.granted,
                 keys: info.keys,
             };
-            protobuf(&internal::LeaseResponse { time_to_live: Some(response) })
+            protobuf_response(&internal::LeaseResponse { time_to_live: Some(response) })
         }
     }
 }

@@ -180,9 +180,11 @@ impl Environment for Sockets {
     #[inline]
     fn observe(&self, observation: Observation<'_>) {
         match (observation, self.traffic.get()) {
-            (Observation::Offered(message), Some(traffic)) => traffic.sent(message),
-            (Observation::Received(message, _), Some(traffic)) => traffic.received(message),
-            (Observation::Reported(PeerEvent::Unreachable(id)), Some(traffic)) => traffic.failed(*id),
+            (Observation::Offered(message), Some(traffic)) => traffic.record_sent(message),
+            (Observation::Received(message, _), Some(traffic)) => traffic.record_received(message),
+            (Observation::Reported(PeerEvent::Unreachable(id)), Some(traffic)) => {
+                traffic.record_send_failure(*id)
+            }
             (Observation::Sending(to, progress), _) => self.count_sending(to, progress),
             (Observation::Receiving(from, progress), _) => self.count_receiving(from, progress),
             (Observation::Synced(took), _) => self.metrics.disk.snap_db_fsync.observe(took.as_secs_f64()),
@@ -219,7 +221,8 @@ async fn probe(transport: Arc<Transport<Sockets>>, peer: Arc<Peer<Sockets>>) {
         };
         let Ok(mut connection) = connection else { continue };
 
-        let request = headers::request(Method::GET, "/raft/probing", HeaderMap::new(), None, Body::default());
+        let request =
+            headers::build_request(Method::GET, "/raft/probing", HeaderMap::new(), None, Body::default());
         let sent_at = transport.env.elapsed();
         let sent_unix_seconds = unix_seconds();
         let response = transport.request(&mut connection, request).await;
@@ -228,7 +231,7 @@ async fn probe(transport: Arc<Transport<Sockets>>, peer: Arc<Peer<Sockets>>) {
             Ok(response) => response,
             Err(error) => {
                 if error.kind() == io::ErrorKind::TimedOut {
-                    lock(&peer.env_state.probes).note_round_trip(sent_at, round_trip);
+                    lock(&peer.env_state.probes).record_round_trip(sent_at, round_trip);
                 }
                 continue;
             }
@@ -240,8 +243,8 @@ async fn probe(transport: Arc<Transport<Sockets>>, peer: Arc<Peer<Sockets>>) {
 
         let body = transport.body_text(response.into_body()).await;
         let mut probes = lock(&peer.env_state.probes);
-        probes.note_round_trip(sent_at, round_trip);
-        probes.note_clock(&body, sent_unix_seconds, unix_seconds());
+        probes.record_round_trip(sent_at, round_trip);
+        probes.record_clock_drift(&body, sent_unix_seconds, unix_seconds());
         idle_connection = Some(connection);
     }
 }

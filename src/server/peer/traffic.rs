@@ -11,7 +11,7 @@ use tokio::time::Instant;
 
 use crate::{
     raft::{Body, Message},
-    server::transport::link::weight,
+    server::transport::link::estimated_bytes,
     sync::{Mutex, MutexGuard, lock},
     types::{Index, NodeId},
 };
@@ -124,7 +124,7 @@ struct Follower {
     stats: FollowerStats,
     /// The one append to this follower whose latency is being measured: the index of its last entry, and when it was
     /// sent.
-    timed: Option<(Index, Instant)>,
+    timed_append: Option<(Index, Instant)>,
 }
 
 impl Traffic {
@@ -132,42 +132,42 @@ impl Traffic {
         lock(&self.0)
     }
 
-    pub(super) fn sent(&self, message: &Message) {
+    pub(super) fn record_sent(&self, message: &Message) {
         let Body::Append { entries, .. } = &message.body else { return };
         let mut state = self.state();
         let now = Instant::now();
-        state.sent.add(now, weight(message));
+        state.sent.add(now, estimated_bytes(message));
         if let Some(last) = entries.last() {
             let follower = state.followers.entry(message.to).or_default();
-            follower.timed.get_or_insert((last.index, now));
+            follower.timed_append.get_or_insert((last.index, now));
         }
     }
 
-    pub(super) fn received(&self, message: &Message) {
+    pub(super) fn record_received(&self, message: &Message) {
         if let Body::Append { .. } = message.body {
             let mut state = self.state();
-            state.received.add(Instant::now(), weight(message));
+            state.received.add(Instant::now(), estimated_bytes(message));
             // This member does not lead, so what it has sent will not be acknowledged.
             for follower in state.followers.values_mut() {
-                follower.timed = None;
+                follower.timed_append = None;
             }
         } else if let Body::AppendAccepted { matched } = message.body
             && let Some(follower) = self.state().followers.get_mut(&message.from)
         {
             follower.stats.counts.success += 1;
-            if let Some((last_index, sent_at)) = follower.timed
+            if let Some((last_index, sent_at)) = follower.timed_append
                 && last_index <= matched
             {
-                follower.timed = None;
+                follower.timed_append = None;
                 follower.stats.latency.add(sent_at.elapsed().as_secs_f64() * 1e3);
             }
         }
     }
 
-    pub(super) fn failed(&self, to: NodeId) {
+    pub(super) fn record_send_failure(&self, to: NodeId) {
         if let Some(follower) = self.state().followers.get_mut(&to) {
             follower.stats.counts.fail += 1;
-            follower.timed = None;
+            follower.timed_append = None;
         }
     }
 

@@ -37,7 +37,8 @@ impl Origins {
 /// The origins and host names for which a port accepts HTTP requests (`--cors` and `--host-whitelist`).
 #[derive(Clone, Debug)]
 pub struct Access {
-    /// The allowed origins (`--cors`). `*` allows all.
+    /// The allowed origins (`--cors`). `*` or an empty list allows all, except on a port that serves the console or
+    /// requires client certificates: there, only the origins that are listed by name count.
     pub cors: Vec<String>,
     /// The allowed host names (`--host-whitelist`), without ports. `*` or an empty list allows all names. Requests over
     /// TLS are not checked against this list.
@@ -73,7 +74,7 @@ impl Access {
             serve(request).await
         };
         if let Some(origin) = origin {
-            // These replace the headers of a response that a proxy has forwarded.
+            // A response that a proxy has forwarded has the member's CORS headers, so replace rather than append.
             let headers = response.headers_mut();
             let methods = HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE");
             headers.insert(header::ACCESS_CONTROL_ALLOW_METHODS, methods);
@@ -91,14 +92,14 @@ impl Access {
     /// allowed.
     pub(super) fn check_host(&self, request: &Request<Body>) -> Option<Response<Body>> {
         let host = host_of(request);
-        let is_allowed = request.extensions().get::<OverTls>().is_some() || self.host_known(&host);
+        let is_allowed = request.extensions().get::<OverTls>().is_some() || self.is_host_allowed(&host);
         if is_allowed {
             return None;
         }
-        Some(go_error(StatusCode::MISDIRECTED_REQUEST, &unknown_host(&host)))
+        Some(go_error(StatusCode::MISDIRECTED_REQUEST, &unknown_host_message(&host)))
     }
 
-    fn host_known(&self, host: &str) -> bool {
+    fn is_host_allowed(&self, host: &str) -> bool {
         self.hosts.is_empty() || self.hosts.iter().any(|known| known == "*" || known == host)
     }
 
@@ -131,7 +132,7 @@ impl Access {
     }
 }
 
-fn unknown_host(host: &str) -> String {
+fn unknown_host_message(host: &str) -> String {
     format!(
         "\netcd received your request, but the Host header was unrecognized.\n\n\
          Requests without TLS are served only under known host names, so that no web page can reach this \

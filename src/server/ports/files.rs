@@ -9,27 +9,27 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 /// files, a third of the limit is reserved instead.
 const RESERVED_MAX: usize = 1_024;
 
-fn limit() -> usize {
+fn open_files_limit() -> usize {
     match getrlimit(Resource::Nofile).current {
         Some(files) => usize::try_from(files).unwrap_or(usize::MAX),
         None => usize::MAX,
     }
 }
 
-fn reserved(files: usize) -> usize {
+fn reserved_files(files: usize) -> usize {
     RESERVED_MAX.min(files / 3)
 }
 
 /// Returns how many file descriptors move from the peers' share to the backend, given the process's limit `files`.
 /// Under a high limit, peers need only part of their share, and a large backend benefits from more open files.
-fn spare(files: usize) -> usize {
+fn spare_files(files: usize) -> usize {
     (files.saturating_sub(4_096) / 12).min(16_384)
 }
 
 /// Returns how many SST files RocksDB may keep open under the process's current limit on open files.
 pub(crate) fn table_files_max() -> i32 {
-    let files = limit();
-    (reserved(files) / 2 + spare(files)) as i32
+    let files = open_files_limit();
+    (reserved_files(files) / 2 + spare_files(files)) as i32
 }
 
 /// The limits on the number of connections that the server keeps open at once.
@@ -53,13 +53,13 @@ impl Connections {
 
     /// Derives the connection limits from the process's current limit on open files, without raising that limit.
     pub fn within_limit() -> Self {
-        Self::for_limit(limit())
+        Self::for_limit(open_files_limit())
     }
 
     fn for_limit(files: usize) -> Self {
-        let reserved = reserved(files);
+        let reserved = reserved_files(files);
         let peers_share = files / 6;
-        Self { clients_max: files - reserved - peers_share, peers_max: peers_share - spare(files) }
+        Self { clients_max: files - reserved - peers_share, peers_max: peers_share - spare_files(files) }
     }
 }
 

@@ -71,7 +71,7 @@ impl Gate {
     }
 
     /// Installs the member's service, to which the gate passes requests. Call it exactly once, before
-    /// [`Startup::member_runs`].
+    /// [`Startup::record_member_running`].
     pub fn connect(&self, service: ClientService) {
         assert!(self.service.set(service).is_ok(), "a port was given two services");
     }
@@ -103,7 +103,8 @@ impl Gate {
             "health" if requests_serializable(uri.query()) => health_response(None),
             "health" => {
                 if !self.is_for_metrics {
-                    let _ = tokio::time::timeout(HEALTH_WAIT, self.startup.until(Phase::Serving)).await;
+                    let _ =
+                        tokio::time::timeout(HEALTH_WAIT, self.startup.wait_for_phase(Phase::Serving)).await;
                 }
                 health_response(Some(self.startup.status().to_string()))
             }
@@ -116,7 +117,7 @@ impl Gate {
     /// Waits until the starting member may handle a client request for `path`. Console requests wait only until the
     /// member runs, because the console itself rejects early API calls with an explanation.
     async fn wait_for_startup(&self, path: &str) {
-        self.startup.until_member_runs().await;
+        self.startup.wait_until_member_runs().await;
         let is_console = path.split('/').nth(1) == Some("console");
         if is_console || path == OVERVIEW {
             return;
@@ -125,7 +126,7 @@ impl Gate {
         if is_inspecting && self.startup.admits_operators() {
             return;
         }
-        self.startup.until(Phase::Serving).await;
+        self.startup.wait_for_phase(Phase::Serving).await;
     }
 
     fn unavailable(&self) -> Response<Body> {

@@ -366,19 +366,21 @@ impl Endpoints {
             return response;
         }
         if self.metrics_only {
-            return self.endpoint(request, None).await;
+            return self.serve_endpoint(request, None).await;
         }
-        self.access.guard(request, origins, |request| self.endpoint(request, v2)).await
+        self.access.guard(request, origins, |request| self.serve_endpoint(request, v2)).await
     }
 
-    async fn endpoint(&self, request: Request<Body>, v2: Option<Router>) -> Response<Body> {
+    async fn serve_endpoint(&self, request: Request<Body>, v2: Option<Router>) -> Response<Body> {
         let path = request.uri().path();
         if let Some(clean) = redirect::cleaned(path) {
             return redirect::to(&clean, &request);
         }
         match path {
             "/metrics" => return self.render_metrics(request.headers()),
-            "/health" if request.method() == Method::GET => return self.health(request.uri().query()).await,
+            "/health" if request.method() == Method::GET => {
+                return self.serve_health(request.uri().query()).await;
+            }
             "/version" if !self.metrics_only && request.method() == Method::GET => {
                 return response_with(StatusCode::OK, JSON, self.service.versions().to_json());
             }
@@ -482,9 +484,9 @@ impl Endpoints {
 
     /// Handles `/health`. The member is healthy if no alarm is active, a leader is known, and a test read succeeds; the
     /// checks run in that order.
-    async fn health(&self, query: Option<&str>) -> Response<Body> {
+    async fn serve_health(&self, query: Option<&str>) -> Response<Body> {
         let excluded = query_values(query, "exclude");
-        let reason = self.unhealthy(&excluded, requests_serializable(query)).await;
+        let reason = self.unhealthy_reason(&excluded, requests_serializable(query)).await;
         match reason {
             None => self.metrics.server.health_success.inc(),
             Some(_) => self.metrics.server.health_failures.inc(),
@@ -492,7 +494,7 @@ impl Endpoints {
         health_response(reason)
     }
 
-    async fn unhealthy(&self, excluded: &[String], serializable: bool) -> Option<String> {
+    async fn unhealthy_reason(&self, excluded: &[String], serializable: bool) -> Option<String> {
         for alarm in self.service.alarms() {
             let name = match alarm.kind {
                 AlarmKind::None => continue,

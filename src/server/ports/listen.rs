@@ -9,6 +9,7 @@
 use std::{
     future::Future,
     io,
+    ops::ControlFlow,
     pin::pin,
     sync::Arc,
     task::{Context, Poll},
@@ -102,13 +103,23 @@ pub struct Port {
 }
 
 impl Port {
-    fn open(self, options: &ServeOptions) -> (BoxStream<'static, io::Result<Socket>>, Opener) {
+    /// Splits the port into the stream of accepted sockets, and the settings with which to serve each of them.
+    fn open(self, slots: Slots, options: &ServeOptions) -> (BoxStream<'static, io::Result<Socket>>, Opener) {
         let Self { listener, secure, plain, names_are_users } = self;
         let sockets = stream::unfold(listener, async |listener| {
             let accepted = listener.accept().await;
             Some((accepted, listener))
         });
-        (sockets.boxed(), Opener { secure, plain, names_are_users, ..Opener::plain(options) })
+        let opener = Opener {
+            startup: None,
+            slots,
+            secure,
+            plain,
+            names_are_users,
+            options: *options,
+            builder: hyper_builder(options),
+        };
+        (sockets.boxed(), opener)
     }
 }
 
@@ -144,8 +155,8 @@ pub(crate) async fn serve_http(
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
 ) {
-    let (sockets, opener) = port.open(&options);
-    serve_sockets(sockets, Opener { slots, ..opener }, service, None, options, shutdown).await;
+    let (sockets, opener) = port.open(slots, &options);
+    serve_sockets(sockets, opener, service, None, options.grace, shutdown).await;
 }
 
 /// Serves a port for gRPC clients until `shutdown` completes. Unlike [`serve`], it handles HTTP/2 with Kontiki's own
@@ -157,8 +168,8 @@ pub(crate) async fn serve_grpc(
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
 ) {
-    let (sockets, opener) = port.open(&options);
-    serve_sockets(sockets, Opener { slots, ..opener }, service, Some(serve_http2), options, shutdown).await;
+    let (sockets, opener) = port.open(slots, &options);
+    serve_sockets(sockets, opener, service, Some(serve_http2), options.grace, shutdown).await;
 }
 
 /// Serves a peer port until `shutdown` completes, with the same HTTP/2 server as [`serve_grpc`].
@@ -173,9 +184,8 @@ pub(super) async fn serve_peers(
     relay_grace: Duration,
     shutdown: impl Future<Output = ()>,
 ) {
-    let (sockets, opener) = port.open(&options);
-    let options = ServeOptions { grace: relay_grace, ..options };
-    serve_sockets(sockets, opener, service, Some(serve_http2), options, shutdown).await;
+    let (sockets, opener) = port.open(Slots::unshared(options.connections_max), &options);
+    serve_sockets(sockets, opener, service, Some(serve_http2), relay_grace, shutdown).await;
 }
 
 /// Serves a member's client port until `shutdown` completes, with the same HTTP/2 server as [`serve_grpc`]. The port
@@ -189,16 +199,9 @@ pub(crate) async fn serve_clients(
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
 ) {
-    let (sockets, opener) = port.open(&options);
-    serve_sockets(
-        sockets,
-        Opener { startup: Some(startup), slots, ..opener },
-        service,
-        Some(serve_http2),
-        options,
-        shutdown,
-    )
-    .await;
+    let (sockets, mut opener) = port.open(slots, &options);
+    opener.startup = Some(startup);
+    serve_sockets(sockets, opener, service, Some(serve_http2), options.grace, shutdown).await;
 }
 
 /// Serves connections from within this process, which need neither a listening port nor TLS, until `shutdown`
@@ -210,7 +213,8 @@ pub(crate) async fn serve_in_process(
     options: ServeOptions,
     shutdown: impl Future<Output = ()>,
 ) {
-    serve_sockets(sockets, Opener::plain(&options), service, Some(serve_http2), options, shutdown).await;
+    serve_sockets(sockets, Opener::in_process(&options), service, Some(serve_http2), options.grace, shutdown)
+        .await;
 }
 
 /// Shorthand for the bounds that a per-connection tower service must meet so that hyper can serve HTTP requests with
@@ -250,15 +254,17 @@ fn serve_http2<S: Respond + Clone>(
     service: WithTlsInfo<S>,
     mut stopped: watch::Receiver<bool>,
 ) -> BoxFuture<'static, Result<(), h2::Error>> {
-    http2::serve(io, options, service, async move { until(&mut stopped).await }).boxed()
+    http2::serve(io, options, service, async move { wait_for_stop(&mut stopped).await }).boxed()
 }
 
+/// Serves each of `sockets` in its own task until `shutdown` completes, and closes all connections that are still open
+/// `port_grace` later. A connection that hyper serves closes earlier if the grace period in `opener` is shorter.
 async fn serve_sockets<S: HyperService>(
     mut sockets: BoxStream<'static, io::Result<Socket>>,
     opener: Opener,
     service: S,
     http2: Option<ServeHttp2<S>>,
-    options: ServeOptions,
+    port_grace: Duration,
     shutdown: impl Future<Output = ()>,
 ) {
     let opener = Arc::new(opener);
@@ -281,17 +287,17 @@ async fn serve_sockets<S: HyperService>(
             }
         };
         let Some(slot) = opener.slots.take() else {
-            Limit::Connections.reached();
+            Limit::Connections.record_reached();
             continue;
         };
         let connection = Arc::clone(&opener)
-            .connection(socket, service.clone(), http2, stopped.clone())
+            .serve_connection(socket, service.clone(), http2, stopped.clone())
             .map(move |()| drop(slot));
         // Boxing makes this future compile once, rather than once for each kind of runtime.
         connections.spawn(connection.boxed());
     }
 
-    // This closes the listening socket, so that no new client waits in its backlog during the grace period.
+    // Close the listening socket, so that no new client waits in its backlog during the grace period.
     drop(sockets);
     if opener.startup.as_ref().is_some_and(|startup| !startup.is_serving()) {
         // Requests that are waiting for the member to start would never finish, so skip the grace period.
@@ -300,7 +306,7 @@ async fn serve_sockets<S: HyperService>(
     }
     stop.send_replace(true);
     let ended = async { while connections.join_next().await.is_some() {} };
-    if tokio::time::timeout(options.grace, ended).await.is_err() {
+    if tokio::time::timeout(port_grace, ended).await.is_err() {
         tracing::debug!("closing connections after the grace period");
     }
 }
@@ -324,18 +330,20 @@ fn http2_options(options: &ServeOptions) -> http2::Options {
     }
 }
 
-fn builder(options: &ServeOptions) -> auto::Builder<Executor> {
+fn hyper_builder(options: &ServeOptions) -> auto::Builder<Executor> {
     let http2::Options { streams_max, keepalive, .. } = http2_options(options);
     let mut builder = auto::Builder::new(Executor::default());
     // Spell header names as Go does, because scripts search for that spelling.
     builder.http1().title_case_headers(true).timer(Timer::default()).header_read_timeout(options.head_max);
-    // Otherwise hyper copies each body into a buffer that no memory limit covers, and that an idle connection retains.
+    // Without vectored writes, hyper copies each body into a buffer that no memory limit covers, and that an idle
+    // connection retains.
     builder.http1().writev(true);
     builder
         .http2()
         .timer(Timer::default())
         .max_concurrent_streams(streams_max)
         .max_pending_accept_reset_streams(PENDING_RESETS_MAX)
+        // No limit: h2 would count every late frame of a rejected request, over the connection's lifetime.
         .max_local_error_reset_streams(None)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
@@ -358,7 +366,7 @@ struct Opener {
 }
 
 impl Opener {
-    fn plain(options: &ServeOptions) -> Self {
+    fn in_process(options: &ServeOptions) -> Self {
         Self {
             startup: None,
             slots: Slots::unshared(options.connections_max),
@@ -366,13 +374,17 @@ impl Opener {
             plain: true,
             names_are_users: false,
             options: *options,
-            builder: builder(options),
+            builder: hyper_builder(options),
         }
+    }
+
+    fn is_member_client_port(&self) -> bool {
+        self.startup.is_some()
     }
 
     /// Performs the TLS handshake on `socket` if the port uses TLS. Returns the stream, what the handshake
     /// established about the client, and the guard of its certificate. Returns `None` if the handshake fails.
-    async fn open(&self, socket: Socket) -> Option<(Stream, TlsInfo, Option<InUse>)> {
+    async fn tls_handshake(&self, socket: Socket) -> Option<(Stream, TlsInfo, Option<InUse>)> {
         let Some(secure) = &self.secure else { return Some((without_tls(socket), TlsInfo::default(), None)) };
         // The handshake's future is large. Unboxed, it would occupy memory for the whole life of the connection.
         let (stream, name) = Box::pin(secure.accept(socket, self.plain)).await?;
@@ -381,12 +393,12 @@ impl Opener {
             Some(name) if self.names_are_users => Some(CommonName(name.into())),
             _ => None,
         };
-        // Only a member's client port has a start-up status. Peers report their certificates themselves.
-        let certificate = if self.startup.is_some() { secure.track_certificate(&stream) } else { None };
+        // Only clients' certificates are tracked, because peers report theirs themselves.
+        let certificate = if self.is_member_client_port() { secure.track_certificate(&stream) } else { None };
         Some((stream, TlsInfo { over_tls, name }, certificate))
     }
 
-    async fn connection<S: HyperService>(
+    async fn serve_connection<S: HyperService>(
         self: Arc<Self>,
         socket: Socket,
         service: S,
@@ -396,8 +408,8 @@ impl Opener {
         let connection = Connection::of(socket.remote());
         let opened = tokio::select! {
             biased;
-            opened = self.open(socket) => opened,
-            () = until(&mut stopped) => None,
+            opened = self.tls_handshake(socket) => opened,
+            () = wait_for_stop(&mut stopped) => None,
         };
         let Some((stream, tls_info, _certificate_in_use)) = opened else { return };
         let mut io = TimedIo::new(stream, self.options.write_timeout);
@@ -407,34 +419,25 @@ impl Opener {
         let detected = tokio::select! {
             biased;
             first = tokio::time::timeout(self.options.head_max, io.is_http2()) => first,
-            () = until(&mut stopped) => return,
+            () = wait_for_stop(&mut stopped) => return,
         };
-        let is_http2 = matches!(detected, Ok(Ok(true)));
+        // `None` if reading the client's first bytes has failed or timed out.
+        let is_http2 = match detected {
+            Ok(Ok(is_http2)) => Some(is_http2),
+            Ok(Err(_)) | Err(_) => None,
+        };
 
-        // etcd accepts no connection before it is ready, so gRPC load balancers choose other members. For the same
-        // effect, a starting member sends its HTTP/2 preface only to a client that sends a request first, as browsers
-        // do.
-        if is_http2
+        if is_http2 == Some(true)
             && let Some(startup) = &self.startup
             && !startup.is_serving()
+            && wait_for_startup(startup, &mut io, &mut stopped).await.is_break()
         {
-            let first_request = async {
-                io.first_request().await?;
-                // The member's service chooses the connection's flow-control windows.
-                startup.until_member_runs().await;
-                io::Result::Ok(())
-            };
-            tokio::select! {
-                biased;
-                () = startup.until(Phase::Serving) => {}
-                result = first_request => if result.is_err() { return },
-                () = until(&mut stopped) => return,
-            }
+            return;
         }
 
         let service = WithTlsInfo { service: service.over(&connection), tls_info };
-        let served = match (detected, http2) {
-            (Ok(Ok(true)), Some(serve)) => {
+        let served = match (is_http2, http2) {
+            (Some(true), Some(serve)) => {
                 let (stream_bytes, parked) = connection.open_windows(STREAM_WINDOW_BYTES);
                 let options = http2::Options {
                     stream_bytes,
@@ -444,9 +447,8 @@ impl Opener {
                 };
                 serve(io, options, service, stopped.clone()).map(|served| Ok(served?)).left_future()
             }
-            (Ok(Ok(_)), _) => self.serve_by_hyper(io, service, &mut stopped).boxed().right_future(),
-            // Reading the client's first bytes has failed or timed out.
-            (Ok(Err(_)) | Err(_), _) => return,
+            (Some(_), _) => self.serve_by_hyper(io, service, &mut stopped).boxed().right_future(),
+            (None, _) => return,
         };
         let result =
             tokio::select! { biased; result = served => result, () = connection.evicted() => return };
@@ -458,7 +460,7 @@ impl Opener {
         tokio::select! {
             biased;
             () = connection.ended() => {}
-            () = until(&mut stopped) => {}
+            () = wait_for_stop(&mut stopped) => {}
         }
     }
 
@@ -473,7 +475,7 @@ impl Opener {
         tokio::select! {
             biased;
             result = &mut serving => result,
-            () = until(stopped) => {
+            () = wait_for_stop(stopped) => {
                 serving.as_mut().graceful_shutdown();
                 tokio::time::timeout(self.options.grace, serving).await?
             }
@@ -481,7 +483,35 @@ impl Opener {
     }
 }
 
-async fn until(stopped: &mut watch::Receiver<bool>) {
+/// Delays an HTTP/2 connection to a starting member, and with it the server's preface. Returns `Break` if the client
+/// has disconnected or the port shuts down first.
+///
+/// etcd accepts no connection before it is ready, so gRPC load balancers choose other members. Withholding the preface
+/// has the same effect, because a gRPC client waits for it. A browser sends its request without waiting, and is served
+/// as soon as the member runs.
+async fn wait_for_startup(
+    startup: &Startup,
+    io: &mut TimedIo,
+    stopped: &mut watch::Receiver<bool>,
+) -> ControlFlow<()> {
+    let first_request = async {
+        io.wait_for_first_request().await?;
+        // The member's service chooses the connection's flow-control windows.
+        startup.wait_until_member_runs().await;
+        io::Result::Ok(())
+    };
+    tokio::select! {
+        biased;
+        () = startup.wait_for_phase(Phase::Serving) => ControlFlow::Continue(()),
+        result = first_request => match result {
+            Ok(()) => ControlFlow::Continue(()),
+            Err(_) => ControlFlow::Break(()),
+        },
+        () = wait_for_stop(stopped) => ControlFlow::Break(()),
+    }
+}
+
+async fn wait_for_stop(stopped: &mut watch::Receiver<bool>) {
     // A dropped sender also means that the server has stopped.
     drop(stopped.wait_for(|stopped| *stopped).await);
 }

@@ -104,14 +104,14 @@ async fn bind_all(urls: &[Url], reuse_port: bool) -> Result<Vec<Bound>, Fault> {
             bound.secure |= secure;
             continue;
         }
-        let listener = Listener::bind(url, reuse_port).await.map_err(|error| bind_failed(url, &error))?;
+        let listener = Listener::bind(url, reuse_port).await.map_err(|error| bind_error(url, &error))?;
         sockets.push(Bound { address: url.address().into(), listener, plain: !secure, secure });
     }
     Ok(sockets)
 }
 
 /// Words the failure to listen on `url` as Go does.
-fn bind_failed(url: &Url, error: &std::io::Error) -> Fault {
+fn bind_error(url: &Url, error: &std::io::Error) -> Fault {
     let why = if error.kind() == std::io::ErrorKind::AddrInUse {
         "bind: address already in use".to_owned()
     } else {
@@ -148,7 +148,7 @@ impl Transport {
             clients.load()?;
         }
 
-        let source_address = source(config);
+        let source_address = peer_source_address(config);
         let peers = new_tls(config, &config.peer_tls, &dir.join("peer"), &config.listen_peer)?
             .dialling_from(source_address);
         // Connections to peers use these files, even if this member itself listens without TLS.
@@ -163,7 +163,7 @@ impl Transport {
 /// generated for the hosts of `urls`.
 fn new_tls(config: &Config, files: &TlsFiles, dir: &Path, urls: &[Url]) -> Result<Tls, FileError> {
     let files = if files.auto && files.cert.is_empty() {
-        self_signed(dir, hosts(urls), config.tls.self_signed_years)?
+        self_signed(dir, distinct_hosts(urls), config.tls.self_signed_years)?
     } else {
         files.clone()
     };
@@ -175,7 +175,7 @@ fn new_tls(config: &Config, files: &TlsFiles, dir: &Path, urls: &[Url]) -> Resul
 ///
 /// Peers may check a certificate against the source address, so a machine with several addresses must dial from this
 /// one.
-pub(crate) fn source(config: &Config) -> Option<IpAddr> {
+pub(crate) fn peer_source_address(config: &Config) -> Option<IpAddr> {
     if !config.gates.enabled(SET_MEMBER_LOCAL_ADDR) {
         return None;
     }
@@ -195,7 +195,7 @@ pub(crate) fn source(config: &Config) -> Option<IpAddr> {
 }
 
 /// Returns the distinct hosts of `urls`, sorted. A certificate for these URLs must name all of them.
-pub(crate) fn hosts(urls: &[Url]) -> Vec<String> {
+pub(crate) fn distinct_hosts(urls: &[Url]) -> Vec<String> {
     let mut hosts: Vec<String> =
         urls.iter().map(|url| url.host().to_owned()).filter(|host| !host.is_empty()).collect();
     hosts.sort();
@@ -231,7 +231,7 @@ impl Bound {
 
     /// Converts the socket into a `Port`, which uses the TLS acceptor `secure` if any of the socket's URLs has a TLS
     /// scheme.
-    pub(crate) fn port(self, secure: &Arc<Secure>, names_are_users: bool) -> Port {
+    pub(crate) fn into_port(self, secure: &Arc<Secure>, names_are_users: bool) -> Port {
         let secure = if self.secure { Some(Arc::clone(secure)) } else { None };
         Port { listener: self.listener, secure, plain: self.plain, names_are_users }
     }

@@ -6,7 +6,7 @@ use super::{
     files::Connections,
     limits::client_options,
     listen::{Port, ServeOptions},
-    open::{Sockets, Transport, hosts},
+    open::{Sockets, Transport, distinct_hosts},
 };
 use crate::{
     error::Fault,
@@ -47,14 +47,14 @@ impl ProxySockets {
     pub(crate) fn secure(self, dir: &Path) -> Result<ProxyPorts, Fault> {
         let Self { sockets, mut config } = self;
         if config.client_tls.auto && config.client_tls.cert.is_empty() {
-            let hosts = hosts(&[&config.listen_client[..], &config.advertise_client].concat());
+            let hosts = distinct_hosts(&[&config.listen_client[..], &config.advertise_client].concat());
             let files = self_signed(&dir.join("clientCerts"), hosts, config.tls.self_signed_years);
             config.client_tls = files.map_err(|error| Fault::Refused(error.to_string()))?;
         }
         let tls = Transport::prepare(&config)?;
         let secure = Arc::new(Secure::new(tls.clients, "client", false));
         Ok(ProxyPorts {
-            ports: sockets.clients.into_iter().map(|bound| bound.port(&secure, false)).collect(),
+            ports: sockets.clients.into_iter().map(|bound| bound.into_port(&secure, false)).collect(),
             options: client_options(&config, Connections::prepare()),
             peer_tls: tls.peers,
         })

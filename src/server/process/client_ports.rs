@@ -61,13 +61,13 @@ impl ClientPorts {
 
         let secure = Arc::new(Secure::new(Arc::clone(tls), "client", true));
         for bound in take(&mut sockets.metrics) {
-            let port = bound.port(&secure, false);
+            let port = bound.into_port(&secure, false);
             tasks.spawn(listen::serve_grpc(
                 port,
                 slot_pool.for_port(),
                 metrics.clone(),
                 http_options,
-                stopped(&stop),
+                wait_for_stop(&stop),
             ));
         }
 
@@ -79,9 +79,16 @@ impl ClientPorts {
         let secure = Arc::new(secure);
         let mut serve_client_port = |bound: Bound, traffic: &'static str, gate: Gate, options| {
             serving_logs.push(Box::new(bound.serving_log(traffic)));
-            let port = bound.port(&secure, config.client_tls.client_cert_auth);
+            let port = bound.into_port(&secure, config.client_tls.client_cert_auth);
             let slots = slot_pool.for_port();
-            tasks.spawn(listen::serve_clients(port, slots, startup.clone(), gate, options, stopped(&stop)));
+            tasks.spawn(listen::serve_clients(
+                port,
+                slots,
+                startup.clone(),
+                gate,
+                options,
+                wait_for_stop(&stop),
+            ));
         };
 
         // Without ports of its own, HTTP shares the gRPC ports.
@@ -99,7 +106,7 @@ impl ClientPorts {
 }
 
 /// Returns a future that completes once `stop` is set or dropped.
-fn stopped(stop: &watch::Sender<bool>) -> BoxFuture<'static, ()> {
+fn wait_for_stop(stop: &watch::Sender<bool>) -> BoxFuture<'static, ()> {
     let mut receiver = stop.subscribe();
     async move { drop(receiver.wait_for(|stop| *stop).await) }.boxed()
 }

@@ -43,7 +43,7 @@ pub(crate) fn run(
     let exit = runtime.block_on(async {
         tokio::select! {
             biased;
-            () = threads.panicked() => Exit::Fault(panicked()),
+            () = threads.wait_for_panic() => Exit::Fault(panic_fault()),
             exit = serve(config, extensions, in_process, Arc::clone(&threads), stop, report) => exit,
         }
     });
@@ -54,7 +54,7 @@ pub(crate) fn run(
 }
 
 /// Returns the fatal error that is reported when one of an embedded member's threads or tasks has panicked.
-pub(crate) fn panicked() -> Fault {
+pub(crate) fn panic_fault() -> Fault {
     Fault::Refused("the member panicked: this is a bug, please report it".into())
 }
 

@@ -135,9 +135,9 @@ fn listen(observed: &Observed, histogram: &Histogram, unit: f64) {
 fn refresh(member: &WeakHandle<Production>, metrics: &Weak<Metrics>) {
     let Some(handle) = member.upgrade() else { return };
     let Some(metrics) = metrics.upgrade() else { return };
-    raft(&handle, &metrics);
-    server(&handle, &metrics);
-    mvcc(&handle, &metrics);
+    refresh_raft(&handle, &metrics);
+    refresh_server(&handle, &metrics);
+    refresh_mvcc(&handle, &metrics);
     let stats = handle.stats();
     let lease = &metrics.lease;
     catch_up(&lease.granted, stats.leases_granted.get());
@@ -146,7 +146,7 @@ fn refresh(member: &WeakHandle<Production>, metrics: &Weak<Metrics>) {
     catch_up(&lease.expired, stats.leases_expired.get());
 }
 
-fn raft(handle: &Handle<Production>, metrics: &Metrics) {
+fn refresh_raft(handle: &Handle<Production>, metrics: &Metrics) {
     let stats = handle.stats();
     let raft = &metrics.raft;
     let leader = handle.known_leader();
@@ -164,7 +164,7 @@ fn raft(handle: &Handle<Production>, metrics: &Metrics) {
     catch_up(&raft.learner_promote_successes, stats.promotions.get());
 }
 
-fn server(handle: &Handle<Production>, metrics: &Metrics) {
+fn refresh_server(handle: &Handle<Production>, metrics: &Metrics) {
     let stats = handle.stats();
     let server = &metrics.server;
     let view = handle.view();
@@ -187,7 +187,7 @@ fn server(handle: &Handle<Production>, metrics: &Metrics) {
     metrics.disk.defrag_inflight.set(gauge(stats.defrags.get()));
 }
 
-fn mvcc(handle: &Handle<Production>, metrics: &Metrics) {
+fn refresh_mvcc(handle: &Handle<Production>, metrics: &Metrics) {
     let stats = handle.stats();
     let mvcc = &metrics.mvcc;
     catch_up(&mvcc.range, stats.ranges.get());

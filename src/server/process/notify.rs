@@ -73,12 +73,12 @@ fn try_notify(state: &str) -> bool {
 }
 
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
-    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &address(socket)?)?;
+    UnixDatagram::unbound()?.send_to_addr(state.as_bytes(), &parse_socket_address(socket)?)?;
     Ok(())
 }
 
 /// Parses the value of `NOTIFY_SOCKET`: the path of a Unix socket, or `@` followed by the name of an abstract socket.
-fn address(socket: &OsStr) -> io::Result<SocketAddr> {
+fn parse_socket_address(socket: &OsStr) -> io::Result<SocketAddr> {
     #[cfg(target_os = "linux")]
     {
         use std::os::{linux::net::SocketAddrExt as _, unix::ffi::OsStrExt as _};

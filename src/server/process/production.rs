@@ -43,7 +43,7 @@ const MEMTABLE_BYTES: RangeInclusive<usize> = 2 << 20..=64 << 20;
 #[derive(Clone)]
 pub struct Production {
     clock: WallClock,
-    election: Duration,
+    election_timeout: Duration,
     extensive_metrics: bool,
     peer_tls: Arc<Tls>,
     disk: SyncOption<OsDisk>,
@@ -58,7 +58,7 @@ impl Production {
     /// connection to a peer must be established. `peer_tls` is the TLS configuration for those connections.
     #[must_use]
     pub fn new(
-        election: Duration,
+        election_timeout: Duration,
         extensive_metrics: bool,
         peer_tls: Arc<Tls>,
         disk: SyncOption<OsDisk>,
@@ -66,7 +66,7 @@ impl Production {
         let clock = WallClock { start: std::time::Instant::now() };
         Self {
             clock,
-            election,
+            election_timeout,
             extensive_metrics,
             peer_tls,
             disk,
@@ -160,7 +160,8 @@ impl Runtime for Production {
     }
 
     fn open_peers(&self, local: &Local, inbox: mpsc::Sender<PeerEvent>) -> Result<HttpPeers, Fault> {
-        let link_settings = peer::Local::of(local, self.election, Arc::clone(&self.peer_tls), self.clock());
+        let link_settings =
+            peer::Local::of(local, self.election_timeout, Arc::clone(&self.peer_tls), self.clock());
         let peers = HttpPeers::new(link_settings, inbox, self.metrics(local.id));
         peers.use_table_files(
             Paths::backend_beside(&local.snap_dir),
@@ -192,7 +193,7 @@ impl Runtime for Production {
     }
 
     async fn resolve_hosts(&self, hosts: Vec<String>) -> Resolved {
-        discovery::resolve(hosts).await
+        discovery::resolve_concurrently(hosts).await
     }
 
     async fn look_up_ahead(&self, urls: Vec<String>) {

@@ -24,7 +24,7 @@ pub(super) async fn serve_peers(
     secure: &Arc<Secure>,
     connections: Connections,
 ) -> StopReason {
-    startup.until(Phase::Repairing).await;
+    startup.wait_for_phase(Phase::Repairing).await;
     let Some((routes, interrupt)) = managed else {
         return std::future::pending().await;
     };
@@ -33,7 +33,7 @@ pub(super) async fn serve_peers(
     let mut listeners = JoinSet::new();
     for bound in sockets.iter().filter_map(Bound::duplicate) {
         listeners.spawn(listen::serve(
-            bound.port(secure, false),
+            bound.into_port(secure, false),
             routes.clone(),
             peer_options(connections),
             std::future::pending(),

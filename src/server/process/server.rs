@@ -185,13 +185,13 @@ impl Server {
 
         let v2_store = v2::store(&extensions.v2, &handle, &grpc);
         let sources = report_sources(&server.running, &grpc, v2_store.clone(), ports.slot_pool);
-        let inspector = inspector(sources, &tls, config, &extensions, startup.clone());
+        let inspector = build_inspector(sources, &tls, config, &extensions, startup.clone());
         server.listeners.tasks.spawn(inspector.clone().monitor_until(server.listeners.stopped()));
-        let relay = relay(&handle, &tls, config, connections);
+        let relay = build_relay(&handle, &tls, config, connections);
         let grpc = grpc.with_own(inspector.clone()).with_interceptor(relay.clone());
         handle.feed_memory_metrics(&grpc.services().budget);
 
-        let endpoints = endpoints(config, &handle, &grpc, set_level);
+        let endpoints = endpoints_factory(config, &handle, &grpc, set_level);
         let v2 = v2_store.map(|store| v2::routes(config, store, &handle, &grpc, &stopped));
         let console = console::router(config, &extensions, &grpc, handle.metrics(), startup.clone());
         let origins = http::Origins::of(config, extensions.enable_console);
@@ -202,7 +202,7 @@ impl Server {
         let routes = peer_routes(&handle, hooks)?.merge(inspector.peer_routes());
         let peers = peer_service(config, &extensions, routes, &client_routes, &relay, handle.peers().clone());
         for bound in sockets.peers {
-            server.listeners.serve_peers(bound.port(&secure, false), peers.clone(), connections);
+            server.listeners.serve_peers(bound.into_port(&secure, false), peers.clone(), connections);
         }
 
         ports.clients.connect(client_routes.clone());
@@ -210,7 +210,7 @@ impl Server {
         ports.clients_http.connect(http_routes);
         ports.metrics.connect(http::http_router(endpoints(true)));
         let member = handle.clone();
-        startup.member_runs(move || is_stranded(&member));
+        startup.record_member_running(move || is_stranded(&member));
 
         let options = client_options(config, connections);
         let monitor = if extensions.disable_relay {
@@ -391,13 +391,13 @@ fn report_sources(
         member: running.checked.clone(),
         backup: running.backup.clone(),
         metrics: running.handle.metrics(),
-        accounts: grpc.accounts(),
+        usage_stats: grpc.usage_stats(),
         v2,
         connections: Box::new(move || slots.usage()),
     }
 }
 
-fn inspector(
+fn build_inspector(
     sources: Sources<Production>,
     tls: &Transport,
     config: &Config,
@@ -407,12 +407,12 @@ fn inspector(
     // On all ports: a proxy with a certificate passes the metrics of a client port on.
     let default_prefixes = if config.client_tls.requests_certificates() { Some(0) } else { None };
     let prefixes = extensions.metrics_prefixes.or(default_prefixes);
-    let usage = UsageState::start(&sources.member, sources.accounts.clone(), &sources.metrics, prefixes);
+    let usage = UsageState::start(&sources.member, sources.usage_stats.clone(), &sources.metrics, prefixes);
     let links = sources.member.peers().clone();
     Inspector::new(sources, links, tls.peers.clone(), tls.clients.clone(), usage, startup)
 }
 
-fn relay(
+fn build_relay(
     handle: &Handle<Production>,
     tls: &Transport,
     config: &Config,
@@ -425,7 +425,7 @@ fn relay(
 }
 
 /// Returns a function that builds the HTTP endpoints for a port. Its argument is whether that port is a metrics port.
-fn endpoints(
+fn endpoints_factory(
     config: &Config,
     handle: &Handle<Production>,
     grpc: &GrpcRouter,

@@ -91,8 +91,10 @@ impl StorageWatch {
         for (path, opened) in &self.directories {
             match is_same_file(path, opened) {
                 Ok(true) => {}
-                Ok(false) => return Err(gone(path)),
-                Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(gone(path)),
+                Ok(false) => return Err(missing_path_fault(path)),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    return Err(missing_path_fault(path));
+                }
                 Err(error) => return Err(Fault::io(format!("stat {}", path.display()), error)),
             }
         }
@@ -102,7 +104,7 @@ impl StorageWatch {
         let newest = names.into_iter().rfind(|name| name.ends_with(".wal"));
         if newest.is_none() || newest < self.segment {
             let missing = self.segment.as_deref().unwrap_or("*.wal");
-            return Err(gone(&paths.wal.join(missing)));
+            return Err(missing_path_fault(&paths.wal.join(missing)));
         }
         self.segment = newest;
         Ok(())
@@ -116,7 +118,7 @@ fn is_same_file(path: &Path, opened: &File) -> io::Result<bool> {
     Ok(current.dev() == original.dev() && current.ino() == original.ino())
 }
 
-fn gone(path: &Path) -> Fault {
+fn missing_path_fault(path: &Path) -> Fault {
     Fault::corrupt(Advice::Replace.after(&format!(
         "{} was deleted, moved or unmounted while this member ran, so its writes would be lost. Put it back and start \
          the member again. The rest of this message applies only if it no longer exists",

@@ -52,13 +52,13 @@ impl Threads {
     }
 
     /// Completes when one of the member's threads or tasks has panicked.
-    pub async fn panicked(&self) {
+    pub async fn wait_for_panic(&self) {
         // `self` holds a sender.
         let _ = self.panicked.subscribe().wait_for(|panicked| *panicked).await;
     }
 }
 
-/// A handle with which a thread or task reports its panic to [`Threads::panicked`].
+/// A handle with which a thread or task reports its panic to [`Threads::wait_for_panic`].
 pub(super) struct PanicAlarm(watch::Sender<bool>);
 
 impl PanicAlarm {
@@ -154,6 +154,6 @@ mod tests {
         threads.spawn("worker", |_| panic!("on purpose")).unwrap();
         threads.join();
         assert!(*threads.panicked.borrow());
-        block_on(threads.panicked());
+        block_on(threads.wait_for_panic());
     }
 }

@@ -15,6 +15,7 @@ use crate::{
         net::Tls,
         ports::open::{Sockets, Transport},
         settings::{Config, Extensions, SetLevel},
+        startup::Startup,
     },
 };
 
@@ -44,7 +45,7 @@ pub(crate) fn run(
     };
     let hooks = SendHandle(started);
     let serve = async {
-        let server = start(config, extensions, set_level, Default::default(), Some(&hooks)).await?;
+        let server = start(config, extensions, set_level, Startup::default(), Some(&hooks)).await?;
         server.run(std::future::pending::<()>(), Some(&hooks), drop).await
     };
     let ended = runtime.block_on(serve.boxed_local());

@@ -26,7 +26,7 @@ struct CacheEntry {
     range: Option<KeyRange>,
     revision: i64,
     /// The value of the cache's logical clock when this response was last used, for LRU eviction.
-    used: u64,
+    used_at: u64,
 }
 
 #[derive(Default)]
@@ -40,8 +40,8 @@ pub(super) struct Cache {
     /// counter did not change during its read.
     writes: u64,
     /// The highest revision returned by any write through this proxy.
-    written: i64,
-    compacted: i64,
+    written_revision: i64,
+    compact_revision: i64,
 }
 
 /// Returns the cache key for a range request. It ignores the `serializable` flag, so the response to a linearizable
@@ -71,8 +71,8 @@ impl Cache {
         let key = key(caller, request);
         let cached = self.responses.get_mut(&key)?;
         self.clock += 1;
-        self.by_use.remove(&cached.used);
-        cached.used = self.clock;
+        self.by_use.remove(&cached.used_at);
+        cached.used_at = self.clock;
         self.by_use.insert(self.clock, key);
         Some(cached.response.clone())
     }
@@ -90,12 +90,12 @@ impl Cache {
         let key = key(caller, request);
         let revision = request.revision;
         if let Some(previous) = self.responses.remove(&key) {
-            self.by_use.remove(&previous.used);
+            self.by_use.remove(&previous.used_at);
         }
 
         let overlapped_a_write = self.writes != writes_before;
-        let member_lags = request.serializable && ordering::revision(response.header) < self.written;
-        let is_compacted = revision > 0 && revision < self.compacted;
+        let member_lags = request.serializable && ordering::revision(response.header) < self.written_revision;
+        let is_compacted = revision > 0 && revision < self.compact_revision;
         if overlapped_a_write || member_lags || is_compacted {
             return;
         }
@@ -106,7 +106,7 @@ impl Cache {
             Some(KeyRange::from_wire(request.key.clone(), request.range_end.clone()))
         };
         self.clock += 1;
-        let cached = CacheEntry { response: response.clone(), range, revision, used: self.clock };
+        let cached = CacheEntry { response: response.clone(), range, revision, used_at: self.clock };
         self.by_use.insert(self.clock, key.clone());
         self.responses.insert(key, cached);
         if self.responses.len() > self.capacity
@@ -118,27 +118,27 @@ impl Cache {
 
     /// Records the start or end of a write to `ranges`, and evicts the cached responses that it may change. `revision`
     /// is the write's revision, or 0 if that is not known.
-    pub(super) fn written(&mut self, ranges: &[KeyRange], revision: i64) {
+    pub(super) fn record_write(&mut self, ranges: &[KeyRange], revision: i64) {
         self.writes += 1;
-        self.written = self.written.max(revision);
-        self.drop_if(|cached| {
+        self.written_revision = self.written_revision.max(revision);
+        self.evict_if(|cached| {
             let Some(cached_range) = &cached.range else { return false };
             ranges.iter().any(|range| overlap(cached_range, range))
         });
     }
 
     /// Records a compaction at `revision`, and evicts the cached responses for earlier revisions.
-    pub(super) fn compacted(&mut self, revision: i64) {
-        self.compacted = self.compacted.max(revision);
-        self.drop_if(|cached| cached.revision > 0 && cached.revision < revision);
+    pub(super) fn record_compaction(&mut self, revision: i64) {
+        self.compact_revision = self.compact_revision.max(revision);
+        self.evict_if(|cached| cached.revision > 0 && cached.revision < revision);
     }
 
-    fn drop_if(&mut self, is_stale: impl Fn(&CacheEntry) -> bool) {
+    fn evict_if(&mut self, is_stale: impl Fn(&CacheEntry) -> bool) {
         let by_use = &mut self.by_use;
         self.responses.retain(|_, cached| {
             let stale = is_stale(cached);
             if stale {
-                by_use.remove(&cached.used);
+                by_use.remove(&cached.used_at);
             }
             !stale
         });
@@ -176,7 +176,7 @@ mod tests {
         let serializable = RangeRequest { serializable: true, ..query("b", "") };
         assert!(cache.get(&me, &serializable).is_some());
         let before = cache.write_count();
-        cache.written(&[range("b")], 0);
+        cache.record_write(&[range("b")], 0);
         assert_eq!((cache.len(), cache.get(&me, &query("b", ""))), (1, None));
         // This response was read before the write finished.
         cache.insert_fresh(&me, &query("b", ""), &response, before);
@@ -194,7 +194,7 @@ mod tests {
         // A negative revision means the current one.
         let read = RangeRequest { serializable: true, revision: -1, ..query("a", "") };
         cache.insert_fresh(&me, &read, &at(4), cache.write_count());
-        cache.written(&[range("a")], 5);
+        cache.record_write(&[range("a")], 5);
         assert_eq!(cache.get(&me, &read), None);
         // A response from a member that has not applied the write is not cached.
         cache.insert_fresh(&me, &read, &at(4), cache.write_count());
@@ -203,7 +203,7 @@ mod tests {
         assert_eq!(cache.get(&me, &read), Some(at(5)));
         // A newer response evicts the cached one even if it can't be cached itself.
         let before = cache.write_count();
-        cache.written(&[range("b")], 7);
+        cache.record_write(&[range("b")], 7);
         cache.insert_fresh(&me, &RangeRequest { serializable: false, ..read.clone() }, &at(6), before);
         assert_eq!(cache.get(&me, &read), None);
     }
@@ -215,9 +215,9 @@ mod tests {
         let response = RangeResponse::default();
         let at = |revision| RangeRequest { revision, ..query("a", "") };
         cache.insert_fresh(&me, &at(5), &response, 0);
-        cache.written(&[range("a")], 0);
+        cache.record_write(&[range("a")], 0);
         assert!(cache.get(&me, &at(5)).is_some());
-        cache.compacted(6);
+        cache.record_compaction(6);
         assert_eq!(cache.get(&me, &at(5)), None);
     }
 

@@ -22,16 +22,16 @@ pub(super) struct ConcurrencyProxy {
 
 impl ConcurrencyProxy {
     /// Adds the namespace prefix to `key`. An empty key stays empty, so that the cluster rejects it.
-    fn enter_key(&self, key: &mut Bytes) {
+    fn prefix_key(&self, key: &mut Bytes) {
         if !key.is_empty() {
             *key = self.namespace.prefixed(key);
         }
     }
 
-    fn enter_leader(&self, leader: Option<&mut election::LeaderKey>) {
+    fn prefix_leader(&self, leader: Option<&mut election::LeaderKey>) {
         if let Some(leader) = leader {
             leader.name = self.namespace.prefixed(&leader.name);
-            self.enter_key(&mut leader.key);
+            self.prefix_key(&mut leader.key);
         }
     }
 }
@@ -49,7 +49,7 @@ impl Lock for ConcurrencyProxy {
             LockClient::new(channel).lock(request).await
         });
         let mut response = lock.await?;
-        self.namespace.leave_key(&mut response.get_mut().key);
+        self.namespace.strip_key(&mut response.get_mut().key);
         Ok(response)
     }
 
@@ -59,7 +59,7 @@ impl Lock for ConcurrencyProxy {
     ) -> Result<Response<lock::UnlockResponse>, Status> {
         let caller = Caller::of(request.metadata());
         let mut request = request.into_inner();
-        self.enter_key(&mut request.key);
+        self.prefix_key(&mut request.key);
         let unlock = self.upstream.call(&caller, request, |channel, request| async move {
             LockClient::new(channel).unlock(request).await
         });
@@ -81,8 +81,8 @@ impl Election for ConcurrencyProxy {
         });
         let mut response = campaign.await?;
         if let Some(leader) = &mut response.get_mut().leader {
-            self.namespace.leave_key(&mut leader.name);
-            self.namespace.leave_key(&mut leader.key);
+            self.namespace.strip_key(&mut leader.name);
+            self.namespace.strip_key(&mut leader.key);
         }
         Ok(response)
     }
@@ -93,7 +93,7 @@ impl Election for ConcurrencyProxy {
     ) -> Result<Response<election::ProclaimResponse>, Status> {
         let caller = Caller::of(request.metadata());
         let mut request = request.into_inner();
-        self.enter_leader(request.leader.as_mut());
+        self.prefix_leader(request.leader.as_mut());
         let proclaim = self.upstream.call(&caller, request, |channel, request| async move {
             ElectionClient::new(channel).proclaim(request).await
         });
@@ -110,7 +110,7 @@ impl Election for ConcurrencyProxy {
         let leader = self.upstream.call(&caller, request, |channel, request| async move {
             ElectionClient::new(channel).leader(request).await
         });
-        Ok(leader.await?.map(|response| leave_leader(&self.namespace, response)))
+        Ok(leader.await?.map(|response| strip_leader(&self.namespace, response)))
     }
 
     type ObserveStream = BoxStream<'static, Result<election::LeaderResponse, Status>>;
@@ -127,7 +127,7 @@ impl Election for ConcurrencyProxy {
         });
         let leaders = observe.await?.into_inner();
         let namespace = self.namespace.clone();
-        Ok(Response::new(leaders.map_ok(move |response| leave_leader(&namespace, response)).boxed()))
+        Ok(Response::new(leaders.map_ok(move |response| strip_leader(&namespace, response)).boxed()))
     }
 
     async fn resign(
@@ -136,7 +136,7 @@ impl Election for ConcurrencyProxy {
     ) -> Result<Response<election::ResignResponse>, Status> {
         let caller = Caller::of(request.metadata());
         let mut request = request.into_inner();
-        self.enter_leader(request.leader.as_mut());
+        self.prefix_leader(request.leader.as_mut());
         let resign = self.upstream.call(&caller, request, |channel, request| async move {
             ElectionClient::new(channel).resign(request).await
         });
@@ -144,9 +144,9 @@ impl Election for ConcurrencyProxy {
     }
 }
 
-fn leave_leader(namespace: &Namespace, mut response: election::LeaderResponse) -> election::LeaderResponse {
+fn strip_leader(namespace: &Namespace, mut response: election::LeaderResponse) -> election::LeaderResponse {
     if let Some(kv) = &mut response.kv {
-        namespace.leave(kv);
+        namespace.strip_kv(kv);
     }
     response
 }

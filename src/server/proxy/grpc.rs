@@ -217,7 +217,7 @@ impl Service<Request<Incoming>> for MetricsPort {
     fn call(&mut self, request: Request<Incoming>) -> Self::Future {
         let routes = Arc::clone(&self.0);
         let (head, _) = request.into_parts();
-        Box::pin(async move { Ok(routes.pages.monitoring(head.method, head.uri.path()).await) })
+        Box::pin(async move { Ok(routes.pages.serve_monitoring(head.method, head.uri.path()).await) })
     }
 }
 
@@ -278,7 +278,7 @@ impl Routes {
     }
 
     /// Routes a gRPC request through [`Self::call`], and records the call in the proxy's gRPC metrics.
-    async fn counted(&self, request: Request<Received>) -> Response<Body> {
+    async fn call_with_metrics(&self, request: Request<Received>) -> Response<Body> {
         let Some(call) = self.pages.page.grpc.begin(request.uri().path(), request.headers()) else {
             let response = self.call(request.map(Counted::plain)).await;
             return response.map(Body::new);
@@ -312,7 +312,8 @@ impl Respond for Proxy {
         let Self { routes, peer } = self.clone();
         Box::pin(async move {
             if !is_grpc(&request) {
-                // This also rejects the CORS preflight, without which a browser sends no gRPC request.
+                // gRPC requests need no origin check: a browser sends one only after a CORS preflight, which is plain
+                // HTTP and is rejected here.
                 if routes.pages.protected && origin::is_foreign(&request) {
                     return origin::refusal();
                 }
@@ -323,10 +324,10 @@ impl Respond for Proxy {
 
             let logged = if routes.logging { Logged::of(request.uri().path(), peer) } else { None };
             let Some(logged) = logged else {
-                return routes.counted(request).await;
+                return routes.call_with_metrics(request).await;
             };
             let request = request.map(|body| Either::Right(Body::new(Arc::clone(&logged).request(body))));
-            let (head, body) = routes.counted(request).await.into_parts();
+            let (head, body) = routes.call_with_metrics(request).await.into_parts();
             let body = logged.response(&head.headers, body);
             Response::from_parts(head, Body::new(body))
         })

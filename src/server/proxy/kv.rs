@@ -11,7 +11,7 @@ use super::{
     caller::Caller,
     leasing::Leasing,
     ordering::revision,
-    remote::{Remote, written},
+    remote::{Remote, written_ranges},
     runtime::Metric,
 };
 use crate::{
@@ -63,7 +63,7 @@ impl KvProxy {
         ranges: &[KeyRange],
         request: impl Future<Output = Result<R, Status>>,
     ) -> Result<Response<R>, Status> {
-        self.cache().written(ranges, 0);
+        self.cache().record_write(ranges, 0);
         let result = request.await;
 
         // A write that failed may still have been applied, so its ranges are evicted too.
@@ -72,7 +72,7 @@ impl KvProxy {
             Err(_) => 0,
         };
         let mut cache = self.cache();
-        cache.written(ranges, write_revision);
+        cache.record_write(ranges, write_revision);
         self.remote.runtime.measure(Metric::CacheKeys(cache.len()));
         result.map(Response::new)
     }
@@ -87,7 +87,7 @@ impl Kv for KvProxy {
         if request.serializable {
             let cached = self.cache().get(&caller, &request);
             if let Some(response) = cached
-                && revision(response.header) >= self.remote.floor()
+                && revision(response.header) >= self.remote.revision_floor()
             {
                 self.remote.runtime.measure(Metric::CacheHit);
                 return Ok(Response::new(response));
@@ -131,7 +131,7 @@ impl Kv for KvProxy {
     async fn txn(&self, request: Request<pb::TxnRequest>) -> Result<Response<pb::TxnResponse>, Status> {
         let caller = Caller::of(request.metadata());
         let request = request.into_inner();
-        let ranges = written(request.success.iter().chain(&request.failure));
+        let ranges = written_ranges(request.success.iter().chain(&request.failure));
         match &self.leasing {
             Some(leasing) => self.write(&ranges, leasing.txn(&caller, request)).await,
             None => self.write(&ranges, self.remote.txn(&caller, request)).await,
@@ -146,7 +146,7 @@ impl Kv for KvProxy {
         let request = request.into_inner();
         let revision = request.revision;
         let response = self.remote.compact(&caller, request).await?;
-        self.cache().compacted(revision);
+        self.cache().record_compaction(revision);
         Ok(Response::new(response))
     }
 

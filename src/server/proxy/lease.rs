@@ -167,7 +167,7 @@ impl Lease for LeaseProxy {
         let caller = Caller::of(request.metadata());
         let mut response = self.runtime.cluster.lease_time_to_live(&caller, request.into_inner()).await?;
         let keys = std::mem::take(&mut response.get_mut().keys);
-        response.get_mut().keys = self.namespace.leave_keys(keys);
+        response.get_mut().keys = self.namespace.strip_keys(keys);
         Ok(response)
     }
 

@@ -43,7 +43,7 @@ impl Namespace {
 
     /// Translates a client's key range into the cluster's key space by adding the prefix. An empty `key` is rejected
     /// with `EmptyKey`, as it would be without a namespace.
-    pub(super) fn enter(&self, key: &mut Bytes, range_end: &mut Bytes) -> Result<(), Refusal> {
+    pub(super) fn prefix_range(&self, key: &mut Bytes, range_end: &mut Bytes) -> Result<(), Refusal> {
         if key.is_empty() {
             return Err(Refusal::EmptyKey);
         }
@@ -60,18 +60,20 @@ impl Namespace {
         Ok(())
     }
 
-    pub(super) fn enter_txn(&self, txn: &mut TxnRequest) -> Result<(), Refusal> {
+    pub(super) fn prefix_txn(&self, txn: &mut TxnRequest) -> Result<(), Refusal> {
         for compare in &mut txn.compare {
-            self.enter(&mut compare.key, &mut compare.range_end)?;
+            self.prefix_range(&mut compare.key, &mut compare.range_end)?;
         }
         for RequestOp { request } in txn.success.iter_mut().chain(&mut txn.failure) {
             match request {
-                Some(Request::RequestRange(range)) => self.enter(&mut range.key, &mut range.range_end)?,
-                Some(Request::RequestPut(put)) => self.enter(&mut put.key, &mut Bytes::new())?,
-                Some(Request::RequestDeleteRange(delete)) => {
-                    self.enter(&mut delete.key, &mut delete.range_end)?;
+                Some(Request::RequestRange(range)) => {
+                    self.prefix_range(&mut range.key, &mut range.range_end)?
                 }
-                Some(Request::RequestTxn(txn)) => self.enter_txn(txn)?,
+                Some(Request::RequestPut(put)) => self.prefix_range(&mut put.key, &mut Bytes::new())?,
+                Some(Request::RequestDeleteRange(delete)) => {
+                    self.prefix_range(&mut delete.key, &mut delete.range_end)?;
+                }
+                Some(Request::RequestTxn(txn)) => self.prefix_txn(txn)?,
                 None => {}
             }
         }
@@ -79,48 +81,48 @@ impl Namespace {
     }
 
     /// Strips the prefix from a key that the cluster has returned.
-    pub(super) fn leave_key(&self, key: &mut Bytes) {
+    pub(super) fn strip_key(&self, key: &mut Bytes) {
         let prefix_len = self.0.len().min(key.len());
         *key = key.slice(prefix_len..);
     }
 
     /// Strips the prefix from the key of an encoded key-value pair that the cluster has returned.
-    pub(super) fn leave(&self, kv: &mut RawKeyValue) {
+    pub(super) fn strip_kv(&self, kv: &mut RawKeyValue) {
         // Pass on undecodable data unchanged, so that the client reports the error.
         if !self.is_none()
             && let Ok(mut decoded) = kv.decode_kv()
         {
-            self.leave_key(&mut decoded.key);
+            self.strip_key(&mut decoded.key);
             *kv = RawKeyValue::encode(&decoded);
         }
     }
 
-    /// Strips the prefix from the keys of all `kvs`, like [`Self::leave`].
-    pub(super) fn leave_all<'a>(&self, kvs: impl IntoIterator<Item = &'a mut RawKeyValue>) {
+    /// Strips the prefix from the keys of all `kvs`, like [`Self::strip_kv`].
+    pub(super) fn strip_kvs<'a>(&self, kvs: impl IntoIterator<Item = &'a mut RawKeyValue>) {
         for kv in kvs {
-            self.leave(kv);
+            self.strip_kv(kv);
         }
     }
 
-    pub(super) fn leave_txn(&self, txn: &mut TxnResponse) {
+    pub(super) fn strip_txn(&self, txn: &mut TxnResponse) {
         for ResponseOp { response } in &mut txn.responses {
             match response {
-                Some(Response::ResponseRange(range)) => self.leave_all(&mut range.kvs),
-                Some(Response::ResponsePut(put)) => self.leave_all(&mut put.prev_kv),
-                Some(Response::ResponseDeleteRange(delete)) => self.leave_all(&mut delete.prev_kvs),
-                Some(Response::ResponseTxn(txn)) => self.leave_txn(txn),
+                Some(Response::ResponseRange(range)) => self.strip_kvs(&mut range.kvs),
+                Some(Response::ResponsePut(put)) => self.strip_kvs(&mut put.prev_kv),
+                Some(Response::ResponseDeleteRange(delete)) => self.strip_kvs(&mut delete.prev_kvs),
+                Some(Response::ResponseTxn(txn)) => self.strip_txn(txn),
                 None => {}
             }
         }
     }
 
-    pub(super) fn leave_event(&self, event: &mut Event) {
-        self.leave_all(&mut event.kv);
-        self.leave_all(&mut event.prev_kv);
+    pub(super) fn strip_event(&self, event: &mut Event) {
+        self.strip_kvs(&mut event.kv);
+        self.strip_kvs(&mut event.prev_kv);
     }
 
     /// Returns those of a lease's `keys` that are inside the namespace, with the prefix stripped.
-    pub(super) fn leave_keys(&self, keys: Vec<Bytes>) -> Vec<Bytes> {
+    pub(super) fn strip_keys(&self, keys: Vec<Bytes>) -> Vec<Bytes> {
         keys.into_iter().filter(|key| key.starts_with(&self.0)).map(|key| key.slice(self.0.len()..)).collect()
     }
 }
@@ -132,7 +134,7 @@ mod tests {
     fn entered(key: &str, end: &str) -> (Bytes, Bytes) {
         let mut key = Bytes::from(key.to_owned());
         let mut end = Bytes::from(end.to_owned());
-        Namespace::new("app/").enter(&mut key, &mut end).expect("there is a key");
+        Namespace::new("app/").prefix_range(&mut key, &mut end).expect("there is a key");
         (key, end)
     }
 
@@ -143,12 +145,12 @@ mod tests {
         assert_eq!(entered("a", "\0"), ("app/a".into(), "app0".into()));
         let mut none = Bytes::new();
         let mut end = Bytes::new();
-        assert_eq!(Namespace::new("app/").enter(&mut none, &mut end), Err(Refusal::EmptyKey));
+        assert_eq!(Namespace::new("app/").prefix_range(&mut none, &mut end), Err(Refusal::EmptyKey));
     }
 
     #[test]
     fn lease_lists_only_keys_inside_the_namespace() {
         let keys = ["app/a", "other/b", "app"].map(Bytes::from).to_vec();
-        assert_eq!(Namespace::new("app/").leave_keys(keys), [Bytes::from("a")]);
+        assert_eq!(Namespace::new("app/").strip_keys(keys), [Bytes::from("a")]);
     }
 }

@@ -55,17 +55,17 @@ impl Pages {
         {
             return profiles::serve(name, uri.query()).await;
         }
-        self.monitoring(method, path).await
+        self.serve_monitoring(method, path).await
     }
 
     /// Handles a request for the metrics and health endpoints. Any other `path` gets a 404.
-    pub(super) async fn monitoring(&self, method: Method, path: &str) -> Response<Body> {
+    pub(super) async fn serve_monitoring(&self, method: Method, path: &str) -> Response<Body> {
         match path {
-            "/metrics" => self.member_metrics().await,
+            "/metrics" => self.serve_member_metrics().await,
             "/proxy/metrics" => response_with(StatusCode::OK, metrics::CONTENT_TYPE, self.page.render()),
             "/health" | "/proxy/health" if method != Method::GET => not_allowed("GET"),
-            "/health" => health(self.read().await),
-            "/proxy/health" => health(self.read_and_watch().await),
+            "/health" => health_response(self.read().await),
+            "/proxy/health" => health_response(self.read_and_watch().await),
             _ => not_found(),
         }
     }
@@ -97,7 +97,7 @@ impl Pages {
     }
 
     /// Handles `/metrics` by fetching and returning the metrics page of one of the cluster's members.
-    async fn member_metrics(&self) -> Response<Body> {
+    async fn serve_member_metrics(&self) -> Response<Body> {
         let fetched = match timeout(METRICS_TIMEOUT, self.fetch("/metrics")).await {
             Ok(fetched) => fetched,
             Err(elapsed) => Err(elapsed.into()),
@@ -134,7 +134,7 @@ fn without_prefixes(page: &[u8]) -> Vec<u8> {
     lines.filter(|line| !line.starts_with(b"kontiki_prefix_")).flatten().copied().collect()
 }
 
-fn health(checked: Result<(), String>) -> Response<Body> {
+fn health_response(checked: Result<(), String>) -> Response<Body> {
     match checked {
         Ok(()) => response_with(StatusCode::OK, TEXT, &b"{\"health\":\"true\",\"reason\":\"\"}"[..]),
         Err(reason) => {

@@ -45,7 +45,7 @@ impl Logged {
             let Some(data) = frame.data_ref() else { return frame };
             for message in messages.feed(data) {
                 tracing::info!(
-                    "grpc.request.content" = content(self.method.input(), message),
+                    "grpc.request.content" = format_message(self.method.input(), message),
                     "grpc.service" = self.method.parent_service().full_name(),
                     "grpc.method" = self.method.name(),
                     "peer.address" = self.peer,
@@ -71,7 +71,7 @@ impl Logged {
         body.map_frame(move |frame| {
             if let Some(data) = frame.data_ref() {
                 for message in messages.feed(data) {
-                    self.log_response(&content(self.method.output(), message), None);
+                    self.log_response(&format_message(self.method.output(), message), None);
                 }
             }
             if let Some(trailers) = frame.trailers_ref() {
@@ -104,7 +104,7 @@ impl Logged {
 
 /// Formats a protobuf message of the type `kind` as JSON, with secrets redacted. Returns an empty string if `message`
 /// is `None` or cannot be decoded.
-fn content(kind: MessageDescriptor, message: Option<Bytes>) -> String {
+fn format_message(kind: MessageDescriptor, message: Option<Bytes>) -> String {
     let Some(bytes) = message else { return String::new() };
     let Ok(mut message) = DynamicMessage::decode(kind, bytes) else { return String::new() };
     for name in SECRETS {
@@ -120,7 +120,7 @@ fn content(kind: MessageDescriptor, message: Option<Bytes>) -> String {
 struct Messages {
     buffer: BytesMut,
     /// The number of bytes still to be discarded of a message that is compressed or too long to log.
-    skipped: usize,
+    bytes_to_skip: usize,
 }
 
 impl Messages {
@@ -130,8 +130,8 @@ impl Messages {
         self.buffer.extend_from_slice(data);
         let mut messages = Vec::new();
         loop {
-            let skipped = self.skipped.min(self.buffer.len());
-            self.skipped -= skipped;
+            let skipped = self.bytes_to_skip.min(self.buffer.len());
+            self.bytes_to_skip -= skipped;
             self.buffer.advance(skipped);
 
             let Some(&[compressed, length @ ..]) = self.buffer.first_chunk::<PREFIX_BYTES>() else {
@@ -139,7 +139,7 @@ impl Messages {
             };
             let length = u32::from_be_bytes(length) as usize;
             if compressed != 0 || length > MESSAGE_BYTES_MAX {
-                self.skipped = PREFIX_BYTES + length;
+                self.bytes_to_skip = PREFIX_BYTES + length;
                 messages.push(None);
             } else if self.buffer.len() >= PREFIX_BYTES + length {
                 let framed = self.buffer.split_to(PREFIX_BYTES + length).freeze();
@@ -174,7 +174,7 @@ mod tests {
         let logged = Logged::of("/etcdserverpb.Auth/UserAdd", None).expect("a method");
         let request =
             AuthUserAddRequest { name: "a".into(), password: "secret".into(), ..Default::default() };
-        let content = content(logged.method.input(), Some(request.encode_to_vec().into()));
+        let content = format_message(logged.method.input(), Some(request.encode_to_vec().into()));
         assert_eq!(content, r#"{"name":"a","password":"[redacted]"}"#);
     }
 }

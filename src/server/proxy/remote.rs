@@ -26,7 +26,7 @@ pub(super) struct Remote {
 
 /// Returns all key ranges that the transaction operations `ops` may write to, including both branches of nested
 /// transactions.
-pub(super) fn written<'a>(ops: impl IntoIterator<Item = &'a RequestOp>) -> Vec<KeyRange> {
+pub(super) fn written_ranges<'a>(ops: impl IntoIterator<Item = &'a RequestOp>) -> Vec<KeyRange> {
     let mut ops = Vec::from_iter(ops);
     let mut ranges = Vec::new();
     while let Some(RequestOp { request }) = ops.pop() {
@@ -64,10 +64,10 @@ impl Remote {
         caller: &Caller,
         mut request: pb::RangeRequest,
     ) -> Result<pb::RangeResponse, Status> {
-        self.namespace.enter(&mut request.key, &mut request.range_end)?;
+        self.namespace.prefix_range(&mut request.key, &mut request.range_end)?;
         let send = || self.runtime.cluster.range(caller, request.clone());
         let mut response = self.read(send, |response: &pb::RangeResponse| response.header).await?;
-        self.namespace.leave_all(&mut response.kvs);
+        self.namespace.strip_kvs(&mut response.kvs);
         Ok(response)
     }
 
@@ -76,10 +76,10 @@ impl Remote {
         caller: &Caller,
         mut request: pb::PutRequest,
     ) -> Result<pb::PutResponse, Status> {
-        self.namespace.enter(&mut request.key, &mut Bytes::new())?;
+        self.namespace.prefix_range(&mut request.key, &mut Bytes::new())?;
         let mut response = self.runtime.cluster.put(caller, request).await?.into_inner();
-        self.wrote(response.header);
-        self.namespace.leave_all(&mut response.prev_kv);
+        self.record_write(response.header);
+        self.namespace.strip_kvs(&mut response.prev_kv);
         Ok(response)
     }
 
@@ -88,10 +88,10 @@ impl Remote {
         caller: &Caller,
         mut request: pb::DeleteRangeRequest,
     ) -> Result<pb::DeleteRangeResponse, Status> {
-        self.namespace.enter(&mut request.key, &mut request.range_end)?;
+        self.namespace.prefix_range(&mut request.key, &mut request.range_end)?;
         let mut response = self.runtime.cluster.delete_range(caller, request).await?.into_inner();
-        self.wrote(response.header);
-        self.namespace.leave_all(&mut response.prev_kvs);
+        self.record_write(response.header);
+        self.namespace.strip_kvs(&mut response.prev_kvs);
         Ok(response)
     }
 
@@ -100,17 +100,17 @@ impl Remote {
         caller: &Caller,
         mut request: pb::TxnRequest,
     ) -> Result<pb::TxnResponse, Status> {
-        self.namespace.enter_txn(&mut request)?;
+        self.namespace.prefix_txn(&mut request)?;
         let send = || self.runtime.cluster.txn(caller, request.clone());
         // `read` may send the request several times, which is safe only if it writes nothing.
-        let is_read_only = written(request.success.iter().chain(&request.failure)).is_empty();
+        let is_read_only = written_ranges(request.success.iter().chain(&request.failure)).is_empty();
         let mut response = if is_read_only {
             self.read(send, |response: &pb::TxnResponse| response.header).await?
         } else {
             send().await?.into_inner()
         };
-        self.wrote(response.header);
-        self.namespace.leave_txn(&mut response);
+        self.record_write(response.header);
+        self.namespace.strip_txn(&mut response);
         Ok(response)
     }
 
@@ -120,11 +120,11 @@ impl Remote {
         request: pb::CompactionRequest,
     ) -> Result<pb::CompactionResponse, Status> {
         let response = self.runtime.cluster.compact(caller, request).await?.into_inner();
-        self.wrote(response.header);
+        self.record_write(response.header);
         Ok(response)
     }
 
-    fn wrote(&self, header: Option<pb::ResponseHeader>) {
+    fn record_write(&self, header: Option<pb::ResponseHeader>) {
         if let Some(ordering) = &self.ordering {
             ordering.observe_revision(revision(header));
         }
@@ -132,7 +132,7 @@ impl Remote {
 
     /// Returns the lowest revision that a response may have under serializable ordering, which is the highest seen so
     /// far. Returns 0 if ordering is disabled.
-    pub(super) fn floor(&self) -> i64 {
+    pub(super) fn revision_floor(&self) -> i64 {
         self.ordering.as_ref().map_or(0, |ordering| ordering.newest())
     }
 }

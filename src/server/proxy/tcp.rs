@@ -38,7 +38,7 @@ struct Gateway {
     remotes: Vec<Remote>,
     /// The number of connection attempts so far, which drives the round-robin choice of a member.
     turn: AtomicUsize,
-    retry: Duration,
+    retry_interval: Duration,
 }
 
 /// Accepts connections on `listener` and forwards each to one of `targets`, until the process exits. An unreachable
@@ -46,9 +46,9 @@ struct Gateway {
 pub async fn serve(listener: TcpListener, targets: Vec<Target>, retry: Duration) -> Infallible {
     let endpoints: Vec<String> = targets.iter().map(Target::address).collect();
     tracing::info!(endpoints = endpoints.join(","), "ready to proxy client requests");
-    let retry = if retry.is_zero() { RETRY_DEFAULT } else { retry };
+    let retry_interval = if retry.is_zero() { RETRY_DEFAULT } else { retry };
     let remotes = targets.into_iter().map(|target| Remote { target, active: true.into() }).collect();
-    let gateway = Arc::new(Gateway { remotes, turn: AtomicUsize::new(0), retry });
+    let gateway = Arc::new(Gateway { remotes, turn: AtomicUsize::new(0), retry_interval });
     loop {
         match listener.accept().await {
             Ok((client, _)) => {
@@ -86,25 +86,25 @@ impl Gateway {
             };
 
             let address = remote.target.address();
-            tracing::warn!(address, interval = ?self.retry, %error, "deactivated endpoint");
+            tracing::warn!(address, interval = ?self.retry_interval, %error, "deactivated endpoint");
             // Other connections may have failed at the same time; only the first starts the retry task.
             if remote.active.swap(false, Relaxed) {
                 let index = self.remotes.iter().position(|other| std::ptr::eq(other, remote))?;
-                tokio::spawn(Arc::clone(self).revive(index));
+                tokio::spawn(Arc::clone(self).retry_until_active(index));
             }
         }
     }
 
     /// Retries the inactive member at `index` periodically until it accepts a connection, then marks it active again.
-    async fn revive(self: Arc<Self>, index: usize) {
+    async fn retry_until_active(self: Arc<Self>, index: usize) {
         let remote = &self.remotes[index];
         let address = remote.target.address();
         loop {
-            sleep(self.retry).await;
+            sleep(self.retry_interval).await;
             match dial(&remote.target).await {
                 Ok(_) => break,
                 Err(error) => tracing::warn!(
-                    address, interval = ?self.retry, %error,
+                    address, interval = ?self.retry_interval, %error,
                     "failed to activate endpoint (stay inactive for another interval)"
                 ),
             }

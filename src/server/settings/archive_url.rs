@@ -57,7 +57,7 @@ impl ArchiveUrl {
         {
             return Self::parse_url(scheme, rest);
         }
-        match mistake(text) {
+        match likely_mistake(text) {
             Some(mistake) => {
                 Err(format!("{mistake}: {FORMS}. If a directory has this name, give its file:/// URL"))
             }
@@ -120,7 +120,7 @@ fn is_scheme(word: &str) -> bool {
 
 /// Returns a reason if `path` was probably not meant as a local directory, for example if it is a mistyped URL or has
 /// an unexpanded variable. A backup to such a path would look healthy, but be lost with the machine.
-fn mistake(path: &str) -> Option<&'static str> {
+fn likely_mistake(path: &str) -> Option<&'static str> {
     const QUOTES: [char; 7] = ['"', '\'', '`', '“', '”', '‘', '’'];
     const SCHEMES: [&str; 9] = ["s3", "gs", "gcs", "az", "azure", "file", "http", "https", "nfs"];
     let first = path.split('/').next()?.to_ascii_lowercase();

@@ -379,7 +379,7 @@ impl Config {
         }
         self.wal_dir = Paths::separate_log(&self.data_dir, self.wal_dir.take());
         if !self.discovery.is_configured() {
-            self.default_initial_cluster();
+            self.fill_initial_cluster();
         } else if !self.discovery.srv.is_empty() && self.peer_tls.trusted_ca.is_empty() {
             // As in etcd, with SRV discovery the peers' certificates must be valid for the discovery domain.
             self.peer_tls.server_name.clone_from(&self.discovery.srv);
@@ -434,14 +434,14 @@ impl Config {
             "periodic" | "" => {
                 let period = match number {
                     Some(hours) => Duration::from_secs(hours.unsigned_abs().saturating_mul(3_600)),
-                    None => Duration::from_nanos(retention_nanoseconds(text)?.max(0).unsigned_abs()),
+                    None => Duration::from_nanos(parse_retention_nanoseconds(text)?.max(0).unsigned_abs()),
                 };
                 Ok(if period.is_zero() { Retention::All } else { Retention::Period(period) })
             }
             "revision" => {
                 let revisions = match number {
                     Some(revisions) => revisions,
-                    None => retention_nanoseconds(text)?,
+                    None => parse_retention_nanoseconds(text)?,
                 };
                 Ok(if revisions <= 0 { Retention::All } else { Retention::Revisions(revisions) })
             }
@@ -510,7 +510,7 @@ fn url_at_host(listen: &[Url], host: Ipv4Addr) -> Option<Url> {
 }
 
 /// Parses a value of `--auto-compaction-retention` as a Go duration.
-fn retention_nanoseconds(text: &str) -> Result<i64, ConfigError> {
+fn parse_retention_nanoseconds(text: &str) -> Result<i64, ConfigError> {
     go::parse_nanoseconds(text).map_err(|_| ConfigError::AutoCompactionRetention(text.into()))
 }
 

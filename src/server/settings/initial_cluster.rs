@@ -13,7 +13,7 @@ use crate::membership::{
 impl Config {
     /// Sets `initial_cluster` to this member alone, at its advertised peer URLs, if the operator has not set it. As in
     /// etcd, a member that has the default name and explicit advertise URLs gets etcd's default value instead.
-    pub(super) fn default_initial_cluster(&mut self) {
+    pub(super) fn fill_initial_cluster(&mut self) {
         let is_default = self.initial_cluster == INITIAL_CLUSTER_DEFAULT && self.name != NAME_DEFAULT;
         if !self.initial_cluster.is_empty() && !is_default {
             return;
@@ -22,7 +22,7 @@ impl Config {
             self.initial_cluster = INITIAL_CLUSTER_DEFAULT.into();
         } else {
             let name = if self.name.is_empty() { NAME_DEFAULT } else { &self.name };
-            self.initial_cluster = pairs(name, self.advertise_peer.iter().map(Url::to_string));
+            self.initial_cluster = format_member_urls(name, self.advertise_peer.iter().map(Url::to_string));
         }
     }
 
@@ -56,7 +56,7 @@ impl Config {
         let has_duplicate = members.values().flatten().any(|url| !seen.insert(url));
         if has_duplicate {
             let all: Vec<String> =
-                members.iter().map(|(name, urls)| pairs(name, urls.iter().cloned())).collect();
+                members.iter().map(|(name, urls)| format_member_urls(name, urls.iter().cloned())).collect();
             return Err(ConfigError::DuplicateUrl(all.join(",")));
         }
         Ok(Roster::initial(&members, &self.initial_cluster_token)?)
@@ -84,11 +84,11 @@ impl Config {
         let all: Vec<String> = advertised.iter().map(Url::to_string).collect();
         let missing = missing_from(given, &advertised);
         if !missing.is_empty() {
-            let missing = pairs(&self.name, missing.into_iter());
+            let missing = format_member_urls(&self.name, missing.into_iter());
             return Err(ConfigError::NotAdvertised { missing, advertised: all.join(","), why });
         }
         let missing = missing_from(&advertised, given).join(",");
-        Err(ConfigError::NotInCluster { missing, cluster: pairs(&self.name, all.into_iter()) })
+        Err(ConfigError::NotInCluster { missing, cluster: format_member_urls(&self.name, all.into_iter()) })
     }
 }
 
@@ -98,6 +98,6 @@ fn missing_from(urls: &[Url], others: &[Url]) -> Vec<String> {
 }
 
 /// Formats one member's `urls` in the syntax of `--initial-cluster`: `name=url,name=url`.
-fn pairs(name: &str, urls: impl Iterator<Item = String>) -> String {
+fn format_member_urls(name: &str, urls: impl Iterator<Item = String>) -> String {
     urls.map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
 }

@@ -77,18 +77,18 @@ pub(crate) async fn if_requested(
 
     // Both steps block for long: `prepare` reads the whole store, and `finish` writes it.
     let preparing = spawn_blocking(move || Locked::prepare(&data, wal.as_deref(), Meter::logged()));
-    let mut takeover = preparing.await.map_err(aborted)??;
+    let mut takeover = preparing.await.map_err(abort_fault)??;
     takeover.report.check_settings(config, extensions);
     takeover.report.check_peers(tls).await;
     for warning in &takeover.report.warnings {
         tracing::warn!("{warning}");
     }
-    let summary = spawn_blocking(move || takeover.finish(false, &backend)).await.map_err(aborted)??;
+    let summary = spawn_blocking(move || takeover.finish(false, &backend)).await.map_err(abort_fault)??;
     tracing::info!("{summary}");
     Ok(())
 }
 
-fn aborted(error: JoinError) -> Fault {
+fn abort_fault(error: JoinError) -> Fault {
     Fault::Refused(format!("the takeover was aborted: {error}"))
 }
 

@@ -24,14 +24,14 @@ use rustix::{
 use super::leftovers;
 use crate::{
     go,
-    interchange::{self, Inspection, takeover::databases},
+    interchange::{self, Inspection, takeover::database_paths},
     server::{
         backup::store,
         discovery,
         member::jwt,
         net::{Tls, TlsFailure, pki::pem},
         peer::{ClientError, version_of},
-        ports::open::source,
+        ports::open::peer_source_address,
         progress::Meter,
         settings::{Config, Extensions, JOURNAL, TlsFiles, V2Deprecation},
     },
@@ -169,9 +169,9 @@ impl Report {
         let mut written = vec![paths.data.clone(), paths.member.clone(), paths.snap.clone()];
         if paths.wal.exists() {
             written.push(paths.wal.clone());
-            written.extend(files(&paths.wal, "wal").into_iter().max());
+            written.extend(files_with_extension(&paths.wal, "wal").into_iter().max());
         }
-        self.problems.extend(written.iter().filter_map(|path| unwritable(path)));
+        self.problems.extend(written.iter().filter_map(|path| unwritable_reason(path)));
 
         let _step = meter.step("checking etcd's data", database_bytes(paths));
         let mut inspection = match interchange::inspect(&meter.count(OsDisk), paths) {
@@ -194,10 +194,11 @@ impl Report {
     /// Reports a problem for each file system that lacks the free space that the takeover needs. `data_bytes` is the
     /// uncompressed size of the new backend.
     fn check_free_space(&mut self, paths: &Paths, data_bytes: u64) {
-        let mut copied = [files(&paths.wal, "wal"), files(&paths.snap, "snap")].concat();
-        for database in databases(&OsDisk, paths) {
+        let mut copied =
+            [files_with_extension(&paths.wal, "wal"), files_with_extension(&paths.snap, "snap")].concat();
+        for database in database_paths(&OsDisk, paths) {
             // On the same file system, a hard link takes the place of a copy.
-            if device(&database) != device(&paths.data) {
+            if device_id(&database) != device_id(&paths.data) {
                 copied.push(database);
             }
         }
@@ -209,7 +210,7 @@ impl Report {
         let mut disks = BTreeMap::new();
         for (dir, bytes) in [(&paths.data, copied_bytes), (&paths.member, data_bytes), (&paths.wal, segment)]
         {
-            let (_, needed) = disks.entry(device(dir)).or_insert((dir, 0));
+            let (_, needed) = disks.entry(device_id(dir)).or_insert((dir, 0));
             *needed += bytes;
         }
 
@@ -337,7 +338,7 @@ impl Report {
                 let is_exclusive = !config.reuse_port && !url.address().ends_with(":0");
                 let address = url.address().replace("localhost:", "127.0.0.1:");
                 let problem = if url.scheme().is_unix() {
-                    unwritable(directory_of(Path::new(url.address())))
+                    unwritable_reason(directory_of(Path::new(url.address())))
                 } else if is_exclusive && *first_flag.entry(address).or_insert(flag) != flag {
                     Some("another listener of this server has the same address".into())
                 } else if url.host().parse().is_ok_and(is_foreign) {
@@ -369,7 +370,7 @@ impl Report {
             self.check_tls("clients", &config.client_tls, config);
         }
         let peers = self.check_tls("peers", &config.peer_tls, config)?;
-        Some(Arc::new(peers.dialling_from(source(config))))
+        Some(Arc::new(peers.dialling_from(peer_source_address(config))))
     }
 
     fn check_tls(&mut self, side: &str, files: &TlsFiles, config: &Config) -> Option<Tls> {
@@ -416,7 +417,7 @@ fn unusable_log_output(name: &str) -> Option<String> {
     }
     let file = Path::new(name.strip_prefix("file://").unwrap_or(name));
     let written = if file.exists() { file } else { directory_of(file) };
-    if let Some(problem) = unwritable(written) {
+    if let Some(problem) = unwritable_reason(written) {
         return Some(problem);
     }
     if file.is_dir() {
@@ -426,7 +427,7 @@ fn unusable_log_output(name: &str) -> Option<String> {
 }
 
 /// Returns the id of the file system that holds `path`, or `None` if that can't be determined.
-fn device(path: &Path) -> Option<u64> {
+fn device_id(path: &Path) -> Option<u64> {
     fs::metadata(path).ok().map(|metadata| metadata.dev())
 }
 
@@ -451,7 +452,7 @@ pub(crate) fn database_bytes(paths: &Paths) -> u64 {
 
 /// Returns the files in `directory` that have `extension`. The list is empty if the directory can't be read, which
 /// other checks report.
-fn files(directory: &Path, extension: &str) -> Vec<PathBuf> {
+fn files_with_extension(directory: &Path, extension: &str) -> Vec<PathBuf> {
     let Ok(entries) = fs::read_dir(directory) else { return Vec::new() };
     entries
         .flatten()
@@ -469,7 +470,7 @@ fn directory_of(file: &Path) -> &Path {
     file.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-fn unwritable(path: &Path) -> Option<String> {
+fn unwritable_reason(path: &Path) -> Option<String> {
     let error = access(path, Access::WRITE_OK).err()?;
     Some(format!(
         "user {} can't write to {}: {}",

@@ -42,11 +42,11 @@ impl Bodies {
         while let Some(data) = body.next().await {
             let data = data.ok()?;
             if bytes.len() + data.len() > BYTES_MAX {
-                Limit::PeerBodies.reached();
+                Limit::PeerBodies.record_reached();
                 return None;
             }
             let Ok(permits) = self.0.try_acquire_many(data.len() as u32) else {
-                Limit::PeerBodies.reached();
+                Limit::PeerBodies.record_reached();
                 return None;
             };
             reserved.merge(permits);

@@ -211,8 +211,8 @@ impl FrameReader {
         match self.kind {
             StreamKind::Message => {
                 let Some(len) = framed_len(&self.buffer)? else { return Ok(None) };
-                let bytes = self.take(0, len);
-                self.full_message(bytes)
+                let bytes = self.take_payload(0, len);
+                self.decode_full_message(bytes)
             }
             StreamKind::Append => self.next_append(),
         }
@@ -227,22 +227,22 @@ impl FrameReader {
             }
             Some(FULL_MESSAGE) => {
                 let Some(len) = framed_len(&self.buffer[1..])? else { return Ok(None) };
-                let bytes = self.take(1, len);
-                self.full_message(bytes)
+                let bytes = self.take_payload(1, len);
+                self.decode_full_message(bytes)
             }
-            Some(SHORT_APPEND) => self.short_append(),
+            Some(SHORT_APPEND) => self.decode_short_append(),
             Some(kind) => Err(FrameError::Kind(kind)),
         }
     }
 
     /// Removes a complete frame from the buffer and returns its `len` bytes of payload, dropping the first `skip` bytes
     /// and the length prefix.
-    fn take(&mut self, skip: usize, len: usize) -> Bytes {
+    fn take_payload(&mut self, skip: usize, len: usize) -> Bytes {
         self.buffer.advance(skip + 8);
         self.buffer.split_to(len).freeze()
     }
 
-    fn full_message(&mut self, bytes: Bytes) -> Result<Option<Frame>, FrameError> {
+    fn decode_full_message(&mut self, bytes: Bytes) -> Result<Option<Frame>, FrameError> {
         let wire = raftpb::Message::decode(bytes).map_err(WireError::from)?;
         let is_link_heartbeat =
             wire.r#type == MessageType::MsgHeartbeat as u64 && wire.from == 0 && wire.to == 0;
@@ -256,7 +256,7 @@ impl FrameReader {
         parse(wire)
     }
 
-    fn short_append(&mut self) -> Result<Option<Frame>, FrameError> {
+    fn decode_short_append(&mut self) -> Result<Option<Frame>, FrameError> {
         let Some(count) = peek_u64(&self.buffer[1..]) else { return Ok(None) };
         // Each entry takes at least the 8 bytes of its length.
         if count > (FRAME_BYTES_MAX / 8) as u64 {

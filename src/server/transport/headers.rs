@@ -103,12 +103,14 @@ pub(crate) fn text(headers: &HeaderMap, name: HeaderName) -> Option<&str> {
 
 /// Checks that a request comes from a member of this cluster, and that the versions are compatible.
 pub(crate) fn check(headers: &HeaderMap, local: &Options) -> Result<(), Mismatch> {
-    let sender_version = version(text(headers, VERSION).unwrap_or("2.0.0"));
-    let sender_min_version = version(text(headers, MIN_VERSION).unwrap_or("2.0.0"));
-    if sender_version < version(MIN_CLUSTER_VERSION) || sender_min_version > version(&local.server_version) {
+    let sender_version = parse_major_minor(text(headers, VERSION).unwrap_or("2.0.0"));
+    let sender_min_version = parse_major_minor(text(headers, MIN_VERSION).unwrap_or("2.0.0"));
+    if sender_version < parse_major_minor(MIN_CLUSTER_VERSION)
+        || sender_min_version > parse_major_minor(&local.server_version)
+    {
         return Err(Mismatch::Version);
     }
-    if cluster(headers) != Some(local.cluster) {
+    if cluster_id(headers) != Some(local.cluster) {
         return Err(Mismatch::Cluster);
     }
     Ok(())
@@ -132,7 +134,7 @@ impl Mismatch {
 }
 
 /// Returns the sender's cluster id from the `X-Etcd-Cluster-ID` header, if it is present and valid.
-pub(crate) fn cluster(headers: &HeaderMap) -> Option<ClusterId> {
+pub(crate) fn cluster_id(headers: &HeaderMap) -> Option<ClusterId> {
     text(headers, CLUSTER)?.parse().ok()
 }
 
@@ -151,7 +153,7 @@ pub(super) fn origin(headers: &HeaderMap) -> Option<u64> {
 
 /// Parses a version string into its major and minor numbers. Unparsable parts count as 0, so an invalid string is older
 /// than any version.
-fn version(text: &str) -> (u32, u32) {
+fn parse_major_minor(text: &str) -> (u32, u32) {
     let mut parts = text.split('.').map(|part| part.parse().unwrap_or(0));
     let major = parts.next().unwrap_or(0);
     let minor = parts.next().unwrap_or(0);
@@ -198,7 +200,7 @@ pub(crate) fn capabilities(headers: &HeaderMap) -> PeerCapabilities {
 }
 
 /// Builds an HTTP request to a peer.
-pub(crate) fn request<B>(
+pub(crate) fn build_request<B>(
     method: Method,
     path: &str,
     headers: HeaderMap,

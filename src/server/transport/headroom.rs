@@ -63,13 +63,13 @@ impl<E: Environment> Transport<E> {
     }
 
     /// Records a refusal if `error`, with which receiving a snapshot has failed, is a lack of disk space.
-    pub(super) fn note_snapshot_failure(&self, error: &io::Error) {
+    pub(super) fn record_snapshot_failure(&self, error: &io::Error) {
         if let Some(needed_bytes) = snapshot_space::needed_bytes(error) {
             *lock(&self.headrooms.refused_snapshot) = Some((self.env.now(), needed_bytes));
         }
     }
 
-    pub(super) fn note_snapshot_stored(&self) {
+    pub(super) fn record_snapshot_stored(&self) {
         *lock(&self.headrooms.refused_snapshot) = None;
     }
 

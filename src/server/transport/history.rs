@@ -60,7 +60,7 @@ impl<E: Environment> Transport<E> {
         lock(&self.origins.removers).iter().copied().collect()
     }
 
-    pub(super) fn note_foreign_remover(&self, peer: NodeId) {
+    pub(super) fn record_foreign_remover(&self, peer: NodeId) {
         lock(&self.origins.removers).insert(peer);
     }
 

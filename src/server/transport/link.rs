@@ -62,12 +62,12 @@ impl Drop for QueuedMessage {
 }
 
 /// Estimates the size of a Raft message in bytes, for queue limits and statistics.
-pub(crate) fn weight(message: &Message) -> usize {
+pub(crate) fn estimated_bytes(message: &Message) -> usize {
     match &message.body {
         Body::Append { entries, .. } => {
-            128 + entries.iter().map(|entry| payload_weight(&entry.payload)).sum::<usize>()
+            128 + entries.iter().map(|entry| estimated_payload_bytes(&entry.payload)).sum::<usize>()
         }
-        Body::Propose { payloads } => 128 + payloads.iter().map(payload_weight).sum::<usize>(),
+        Body::Propose { payloads } => 128 + payloads.iter().map(estimated_payload_bytes).sum::<usize>(),
         Body::Snapshot(snapshot) => 256 + snapshot.data.len(),
         Body::AppendAccepted { .. }
         | Body::AppendRejected { .. }
@@ -83,7 +83,7 @@ pub(crate) fn weight(message: &Message) -> usize {
 }
 
 /// Estimates the size in bytes of a log entry with this `payload`.
-fn payload_weight(payload: &Payload) -> usize {
+fn estimated_payload_bytes(payload: &Payload) -> usize {
     match payload {
         Payload::Command(data) => data.len() + 32,
         Payload::Empty | Payload::Change(_) => 256,
@@ -93,7 +93,7 @@ fn payload_weight(payload: &Payload) -> usize {
 /// A peer's URLs, and the index of the one that is currently dialled.
 struct Urls {
     list: Vec<String>,
-    picked: usize,
+    current_index: usize,
 }
 
 /// What this member can tell, from its connection attempts, about whether a peer's process is still running.
@@ -118,11 +118,11 @@ struct State {
     /// For each kind of stream, the send queue of the stream that the peer has dialled, with that stream's sequence
     /// number. `None` while no such stream is open.
     send_queues: [Option<(u64, mpsc::Sender<QueuedMessage>)>; 2],
-    streams: u64,
-    /// For each kind of stream, whether the stream that this member dialled to receive from the peer is up. `since`
-    /// holds the time since which both have been up.
-    incoming: [bool; 2],
-    since: Option<Instant>,
+    last_stream_number: u64,
+    /// For each kind of stream, whether the stream that this member dialled to receive from the peer is up.
+    is_incoming_up: [bool; 2],
+    /// The time since which both incoming streams have been up.
+    active_since: Option<Instant>,
     /// Whether the end of the peer's streams is expected, because it has announced its stop or its links were stopped.
     is_leaving: bool,
     /// When the peer's process was found to have exited without announcing it, at most [`CRASHES_MAX`] times.
@@ -154,14 +154,14 @@ impl<E: Environment> Peer<E> {
     ) -> (Arc<Self>, mpsc::Receiver<QueuedMessage>) {
         let (post, queue) = mpsc::channel(transport.local.limits.post_queue_max);
         let state = State {
-            urls: Urls { list: urls, picked: 0 },
+            urls: Urls { list: urls, current_index: 0 },
             capabilities: PeerCapabilities::default(),
             greeting: Default::default(),
             presence: Presence::Unknown,
             send_queues: [None, None],
-            streams: 0,
-            incoming: [false; 2],
-            since: None,
+            last_stream_number: 0,
+            is_incoming_up: [false; 2],
+            active_since: None,
             is_leaving: false,
             crashes: VecDeque::new(),
             failing: None,
@@ -207,27 +207,27 @@ impl<E: Environment> Peer<E> {
     /// Returns the peer's URL that is currently used for dialling.
     pub(crate) fn url(&self) -> String {
         let state = self.lock();
-        state.urls.list.get(state.urls.picked).cloned().unwrap_or_default()
+        state.urls.list.get(state.urls.current_index).cloned().unwrap_or_default()
     }
 
     /// Switches to the peer's next URL after a failure on `url`, unless another task has already switched.
-    pub(crate) fn url_failed(&self, url: &str) {
+    pub(crate) fn rotate_url_after_failure(&self, url: &str) {
         let urls = &mut self.lock().urls;
-        if urls.list.get(urls.picked).is_some_and(|picked| picked == url) {
-            urls.picked = (urls.picked + 1) % urls.list.len();
+        if urls.list.get(urls.current_index).is_some_and(|current| current == url) {
+            urls.current_index = (urls.current_index + 1) % urls.list.len();
         }
     }
 
     /// Switches to the URL after `refused_url`, if the peer's process may just have exited. Only a refusal of each URL
     /// proves that, and the failed requests of other tasks could make the streams skip one URL again and again.
-    pub(super) fn continue_after_refusal(&self, refused_url: &str) {
+    pub(super) fn rotate_url_after_refusal(&self, refused_url: &str) {
         let state = &mut *self.lock();
-        if !matches!(state.presence, Presence::Reached(_)) || state.incoming.contains(&true) {
+        if !matches!(state.presence, Presence::Reached(_)) || state.is_incoming_up.contains(&true) {
             return;
         }
         let urls = &mut state.urls;
         if let Some(position) = urls.list.iter().position(|url| url == refused_url) {
-            urls.picked = (position + 1) % urls.list.len();
+            urls.current_index = (position + 1) % urls.list.len();
         }
     }
 
@@ -235,20 +235,20 @@ impl<E: Environment> Peer<E> {
     pub(crate) fn urls(&self) -> Vec<String> {
         let urls = &self.lock().urls;
         let mut list = urls.list.clone();
-        list.rotate_left(urls.picked);
+        list.rotate_left(urls.current_index);
         list
     }
 
     pub(super) fn set_urls(&self, list: Vec<String>) {
         let urls = &mut self.lock().urls;
         if urls.list != list {
-            *urls = Urls { list, picked: 0 };
+            *urls = Urls { list, current_index: 0 };
         }
     }
 
     /// Updates the peer's capabilities from the HTTP headers that it has just sent. This also shows that the peer is no
     /// longer gone.
-    pub(super) fn note_headers(&self, headers: &http::HeaderMap) {
+    pub(super) fn update_capabilities(&self, headers: &http::HeaderMap) {
         let mut state = self.lock();
         if state.presence == Presence::Gone {
             state.presence = Presence::Unknown;
@@ -269,7 +269,7 @@ impl<E: Environment> Peer<E> {
         PeerCapabilities { leader_priority: state.greeting.leader_priority, ..state.capabilities }
     }
 
-    pub(super) fn note_greeting(&self, headers: &http::HeaderMap) {
+    pub(super) fn record_greeting(&self, headers: &http::HeaderMap) {
         self.lock().greeting = headers::Greeting::read(headers);
     }
 
@@ -280,10 +280,10 @@ impl<E: Environment> Peer<E> {
 
     /// Records that the peer's `url` has refused a TCP connection. Returns `true` if the peer now counts as gone: it
     /// was reached before, both streams are down, and all its URLs have refused.
-    pub(super) fn note_refusal(&self, url: &str, now: Duration) -> bool {
+    pub(super) fn record_refusal(&self, url: &str, now: Duration) -> bool {
         let state = &mut *self.lock();
         let Presence::Reached(refused_urls) = &mut state.presence else { return false };
-        if state.incoming.contains(&true) {
+        if state.is_incoming_up.contains(&true) {
             return false;
         }
 
@@ -312,7 +312,7 @@ impl<E: Environment> Peer<E> {
 
     /// Queues a Raft message for the peer's stream of the matching kind, or for a POST if that stream is not open.
     /// Returns `false` if the message was dropped.
-    pub(super) fn offer(&self, message: Message, limits: &Limits) -> bool {
+    pub(super) fn try_enqueue(&self, message: Message, limits: &Limits) -> bool {
         let kind = match &message.body {
             Body::Append { .. } => StreamKind::Append,
             // A snapshot needs its body, so `snapshot` sends it.
@@ -330,7 +330,7 @@ impl<E: Environment> Peer<E> {
             | Body::ReadIndexReply { .. } => StreamKind::Message,
         };
 
-        let size = weight(&message);
+        let size = estimated_bytes(&message);
         let queued_before = self.queued_bytes.fetch_add(size, Ordering::Relaxed);
         let queued = QueuedMessage { message, size, queued_bytes: Arc::clone(&self.queued_bytes) };
         // The byte limit applies only to appends, because heartbeats, votes and the like must always pass. It ignores
@@ -351,8 +351,8 @@ impl<E: Environment> Peer<E> {
     pub(super) fn attach(self: &Arc<Self>, transport: &Arc<Transport<E>>, kind: StreamKind) -> StreamBody<E> {
         let (send_queue, queue) = mpsc::channel(transport.local.limits.stream_queue_max);
         let mut state = self.lock();
-        state.streams += 1;
-        let number = state.streams;
+        state.last_stream_number += 1;
+        let number = state.last_stream_number;
         state.send_queues[kind.slot()] = Some((number, send_queue));
         drop(state);
         StreamBody {
@@ -363,7 +363,7 @@ impl<E: Environment> Peer<E> {
             queue,
             writer: FrameWriter::new(kind),
             tick: future::ready(()).boxed(),
-            wrote: false,
+            has_written: false,
         }
     }
 
@@ -385,17 +385,17 @@ impl<E: Environment> Peer<E> {
     /// change if the peer becomes active or inactive.
     pub(super) fn set_incoming(&self, env: &E, kind: StreamKind, up: bool) {
         let mut state = self.lock();
-        state.incoming[kind.slot()] = up;
+        state.is_incoming_up[kind.slot()] = up;
         if up {
             state.presence = Presence::Reached(BTreeSet::new());
         }
-        let active = state.incoming == [true; 2];
-        let was_active = state.since.is_some();
+        let active = state.is_incoming_up == [true; 2];
+        let was_active = state.active_since.is_some();
         if active == was_active {
             return;
         }
 
-        state.since = if active { Some(env.now()) } else { None };
+        state.active_since = if active { Some(env.now()) } else { None };
         state.failing = None;
         let is_leaving = state.is_leaving;
         // The log lines call `url`, which takes the same lock.
@@ -422,7 +422,7 @@ impl<E: Environment> Peer<E> {
     }
 
     pub(super) fn active_since(&self) -> Option<Instant> {
-        self.lock().since
+        self.lock().active_since
     }
 }
 
@@ -439,7 +439,7 @@ pub(super) struct StreamBody<E: Environment> {
     /// heartbeat is due immediately.
     tick: BoxFuture<'static, ()>,
     /// Whether a Raft message was written since the heartbeat timer last fired.
-    wrote: bool,
+    has_written: bool,
 }
 
 impl<E: Environment> Stream for StreamBody<E> {
@@ -466,7 +466,7 @@ impl<E: Environment> Stream for StreamBody<E> {
                     env.observe(Observation::Dequeued(queued.message(), Some(this.kind)));
                     out.reserve(queued.size);
                     this.writer.message(queued.message(), &mut out);
-                    this.wrote = true;
+                    this.has_written = true;
                 }
                 // A newer stream has replaced this one.
                 Poll::Ready(None) if out.is_empty() => return Poll::Ready(None),
@@ -476,10 +476,10 @@ impl<E: Environment> Stream for StreamBody<E> {
 
         // The new timer is polled too, so that it wakes this task.
         while this.tick.poll_unpin(context).is_ready() {
-            if !this.wrote {
+            if !this.has_written {
                 this.writer.heartbeat(&mut out);
             }
-            this.wrote = false;
+            this.has_written = false;
             this.tick = env.sleep(HEARTBEAT_PERIOD).boxed();
         }
 

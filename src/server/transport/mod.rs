@@ -154,7 +154,7 @@ pub struct Transport<E: Environment> {
     table: RwLock<Table<E>>,
     receives: Semaphore,
     /// The number of temporary files created for incoming snapshots so far. It makes their names unique.
-    staged: AtomicU64,
+    staged_file_count: AtomicU64,
     /// The size in bytes of the last incoming snapshot file if it did not fit on the disk, and otherwise 0.
     refused_bytes: AtomicU64,
     /// The state for transferring snapshots as table files. It is set only if the backend has such files, as RocksDB
@@ -175,14 +175,14 @@ impl<E: Environment> Transport<E> {
         let table =
             RwLock::new(Table { peers: BTreeMap::new(), remotes: BTreeMap::new(), removed: BTreeSet::new() });
         let receives = Semaphore::new(SNAPSHOT_RECEIVES_MAX);
-        let staged = AtomicU64::new(0);
+        let staged_file_count = AtomicU64::new(0);
         Arc::new(Self {
             env,
             local,
             events,
             table,
             receives,
-            staged,
+            staged_file_count,
             refused_bytes: AtomicU64::new(0),
             table_files: OnceLock::new(),
             bodies: Bodies::default(),
@@ -197,7 +197,7 @@ impl<E: Environment> Transport<E> {
     /// if a peer's queue is full, the message is dropped and the peer is reported as unreachable.
     pub fn send(&self, messages: Vec<Message>) {
         if let Some(files) = self.table_files.get() {
-            files.note_batch();
+            files.record_batch();
         }
 
         let mut failed = BTreeSet::new();
@@ -206,7 +206,7 @@ impl<E: Environment> Transport<E> {
             let to = message.to;
             let Some(peer) = table.peer_or_remote(to) else { continue };
             self.env.observe(Observation::Offered(&message));
-            if !peer.offer(message, &self.local.limits) {
+            if !peer.try_enqueue(message, &self.local.limits) {
                 self.env.observe(Observation::Dropped);
                 self.env.count(&peer.env_state, Count::SendFailed);
                 failed.insert(to);

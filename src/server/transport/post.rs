@@ -26,11 +26,14 @@ pub(super) fn start<E: Environment>(
 ) {
     let queue = Arc::new(Mutex::new(queue));
     for _ in 0..WORKERS {
-        peer.spawn(&transport.env, work(Arc::clone(transport), Arc::clone(peer), Arc::clone(&queue)));
+        peer.spawn(
+            &transport.env,
+            run_post_worker(Arc::clone(transport), Arc::clone(peer), Arc::clone(&queue)),
+        );
     }
 }
 
-async fn work<E: Environment>(
+async fn run_post_worker<E: Environment>(
     transport: Arc<Transport<E>>,
     peer: Arc<Peer<E>>,
     queue: Arc<Mutex<mpsc::Receiver<QueuedMessage>>>,
@@ -51,7 +54,7 @@ async fn work<E: Environment>(
             Err(error) => {
                 tracing::debug!(peer = %peer.id, url, %error, "failed to send raft message over the pipeline");
                 idle_connection = None;
-                peer.url_failed(&url);
+                peer.rotate_url_after_failure(&url);
                 env.count(&peer.env_state, Count::SendFailed);
                 transport.report(PeerEvent::Unreachable(peer.id));
             }
@@ -72,7 +75,7 @@ async fn post<E: Environment>(
     };
     let headers = transport.own_headers();
     let body = Body::Whole(body.into());
-    let request = headers::request(Method::POST, "/raft", headers, Some("application/protobuf"), body);
+    let request = headers::build_request(Method::POST, "/raft", headers, Some("application/protobuf"), body);
     let response = transport.request(&mut connection, request).await?;
 
     let status = response.status();

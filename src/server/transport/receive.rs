@@ -58,7 +58,7 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
         let dialled_at = env.elapsed();
         let redial_at = dialled_at + pause;
         let url = peer.url();
-        let Err(end) = stream(&transport, &peer, kind, &url).await;
+        let Err(end) = receive_stream(&transport, &peer, kind, &url).await;
         peer.set_incoming(env, kind, false);
 
         let lasted_a_while = env.elapsed() > dialled_at + 2 * RECONNECT_PAUSE;
@@ -66,12 +66,12 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
 
         let is_refused =
             matches!(&end, End::Broken(error) if error.kind() == io::ErrorKind::ConnectionRefused);
-        if is_refused && peer.note_refusal(&url, env.elapsed()) {
+        if is_refused && peer.record_refusal(&url, env.elapsed()) {
             transport.report(PeerEvent::Unreachable(peer.id));
         }
         // Snapshots and POSTs use the same URL, so keep one that is known to reach the peer.
         if !matches!(end, End::Unknown(_)) {
-            peer.url_failed(&url);
+            peer.rotate_url_after_failure(&url);
         }
 
         match end {
@@ -102,7 +102,7 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
 
         env.sleep(redial_at.saturating_sub(env.elapsed())).await;
         if is_refused {
-            peer.continue_after_refusal(&url);
+            peer.rotate_url_after_refusal(&url);
         }
     }
 }
@@ -110,7 +110,7 @@ pub(super) async fn run<E: Environment>(transport: Arc<Transport<E>>, peer: Arc<
 /// An uninhabited type, used as the `Ok` value of functions that read a peer stream and can only return with an error.
 enum Never {}
 
-async fn stream<E: Environment>(
+async fn receive_stream<E: Environment>(
     transport: &Transport<E>,
     peer: &Peer<E>,
     kind: StreamKind,
@@ -124,16 +124,16 @@ async fn stream<E: Environment>(
         headers.insert(headers::TO, to);
     }
     let path = format!("/raft/stream/{}/{}", kind.name(), local.id);
-    let request = headers::request(Method::GET, &path, headers, None, Body::default());
+    let request = headers::build_request(Method::GET, &path, headers, None, Body::default());
     let response = within(&transport.env, local.link_timeout, connection.open_stream(request)).await??;
 
     // The history is checked before the status: a removal by a member of another history must not count as one.
-    let cluster = headers::cluster(response.headers());
+    let cluster = headers::cluster_id(response.headers());
     if cluster == Some(local.cluster)
         && let Err(why) = transport.check_origin(peer.id, response.headers())
     {
         if response.status() == StatusCode::GONE {
-            transport.note_foreign_remover(peer.id);
+            transport.record_foreign_remover(peer.id);
         }
         return Err(io::Error::other(why).into());
     }
@@ -142,21 +142,21 @@ async fn stream<E: Environment>(
         StatusCode::GONE => return Err(End::Removed),
         status => {
             let body = transport.body_text(response.into_body()).await;
-            return Err(refusal(status, body.trim_end(), cluster, local.cluster));
+            return Err(classify_refusal(status, body.trim_end(), cluster, local.cluster));
         }
     }
     if response.headers().contains_key(headers::CLUSTER) && cluster != Some(local.cluster) {
         return Err(End::OtherCluster(cluster));
     }
 
-    peer.note_headers(response.headers());
+    peer.update_capabilities(response.headers());
     if kind == StreamKind::Message {
         peer.set_leaving(false);
     }
     peer.set_incoming(&transport.env, kind, true);
-    transport.log().reading(peer.id, kind);
+    transport.log().reader_established(peer.id, kind);
     let Err(error) = read(transport, peer, kind, response).await;
-    transport.log().lost(peer.id, kind, &error, peer.is_leaving());
+    transport.log().reader_lost(peer.id, kind, &error, peer.is_leaving());
     Err(End::Broken(error))
 }
 
@@ -166,7 +166,7 @@ const INCOMPATIBLE: &str = "request sent was ignored by remote peer due to serve
 
 /// Classifies a peer's error response to a stream request. `cluster` is the cluster id in the response, and `own` is
 /// this member's cluster id.
-fn refusal(status: StatusCode, body: &str, cluster: Option<ClusterId>, own: ClusterId) -> End {
+fn classify_refusal(status: StatusCode, body: &str, cluster: Option<ClusterId>, own: ClusterId) -> End {
     match status {
         StatusCode::PRECONDITION_FAILED if body == Mismatch::Cluster.text() => End::OtherCluster(cluster),
         StatusCode::PRECONDITION_FAILED if body == Mismatch::Version.text() => End::Incompatible,

@@ -25,13 +25,13 @@ use crate::{
 
 impl<E: Environment> Transport<E> {
     /// Adds the cluster id header, which all responses of the Raft transport carry.
-    pub fn mark(&self, headers: &mut HeaderMap) {
+    pub fn add_cluster_header(&self, headers: &mut HeaderMap) {
         headers::set_cluster(headers, self.local.cluster);
     }
 
     /// Adds the headers that a response to a stream request carries in addition to the cluster id: this member's
     /// version, protocol level and history id.
-    pub fn mark_stream(&self, headers: &mut HeaderMap) {
+    pub fn add_stream_headers(&self, headers: &mut HeaderMap) {
         if let Ok(version) = HeaderValue::from_str(&self.local.server_version) {
             headers.insert(headers::VERSION, version);
         }
@@ -55,7 +55,7 @@ impl<E: Environment> Transport<E> {
     fn check_cluster(&self, headers: &HeaderMap) -> Result<(), Refused> {
         let Err(mismatch) = headers::check(headers, &self.local) else { return Ok(()) };
         if mismatch == Mismatch::Cluster {
-            self.log().refused_other_cluster(headers::cluster(headers));
+            self.log().refused_other_cluster(headers::cluster_id(headers));
         }
         Err((StatusCode::PRECONDITION_FAILED, mismatch.text().to_owned()))
     }
@@ -71,7 +71,7 @@ impl<E: Environment> Transport<E> {
             self.add_remote(from, urls);
         }
         if let Some(peer) = self.target(from) {
-            peer.note_headers(headers);
+            peer.update_capabilities(headers);
         }
         Ok(())
     }
@@ -88,7 +88,7 @@ impl<E: Environment> Transport<E> {
         };
         let from: NodeId = id.parse().map_err(|_| not_found("invalid from"))?;
 
-        // This precedes the check of the history id, so that a removed member learns of it whatever its history.
+        // Check for removal before the history id, so that a removed member learns of its removal whatever its history.
         if self.is_removed(from) {
             self.log().refused_removed(from);
             return Err((StatusCode::GONE, "removed member".into()));
@@ -104,8 +104,8 @@ impl<E: Environment> Transport<E> {
             return Err((StatusCode::PRECONDITION_FAILED, "to field mismatch".into()));
         }
 
-        self.log().writing(from, kind);
-        peer.note_greeting(headers);
+        self.log().writer_established(from, kind);
+        peer.record_greeting(headers);
         // This member may learn its own history id while the stream is open, so check each chunk.
         let transport = Arc::clone(self);
         let origin = headers::origin(headers);

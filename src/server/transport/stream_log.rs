@@ -18,20 +18,20 @@ pub(super) struct StreamLog<'e, E> {
 
 impl<E: Environment> StreamLog<'_, E> {
     /// Logs that a stream that this member dialled, to receive messages from `peer`, is established.
-    pub(super) fn reading(&self, peer: NodeId, kind: StreamKind) {
+    pub(super) fn reader_established(&self, peer: NodeId, kind: StreamKind) {
         let stream_reader_type = kind.logged_name();
         tracing::info!(stream_reader_type, local_member_id = %self.me, remote_peer_id = %peer, "{ESTABLISHED}");
     }
 
     /// Logs that a stream that `peer` dialled, to receive messages from this member, is established.
-    pub(super) fn writing(&self, peer: NodeId, kind: StreamKind) {
+    pub(super) fn writer_established(&self, peer: NodeId, kind: StreamKind) {
         let stream_writer_type = kind.logged_name();
         tracing::info!(stream_writer_type, local_member_id = %self.me, remote_peer_id = %peer, "{ESTABLISHED}");
     }
 
     /// Logs that a stream that this member dialled to `peer` has ended with `error`. That is no warning if it
     /// `is_expected`, because the peer has announced its stop.
-    pub(super) fn lost(&self, peer: NodeId, kind: StreamKind, error: &io::Error, is_expected: bool) {
+    pub(super) fn reader_lost(&self, peer: NodeId, kind: StreamKind, error: &io::Error, is_expected: bool) {
         let stream_reader_type = kind.logged_name();
         if is_expected {
             tracing::info!(stream_reader_type, local_member_id = %self.me, remote_peer_id = %peer, %error, "{LOST}");

@@ -9,7 +9,7 @@ use object_store::{
 };
 use rand::seq::SliceRandom as _;
 
-use crate::server::net::resolver::host_addresses_to_dial;
+use crate::server::net::resolver::resolve_host_for_dial;
 
 /// The ways in which the `object_store` crate lets an option be turned off.
 const OFF: [&str; 5] = ["0", "false", "off", "no", "n"];
@@ -33,7 +33,7 @@ impl DnsResolver for Resolver {
         let host = host.to_owned();
         let shuffles = self.shuffles;
         Box::pin(async move {
-            let found = host_addresses_to_dial(&host, 0).await?;
+            let found = resolve_host_for_dial(&host, 0).await?;
             let mut addresses: Vec<IpAddr> = found.iter().map(|address| address.ip()).collect();
             if shuffles {
                 addresses.shuffle(&mut rand::rng());

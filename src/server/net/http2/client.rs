@@ -69,7 +69,7 @@ impl Client {
         let (sender, mut connection) = handshake.await.map_err(io::Error::other)?;
         let pings = connection.ping_pong().expect("a new connection has its pings");
         let has_advanced = Arc::new(AtomicBool::new(false));
-        let silent = silence(pings, ping_timeout, has_advanced.clone());
+        let silent = run_keepalive(pings, ping_timeout, has_advanced.clone());
         // The result is dropped, because each stream reports the connection's error.
         tokio::spawn(async move {
             tokio::select! { biased; _ = connection => {}, () = silent => {} }
@@ -115,7 +115,7 @@ impl Client {
 
 /// Runs the client's keepalive. Completes if a ping fails, or if neither its pong nor response data arrives within
 /// `timeout`.
-async fn silence(mut pings: PingPong, timeout: Duration, has_advanced: Arc<AtomicBool>) {
+async fn run_keepalive(mut pings: PingPong, timeout: Duration, has_advanced: Arc<AtomicBool>) {
     loop {
         let mut pong = pin!(pings.ping(Ping::opaque()));
         has_advanced.store(false, Relaxed);

@@ -110,9 +110,9 @@ pub(crate) async fn serve(
     if let Some(pings) = connection.ping_pong()
         && let Some(keepalive) = options.keepalive
     {
-        signals.push(silence(socket.clone(), pings, keepalive).map(|()| Signal::Silent).boxed());
+        signals.push(run_keepalive(socket.clone(), pings, keepalive).map(|()| Signal::Silent).boxed());
     }
-    signals.extend(options.parked.map(changed));
+    signals.extend(options.parked.map(wait_for_parked_change));
 
     let mut bodies = FuturesUnordered::new();
     let mut streams = FuturesUnordered::new();
@@ -133,7 +133,7 @@ pub(crate) async fn serve(
                 }
                 Signal::Parked(parked) => {
                     connection.set_target_window_size(connection_window(&parked));
-                    signals.push(changed(parked));
+                    signals.push(wait_for_parked_change(parked));
                 }
             }
         }
@@ -145,8 +145,8 @@ pub(crate) async fn serve(
                 (options.is_inline)(request.uri().path()) && !request.headers().contains_key(&COMPRESSION);
             let (head, body) = request.into_parts();
             let (body, feeder) = request::receive(body, context);
-            let call =
-                response::Call { deadline: response::deadline(&head.headers), is_sending: feeder.is_some() };
+            let deadline = response::grpc_deadline(&head.headers);
+            let call = response::Call { deadline, is_sending: feeder.is_some() };
             bodies.extend(feeder);
             let handler = service.respond(Request::from_parts(head, Either::Right(body)));
             let stream = response::send(handler, reply, call);
@@ -157,7 +157,7 @@ pub(crate) async fn serve(
                 drop(tokio::spawn(stream.map(|()| drop(task)).boxed()));
             }
             if streams.len() + Arc::strong_count(&tasks) > options.streams_max as usize {
-                Limit::Streams.reached();
+                Limit::Streams.record_reached();
             }
         }
         poll_all(&mut bodies, context);
@@ -166,7 +166,7 @@ pub(crate) async fn serve(
     };
 
     let flush = |context: &mut Context<'_>| socket.flush(context).map_err(|_| Reason::INTERNAL_ERROR.into());
-    Turns::run::<_, h2::Error>(round, flush).await.inspect_err(count_excess)?;
+    Turns::run::<_, h2::Error>(round, flush).await.inspect_err(record_if_limit_reached)?;
     if is_stopped {
         socket.linger().await;
     }
@@ -175,9 +175,9 @@ pub(crate) async fn serve(
 
 /// Counts `error` as a reached limit if h2 closed the connection with `ENHANCE_YOUR_CALM`, which it does at each of its
 /// own limits.
-fn count_excess(error: &h2::Error) {
+fn record_if_limit_reached(error: &h2::Error) {
     if error.is_library() && error.reason() == Some(Reason::ENHANCE_YOUR_CALM) {
-        Limit::Frames.reached();
+        Limit::Frames.record_reached();
     }
 }
 
@@ -203,7 +203,7 @@ fn connection_window(parked: &watch::Receiver<usize>) -> u32 {
     CONNECTION_WINDOW_BYTES + parked_bytes
 }
 
-fn changed(mut parked: watch::Receiver<usize>) -> BoxFuture<'static, Signal> {
+fn wait_for_parked_change(mut parked: watch::Receiver<usize>) -> BoxFuture<'static, Signal> {
     Box::pin(async move {
         match parked.changed().await {
             Ok(()) => Signal::Parked(parked),
@@ -225,7 +225,7 @@ fn poll_all<F: Future<Output = ()>>(futures: &mut FuturesUnordered<F>, context: 
 /// Runs the server's keepalive: pings the client after `interval` of silence, and completes if nothing arrives within
 /// `timeout` of the ping. As in grpc-go, any bytes count as a reply, because the ping may be queued behind a large
 /// response.
-async fn silence(socket: Socket, mut pings: PingPong, (interval, timeout): (Duration, Duration)) {
+async fn run_keepalive(socket: Socket, mut pings: PingPong, (interval, timeout): (Duration, Duration)) {
     loop {
         let until_ping = interval.saturating_sub(socket.silent_for());
         if !until_ping.is_zero() {

@@ -35,7 +35,7 @@ pub(super) fn receive(mut stream: RecvStream, context: &mut Context<'_>) -> (Bod
             Bytes::new()
         };
         if second.is_empty() && stream.is_end_stream() {
-            release(stream.flow_control(), first.len());
+            release_capacity(stream.flow_control(), first.len());
             return (first.into(), None);
         }
         inbox.add(&first);
@@ -47,7 +47,7 @@ pub(super) fn receive(mut stream: RecvStream, context: &mut Context<'_>) -> (Bod
 }
 
 /// Reopens the stream's receive window by `bytes`. Errors are ignored, because they only occur for a closed stream.
-fn release(window: &mut FlowControl, bytes: usize) {
+fn release_capacity(window: &mut FlowControl, bytes: usize) {
     let _ = window.release_capacity(bytes);
 }
 
@@ -143,7 +143,7 @@ impl hyper::body::Body for BufferedBody {
         let Self { inbox, window } = &mut *self;
         let mut inbox = inbox.lock();
         if let Some(chunk) = inbox.chunks.pop_front() {
-            release(window, chunk.len());
+            release_capacity(window, chunk.len());
             return Poll::Ready(Some(Ok(Frame::data(chunk.into()))));
         }
         match inbox.end {
@@ -166,7 +166,7 @@ impl Drop for BufferedBody {
     fn drop(&mut self) {
         let mut inbox = self.inbox.lock();
         let unread_bytes = inbox.chunks.drain(..).map(|chunk| chunk.len()).sum();
-        release(&mut self.window, unread_bytes);
+        release_capacity(&mut self.window, unread_bytes);
         inbox.end.get_or_insert(Ok(()));
         wake(&mut inbox.filler);
     }

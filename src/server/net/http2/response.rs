@@ -37,7 +37,7 @@ pub(super) struct Call {
 
 /// Returns the deadline from a gRPC request's `grpc-timeout` header. Returns `None` for other content types, because
 /// the JSON gateway handles that header itself.
-pub(super) fn deadline(headers: &HeaderMap) -> Option<Instant> {
+pub(super) fn grpc_deadline(headers: &HeaderMap) -> Option<Instant> {
     static TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
     let timeout = parse_timeout(headers.get(&TIMEOUT)?.to_str().ok()?)?;
     let is_grpc = headers.get(header::CONTENT_TYPE)?.as_bytes().starts_with(b"application/grpc");
@@ -72,7 +72,7 @@ async fn respond<B: Body<Data = Bytes> + Unpin>(
     is_sending: bool,
 ) {
     let (stream, body) = {
-        let responded = unless_reset(
+        let responded = run_unless_reset(
             is_sending,
             |context| reply.poll_reset(context),
             |context| Pin::new(&mut handler).poll(context),
@@ -95,7 +95,7 @@ async fn respond<B: Body<Data = Bytes> + Unpin>(
 
 /// Polls `work` to completion, or returns `None` if `reset` becomes ready first. With `reset_first`, `reset` is checked
 /// before each poll of `work`; otherwise only when `work` is pending, which is cheaper.
-fn unless_reset<R, T>(
+fn run_unless_reset<R, T>(
     reset_first: bool,
     mut reset: impl FnMut(&mut Context<'_>) -> Poll<R>,
     mut work: impl FnMut(&mut Context<'_>) -> Poll<T>,
@@ -142,7 +142,7 @@ pub(super) async fn send_body<B: Body<Data = Bytes> + Unpin>(
 ) -> Option<()> {
     let mut unchecked = 0;
     loop {
-        let next = unless_reset(
+        let next = run_unless_reset(
             reset_first,
             |context| stream.poll_reset(context),
             |context| Pin::new(&mut body).poll_frame(context).map_err(drop),

@@ -30,7 +30,7 @@ const NAMES_LISTED_MAX: usize = 100;
 pub struct Certificate {
     pub(super) der: Vec<u8>,
     /// The DER of the `tbsCertificate`, which the issuer's signature covers.
-    signed: Vec<u8>,
+    signed_der: Vec<u8>,
     signature: Vec<u8>,
     algorithm: Result<Algorithm, &'static str>,
     is_version_3: bool,
@@ -53,7 +53,7 @@ pub struct Certificate {
 /// The still encoded fields of a certificate (RFC 5280, section 4.1). They are split up here because x509-parser
 /// differs from Go in which times and extensions it accepts.
 struct Fields<'a> {
-    signed: &'a [u8],
+    signed_der: &'a [u8],
     /// The X.509 version as encoded, which counts from 0: the value 2 means version 3.
     version: i64,
     serial: &'a [u8],
@@ -75,12 +75,12 @@ impl<'a> Fields<'a> {
         if !whole.is_empty() {
             return None;
         }
-        let signed = outer.raw_sequence()?;
-        let mut inner = Reader(signed).sequence()?;
+        let signed_der = outer.raw_sequence()?;
+        let mut inner = Reader(signed_der).sequence()?;
         let version = inner.wrapped_integer_or(CONSTRUCTED, 0)?;
         // The fields are read in the order in which they are listed here.
         Some(Self {
-            signed,
+            signed_der,
             version,
             serial: inner.read(INTEGER)?,
             algorithm: inner.algorithm()?,
@@ -124,7 +124,7 @@ impl Certificate {
         let common_name = common_name(fields.subject)?;
         Ok(Self {
             der: der.into(),
-            signed: fields.signed.into(),
+            signed_der: fields.signed_der.into(),
             signature: fields.signature.strip_prefix(&[0]).ok_or("x509: malformed signature")?.into(),
             algorithm: Algorithm::of_identifier(fields.algorithm),
             is_version_3: fields.version == 2,
@@ -161,7 +161,7 @@ impl Certificate {
                 "x509: invalid signature: parent certificate cannot sign this kind of certificate: {why}"
             ));
         }
-        issuer.key.verify(self.algorithm?, &self.signed, &self.signature)
+        issuer.key.verify(self.algorithm?, &self.signed_der, &self.signature)
     }
 
     /// Checks that this certificate is allowed to sign other certificates.
@@ -228,7 +228,7 @@ fn common_names(name: &[u8]) -> Option<Vec<String>> {
             let mut fields = attributes.sequence()?;
             let kind = fields.oid()?;
             let (tag, bytes) = fields.any()?;
-            let value = text(tag, bytes)?;
+            let value = decode_string(tag, bytes)?;
             if kind == COMMON_NAME {
                 names.push(value);
             }
@@ -239,16 +239,16 @@ fn common_names(name: &[u8]) -> Option<Vec<String>> {
 
 /// Decodes an ASN.1 string with the given `tag` from a distinguished name. Returns `None` for an unsupported type or
 /// invalid characters.
-fn text(tag: u8, bytes: &[u8]) -> Option<String> {
+fn decode_string(tag: u8, bytes: &[u8]) -> Option<String> {
     match tag {
         UTF8_STRING => String::from_utf8(bytes.into()).ok(),
         NUMERIC_STRING if bytes.iter().all(|byte| byte.is_ascii_digit() || *byte == b' ') => {
-            Some(latin_1(bytes))
+            Some(decode_latin_1(bytes))
         }
-        PRINTABLE_STRING if bytes.iter().all(is_printable) => Some(latin_1(bytes)),
-        T61_STRING => Some(latin_1(bytes)),
-        IA5_STRING if bytes.is_ascii() => Some(latin_1(bytes)),
-        BMP_STRING => bmp_text(bytes),
+        PRINTABLE_STRING if bytes.iter().all(is_printable) => Some(decode_latin_1(bytes)),
+        T61_STRING => Some(decode_latin_1(bytes)),
+        IA5_STRING if bytes.is_ascii() => Some(decode_latin_1(bytes)),
+        BMP_STRING => decode_bmp_string(bytes),
         _ => None,
     }
 }
@@ -257,12 +257,12 @@ fn is_printable(byte: &u8) -> bool {
     byte.is_ascii_alphanumeric() || b" '()+,-./:=?*&".contains(byte)
 }
 
-fn latin_1(bytes: &[u8]) -> String {
+fn decode_latin_1(bytes: &[u8]) -> String {
     bytes.iter().copied().map(char::from).collect()
 }
 
 /// Decodes a `BMPString`, which has two bytes for each character and may end with a zero.
-fn bmp_text(bytes: &[u8]) -> Option<String> {
+fn decode_bmp_string(bytes: &[u8]) -> Option<String> {
     let unterminated = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes);
     let (units, []) = unterminated.as_chunks::<2>() else { return None };
     let mut text = String::new();

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use super::{
     certificate::Certificate,
     extensions::{Extensions, Names, Network, left_aligned},
-    names::{is_domain, mailbox, uri_host},
+    names::{is_domain, parse_mailbox, uri_host},
 };
 
 /// The maximum number of comparisons between a name and a name constraint in one certificate chain. A chain that needs
@@ -56,8 +56,9 @@ fn check_names(names: &Names<IpAddr>, ca: &Extensions) -> Result<(), String> {
         check_name("URI", uri, &permitted.uris, &excluded.uris, covers)?;
     }
     for email in &names.emails {
-        let (local, domain) = mailbox(email).ok_or_else(|| format!("cannot parse rfc822Name {email:?}"))?;
-        let covers = |constraint: &String, excludes| match mailbox(constraint) {
+        let (local, domain) =
+            parse_mailbox(email).ok_or_else(|| format!("cannot parse rfc822Name {email:?}"))?;
+        let covers = |constraint: &String, excludes| match parse_mailbox(constraint) {
             Some((only_local, only_domain)) => {
                 only_local == local && only_domain.eq_ignore_ascii_case(domain)
             }

@@ -7,7 +7,7 @@ use x509_parser::asn1_rs;
 
 use super::{
     der::{BIT_STRING, CONSTRUCTED, INTEGER, OCTET_STRING, PRIMITIVE, Reader},
-    names::{is_domain, mailbox, uri_host},
+    names::{is_domain, parse_mailbox, uri_host},
 };
 
 /// The DER tags of the four kinds of `GeneralName` that are understood: email address, DNS name, URI and IP address.
@@ -101,7 +101,7 @@ struct RawExtension<'a> {
 }
 
 /// Splits the DER sequence of a certificate's extensions. Returns `None` if it is malformed.
-fn raw_extensions(der: &[u8]) -> Option<Vec<RawExtension<'_>>> {
+fn split_extensions(der: &[u8]) -> Option<Vec<RawExtension<'_>>> {
     Reader(der).sequence()?.list(|extensions| {
         let mut fields = extensions.sequence()?;
         let oid = fields.oid()?;
@@ -114,7 +114,7 @@ fn raw_extensions(der: &[u8]) -> Option<Vec<RawExtension<'_>>> {
 impl Extensions {
     /// Parses the DER sequence of a certificate's extensions.
     pub(super) fn parse(der: &[u8]) -> Result<Self, String> {
-        let extensions = raw_extensions(der).ok_or("x509: malformed extensions")?;
+        let extensions = split_extensions(der).ok_or("x509: malformed extensions")?;
         let mut all = Self::default();
         let mut seen = BTreeSet::new();
         for RawExtension { oid, critical, value } in extensions {
@@ -141,13 +141,13 @@ impl Extensions {
             SUBJECT_KEY_ID => self.subject_key_id = value.read(OCTET_STRING)?.into(),
             KEY_USAGE => self.lacks_cert_sign = lacks_cert_sign(value)?,
             SUBJECT_ALT_NAME => {
-                self.names = alternative_names(value)?;
+                self.names = parse_alternative_names(value)?;
                 self.raw_names = Some(value.0.into());
                 return Some(self.names.count() > 0);
             }
-            BASIC_CONSTRAINTS => self.basic_constraints = Some(basic_constraints(value)?),
+            BASIC_CONSTRAINTS => self.basic_constraints = Some(parse_basic_constraints(value)?),
             NAME_CONSTRAINTS => return self.read_name_constraints(value),
-            CRL_DISTRIBUTION_POINTS => drop(value.sequence()?.list(distribution_point)?),
+            CRL_DISTRIBUTION_POINTS => drop(value.sequence()?.list(validate_distribution_point)?),
             CERTIFICATE_POLICIES => {
                 let policies = value.sequence()?.list(|policies| policies.sequence()?.policy_oid())?;
                 self.policies = policies.iter().map(|policy| policy.to_vec()).collect();
@@ -198,10 +198,10 @@ impl Extensions {
         for (subtrees, names) in [(permitted, &mut self.permitted), (excluded, &mut self.excluded)] {
             for (tag, base) in Reader(subtrees).list(|subtrees| subtrees.sequence()?.any())? {
                 match tag {
-                    DNS => names.dns.push(ascii(base).filter(|text| is_dns_constraint(text))?),
-                    EMAIL => names.emails.push(ascii(base).filter(|text| is_email_constraint(text))?),
-                    URI => names.uris.push(ascii(base).filter(|text| is_uri_constraint(text))?),
-                    IP => names.addresses.push(network(base)?),
+                    DNS => names.dns.push(parse_ascii(base).filter(|text| is_dns_constraint(text))?),
+                    EMAIL => names.emails.push(parse_ascii(base).filter(|text| is_email_constraint(text))?),
+                    URI => names.uris.push(parse_ascii(base).filter(|text| is_uri_constraint(text))?),
+                    IP => names.addresses.push(parse_network(base)?),
                     _ => handled = false,
                 }
             }
@@ -215,7 +215,7 @@ fn is_dns_constraint(text: &str) -> bool {
 }
 
 fn is_email_constraint(text: &str) -> bool {
-    if text.contains('@') { mailbox(text).is_some() } else { is_dns_constraint(text) }
+    if text.contains('@') { parse_mailbox(text).is_some() } else { is_dns_constraint(text) }
 }
 
 fn is_uri_constraint(text: &str) -> bool {
@@ -241,7 +241,7 @@ fn lacks_cert_sign(mut value: Reader<'_>) -> Option<bool> {
     Some(has_any_usage && !has_cert_sign)
 }
 
-fn basic_constraints(mut value: Reader<'_>) -> Option<BasicConstraints> {
+fn parse_basic_constraints(mut value: Reader<'_>) -> Option<BasicConstraints> {
     let mut fields = value.sequence()?;
     let is_ca = fields.flag()?;
     let path_length =
@@ -249,14 +249,14 @@ fn basic_constraints(mut value: Reader<'_>) -> Option<BasicConstraints> {
     Some(BasicConstraints { is_ca, path_length })
 }
 
-fn alternative_names(mut value: Reader<'_>) -> Option<Names<IpAddr>> {
+fn parse_alternative_names(mut value: Reader<'_>) -> Option<Names<IpAddr>> {
     let mut names = Names::default();
     for (tag, name) in value.sequence()?.list(Reader::any)? {
         match tag {
-            DNS => names.dns.push(ascii(name)?),
-            EMAIL => names.emails.push(ascii(name)?),
-            URI => names.uris.push(ascii(name).filter(|uri| uri_host(uri).is_some())?),
-            IP => names.addresses.push(address(name)?),
+            DNS => names.dns.push(parse_ascii(name)?),
+            EMAIL => names.emails.push(parse_ascii(name)?),
+            URI => names.uris.push(parse_ascii(name).filter(|uri| uri_host(uri).is_some())?),
+            IP => names.addresses.push(parse_address(name)?),
             _ => {}
         }
     }
@@ -264,7 +264,7 @@ fn alternative_names(mut value: Reader<'_>) -> Option<Names<IpAddr>> {
 }
 
 /// Reads one CRL distribution point, only to check that it is well formed. Revocation lists are never fetched from it.
-fn distribution_point(points: &mut Reader<'_>) -> Option<()> {
+fn validate_distribution_point(points: &mut Reader<'_>) -> Option<()> {
     let mut fields = points.sequence()?;
     if fields.next_is(CONSTRUCTED) {
         let name = fields.read(CONSTRUCTED)?;
@@ -273,11 +273,11 @@ fn distribution_point(points: &mut Reader<'_>) -> Option<()> {
     Some(())
 }
 
-fn ascii(bytes: &[u8]) -> Option<String> {
+fn parse_ascii(bytes: &[u8]) -> Option<String> {
     if bytes.is_ascii() { Some(String::from_utf8_lossy(bytes).into_owned()) } else { None }
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
+fn parse_address(bytes: &[u8]) -> Option<IpAddr> {
     if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
         return Some(IpAddr::from(v4));
     }
@@ -287,10 +287,10 @@ fn address(bytes: &[u8]) -> Option<IpAddr> {
 
 /// Parses an IP name constraint: an address followed by a netmask of equal length. Returns `None` if the mask is not
 /// contiguous.
-fn network(bytes: &[u8]) -> Option<Network> {
+fn parse_network(bytes: &[u8]) -> Option<Network> {
     let (base, mask) = bytes.split_at(bytes.len() / 2);
-    let mask = left_aligned(address(mask)?);
-    let address = address(base)?;
+    let mask = left_aligned(parse_address(mask)?);
+    let address = parse_address(base)?;
     let prefix = mask.leading_ones();
     if prefix == mask.count_ones() { Some(Network { address, prefix }) } else { None }
 }

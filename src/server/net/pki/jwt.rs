@@ -209,13 +209,13 @@ impl Keys {
             return Err(TokenError::Signature);
         }
 
-        let header = object(header)?;
+        let header = decode_json_segment(header)?;
         // No extension is known here, so a critical one makes the token invalid (RFC 7515, 4.1.11).
         if header.get("alg").and_then(Value::as_str) != Some(&self.name) || header.contains_key("crit") {
             return Err(TokenError::Header);
         }
 
-        let claims = object(claims)?;
+        let claims = decode_json_segment(claims)?;
         check_registered_claims(&claims, audience, now)?;
         let user = claims.get("username").and_then(Value::as_str).ok_or(TokenError::Claim("username"))?;
         let revision = claims.get("revision").and_then(as_revision).ok_or(TokenError::Claim("revision"))?;
@@ -236,14 +236,14 @@ fn as_revision(value: &Value) -> Option<u64> {
 fn public_key(file: &[u8]) -> Result<PublicKey, String> {
     let key = pem::blocks(file)
         .iter()
-        .find_map(|block| public_key_in(&block.der))
+        .find_map(|block| parse_public_key_der(&block.der))
         .ok_or("no public key found (PEM, BEGIN PUBLIC KEY or BEGIN CERTIFICATE)")?;
     key.check_supported()?;
     Ok(key)
 }
 
 /// Returns the public key in `der`, which may be a `SubjectPublicKeyInfo`, a PKCS #1 key or a certificate.
-fn public_key_in(der: &[u8]) -> Option<PublicKey> {
+fn parse_public_key_der(der: &[u8]) -> Option<PublicKey> {
     if let Ok(key) = PublicKey::from_spki(der) {
         return Some(key);
     }
@@ -254,7 +254,7 @@ fn public_key_in(der: &[u8]) -> Option<PublicKey> {
     Some(certificate.key)
 }
 
-fn object(segment: &str) -> Result<Map<String, Value>, TokenError> {
+fn decode_json_segment(segment: &str) -> Result<Map<String, Value>, TokenError> {
     let bytes = BASE64.decode(segment).map_err(|_| TokenError::Malformed)?;
     serde_json::from_slice(&bytes).map_err(|_| TokenError::Malformed)
 }

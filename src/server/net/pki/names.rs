@@ -36,7 +36,7 @@ pub(super) fn is_domain(name: &str) -> bool {
 
 /// Splits an RFC 2821 email address into its unquoted, unescaped local part and its domain. Returns `None` if it is
 /// malformed.
-pub(super) fn mailbox(address: &str) -> Option<(String, &str)> {
+pub(super) fn parse_mailbox(address: &str) -> Option<(String, &str)> {
     let (quoted, mut rest) = match address.strip_prefix('"') {
         Some(rest) => (true, rest.chars()),
         None => (false, address.chars()),

@@ -25,7 +25,7 @@ pub(super) fn are_valid(chain: &[&Certificate]) -> bool {
     for certificate in intermediates.iter().rev() {
         let extensions = &certificate.extensions;
         let is_self_issued = certificate.issuer == certificate.subject;
-        expected = continued(expected, extensions, until_no_any > 0 || is_self_issued);
+        expected = policies_valid_after(expected, extensions, until_no_any > 0 || is_self_issued);
         if let Some(valid) = &mut expected {
             let mappings = &extensions.policy_mappings;
             if until_no_mapping == 0 {
@@ -35,7 +35,7 @@ pub(super) fn are_valid(chain: &[&Certificate]) -> bool {
             } else if mappings.iter().any(|(from, to)| from == ANY_POLICY || to == ANY_POLICY) {
                 return false;
             } else {
-                *valid = mapped(valid, extensions);
+                *valid = apply_mappings(valid, extensions);
             }
         }
         for (remaining, limit) in [
@@ -56,13 +56,13 @@ pub(super) fn are_valid(chain: &[&Certificate]) -> bool {
     if !is_required {
         return true;
     }
-    continued(expected, &leaf.extensions, until_no_any > 0).is_some_and(|valid| !valid.is_empty())
+    policies_valid_after(expected, &leaf.extensions, until_no_any > 0).is_some_and(|valid| !valid.is_empty())
 }
 
 /// Returns the policies that remain valid after a certificate with these `extensions`, given the set `expected` from
 /// the certificates above it. `any_counts` says whether the certificate's `anyPolicy` is honoured. `None` means that
 /// this or an earlier certificate has no policies.
-fn continued<'a>(
+fn policies_valid_after<'a>(
     expected: Option<Policies<'a>>,
     extensions: &'a Extensions,
     any_counts: bool,
@@ -83,7 +83,7 @@ fn continued<'a>(
 /// Applies a certificate's policy mappings to the `valid` policies, and returns the policies expected of the next
 /// certificate down the chain. Mapping a policy that only `anyPolicy` covers adds nothing, because `anyPolicy` stays
 /// valid.
-fn mapped<'a>(valid: &Policies<'a>, extensions: &'a Extensions) -> Policies<'a> {
+fn apply_mappings<'a>(valid: &Policies<'a>, extensions: &'a Extensions) -> Policies<'a> {
     let mut targets = BTreeMap::<&[u8], Vec<&[u8]>>::new();
     for (from, to) in &extensions.policy_mappings {
         targets.entry(from).or_default().push(to);

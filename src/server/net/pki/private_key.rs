@@ -14,7 +14,9 @@ use x509_parser::num_bigint::BigUint;
 use super::{
     der::{CONSTRUCTED, INTEGER, OCTET_STRING, Reader, SEQUENCE},
     pem,
-    public_key::{Curve, ECDSA, ED25519, PublicKey, RSA, bits_of, check_rsa_size, unsupported},
+    public_key::{
+        Curve, ECDSA, ED25519, PublicKey, RSA, bit_length, check_rsa_size, unsupported_key_message,
+    },
 };
 
 const MALFORMED: &str = "tls: failed to parse private key";
@@ -65,7 +67,7 @@ impl PrivateKey {
                 let seed = Reader(key).read(OCTET_STRING).filter(|seed| seed.len() == 32).ok_or(MALFORMED)?;
                 Ed25519KeyPair::from_seed_unchecked(seed).map(Self::Ed25519).map_err(|_| MALFORMED.into())
             }
-            _ => Err(unsupported("this key type")),
+            _ => Err(unsupported_key_message("this key type")),
         }
     }
 
@@ -82,12 +84,12 @@ impl PrivateKey {
             numbers.push(fields.positive().ok_or(MALFORMED)?);
         }
         if fields.next_is(SEQUENCE) {
-            return Err(unsupported("RSA with more than two primes"));
+            return Err(unsupported_key_message("RSA with more than two primes"));
         }
 
         // The numbers have their names from RFC 8017.
         let [n, e, d, p, q, crt @ ..] = numbers.as_slice() else { return Err(MALFORMED.into()) };
-        check_rsa_size(bits_of(n))?;
+        check_rsa_size(bit_length(n))?;
         let [d_p, d_q, q_inverse] = match crt {
             [d_p, d_q, q_inverse] => [d_p.to_vec(), d_q.to_vec(), q_inverse.to_vec()],
             _ if numbers.iter().any(|number| number.len() > n.len()) => return Err(MALFORMED.into()),
@@ -118,8 +120,10 @@ impl PrivateKey {
             Some(oid) => Some(oid),
             None => fields.read(CONSTRUCTED).and_then(|parameters| Reader(parameters).oid()),
         };
-        let Some(curve_oid) = curve_oid else { return Err(unsupported("an unnamed elliptic curve")) };
-        let curve = Curve::of_oid(curve_oid).ok_or_else(|| unsupported("this elliptic curve"))?;
+        let Some(curve_oid) = curve_oid else {
+            return Err(unsupported_key_message("an unnamed elliptic curve"));
+        };
+        let curve = Curve::of_oid(curve_oid).ok_or_else(|| unsupported_key_message("this elliptic curve"))?;
 
         // Some tools add zeros in front of the number, others remove them.
         let leading_zeros = scalar.iter().take_while(|byte| **byte == 0).count();
@@ -144,7 +148,7 @@ impl PrivateKey {
         match self {
             Self::Rsa(pair) => {
                 let key = pair.public_key();
-                let bits = bits_of(key.modulus().big_endian_without_leading_zero());
+                let bits = bit_length(key.modulus().big_endian_without_leading_zero());
                 PublicKey::Rsa { der: key.as_ref().into(), bits }
             }
             Self::Ecdsa(curve, pair) => PublicKey::Ecdsa(*curve, pair.public_key().as_ref().into()),

@@ -21,7 +21,7 @@ pub(super) const RSA_BITS_MIN: usize = 2_048;
 pub(super) const RSA_BITS_MAX: usize = 8_192;
 
 /// Returns the error message for an unsupported kind of key, described by `key`. It lists the supported kinds.
-pub(super) fn unsupported(key: &str) -> String {
+pub(super) fn unsupported_key_message(key: &str) -> String {
     format!(
         "{key} is not supported; use RSA with {RSA_BITS_MIN} to {RSA_BITS_MAX} bits, ECDSA on P-256, P-384 or \
          P-521, or Ed25519"
@@ -103,7 +103,7 @@ impl Algorithm {
         let AlgorithmId { oid, parameters } = identifier;
         match oid.split_last().map(|(last, family)| (family, *last)) {
             Some((RSA_SIGNATURES, 4 | 5)) => Err(INSECURE),
-            Some((RSA_SIGNATURES, 10)) => pss_hash(parameters).map(Self::RsaPss).ok_or(UNKNOWN),
+            Some((RSA_SIGNATURES, 10)) => parse_pss_hash(parameters).map(Self::RsaPss).ok_or(UNKNOWN),
             Some((RSA_SIGNATURES, 11)) => Ok(Self::RsaPkcs1(Hash::Sha256)),
             Some((RSA_SIGNATURES, 12)) => Ok(Self::RsaPkcs1(Hash::Sha384)),
             Some((RSA_SIGNATURES, 13)) => Ok(Self::RsaPkcs1(Hash::Sha512)),
@@ -119,7 +119,7 @@ impl Algorithm {
 
 /// Parses `RSASSA-PSS-params` and returns its hash. Returns `None` unless the mask function uses the same hash as the
 /// message, and the salt is as long as the hash.
-fn pss_hash(parameters: &[u8]) -> Option<Hash> {
+fn parse_pss_hash(parameters: &[u8]) -> Option<Hash> {
     let mut fields = Reader(parameters).sequence()?;
     let hash = Hash::parse(fields.read(CONSTRUCTED)?)?;
     let mask = Reader(fields.read(CONSTRUCTED + 1)?).algorithm()?;
@@ -156,7 +156,9 @@ impl PublicKey {
             (RSA, _) => Err("x509: RSA key missing NULL parameters".into()),
             (ECDSA, parameters) => {
                 let Some(oid) = Reader(parameters).oid() else {
-                    return Err(unsupported("x509: invalid ECDSA parameters: unnamed elliptic curve"));
+                    return Err(unsupported_key_message(
+                        "x509: invalid ECDSA parameters: unnamed elliptic curve",
+                    ));
                 };
                 match Curve::of_oid(oid) {
                     // An uncompressed point is the byte 4, followed by both coordinates.
@@ -165,7 +167,7 @@ impl PublicKey {
                     }
                     Some(_) => Err("x509: the ECDSA public key is not an uncompressed point".into()),
                     None if oid == P224 => Ok(Self::Unsupported("ECDSA on P-224")),
-                    None => Err(unsupported("x509: this elliptic curve")),
+                    None => Err(unsupported_key_message("x509: this elliptic curve")),
                 }
             }
             (ED25519, []) if key.len() == 32 => Ok(Self::Ed25519(key.into())),
@@ -181,7 +183,7 @@ impl PublicKey {
         if exponent <= 0 || !fields.is_empty() {
             return None;
         }
-        Some(Self::Rsa { der: der.into(), bits: bits_of(modulus) })
+        Some(Self::Rsa { der: der.into(), bits: bit_length(modulus) })
     }
 
     /// Checks that the key's type and size are supported for TLS handshakes and JWTs. CA keys are not subject to this
@@ -190,7 +192,7 @@ impl PublicKey {
         match self {
             Self::Rsa { bits, .. } => check_rsa_size(*bits),
             Self::Ecdsa(..) | Self::Ed25519(_) => Ok(()),
-            Self::Unsupported(kind) => Err(unsupported(kind)),
+            Self::Unsupported(kind) => Err(unsupported_key_message(kind)),
         }
     }
 
@@ -223,7 +225,7 @@ impl PublicKey {
             (Self::Ecdsa(P521, point), Ecdsa(Sha384)) => (&aws::ECDSA_P521_SHA384_ASN1, point),
             (Self::Ecdsa(P521, point), Ecdsa(Sha512)) => (&aws::ECDSA_P521_SHA512_ASN1, point),
             (Self::Ed25519(key), Ed25519) => (&aws::ED25519, key),
-            (Self::Unsupported(kind), _) => return Err(unsupported(kind)),
+            (Self::Unsupported(kind), _) => return Err(unsupported_key_message(kind)),
             _ => return Err("signature algorithm does not match the key type".into()),
         };
         if UnparsedPublicKey::new(verifier, key).verify(message, signature).is_ok() {
@@ -245,13 +247,13 @@ fn split_spki(der: &[u8]) -> Option<(AlgorithmId<'_>, &[u8])> {
 }
 
 /// Returns the length in bits of a big-endian number, which must have no leading zero byte.
-pub(super) fn bits_of(number: &[u8]) -> usize {
+pub(super) fn bit_length(number: &[u8]) -> usize {
     number.len() * 8 - number.first().map_or(0, |first| first.leading_zeros() as usize)
 }
 
 pub(super) fn check_rsa_size(bits: usize) -> Result<(), String> {
     match bits {
         RSA_BITS_MIN..=RSA_BITS_MAX => Ok(()),
-        _ => Err(unsupported(&format!("RSA with {bits} bits"))),
+        _ => Err(unsupported_key_message(&format!("RSA with {bits} bits"))),
     }
 }

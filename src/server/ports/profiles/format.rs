@@ -33,7 +33,7 @@ impl Profile {
             functions: BTreeMap::new(),
         };
         // The format requires the first entry of the string table to be empty.
-        profile.text("");
+        profile.intern_string("");
         profile.file.sample_type = values.iter().map(|value| profile.value_type(*value)).collect();
         profile
     }
@@ -54,8 +54,9 @@ impl Profile {
         values: &[i64],
         label: Option<(&str, &str)>,
     ) {
-        let location_id = frames.into_iter().map(|frame| self.frame(frame)).collect();
-        let label = label.map(|(key, text)| Label { key: self.text(key), str: self.text(text) });
+        let location_id = frames.into_iter().map(|frame| self.intern_frame(frame)).collect();
+        let label =
+            label.map(|(key, text)| Label { key: self.intern_string(key), str: self.intern_string(text) });
         let sample = Sample { location_id, value: values.to_vec(), label: label.into_iter().collect() };
         self.file.sample.push(sample);
     }
@@ -68,10 +69,10 @@ impl Profile {
     }
 
     fn value_type(&mut self, (kind, unit): (&str, &str)) -> ValueType {
-        ValueType { ty: self.text(kind), unit: self.text(unit) }
+        ValueType { ty: self.intern_string(kind), unit: self.intern_string(unit) }
     }
 
-    fn text(&mut self, text: &str) -> i64 {
+    fn intern_string(&mut self, text: &str) -> i64 {
         if let Some(index) = self.texts.get(text) {
             return *index;
         }
@@ -81,14 +82,14 @@ impl Profile {
         index
     }
 
-    fn frame(&mut self, frame: Frame) -> u64 {
+    fn intern_frame(&mut self, frame: Frame) -> u64 {
         if let Some(id) = self.frames.get(&frame) {
             return *id;
         }
         let id = self.frames.len() as u64 + 1;
         let mut lines = Vec::with_capacity(frame.len());
         for (name, file, line) in &frame {
-            let function_id = self.function(name, file);
+            let function_id = self.intern_function(name, file);
             lines.push(Line { function_id, line: *line });
         }
         self.file.location.push(Location { id, line: lines });
@@ -96,14 +97,14 @@ impl Profile {
         id
     }
 
-    fn function(&mut self, name: &str, file: &str) -> u64 {
+    fn intern_function(&mut self, name: &str, file: &str) -> u64 {
         let key = (name.to_owned(), file.to_owned());
         if let Some(id) = self.functions.get(&key) {
             return *id;
         }
         let id = self.functions.len() as u64 + 1;
-        let name = self.text(name);
-        let filename = self.text(file);
+        let name = self.intern_string(name);
+        let filename = self.intern_string(file);
         // Omit `system_name`: pprof would treat it as a C++ name, and strip the parts in `<>`.
         self.file.function.push(Function { id, name, filename });
         self.functions.insert(key, id);

@@ -57,21 +57,21 @@ const MISSING: [(&str, &str); 6] = [
 #[cfg_attr(any(madsim, not(feature = "profiling")), allow(unused_variables))]
 pub(crate) async fn serve(name: &str, query: Option<&str>) -> Response<Body> {
     match name {
-        "" => response_with(StatusCode::OK, "text/html; charset=utf-8", page()),
+        "" => response_with(StatusCode::OK, "text/html; charset=utf-8", index_page()),
         #[cfg(all(feature = "profiling", not(madsim)))]
-        "profile" => sampling::cpu(query).await,
+        "profile" => sampling::serve_cpu_profile(query).await,
         #[cfg(all(feature = "profiling", not(madsim)))]
-        "threadcreate" => sampling::threads(),
+        "threadcreate" => sampling::serve_thread_profile(),
         #[cfg(any(madsim, not(feature = "profiling")))]
         "profile" | "threadcreate" => {
-            refuse(StatusCode::NOT_IMPLEMENTED, "this build lacks the Cargo feature \"profiling\"")
+            error_response(StatusCode::NOT_IMPLEMENTED, "this build lacks the Cargo feature \"profiling\"")
         }
         "cmdline" => response_with(StatusCode::OK, TEXT, command_line().join("\0")),
         // The profiles already contain function names, so there are no symbols to look up.
         "symbol" => response_with(StatusCode::OK, TEXT, "num_symbols: 0\n"),
         _ => match MISSING.iter().find(|(missing, _)| *missing == name) {
-            Some((_, instead)) => refuse(StatusCode::NOT_IMPLEMENTED, instead),
-            None => refuse(StatusCode::NOT_FOUND, "Unknown profile"),
+            Some((_, instead)) => error_response(StatusCode::NOT_IMPLEMENTED, instead),
+            None => error_response(StatusCode::NOT_FOUND, "Unknown profile"),
         },
     }
 }
@@ -82,13 +82,13 @@ pub(super) fn command_line() -> Vec<String> {
 }
 
 /// Builds an error response with the header that makes `go tool pprof` show `text` to the user.
-fn refuse(status: StatusCode, text: &str) -> Response<Body> {
+fn error_response(status: StatusCode, text: &str) -> Response<Body> {
     let mut response = go_error(status, text);
     response.headers_mut().insert(HeaderName::from_static("x-go-pprof"), HeaderValue::from_static("1"));
     response
 }
 
-fn page() -> String {
+fn index_page() -> String {
     let mut rows = String::new();
     for (name, help) in PROFILES {
         rows.push_str(&format!("<li><a href=\"{name}\">{name}</a>: {help}</li>\n"));

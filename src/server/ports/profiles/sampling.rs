@@ -14,8 +14,8 @@ use hyper::{
 use pprof::{ProfilerGuard, ProfilerGuardBuilder, Symbol};
 
 use super::{
+    error_response,
     format::{Frame, Profile},
-    refuse,
 };
 use crate::server::{net::responses::response_with, ports::query::query_values};
 
@@ -27,7 +27,7 @@ const SECONDS: u64 = 30;
 
 /// Profiles the CPU for the number of seconds given in `query`, and responds with the profile. Profiling stops early if
 /// the client disconnects.
-pub(super) async fn cpu(query: Option<&str>) -> Response<Body> {
+pub(super) async fn serve_cpu_profile(query: Option<&str>) -> Response<Body> {
     // The profiler's signal handler must not interrupt the unwinder, which it uses itself.
     let profiler =
         ProfilerGuardBuilder::default().frequency(SAMPLES_PER_SECOND).blocklist(&["libgcc", "vdso"]);
@@ -35,17 +35,19 @@ pub(super) async fn cpu(query: Option<&str>) -> Response<Body> {
     let Ok(Ok(profiler)) = tokio::task::spawn_blocking(|| profiler.build()).await else {
         // A process has only one profiling timer.
         let text = "Could not enable CPU profiling: cpu profiling already in use";
-        return refuse(StatusCode::INTERNAL_SERVER_ERROR, text);
+        return error_response(StatusCode::INTERNAL_SERVER_ERROR, text);
     };
-    tokio::time::sleep(Duration::from_secs(seconds(query))).await;
+    tokio::time::sleep(Duration::from_secs(requested_seconds(query))).await;
     // Resolving the symbols takes seconds of CPU time.
-    match tokio::task::spawn_blocking(move || samples(&profiler)).await {
-        Ok(Some(profile)) => file("profile", &profile),
-        Ok(None) | Err(_) => refuse(StatusCode::INTERNAL_SERVER_ERROR, "failed to read the CPU samples"),
+    match tokio::task::spawn_blocking(move || collect_samples(&profiler)).await {
+        Ok(Some(profile)) => profile_response("profile", &profile),
+        Ok(None) | Err(_) => {
+            error_response(StatusCode::INTERNAL_SERVER_ERROR, "failed to read the CPU samples")
+        }
     }
 }
 
-fn samples(profiler: &ProfilerGuard<'_>) -> Option<Profile> {
+fn collect_samples(profiler: &ProfilerGuard<'_>) -> Option<Profile> {
     let report = profiler.report().build().ok();
     // The symbol cache uses a lot of memory.
     backtrace::clear_symbol_cache();
@@ -77,7 +79,7 @@ fn is_profiler(frame: &Frame) -> bool {
 
 /// Responds with the `threadcreate` profile, which shows each thread of this process as a one-frame stack named after
 /// the thread.
-pub(super) fn threads() -> Response<Body> {
+pub(super) fn serve_thread_profile() -> Response<Body> {
     let mut profile = Profile::new(&[("threadcreate", "count")]);
     if let Ok(tasks) = fs::read_dir("/proc/self/task") {
         for task in tasks.filter_map(Result::ok) {
@@ -86,10 +88,10 @@ pub(super) fn threads() -> Response<Body> {
             profile.add([frame], &[1], None);
         }
     }
-    file("threadcreate", &profile)
+    profile_response("threadcreate", &profile)
 }
 
-fn file(name: &str, profile: &Profile) -> Response<Body> {
+fn profile_response(name: &str, profile: &Profile) -> Response<Body> {
     let mut response = response_with(StatusCode::OK, "application/octet-stream", profile.compressed());
     let name =
         HeaderValue::from_str(&format!("attachment; filename=\"{name}\"")).expect("invalid profile name");
@@ -100,7 +102,7 @@ fn file(name: &str, profile: &Profile) -> Response<Body> {
     response
 }
 
-fn seconds(query: Option<&str>) -> u64 {
+fn requested_seconds(query: Option<&str>) -> u64 {
     let given = query_values(query, "seconds").first().and_then(|seconds| seconds.parse().ok());
     given.filter(|seconds| *seconds > 0).unwrap_or(SECONDS)
 }

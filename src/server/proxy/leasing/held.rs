@@ -49,11 +49,12 @@ pub(super) struct Held {
 
 #[derive(Debug)]
 struct Entry {
-    /// The logical time at which this cache entry was added. `written` is when a write to its key last began, and
-    /// `used` is when it was last read.
-    added: u64,
-    written: u64,
-    used: u64,
+    /// The logical time at which this cache entry was added.
+    added_at: u64,
+    /// The logical time at which a write to its key last began.
+    written_at: u64,
+    /// The logical time at which it was last read.
+    used_at: u64,
     /// The create revision of the leasing key for this cache entry, or `None` while the proxy is still trying to create
     /// that key.
     created: Option<Revision>,
@@ -112,7 +113,7 @@ pub(super) struct BegunWrite {
 pub(super) struct Ticket {
     pub key: Bytes,
     pub session: LeaseId,
-    issued: u64,
+    issued_at: u64,
 }
 
 /// How the leasing proxy should read a key whose value is not cached.
@@ -142,7 +143,7 @@ impl Held {
         self.session.map(|(lease, _)| lease)
     }
 
-    pub fn renewed(&mut self, lease: LeaseId, deadline: Instant) {
+    pub fn record_renewal(&mut self, lease: LeaseId, deadline: Instant) {
         self.session = Some((lease, deadline));
     }
 
@@ -179,7 +180,7 @@ impl Held {
         self.live_session(now)?;
         let used = self.tick();
         let entry = self.entries.get_mut(key)?;
-        let previously_used = std::mem::replace(&mut entry.used, used);
+        let previously_used = std::mem::replace(&mut entry.used_at, used);
         if let Some(key) = self.by_use.remove(&previously_used) {
             self.by_use.insert(used, key);
         }
@@ -187,7 +188,7 @@ impl Held {
     }
 
     /// Returns the create revision of this proxy's leasing key for `key`, or `None` if the proxy does not hold `key`.
-    pub fn created(&self, key: &Bytes) -> Option<Revision> {
+    pub fn create_revision(&self, key: &Bytes) -> Option<Revision> {
         self.entries.get(key)?.created
     }
 
@@ -195,13 +196,13 @@ impl Held {
         self.writes.values().flatten().any(|range| range.contains(key))
     }
 
-    pub fn next(&mut self, key: &[u8], now: Instant) -> Next {
+    pub fn next_step(&mut self, key: &[u8], now: Instant) -> Next {
         let Some(session) = self.live_session(now) else { return Next::Forward };
         if key.len() > KEY_BYTES_MAX || self.is_written(key) {
             return Next::Forward;
         }
         // Copy the key, because a slice of the request would keep the whole request in memory.
-        let ticket = Ticket { key: Bytes::copy_from_slice(key), session, issued: self.tick() };
+        let ticket = Ticket { key: Bytes::copy_from_slice(key), session, issued_at: self.tick() };
         match self.entries.get(key) {
             Some(Entry { created: Some(_), .. }) => return Next::Reload(ticket),
             // Another read is acquiring the key.
@@ -210,25 +211,30 @@ impl Held {
             None => {}
         }
 
-        let added = ticket.issued;
-        let entry = Entry { added, written: added, used: added, created: None, value: None };
+        let added_at = ticket.issued_at;
+        let entry = Entry { added_at, written_at: added_at, used_at: added_at, created: None, value: None };
         self.entries.insert(ticket.key.clone(), entry);
-        self.by_use.insert(added, ticket.key.clone());
+        self.by_use.insert(added_at, ticket.key.clone());
         self.evict();
         Next::Acquire(ticket)
     }
 
     /// Records that the leasing key for the ticket's key was created at the revision in `header`, and caches `value`.
     /// If the key's entry was removed in the meantime, releases the leasing key instead.
-    pub fn acquired(&mut self, ticket: &Ticket, value: Option<KeyValue>, header: Option<ResponseHeader>) {
+    pub fn record_acquired(
+        &mut self,
+        ticket: &Ticket,
+        value: Option<KeyValue>,
+        header: Option<ResponseHeader>,
+    ) {
         let created = Revision(header.unwrap_or_default().revision);
         if let Some(entry) = self.entries.get_mut(&ticket.key)
-            && entry.added == ticket.issued
+            && entry.added_at == ticket.issued_at
         {
             entry.created = Some(created);
             self.store(ticket, value, header);
         } else {
-            self.give_up(&ticket.key, created);
+            self.queue_release(&ticket.key, created);
         }
     }
 
@@ -236,7 +242,7 @@ impl Held {
     /// key's cache entry.
     pub fn abandon(&mut self, ticket: &Ticket) {
         let Some(entry) = self.entries.get(&ticket.key) else { return };
-        if entry.added == ticket.issued && entry.created.is_none() {
+        if entry.added_at == ticket.issued_at && entry.created.is_none() {
             self.remove(&ticket.key);
         }
     }
@@ -245,7 +251,7 @@ impl Held {
     /// is attached to a lease, releases the key instead.
     pub fn store(&mut self, ticket: &Ticket, value: Option<KeyValue>, header: Option<ResponseHeader>) {
         let Some(entry) = self.entries.get_mut(&ticket.key) else { return };
-        if entry.written > ticket.issued {
+        if entry.written_at > ticket.issued_at {
             return;
         }
         // A key with a lease can expire without a write, so its cached value could become stale.
@@ -281,7 +287,7 @@ impl Held {
     /// Removes the cache entry for `key`, and queues the deletion of its leasing key.
     fn remove(&mut self, key: &Bytes) {
         let Some(mut entry) = self.entries.remove(key) else { return };
-        self.by_use.remove(&entry.used);
+        self.by_use.remove(&entry.used_at);
         self.value_bytes -= entry.take_value();
         if let Some(created) = entry.created
             && let Some(session) = self.session()
@@ -292,10 +298,10 @@ impl Held {
 
     /// Queues the deletion of this proxy's leasing key for `key` that has the create revision `created`, even if no
     /// cache entry refers to it. Also removes any cache entry for `key`.
-    pub fn give_up(&mut self, key: &Bytes, created: Revision) {
+    pub fn queue_release(&mut self, key: &Bytes, created: Revision) {
         // If the entry refers to this leasing key, `remove` queues the deletion.
         if let Some(session) = self.session()
-            && self.created(key) != Some(created)
+            && self.create_revision(key) != Some(created)
         {
             self.releases.push(Release { key: key.clone(), created, session });
         }
@@ -304,8 +310,8 @@ impl Held {
 
     /// Handles a writer's request to revoke this proxy's leasing key for `key`: releases the leasing key, and blocks
     /// acquiring it again for `backoff_ms`.
-    pub fn revoked(&mut self, key: &Bytes, created: Revision, now: Instant) {
-        self.give_up(key, created);
+    pub fn handle_revocation(&mut self, key: &Bytes, created: Revision, now: Instant) {
+        self.queue_release(key, created);
         if self.backoff.len() >= self.limits.held_keys_max {
             self.backoff.clear();
         }
@@ -314,8 +320,8 @@ impl Held {
 
     /// Handles the deletion of the leasing key for `key` at `revision`: removes the cache entry, unless the entry
     /// belongs to a newer leasing key.
-    pub fn deleted(&mut self, key: &Bytes, revision: Revision) {
-        if self.created(key).is_none_or(|created| created < revision) {
+    pub fn handle_deletion(&mut self, key: &Bytes, revision: Revision) {
+        if self.create_revision(key).is_none_or(|created| created < revision) {
             self.remove(key);
         }
     }
@@ -340,10 +346,10 @@ impl Held {
         for key in self.keys_in(&ranges) {
             let Some(entry) = self.entries.get_mut(&key) else { continue };
             // A key that is in several of the ranges appears several times.
-            if entry.written == write {
+            if entry.written_at == write {
                 continue;
             }
-            entry.written = write;
+            entry.written_at = write;
             self.value_bytes -= entry.take_value();
 
             // Another write in flight may be applied after this one, so the value read back could be stale.
@@ -351,7 +357,7 @@ impl Held {
                 && !self.is_written(&key)
                 && let Some(session) = self.session()
             {
-                tickets.push(Ticket { key, session, issued: write });
+                tickets.push(Ticket { key, session, issued_at: write });
             }
         }
         self.writes.insert(write, ranges);
@@ -381,7 +387,7 @@ mod tests {
     fn with_session() -> (Held, Instant) {
         let mut held = Held::default();
         let now = Instant(0);
-        held.renewed(SESSION, now.after(60_000));
+        held.record_renewal(SESSION, now.after(60_000));
         (held, now)
     }
 
@@ -399,8 +405,8 @@ mod tests {
     }
 
     fn acquire(held: &mut Held, key: &[u8], value: Option<KeyValue>, now: Instant) {
-        let ticket = ticket(held.next(key, now));
-        held.acquired(&ticket, value, at(5));
+        let ticket = ticket(held.next_step(key, now));
+        held.record_acquired(&ticket, value, at(5));
         held.abandon(&ticket);
     }
 
@@ -420,7 +426,7 @@ mod tests {
         assert_eq!(held.value(&KEY, now.after(59_000)), Some(kv("1").into()));
         assert_eq!(held.value(&KEY, now.after(60_000)), None);
         held.end_session();
-        held.renewed(LeaseId(8), now.after(60_000));
+        held.record_renewal(LeaseId(8), now.after(60_000));
         assert_eq!(held.value(&KEY, now), None);
     }
 
@@ -428,35 +434,35 @@ mod tests {
     fn a_revoked_key_is_released_and_left_alone_for_a_while() {
         let (mut held, now) = with_session();
         acquire(&mut held, &KEY, None, now);
-        held.revoked(&KEY, Revision(5), now);
+        held.handle_revocation(&KEY, Revision(5), now);
         assert_eq!((held.value(&KEY, now), held.take_releases()), (None, release(&KEY).into()));
-        assert!(matches!(held.next(&KEY, now), Next::Forward));
+        assert!(matches!(held.next_step(&KEY, now), Next::Forward));
         // The revocation arrives before the response to the acquisition.
-        let late = ticket(held.next(&KEY, now.after(held.limits.backoff_ms)));
-        held.revoked(&KEY, Revision(9), now);
-        held.acquired(&late, kv("old"), at(9));
+        let late = ticket(held.next_step(&KEY, now.after(held.limits.backoff_ms)));
+        held.handle_revocation(&KEY, Revision(9), now);
+        held.record_acquired(&late, kv("old"), at(9));
         assert_eq!(held.value(&KEY, now), None);
     }
 
     #[test]
     fn a_read_that_overlaps_a_write_is_not_stored() {
         let (mut held, now) = with_session();
-        let before = ticket(held.next(&KEY, now));
+        let before = ticket(held.next_step(&KEY, now));
         let (first, tickets) = write(&mut held);
         assert!(tickets.is_empty());
         held.end_write(first, true);
-        held.acquired(&before, kv("old"), at(5));
+        held.record_acquired(&before, kv("old"), at(5));
         assert_eq!(held.value(&KEY, now), None);
 
         let (second, tickets) = write(&mut held);
         let (third, none) = write(&mut held);
-        assert!(none.is_empty() && matches!(held.next(&KEY, now), Next::Forward));
+        assert!(none.is_empty() && matches!(held.next_step(&KEY, now), Next::Forward));
         held.end_write(third, true);
         held.store(&tickets[0], kv("second"), at(6));
         held.end_write(second, true);
         assert_eq!(held.value(&KEY, now), None);
 
-        let after = ticket(held.next(&KEY, now));
+        let after = ticket(held.next_step(&KEY, now));
         held.store(&after, kv("third"), at(7));
         assert_eq!((held.value(&KEY, now), held.header().revision), (Some(kv("third").into()), 7));
     }

@@ -89,20 +89,23 @@ impl Leasing {
         }
 
         let now = self.runtime().now();
-        let cached = self.change(|held| local::range(held, &read, self.remote.floor(), now));
+        let cached = self.change(|held| local::range(held, &read, self.remote.revision_floor(), now));
         if let Some(response) = cached {
             return Ok(response);
         }
 
-        let next =
-            if read.serializable { Next::Forward } else { self.change(|held| held.next(&request.key, now)) };
+        let next = if read.serializable {
+            Next::Forward
+        } else {
+            self.change(|held| held.next_step(&request.key, now))
+        };
         let found = match next {
             Next::Forward => return self.remote.range(caller, request).await,
             Next::Reload(ticket) => {
                 // The client's request may have filters, but the cache needs the whole key-value pair.
                 let plain_read = kv::range_to_wire(&get(&request.key));
                 let found = self.remote.range(caller, plain_read).await?;
-                let value = first(&found)?;
+                let value = decode_first_kv(&found)?;
                 self.change(|held| held.store(&ticket, value, found.header));
                 found
             }
@@ -120,7 +123,7 @@ impl Leasing {
                 }
             }
         };
-        let value = first(&found)?;
+        let value = decode_first_kv(&found)?;
         Ok(local::response(&read, value.as_ref(), found.header))
     }
 
@@ -158,21 +161,21 @@ impl Leasing {
         let response = self.remote.txn(caller, kv::txn_to_wire(&txn)).await?;
 
         let header = response.header;
-        let mut reads = ranges(response.responses);
-        let mut found = reads.next().ok_or_else(unexpected)?;
+        let mut reads = range_responses(response.responses);
+        let mut found = reads.next().ok_or_else(unexpected_response)?;
         found.header = header;
-        let value = first(&found)?;
+        let value = decode_first_kv(&found)?;
         if response.succeeded {
-            self.change(|held| held.acquired(ticket, value, header));
+            self.change(|held| held.record_acquired(ticket, value, header));
             return Ok(found);
         }
 
-        let leasing_key_read = reads.next().ok_or_else(unexpected)?;
-        if let Some(owner) = first(&leasing_key_read)?
+        let leasing_key_read = reads.next().ok_or_else(unexpected_response)?;
+        if let Some(owner) = decode_first_kv(&leasing_key_read)?
             && owner.lease == ticket.session
         {
             // This proxy's leasing key is left over from a request whose outcome was unknown.
-            self.change(|held| held.give_up(&ticket.key, owner.created));
+            self.change(|held| held.queue_release(&ticket.key, owner.created));
         }
         Ok(found)
     }
@@ -190,7 +193,9 @@ fn created_at(key: &Bytes, revision: Revision) -> Compare {
 }
 
 /// Returns the range responses among the responses of a transaction, in order.
-fn ranges(responses: impl IntoIterator<Item = pb::ResponseOp>) -> impl Iterator<Item = pb::RangeResponse> {
+fn range_responses(
+    responses: impl IntoIterator<Item = pb::ResponseOp>,
+) -> impl Iterator<Item = pb::RangeResponse> {
     responses.into_iter().filter_map(|op| match op.response {
         Some(Response::ResponseRange(range)) => Some(range),
         _ => None,
@@ -198,12 +203,12 @@ fn ranges(responses: impl IntoIterator<Item = pb::ResponseOp>) -> impl Iterator<
 }
 
 /// Decodes the first key-value pair of `response`, if it has one.
-fn first(response: &pb::RangeResponse) -> Result<Option<KeyValue>, Status> {
+fn decode_first_kv(response: &pb::RangeResponse) -> Result<Option<KeyValue>, Status> {
     let Some(raw) = response.kvs.first() else { return Ok(None) };
-    let kv = raw.decode_kv().map_err(|_| unexpected())?;
+    let kv = raw.decode_kv().map_err(|_| unexpected_response())?;
     Ok(Some(kv))
 }
 
-fn unexpected() -> Status {
+fn unexpected_response() -> Status {
     Status::internal("the cluster's response does not match the request")
 }

@@ -43,13 +43,13 @@ impl Leasing {
     /// Spawns the task that maintains a leasing session and replaces it whenever it is lost. Returns after the first
     /// attempt to create a session, even if that attempt failed.
     pub(in crate::server::proxy) async fn start(self: Arc<Self>) {
-        let first_attempt = self.begin().await;
+        let first_attempt = self.begin_session().await;
         let runtime = self.runtime().clone();
-        runtime.spawn(self.maintain(first_attempt));
+        runtime.spawn(self.maintain_sessions(first_attempt));
     }
 
     /// Serves one session after another. `begun` is the outcome of the first attempt to create one.
-    async fn maintain(self: Arc<Self>, mut begun: Result<Session, Status>) {
+    async fn maintain_sessions(self: Arc<Self>, mut begun: Result<Session, Status>) {
         // A failure that repeats is logged only once.
         let mut logged = None;
         loop {
@@ -67,7 +67,7 @@ impl Leasing {
                     self.runtime().sleep(RETRY_PAUSE).await;
                 }
             }
-            begun = self.begin().await;
+            begun = self.begin_session().await;
         }
     }
 
@@ -75,13 +75,13 @@ impl Leasing {
         Duration::from_secs(self.runtime().limits.session_ttl.unsigned_abs())
     }
 
-    async fn begin(&self) -> Result<Session, Status> {
+    async fn begin_session(&self) -> Result<Session, Status> {
         let sent_at = self.runtime().now();
         let grant = Request::new(pb::LeaseGrantRequest { ttl: self.runtime().limits.session_ttl, id: 0 });
         let granted = self.leases.lease_grant(grant).await?.into_inner();
         let lease = LeaseId(granted.id);
         let deadline = deadline(sent_at, granted.ttl);
-        self.held().renewed(lease, deadline);
+        self.held().record_renewal(lease, deadline);
         tracing::info!(lease = format!("{:016x}", lease.0), "created leasing session");
         Ok(Session { lease, deadline, revision: revision(granted.header) })
     }
@@ -92,17 +92,17 @@ impl Leasing {
         let reason = tokio::select! {
             biased;
             reason = self.keep_alive(&session) => reason,
-            reason = self.follow(&session) => reason,
+            reason = self.watch_leasing_keys(&session) => reason,
         };
         self.held().end_session();
         tracing::warn!(reason, "lost leasing session; dropped all cached keys");
-        self.end(session.lease).await;
+        self.revoke_session(session.lease).await;
     }
 
     /// Revokes the lease of a lost session, because writers are waiting for its leasing keys to disappear. Retries for
     /// as long as the cluster is unavailable: no new session could start in the meantime, and a new leader resets the
     /// lease to its full TTL.
-    async fn end(&self, LeaseId(id): LeaseId) {
+    async fn revoke_session(&self, LeaseId(id): LeaseId) {
         loop {
             let revoke = self.leases.lease_revoke(Request::new(pb::LeaseRevokeRequest { id }));
             match self.runtime().timeout(self.ttl(), revoke).await {
@@ -133,7 +133,7 @@ impl Leasing {
                 Some(Ok(renewed)) if renewed.ttl <= 0 => return "the lease has expired or was revoked",
                 Some(Ok(renewed)) => {
                     valid_until = deadline(sent_at, renewed.ttl);
-                    self.held().renewed(session.lease, valid_until);
+                    self.held().record_renewal(session.lease, valid_until);
                     period
                 }
                 Some(Err(_)) if sent_at < valid_until => RETRY_PAUSE,
@@ -145,7 +145,7 @@ impl Leasing {
     /// Watches all leasing keys and applies their changes to the cache, reopening the watch if it breaks. Cached keys
     /// stay valid while the watch is down, because writers wait for this proxy. Returns only when the session must be
     /// abandoned, with the reason.
-    async fn follow(self: &Arc<Self>, session: &Session) -> &'static str {
+    async fn watch_leasing_keys(self: &Arc<Self>, session: &Session) -> &'static str {
         let key = self.remote.namespace.prefixed(&self.prefix.all().start);
         let mut create = pb::WatchCreateRequest {
             range_end: prefix_end(&key),
@@ -183,12 +183,12 @@ impl Leasing {
     /// revision, or `None` if the event is malformed.
     fn apply_event(self: &Arc<Self>, session: &Session, event: Event) -> Option<i64> {
         let mut kv = event.kv.as_ref()?.decode_kv().ok()?;
-        self.remote.namespace.leave_key(&mut kv.key);
-        self.prefix.leave_key(&mut kv.key);
+        self.remote.namespace.strip_key(&mut kv.key);
+        self.prefix.strip_key(&mut kv.key);
         self.change(|held| match event.r#type() {
-            EventType::Delete => held.deleted(&kv.key, kv.modified),
+            EventType::Delete => held.handle_deletion(&kv.key, kv.modified),
             EventType::Put if kv.value == REVOKE && kv.lease == session.lease => {
-                held.revoked(&kv.key, kv.created, self.runtime().now());
+                held.handle_revocation(&kv.key, kv.created, self.runtime().now());
             }
             EventType::Put => {}
         });

@@ -7,13 +7,13 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use tonic::Status;
 
 use super::{
-    Leasing, REVOKE, created_at, first, get,
+    Leasing, REVOKE, created_at, decode_first_kv, get,
     held::{BegunWrite, Held, Ticket},
-    local, ranges, unexpected,
+    local, range_responses, unexpected_response,
 };
 use crate::{
     mvcc::{Compare, CompareResult, CompareTarget, Op, PutRequest, RangeRequest, TxnRequest},
-    server::proxy::{cache::overlap, caller::Caller, ordering::revision, remote::written},
+    server::proxy::{cache::overlap, caller::Caller, ordering::revision, remote::written_ranges},
     types::{KeyRange, KeyValue, RangeEnd, Revision},
     wire::{
         etcdserverpb::{self as pb, request_op::Request, response_op::Response},
@@ -55,7 +55,7 @@ impl Leasing {
     ) -> Result<pb::PutResponse, Status> {
         match self.write(caller, Request::RequestPut(request)).await? {
             (Response::ResponsePut(response), header) => Ok(pb::PutResponse { header, ..response }),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -68,7 +68,7 @@ impl Leasing {
             (Response::ResponseDeleteRange(response), header) => {
                 Ok(pb::DeleteRangeResponse { header, ..response })
             }
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -79,18 +79,18 @@ impl Leasing {
     ) -> Result<pb::TxnResponse, Status> {
         if !caller.has_token() {
             let txn = kv::txn(request.clone());
-            let cached =
-                self.change(|held| local::txn(held, &txn, self.remote.floor(), self.runtime().now()));
+            let cached = self
+                .change(|held| local::txn(held, &txn, self.remote.revision_floor(), self.runtime().now()));
             if let Some(response) = cached {
                 return Ok(response);
             }
         }
-        if written(request.success.iter().chain(&request.failure)).is_empty() {
+        if written_ranges(request.success.iter().chain(&request.failure)).is_empty() {
             return self.remote.txn(caller, request).await;
         }
         match self.write(caller, Request::RequestTxn(request)).await? {
             (Response::ResponseTxn(response), header) => Ok(pb::TxnResponse { header, ..response }),
-            _ => Err(unexpected()),
+            _ => Err(unexpected_response()),
         }
     }
 
@@ -100,7 +100,7 @@ impl Leasing {
         request: Request,
     ) -> Result<(Response, Option<pb::ResponseHeader>), Status> {
         let op = pb::RequestOp { request: Some(request) };
-        let changed = written([&op]);
+        let changed = written_ranges([&op]);
         let mut guards = self.guards(&changed)?;
         // A write that overlaps the leasing prefix may delete this proxy's own leasing keys.
         let keep = !changed.iter().any(|range| overlap(range, &self.prefix.all()));
@@ -114,14 +114,14 @@ impl Leasing {
         }
 
         loop {
-            let mut txn = kv::txn_to_wire(&guarded(&guards, &tickets));
+            let mut txn = kv::txn_to_wire(&guarded_txn(&guards, &tickets));
             txn.success.insert(0, op.clone());
             let pb::TxnResponse { header, succeeded, responses } = self.remote.txn(caller, txn).await?;
             let mut responses = responses.into_iter();
             if succeeded {
-                let response = responses.next().and_then(|op| op.response).ok_or_else(unexpected)?;
-                for (ticket, read) in tickets.iter().zip(ranges(responses)) {
-                    let value = first(&read)?;
+                let response = responses.next().and_then(|op| op.response).ok_or_else(unexpected_response)?;
+                for (ticket, read) in tickets.iter().zip(range_responses(responses)) {
+                    let value = decode_first_kv(&read)?;
                     self.change(|held| held.store(ticket, value, header));
                 }
                 write.keep = keep;
@@ -130,8 +130,8 @@ impl Leasing {
 
             // A guard has failed, and the responses list the leasing keys in the guarded ranges.
             let mut owners = Vec::new();
-            for raw in ranges(responses).flat_map(|read| read.kvs) {
-                owners.push(raw.decode_kv().map_err(|_| unexpected())?);
+            for raw in range_responses(responses).flat_map(|read| read.kvs) {
+                owners.push(raw.decode_kv().map_err(|_| unexpected_response())?);
             }
             let session = self.held().session();
             owners.retain(|owner| Some(owner.lease) != session);
@@ -149,7 +149,7 @@ impl Leasing {
     fn guards(&self, changed: &[KeyRange]) -> Result<Vec<Guard>, Status> {
         let held = self.held();
         if changed.len() > EXTRA_OPS_MAX {
-            return Ok(vec![self.guard(&held, &cover(changed))?]);
+            return Ok(vec![self.guard(&held, &covering_range(changed))?]);
         }
         changed.iter().map(|range| self.guard(&held, range)).collect()
     }
@@ -157,10 +157,11 @@ impl Leasing {
     /// Returns the guard for a write to `range`. If that is a single key which this proxy holds, the guard accepts this
     /// proxy's leasing key.
     fn guard(&self, held: &Held, range: &KeyRange) -> Result<Guard, Status> {
-        let own_created = if range.end == RangeEnd::Single { held.created(&range.start) } else { None };
+        let own_created =
+            if range.end == RangeEnd::Single { held.create_revision(&range.start) } else { None };
         let mut key = range.start.clone();
         let mut end = range.wire_end();
-        self.prefix.enter(&mut key, &mut end)?;
+        self.prefix.prefix_range(&mut key, &mut end)?;
         Ok(Guard { leasing_keys: KeyRange::from_wire(key, end), newest: own_created.unwrap_or_default() })
     }
 
@@ -219,7 +220,7 @@ impl Guard {
 
 /// Builds the transaction that wraps a write; the caller inserts the write itself. If `guards` hold, it reads back the
 /// keys of `tickets` to refill the cache. Otherwise it lists the leasing keys in the guarded ranges.
-fn guarded(guards: &[Guard], tickets: &[Ticket]) -> TxnRequest {
+fn guarded_txn(guards: &[Guard], tickets: &[Ticket]) -> TxnRequest {
     TxnRequest {
         compare: guards.iter().map(Guard::compare).collect(),
         success: tickets.iter().map(|ticket| Op::Range(get(&ticket.key))).collect(),
@@ -228,7 +229,7 @@ fn guarded(guards: &[Guard], tickets: &[Ticket]) -> TxnRequest {
 }
 
 /// Returns the smallest single key range that contains all of `ranges`.
-fn cover(ranges: &[KeyRange]) -> KeyRange {
+fn covering_range(ranges: &[KeyRange]) -> KeyRange {
     let start = ranges.iter().map(|range| range.start.clone()).min().unwrap_or_default();
     let mut highest_end = None;
     for range in ranges {
@@ -250,8 +251,8 @@ mod tests {
     #[test]
     fn a_cover_contains_all_its_ranges() {
         let range = |key: &'static str, end: &'static str| KeyRange::from_wire(key.into(), end.into());
-        assert_eq!(cover(&[range("x", ""), range("b", "d")]), range("b", "x\0"));
-        assert_eq!(cover(&[range("a", ""), range("b", "z")]), range("a", "z"));
-        assert_eq!(cover(&[range("x", "\0"), range("b", "")]), range("b", "\0"));
+        assert_eq!(covering_range(&[range("x", ""), range("b", "d")]), range("b", "x\0"));
+        assert_eq!(covering_range(&[range("a", ""), range("b", "z")]), range("a", "z"));
+        assert_eq!(covering_range(&[range("x", "\0"), range("b", "")]), range("b", "\0"));
     }
 }

@@ -95,10 +95,10 @@ impl Endpoint {
             route.authorize(request.headers_mut());
         }
 
-        let (failed, error) = match within(self.read_timeout, self.client.request(request)).await {
+        let (failed, error) = match with_timeout(self.read_timeout, self.client.request(request)).await {
             Ok(Ok(response)) => return Ok(response.map(|body| relay(body, self.read_timeout))),
-            Ok(Err(error)) if error.is_connect() => (Failed::Unsent, cause(&error)),
-            Ok(Err(error)) => (Failed::MaybeSent, cause(&error)),
+            Ok(Err(error)) if error.is_connect() => (Failed::Unsent, describe_cause(&error)),
+            Ok(Err(error)) => (Failed::MaybeSent, describe_cause(&error)),
             Err(error) => (Failed::MaybeSent, error.to_string()),
         };
         tracing::info!(url = %self.url, error, "failed to direct request");
@@ -136,20 +136,20 @@ pub(super) enum Failed {
 /// without an error: v2 clients repeat a watch whose response is empty, and so move on to another member.
 fn relay(body: Incoming, read_timeout: Duration) -> Body {
     Body::from_stream(stream::unfold(body, move |mut body| async move {
-        let Ok(Some(Ok(frame))) = within(read_timeout, body.frame()).await else { return None };
+        let Ok(Some(Ok(frame))) = with_timeout(read_timeout, body.frame()).await else { return None };
         let data = frame.into_data().ok()?;
         Some((io::Result::Ok(data), body))
     }))
 }
 
 /// Runs `future` with the timeout `limit`. A zero `limit` means no timeout.
-async fn within<T>(limit: Duration, future: impl Future<Output = T>) -> io::Result<T> {
+async fn with_timeout<T>(limit: Duration, future: impl Future<Output = T>) -> io::Result<T> {
     if limit.is_zero() { Ok(future.await) } else { Ok(timeout(limit, future).await?) }
 }
 
 /// Describes the root cause of a failed request: a TLS error if there is one, and otherwise the innermost error. The
 /// outer errors only name the step that failed.
-fn cause(error: &(dyn Error + 'static)) -> String {
+fn describe_cause(error: &(dyn Error + 'static)) -> String {
     let innermost = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
     explanation(error).unwrap_or_else(|| innermost.to_string())
 }
@@ -174,7 +174,7 @@ impl Service<Uri> for Connector {
         let Self { route, dial_timeout, write_timeout } = self.clone();
         Box::pin(async move {
             let route = route.map_err(io::Error::other)?;
-            let stream = within(dial_timeout, route.dial()).await??;
+            let stream = with_timeout(dial_timeout, route.dial()).await??;
             let write_timeout = if write_timeout.is_zero() { None } else { Some(write_timeout) };
             let io = TimedIo::new(stream, write_timeout);
             Ok(Link { io, is_forwarded: route.forwarder().is_some() })

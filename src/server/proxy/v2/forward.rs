@@ -125,13 +125,13 @@ impl Forwarder {
     ) -> Result<Response<Body>, ProxyError> {
         let (mut head, body) = request.into_parts();
         let metrics = &self.page.proxy;
-        let method = label(&head.method);
+        let method = method_label(&head.method);
         let started = Instant::now();
         let count_dropped = |reason| metrics.dropped.with_label_values(&[method, reason]).inc();
         metrics.requests.with_label_values(&[method]).inc();
         // The body counts against the memory limit until this function returns.
         let (body, _reservation) = self.read(body).await?;
-        rewrite(&mut head, client)?;
+        rewrite_headers(&mut head, client)?;
 
         let mut tried = 0;
         for endpoint in self.director.available() {
@@ -184,14 +184,14 @@ impl Forwarder {
 
 /// Returns the metric label for an HTTP method. Uncommon methods all become `OTHER`, because clients can invent any
 /// number of them.
-fn label(method: &Method) -> &'static str {
+fn method_label(method: &Method) -> &'static str {
     let known = ["GET", "HEAD", "PUT", "POST", "DELETE"];
     known.into_iter().find(|name| *name == method.as_str()).unwrap_or("OTHER")
 }
 
 /// Rewrites the headers of a client's request for forwarding: removes the hop-by-hop headers, and appends `client` to
 /// `X-Forwarded-For`. Fails if the request has passed through too many proxies.
-fn rewrite(head: &mut Parts, client: Option<IpAddr>) -> Result<(), ProxyError> {
+fn rewrite_headers(head: &mut Parts, client: Option<IpAddr>) -> Result<(), ProxyError> {
     let headers = &mut head.headers;
     remove_hop_by_hop(headers);
     // The body has been read, and is sent with its true length.

@@ -75,7 +75,7 @@ pub(super) struct EventBatch {
 impl EventBatch {
     /// Returns the first revision that this response does not cover. It is derived from the last event if there is one,
     /// because not every member sets the header to that event's revision.
-    fn next(&self) -> i64 {
+    fn next_revision(&self) -> i64 {
         match self.events.last() {
             Some((revision, _)) => revision + 1,
             None => self.header.revision + 1,
@@ -89,17 +89,18 @@ pub(super) struct Watcher {
     /// The client's create request, with `watch_id` set to the id that the watch has on the client's stream.
     pub(super) create: WatchCreateRequest,
     /// The lowest revision whose events this watch still needs. Earlier events are not sent to it.
-    pub(super) next: i64,
-    /// The revision of the last progress notification for the client's whole stream. It is separate from `next` because
-    /// early etcd 3.5 releases send such notifications ahead of events, and those events must still be delivered.
+    pub(super) next_revision: i64,
+    /// The revision of the last progress notification for the client's whole stream. It is separate from
+    /// `next_revision` because early etcd 3.5 releases send such notifications ahead of events, and those events must
+    /// still be delivered.
     pub(super) bookmark: i64,
 }
 
 impl Watcher {
     /// Returns the revision up to which this watch has been sent all events, or has been told so by a progress
     /// notification.
-    pub(super) fn complete(&self) -> i64 {
-        self.bookmark.max(self.next - 1)
+    pub(super) fn complete_through(&self) -> i64 {
+        self.bookmark.max(self.next_revision - 1)
     }
 
     fn wants(&self, event: &Event) -> bool {
@@ -113,13 +114,13 @@ impl Watcher {
         let WatchCreateRequest { watch_id, progress_notify, prev_kv, fragment, .. } = self.create;
         // Clients would mistake a notification with the id -1 for the progress of all their watches.
         let notifies = progress_notify && watch_id != NO_WATCH;
-        if notifies && batch.events.is_empty() && batch.header.revision >= self.complete() {
+        if notifies && batch.events.is_empty() && batch.header.revision >= self.complete_through() {
             self.send(WatchResponse { header: Some(batch.header), ..WatchResponse::default() });
         }
 
         let mut events = Vec::new();
         for (revision, event) in &batch.events {
-            if *revision < self.next || !self.wants(event) {
+            if *revision < self.next_revision || !self.wants(event) {
                 continue;
             }
             let mut event = event.clone();
@@ -132,7 +133,7 @@ impl Watcher {
         for response in split::responses(batch.header, events, fragment) {
             self.send(response);
         }
-        self.next = self.next.max(batch.next());
+        self.next_revision = self.next_revision.max(batch.next_revision());
     }
 
     pub(super) fn send(&self, response: WatchResponse) {
@@ -156,10 +157,10 @@ impl Drop for UpstreamWatch {
 /// One upstream watch, together with the client watches to which its events are delivered.
 pub(super) struct Broadcast {
     /// The first revision that this broadcast has not yet received from its upstream watch.
-    pub(super) next: i64,
+    pub(super) next_revision: i64,
     /// The member's revision when this broadcast was created. The broadcast has caught up once it has received that
     /// revision.
-    began: i64,
+    creation_revision: i64,
     /// The watch on the member that feeds this broadcast. `None` until the member has created it on the current
     /// upstream stream.
     pub(super) upstream: Option<UpstreamWatch>,
@@ -169,20 +170,20 @@ pub(super) struct Broadcast {
 
 impl Broadcast {
     const fn is_current(&self) -> bool {
-        self.next > self.began
+        self.next_revision > self.creation_revision
     }
 
     /// Cancels the client watches by sending them `last`, the member's final response for the upstream watch. If it
     /// reports a compaction, only the watches that still need a compacted revision are canceled.
     pub(super) fn end(&mut self, last: &WatchResponse) {
         let is_compaction = last.compact_revision != 0;
-        let canceled = self
-            .watchers
-            .extract_if(.., |_, watcher| !is_compaction || watcher.complete() + 1 < last.compact_revision);
+        let canceled = self.watchers.extract_if(.., |_, watcher| {
+            !is_compaction || watcher.complete_through() + 1 < last.compact_revision
+        });
         for (_, watcher) in canceled {
             watcher.send(WatchResponse { created: false, ..last.clone() });
         }
-        self.next = self.next.max(last.compact_revision);
+        self.next_revision = self.next_revision.max(last.compact_revision);
     }
 }
 
@@ -205,7 +206,7 @@ pub(super) struct FoundWatcher<'a> {
 impl Broadcasts {
     /// Returns the number of client watches beyond the first in each broadcast, which is how many upstream watches the
     /// sharing saves.
-    pub(super) fn shared(&self) -> usize {
+    pub(super) fn shared_watch_count(&self) -> usize {
         self.all.values().map(|broadcast| broadcast.watchers.len().saturating_sub(1)).sum()
     }
 
@@ -214,7 +215,7 @@ impl Broadcasts {
     pub(super) fn add(&mut self, watcher: Watcher, now: i64, number: u64) {
         let name = (watcher.client.number, watcher.create.watch_id);
         for broadcast in self.all.values_mut() {
-            if broadcast.is_current() && broadcast.next <= watcher.next {
+            if broadcast.is_current() && broadcast.next_revision <= watcher.next_revision {
                 broadcast.watchers.insert(name, watcher);
                 return;
             }
@@ -222,8 +223,8 @@ impl Broadcasts {
 
         // An upstream watch that starts in the future would hold back the progress of its whole stream.
         let new = Broadcast {
-            next: watcher.next.min(now + 1),
-            began: now,
+            next_revision: watcher.next_revision.min(now + 1),
+            creation_revision: now,
             upstream: None,
             watchers: BTreeMap::new(),
         };
@@ -247,7 +248,7 @@ impl Broadcasts {
         for watcher in broadcast.watchers.values_mut() {
             watcher.deliver(batch);
         }
-        broadcast.next = broadcast.next.max(batch.next());
+        broadcast.next_revision = broadcast.next_revision.max(batch.next_revision());
         let copies = broadcast.watchers.len().saturating_sub(1);
         self.merge_caught_up();
         copies
@@ -259,7 +260,7 @@ impl Broadcasts {
         let mut caught_up = self.all.values_mut().filter(|broadcast| broadcast.is_current());
         let Some(mut target) = caught_up.next() else { return };
         for mut other in caught_up {
-            if other.next < target.next {
+            if other.next_revision < target.next_revision {
                 std::mem::swap(&mut target, &mut other);
             }
             target.watchers.extend(std::mem::take(&mut other.watchers));

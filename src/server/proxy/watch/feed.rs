@@ -84,7 +84,7 @@ pub(super) struct Feed {
     clients: BTreeMap<u64, Downstream>,
     /// The clients that are waiting for a progress notification, by client number, each with the lowest revision that
     /// the notification may have.
-    waiting: BTreeMap<u64, i64>,
+    awaiting_progress: BTreeMap<u64, i64>,
     ranges: BTreeMap<Range, Broadcasts>,
     next_broadcast: u64,
     /// The number of client watches in this feed that share an upstream watch with an earlier one.
@@ -108,7 +108,7 @@ impl Feed {
         Self {
             namespace,
             clients: BTreeMap::new(),
-            waiting: BTreeMap::new(),
+            awaiting_progress: BTreeMap::new(),
             ranges: BTreeMap::new(),
             next_broadcast: 0,
             shared: 0,
@@ -125,7 +125,7 @@ impl Feed {
     }
 
     pub(super) fn leave(&mut self, client: u64) {
-        self.waiting.remove(&client);
+        self.awaiting_progress.remove(&client);
         let Some(stream) = self.clients.remove(&client) else { return };
         for (id, range) in stream.watches {
             self.remove(&range, (client, id));
@@ -141,19 +141,19 @@ impl Feed {
     }
 
     pub(super) fn owes_progress(&self, client: u64) -> bool {
-        self.waiting.contains_key(&client)
+        self.awaiting_progress.contains_key(&client)
     }
 
     /// Sends a client's query upstream. `ticket` is dropped when the query completes, and the client must make no other
     /// request until then.
-    pub(super) fn query(&mut self, client: u64, mut query: Query, ticket: Ticket) {
+    pub(super) fn send_query(&mut self, client: u64, mut query: Query, ticket: Ticket) {
         let Some(stream) = self.clients.get(&client) else { return };
         if let Query::Create(create) = &mut query
             && let Err(reason) = self.admit(stream, create)
         {
             query = Query::Refuse(reason);
         }
-        self.request(Pending::Query { client, query, _ticket: ticket });
+        self.send_create_request(Pending::Query { client, query, _ticket: ticket });
     }
 
     /// Validates a client's create request as a member would, and adds the namespace prefix to its range. The error is
@@ -178,7 +178,7 @@ impl Feed {
         if *watch_id != 0 && stream.watches.contains_key(watch_id) {
             return Err(DUPLICATE_ID.into());
         }
-        self.namespace.enter(key, range_end).map_err(|refusal| refusal.to_string())
+        self.namespace.prefix_range(key, range_end).map_err(|refusal| refusal.to_string())
     }
 
     fn remove(&mut self, range: &Range, name: (u64, i64)) {
@@ -191,9 +191,9 @@ impl Feed {
     /// that have no client watches left.
     fn change<R>(&mut self, range: &Range, change: impl FnOnce(&mut Broadcasts) -> R) -> R {
         let broadcasts = self.ranges.entry(range.clone()).or_default();
-        self.shared -= broadcasts.shared();
+        self.shared -= broadcasts.shared_watch_count();
         let result = change(broadcasts);
-        self.shared += broadcasts.shared();
+        self.shared += broadcasts.shared_watch_count();
         broadcasts.all.retain(|_, broadcast| !broadcast.watchers.is_empty());
         if broadcasts.all.is_empty() {
             self.ranges.remove(range);
@@ -212,7 +212,7 @@ impl Feed {
     /// created.
     fn report_progress(&mut self, client: u64, header: ResponseHeader, synced: bool) {
         let Some(stream) = self.clients.get(&client) else { return };
-        let Some(floor) = self.waiting.get(&client) else { return };
+        let Some(floor) = self.awaiting_progress.get(&client) else { return };
         let revision = header.revision;
         if revision < *floor {
             return;
@@ -225,8 +225,8 @@ impl Feed {
                 continue;
             };
             let has_no_more_events = synced && has_upstream;
-            let is_ready =
-                watcher.complete() == revision || (watcher.complete() < revision && has_no_more_events);
+            let is_ready = watcher.complete_through() == revision
+                || (watcher.complete_through() < revision && has_no_more_events);
             if !is_ready {
                 return;
             }
@@ -244,7 +244,7 @@ impl Feed {
             watch_id: NO_WATCH,
             ..WatchResponse::default()
         });
-        self.waiting.remove(&client);
+        self.awaiting_progress.remove(&client);
     }
 }
 
@@ -274,14 +274,14 @@ impl Feed {
             }
         }
         for pending in resent {
-            self.request(pending);
+            self.send_create_request(pending);
         }
         receiver
     }
 
     /// Handles a failure of the upstream stream. If reopening the stream cannot fix `status`, closes the streams of the
     /// affected clients with that status.
-    pub(super) fn failed(&self, status: &Status) {
+    pub(super) fn handle_failure(&self, status: &Status) {
         // `OutOfRange` is tonic's code for a response above `--max-recv-bytes`.
         if status.message() == Refusal::NoLeader.to_string() || status.code() == Code::OutOfRange {
             for stream in self.clients.values() {
@@ -306,11 +306,11 @@ impl Feed {
 
     /// Sends the upstream create request for `pending`, and records it as in flight. Does nothing if `pending` is for a
     /// broadcast that no longer exists.
-    fn request(&mut self, pending: Pending) {
+    fn send_create_request(&mut self, pending: Pending) {
         let ((key, range_end), start_revision) = match &pending {
             Pending::Broadcast(range, number) => {
                 let Some(broadcast) = self.broadcast(range, *number) else { return };
-                (range.clone(), broadcast.next)
+                (range.clone(), broadcast.next_revision)
             }
             Pending::Query { query: Query::Create(create), .. } => {
                 ((create.key.clone(), create.range_end.clone()), 0)
@@ -348,23 +348,25 @@ impl Feed {
             let pending =
                 self.pending.pop_front().ok_or_else(|| Status::internal("no watch was requested"))?;
             match pending {
-                Pending::Query { client, query, .. } => self.respond(client, query, response),
+                Pending::Query { client, query, .. } => self.complete_query(client, query, response),
                 Pending::Broadcast(range, number) if response.canceled => self.end(range, number, &response),
-                Pending::Broadcast(range, number) => self.attach(range, number, self.upstream(&response)),
+                Pending::Broadcast(range, number) => {
+                    self.attach(range, number, self.upstream_watch(&response))
+                }
             }
         } else if response.canceled {
             if let Some((range, number)) = self.routes.remove(&response.watch_id) {
                 self.end(range, number, &response);
             }
         } else if response.watch_id == NO_WATCH {
-            for client in Vec::from_iter(self.waiting.keys().copied()) {
+            for client in Vec::from_iter(self.awaiting_progress.keys().copied()) {
                 self.report_progress(client, header, true);
             }
         } else if let Some((range, number)) = self.routes.get(&response.watch_id).cloned() {
             // A member sends nothing between the fragments of a response.
             self.fragments.append(&mut response.events);
             if !response.fragment {
-                let batch = self.batch(header)?;
+                let batch = self.assemble_batch(header)?;
                 return Ok(self.change(&range, |broadcasts| broadcasts.publish(number, &batch)));
             }
         }
@@ -373,10 +375,10 @@ impl Feed {
 
     /// Assembles the buffered fragments into one complete response, and strips the namespace prefix from its keys. If
     /// etcd may have truncated the response, lowers the header's revision to that of the last event.
-    fn batch(&mut self, mut header: ResponseHeader) -> Result<EventBatch, Status> {
+    fn assemble_batch(&mut self, mut header: ResponseHeader) -> Result<EventBatch, Status> {
         let mut events = Vec::with_capacity(self.fragments.len());
         for mut event in std::mem::take(&mut self.fragments) {
-            self.namespace.leave_event(&mut event);
+            self.namespace.strip_event(&mut event);
             let Some(kv) = event.kv.as_ref().and_then(|kv| kv.decode_kv().ok()) else {
                 return Err(Status::internal("watch event has no key-value"));
             };
@@ -391,10 +393,11 @@ impl Feed {
     }
 
     /// Completes a client's query, given the member's `response` to the create request that was sent for it.
-    fn respond(&mut self, client: u64, query: Query, response: WatchResponse) {
+    fn complete_query(&mut self, client: u64, query: Query, response: WatchResponse) {
         let header = response.header.unwrap_or_default();
-        // This comes first, so that the member's watch is canceled by the drop if the client has left.
-        let upstream = if response.canceled { None } else { Some(self.upstream(&response)) };
+        // Dropping an `UpstreamWatch` cancels the member's watch, so create it before returning for a client that has
+        // left.
+        let upstream = if response.canceled { None } else { Some(self.upstream_watch(&response)) };
         let Some(stream) = self.clients.get(&client) else { return };
         let refusal = WatchResponse { watch_id: NO_WATCH, canceled: true, ..response };
         match (query, upstream) {
@@ -405,7 +408,7 @@ impl Feed {
             }
             (query @ (Query::Progress | Query::ProgressAgain), _) => {
                 if matches!(query, Query::Progress) {
-                    let floor = self.waiting.entry(client).or_default();
+                    let floor = self.awaiting_progress.entry(client).or_default();
                     *floor = header.revision.max(*floor);
                 }
                 self.report_progress(client, header, false);
@@ -435,8 +438,8 @@ impl Feed {
         let range = (create.key.clone(), create.range_end.clone());
         let now = header.revision;
         stream.watches.insert(create.watch_id, range.clone());
-        let next = if create.start_revision == 0 { now + 1 } else { create.start_revision };
-        let watcher = Watcher { client: stream.client.clone(), create, next, bookmark: 0 };
+        let next_revision = if create.start_revision == 0 { now + 1 } else { create.start_revision };
+        let watcher = Watcher { client: stream.client.clone(), create, next_revision, bookmark: 0 };
         watcher.send(WatchResponse { header: Some(header), created: true, ..WatchResponse::default() });
 
         let number = self.next_broadcast;
@@ -444,16 +447,16 @@ impl Feed {
         self.change(&range, |broadcasts| broadcasts.add(watcher, now, number));
         // If the watch has joined an existing broadcast, there is none with `number`, and both branches only cancel
         // `upstream`.
-        if next > now {
+        if next_revision > now {
             self.attach(range, number, upstream);
         } else {
             // The watch needs revisions from before the start of `upstream`.
             drop(upstream);
-            self.request(Pending::Broadcast(range, number));
+            self.send_create_request(Pending::Broadcast(range, number));
         }
     }
 
-    fn upstream(&self, created: &WatchResponse) -> UpstreamWatch {
+    fn upstream_watch(&self, created: &WatchResponse) -> UpstreamWatch {
         UpstreamWatch { id: created.watch_id, requests: self.requests.clone() }
     }
 
@@ -482,6 +485,6 @@ impl Feed {
             broadcast.upstream = None;
             broadcast.end(last);
         });
-        self.request(Pending::Broadcast(range, number));
+        self.send_create_request(Pending::Broadcast(range, number));
     }
 }

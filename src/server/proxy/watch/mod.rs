@@ -175,7 +175,7 @@ impl Hub {
         loop {
             if let Err(status) = self.follow(&caller, &feed).await {
                 tracing::debug!(%status, "upstream watch stream failed; reopening it");
-                lock(&feed).failed(&status);
+                lock(&feed).handle_failure(&status);
             }
             self.runtime.sleep(REOPEN_PAUSE).await;
         }
@@ -273,13 +273,13 @@ impl Session {
 
             match request {
                 Some(Ok(WatchRequest { request_union })) => match request_union {
-                    Some(RequestUnion::CreateRequest(create)) => self.query(Query::Create(create)).await,
+                    Some(RequestUnion::CreateRequest(create)) => self.send_query(Query::Create(create)).await,
                     Some(RequestUnion::CancelRequest(cancel)) => {
                         self.with(|feed| feed.cancel(client, cancel.watch_id))
                     }
                     Some(RequestUnion::ProgressRequest(_)) => {
                         retry = None;
-                        self.query(Query::Progress).await;
+                        self.send_query(Query::Progress).await;
                     }
                     None => {}
                 },
@@ -288,7 +288,7 @@ impl Session {
                 None => {
                     retry = None;
                     if self.owes_progress() {
-                        self.query(Query::ProgressAgain).await;
+                        self.send_query(Query::ProgressAgain).await;
                     }
                 }
             }
@@ -300,11 +300,11 @@ impl Session {
     }
 
     /// Sends a client's create or progress request upstream, and waits until a member has responded to it.
-    async fn query(&self, query: Query) {
+    async fn send_query(&self, query: Query) {
         // The semaphore is never closed.
         let Ok(permit) = self.link.queries.clone().acquire_owned().await else { return };
         let (done, finished) = oneshot::channel();
-        self.with(|feed| feed.query(self.client.number, query, (done, permit)));
+        self.with(|feed| feed.send_query(self.client.number, query, (done, permit)));
         // Nothing is ever sent: the feed drops the sender when the query completes.
         let _ = finished.await;
     }

@@ -46,9 +46,9 @@ impl Rig {
         Self { upstream: feed.reopen(), feed, sent, ended }
     }
 
-    fn query(&mut self, query: Query) {
+    fn send_query(&mut self, query: Query) {
         let permit = Arc::new(Semaphore::new(1)).try_acquire_owned().unwrap();
-        self.feed.query(1, query, (oneshot::channel().0, permit));
+        self.feed.send_query(1, query, (oneshot::channel().0, permit));
     }
 
     fn created(&mut self, id: i64, now: i64) {
@@ -58,7 +58,7 @@ impl Rig {
     /// Creates a client watch from `start_revision`, and simulates the member's response, which creates the upstream
     /// watch `id` at the revision `now`.
     fn watch(&mut self, start_revision: i64, id: i64, now: i64) {
-        self.query(Query::Create(WatchCreateRequest {
+        self.send_query(Query::Create(WatchCreateRequest {
             key: "k".into(),
             start_revision,
             ..Default::default()
@@ -68,7 +68,7 @@ impl Rig {
     }
 
     fn request_progress(&mut self, now: i64) {
-        self.query(Query::Progress);
+        self.send_query(Query::Progress);
         self.feed.receive(WatchResponse { created: true, canceled: true, ..response(-1, now) }).unwrap();
     }
 

@@ -63,7 +63,7 @@ impl<E: Environment> Transport<E> {
 
         let disk = self.env.disk();
         let BodyFile { file, size, is_kontiki_format } =
-            self.blocking(async move { open_body(&disk, &body) }).await?;
+            self.run_blocking(async move { open_body(&disk, &body) }).await?;
         let (chunks, mut queue) = mpsc::channel(CHUNKS_MAX.get());
         self.env.spawn_blocking(read_file(file, size, self.local.limits.chunk_bytes, chunks));
         let body = async_stream::stream! {
@@ -77,7 +77,7 @@ impl<E: Environment> Transport<E> {
         let sending = async {
             let mut connection = self.connect(&url).await?;
             let peer_headers = self.probe_headers(&mut connection).await?;
-            peer.note_headers(&peer_headers);
+            peer.update_capabilities(&peer_headers);
             if is_kontiki_format && !peer.capabilities().runs_kontiki {
                 return Err(io::Error::other(
                     "the peer now runs etcd; the next snapshot will be sent in etcd's format",
@@ -86,7 +86,7 @@ impl<E: Environment> Transport<E> {
 
             let headers = self.own_headers();
             let content_type = Some("application/octet-stream");
-            let request = headers::request(
+            let request = headers::build_request(
                 Method::POST,
                 "/raft/snapshot",
                 headers,
@@ -107,7 +107,7 @@ impl<E: Environment> Transport<E> {
 
         let result = sending.await;
         if result.is_err() {
-            peer.url_failed(&url);
+            peer.rotate_url_after_failure(&url);
         } else {
             self.env.count(&peer.env_state, Count::Sent(size));
         }
@@ -118,7 +118,7 @@ impl<E: Environment> Transport<E> {
     /// 404 to a stream request without a name, but only Kontiki adds its own header.
     async fn probe_headers(&self, connection: &mut E::Connection) -> io::Result<HeaderMap> {
         let headers = self.own_headers();
-        let request = headers::request(Method::GET, "/raft/stream/", headers, None, Body::default());
+        let request = headers::build_request(Method::GET, "/raft/stream/", headers, None, Body::default());
         let (head, body) = self.request(connection, request).await?.into_parts();
         // The connection can carry the next request only after this body has been read.
         self.body_text(body).await;
@@ -180,7 +180,7 @@ impl<E: Environment> Transport<E> {
                 return Err(internal_error(format!("failed to save KV snapshot ({error})")));
             }
         };
-        self.note_snapshot_stored();
+        self.record_snapshot_stored();
         let took = self.env.elapsed() - started;
         self.env.observe(Observation::Receiving(known, Progress::Done(took)));
 
@@ -204,7 +204,7 @@ impl<E: Environment> Transport<E> {
     async fn store(self: &Arc<Self>, name: String, first: Bytes, mut body: Body) -> Result<PathBuf, String> {
         let (chunks, queue) = mpsc::channel::<Bytes>(CHUNKS_MAX.get());
         let (report_complete, complete) = oneshot::channel::<()>();
-        let writing = self.blocking(Arc::clone(self).write_file(name, queue, complete));
+        let writing = self.run_blocking(Arc::clone(self).write_file(name, queue, complete));
         let reading = async {
             let mut chunk = Some(first);
             while let Some(bytes) = chunk {
@@ -239,7 +239,7 @@ impl<E: Environment> Transport<E> {
     ) -> io::Result<PathBuf> {
         let disk = self.env.disk();
         let dir = &self.local.snapshot_dir;
-        let number = self.staged.fetch_add(1, Ordering::Relaxed);
+        let number = self.staged_file_count.fetch_add(1, Ordering::Relaxed);
         let expected_bytes = self.refused_bytes.load(Ordering::Relaxed);
         let mut staged = snapshot_space::require(&disk, dir, snapshot_space::to_install(expected_bytes))
             .and_then(|()| StagedFile::create(disk.clone(), dir, &name, number));
@@ -270,8 +270,8 @@ impl<E: Environment> Transport<E> {
             Err(error) if snapshot_space::is_shortage(&error) => {
                 complete.await.map_err(|_| io::ErrorKind::UnexpectedEof)?;
                 self.refused_bytes.store(size, Ordering::Relaxed);
-                let shortage = snapshot_space::shortage(&disk, dir, snapshot_space::to_install(size));
-                self.note_snapshot_failure(&shortage);
+                let shortage = snapshot_space::shortage_error(&disk, dir, snapshot_space::to_install(size));
+                self.record_snapshot_failure(&shortage);
                 return Err(shortage);
             }
             Err(error) => return Err(error),

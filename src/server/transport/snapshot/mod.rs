@@ -50,7 +50,7 @@ impl<E: Environment> Transport<E> {
 
     /// Starts `work` immediately on a thread that may block, and returns a future for its result. The work continues
     /// even if that future is dropped.
-    fn blocking<T: Send + 'static>(
+    fn run_blocking<T: Send + 'static>(
         &self,
         work: impl Future<Output = io::Result<T>> + Send + 'static,
     ) -> impl Future<Output = io::Result<T>> {

@@ -44,10 +44,10 @@ pub(super) struct Table {
     /// ones, but then it does not refer to them.
     entries: VecDeque<Kind>,
     /// Whether an entry has ever been withheld from h2's dynamic table. Until then, indexes need no translation.
-    differs: bool,
+    differs_from_h2: bool,
     /// The last `:authority` value that passed validation: a Huffman flag byte, then the bytes as sent. It saves
     /// validating the value again for clients that send it with each request.
-    accepted: Vec<u8>,
+    last_valid_authority: Vec<u8>,
 }
 
 impl Table {
@@ -83,7 +83,7 @@ impl Table {
         if field.form == Form::Indexing {
             self.entries.truncate(ENTRIES_MAX - 1);
             self.entries.push_front(kind);
-            self.differs |= kind == Kind::RemovedAuthority;
+            self.differs_from_h2 |= kind == Kind::RemovedAuthority;
         }
         true
     }
@@ -97,7 +97,7 @@ impl Table {
     }
 
     fn index_for_h2(&self, index: usize) -> usize {
-        if !self.differs {
+        if !self.differs_from_h2 {
             return index;
         }
         let newer = self.entries.iter().take(index.saturating_sub(FIRST_DYNAMIC));
@@ -107,7 +107,7 @@ impl Table {
 
     fn classify(&mut self, authority: Text<'_>) -> Kind {
         let (coded, bytes) = authority.as_sent();
-        let was_accepted = self.accepted.split_first() == Some((&u8::from(coded), bytes));
+        let was_accepted = self.last_valid_authority.split_first() == Some((&u8::from(coded), bytes));
         if was_accepted {
             return Kind::Authority;
         }
@@ -115,7 +115,7 @@ impl Table {
         if !is_valid {
             return Kind::RemovedAuthority;
         }
-        self.accepted = [&[u8::from(coded)], bytes].concat();
+        self.last_valid_authority = [&[u8::from(coded)], bytes].concat();
         Kind::Authority
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct HeaderBlock {
     /// The first bytes of a header field that continues in the next frame.
     partial: Vec<u8>,
     /// The number of bytes of a removed field that have yet to arrive and will be skipped.
-    removed: usize,
+    bytes_to_skip: usize,
 }
 
 impl HeaderBlock {
@@ -53,12 +53,12 @@ impl HeaderBlock {
 
         let content = frame.content(payload)?;
         if self.partial.is_empty() {
-            let taken = self.take_fields(content);
+            let taken = self.repair_fields(content);
             self.partial = content[taken..].to_vec();
         } else {
             let mut bytes = std::mem::take(&mut self.partial);
             bytes.extend_from_slice(content);
-            let taken = self.take_fields(&bytes);
+            let taken = self.repair_fields(&bytes);
             bytes.drain(..taken);
             self.partial = bytes;
         }
@@ -70,12 +70,12 @@ impl HeaderBlock {
             self.open = Some(first);
             return Ok(None);
         }
-        let ends_within_field = !self.partial.is_empty() || self.removed > 0;
+        let ends_within_field = !self.partial.is_empty() || self.bytes_to_skip > 0;
         if ends_within_field {
             return Err(ProtocolError);
         }
         if self.is_too_large() {
-            Limit::Headers.reached();
+            Limit::Headers.record_reached();
         }
         Ok(Some(first))
     }
@@ -105,14 +105,14 @@ impl HeaderBlock {
 
     /// Repairs the header fields at the start of `bytes` and appends them to `fields`. Returns the number of bytes
     /// consumed; the rest begin an incomplete field.
-    fn take_fields(&mut self, bytes: &[u8]) -> usize {
-        let mut at = self.removed;
+    fn repair_fields(&mut self, bytes: &[u8]) -> usize {
+        let mut at = self.bytes_to_skip;
         while let Some(field) = bytes.get(at..).and_then(Field::parse)
             && self.table.repair(&field, &mut self.fields)
         {
             at += field.length;
         }
-        self.removed = at.saturating_sub(bytes.len());
+        self.bytes_to_skip = at.saturating_sub(bytes.len());
         at.min(bytes.len())
     }
 

@@ -60,7 +60,7 @@ impl<'a> Text<'a> {
     /// Parses the string literal at offset `at`, and advances `at` to its end, which may lie beyond `block`.
     fn parse(block: &'a [u8], at: &mut usize) -> Option<Self> {
         let coded = block.get(*at)? & 0x80 != 0;
-        let length = integer(block, at, 0x7f)?;
+        let length = read_integer(block, at, 0x7f)?;
         let rest = &block[*at..];
         *at += length;
         Some(Self { coded, bytes: &rest[..length.min(rest.len())] })
@@ -166,7 +166,7 @@ impl<'a> Field<'a> {
     pub fn parse(block: &'a [u8]) -> Option<Self> {
         let form = Form::from_first_byte(*block.first()?);
         let mut at = 0;
-        let index = integer(block, &mut at, form.mask())?;
+        let index = read_integer(block, &mut at, form.mask())?;
         let index_end = at;
         let literal = matches!(form, Form::Indexing | Form::Literal);
         let name = if literal && index == 0 { Some(Text::parse(block, &mut at)?) } else { None };
@@ -192,7 +192,7 @@ impl<'a> Field<'a> {
 
 /// Reads an HPACK integer (RFC 7541, section 5.1) at offset `at`, and advances `at`. `mask` selects the prefix bits of
 /// the first byte. Like h2, it reads at most five bytes.
-fn integer(block: &[u8], at: &mut usize, mask: u8) -> Option<usize> {
+fn read_integer(block: &[u8], at: &mut usize, mask: u8) -> Option<usize> {
     let first = *block.get(*at)?;
     *at += 1;
     let mut value = usize::from(first & mask);
@@ -258,8 +258,8 @@ mod tests {
             let mut bytes = Vec::new();
             let mut at = 0;
             put_integer(0x20, 0x1f, value, &mut bytes);
-            assert_eq!((integer(&bytes, &mut at, 0x1f), at), (Some(value), bytes.len()));
+            assert_eq!((read_integer(&bytes, &mut at, 0x1f), at), (Some(value), bytes.len()));
         }
-        assert_eq!(integer(&[0xff; 9], &mut 0, 0x1f), None);
+        assert_eq!(read_integer(&[0xff; 9], &mut 0, 0x1f), None);
     }
 }

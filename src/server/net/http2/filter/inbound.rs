@@ -27,9 +27,9 @@ pub(super) struct Inbound {
     pub pings: Option<Pings>,
     mode: Mode,
     /// The first bytes of an incomplete frame, buffered until enough has arrived to filter it.
-    held: Vec<u8>,
+    partial_frame: Vec<u8>,
     /// The number of bytes still to come of a frame that is being passed through unchanged.
-    passing: usize,
+    bytes_to_pass: usize,
     block: HeaderBlock,
 }
 
@@ -63,29 +63,29 @@ impl Inbound {
     /// Filters the next bytes from the client. The output for h2 is the first `n` bytes of `chunk`, where `n` is the
     /// return value, followed by the bytes written to `rest`. `rest` must be empty on entry.
     pub fn pass(&mut self, chunk: &[u8], rest: &mut Vec<u8>) -> usize {
-        if self.held.is_empty() {
+        if self.partial_frame.is_empty() {
             let mut out = Output::new(chunk, rest);
-            let taken = self.take(chunk, &mut out);
-            self.held = chunk[taken..].to_vec();
+            let taken = self.filter_input(chunk, &mut out);
+            self.partial_frame = chunk[taken..].to_vec();
             return out.in_place();
         }
 
         // The input no longer starts in the caller's buffer, so all output goes to `rest`.
-        let mut input = std::mem::take(&mut self.held);
+        let mut input = std::mem::take(&mut self.partial_frame);
         input.extend_from_slice(chunk);
         let mut out = Output::new(&input, rest);
-        let taken = self.take(&input, &mut out);
+        let taken = self.filter_input(&input, &mut out);
         let in_place = out.in_place();
         rest.splice(..0, input[..in_place].iter().copied());
-        self.held = if taken == 0 { input } else { input[taken..].to_vec() };
+        self.partial_frame = if taken == 0 { input } else { input[taken..].to_vec() };
         0
     }
 
     /// Filters `input` into `out`. Returns the number of bytes consumed; the rest begin an incomplete frame.
-    fn take(&mut self, input: &[u8], out: &mut Output<'_>) -> usize {
+    fn filter_input(&mut self, input: &[u8], out: &mut Output<'_>) -> usize {
         if let Mode::Preface(preface) = self.mode {
             let (arrived, rest) = preface.split_at(preface.len().min(input.len()));
-            self.passing = arrived.len();
+            self.bytes_to_pass = arrived.len();
             self.mode = if !input.starts_with(arrived) {
                 Mode::Other
             } else if rest.is_empty() {
@@ -95,7 +95,7 @@ impl Inbound {
             };
         }
         match self.mode {
-            Mode::Preface(_) | Mode::Frames => match self.take_frames(input, out) {
+            Mode::Preface(_) | Mode::Frames => match self.filter_frames(input, out) {
                 Ok(taken) => return taken,
                 Err(ProtocolError) => {
                     self.mode = Mode::Failed;
@@ -108,9 +108,9 @@ impl Inbound {
         input.len()
     }
 
-    fn take_frames(&mut self, input: &[u8], out: &mut Output<'_>) -> Result<usize, ProtocolError> {
-        let mut at = self.passing.min(input.len());
-        self.passing -= at;
+    fn filter_frames(&mut self, input: &[u8], out: &mut Output<'_>) -> Result<usize, ProtocolError> {
+        let mut at = self.bytes_to_pass.min(input.len());
+        self.bytes_to_pass -= at;
         out.keep(0..at);
         while let Some(header) = input[at..].first_chunk() {
             let frame = Frame::parse(*header);
@@ -123,11 +123,11 @@ impl Inbound {
                     return Err(ProtocolError);
                 }
                 let Some(payload) = input.get(at + HEADER_BYTES..span.end) else { break };
-                self.take_headers(frame, payload, span.clone(), out)?;
+                self.filter_headers(frame, payload, span.clone(), out)?;
             } else if matches!(frame, Frame { kind: DATA, flags: 0, length: 0, stream: 1.. }) {
                 // Drop an empty DATA frame: it has no effect, and h2 closes a connection on the 101st.
             } else if span.end > input.len() {
-                self.passing = span.end - input.len();
+                self.bytes_to_pass = span.end - input.len();
                 out.keep(at..input.len());
             } else {
                 out.keep(span.clone());
@@ -140,7 +140,7 @@ impl Inbound {
         Ok(at)
     }
 
-    fn take_headers(
+    fn filter_headers(
         &mut self,
         frame: Frame,
         payload: &[u8],

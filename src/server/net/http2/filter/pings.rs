@@ -42,7 +42,7 @@ impl Pings {
     }
 
     /// Whether the client has pinged too often.
-    pub fn too_many(&self) -> bool {
+    pub fn has_too_many(&self) -> bool {
         self.strikes > STRIKES_MAX
     }
 
@@ -69,7 +69,7 @@ impl Pings {
 
     /// Records a frame sent to the client: tracks the end of streams, and notes headers and data, which reset the count
     /// of early pings.
-    pub fn written(&mut self, frame: Frame) {
+    pub fn record_sent(&mut self, frame: Frame) {
         self.data_sent |= matches!(frame.kind, DATA | HEADERS);
         if frame.ends_response() {
             self.open.remove(&frame.stream);
@@ -86,21 +86,21 @@ mod tests {
     }
 
     fn written(pings: &mut Pings, kind: u8, flags: u8, stream: u32) {
-        pings.written(Frame { kind, flags, stream, length: 1 });
+        pings.record_sent(Frame { kind, flags, stream, length: 1 });
     }
 
     #[test]
     fn repeated_pings_without_an_open_stream_exceed_the_limit() {
         let mut pings = Pings::new(Duration::ZERO);
         for _ in 0..3 {
-            assert!(!pings.too_many());
+            assert!(!pings.has_too_many());
             read(&mut pings, PING, 0, 0);
             // An answer to a ping of the server does not count.
             read(&mut pings, PING, ACK, 0);
         }
-        assert!(!pings.too_many());
+        assert!(!pings.has_too_many());
         read(&mut pings, PING, 0, 0);
-        assert!(pings.too_many());
+        assert!(pings.has_too_many());
     }
 
     #[test]
@@ -109,14 +109,14 @@ mod tests {
             let mut pings = Pings::new(time_min);
             read(&mut pings, HEADERS, 4, 1);
             (0..9).for_each(|_| read(&mut pings, PING, 0, 0));
-            assert_eq!(pings.too_many(), too_many);
+            assert_eq!(pings.has_too_many(), too_many);
         }
         let mut pings = Pings::new(Duration::from_secs(3600));
         for _ in 0..9 {
             read(&mut pings, PING, 0, 0);
             written(&mut pings, DATA, 0, 1);
         }
-        assert!(!pings.too_many());
+        assert!(!pings.has_too_many());
     }
 
     #[test]

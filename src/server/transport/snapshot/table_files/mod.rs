@@ -58,7 +58,7 @@ pub(crate) struct TableFiles<D: Disk> {
     receiver: Mutex<receive::Receiver<D>>,
     requests: Arc<Semaphore>,
     /// The peers that rejected the last snapshot sent as table files. Their next snapshot is sent as backend rows.
-    refusing: Mutex<BTreeSet<NodeId>>,
+    refusing_peers: Mutex<BTreeSet<NodeId>>,
     /// The number of batches of Raft messages that this member has sent, as an input to the load estimate.
     batches: AtomicU64,
     /// The sum of `batches` and the applied index when the load was last measured, about a second ago.
@@ -69,7 +69,7 @@ pub(crate) struct TableFiles<D: Disk> {
 }
 
 impl<D: Disk> TableFiles<D> {
-    pub fn note_batch(&self) {
+    pub fn record_batch(&self) {
         self.batches.fetch_add(1, Relaxed);
     }
 }
@@ -87,7 +87,7 @@ impl<E: Environment> Transport<E> {
             home,
             check,
             requests: Arc::new(Semaphore::new(SNAPSHOT_RECEIVES_MAX)),
-            refusing: Mutex::default(),
+            refusing_peers: Mutex::default(),
             batches: AtomicU64::new(0),
             progress: AtomicU64::new(0),
             load: AtomicU64::new(0),
@@ -103,7 +103,11 @@ impl<E: Environment> Transport<E> {
             return form;
         }
         let Some(files) = self.table_files.get() else { return SnapshotForm::Rows };
-        if lock(&files.refusing).contains(&peer) { SnapshotForm::Rows } else { SnapshotForm::TableFiles }
+        if lock(&files.refusing_peers).contains(&peer) {
+            SnapshotForm::Rows
+        } else {
+            SnapshotForm::TableFiles
+        }
     }
 
     /// Updates the load estimate that paces snapshot transfers, given this member's `applied` index, and removes the
@@ -129,11 +133,11 @@ impl<E: Environment> Transport<E> {
         let disk = self.env.disk();
         let dir = snapshot_dir::outgoing(&files.home, message.to, snapshot.meta.last.index);
         let find_dir = async move { if disk.exists(&dir)? { Ok(Some(dir)) } else { Ok(None) } };
-        if let Ok(Some(dir)) = self.blocking(find_dir).await {
+        if let Ok(Some(dir)) = self.run_blocking(find_dir).await {
             return Some(send::send(self, files, message, dir).await);
         }
         // This snapshot is a single file, so the next one for this peer may try table files again.
-        lock(&files.refusing).remove(&message.to);
+        lock(&files.refusing_peers).remove(&message.to);
         None
     }
 

@@ -30,21 +30,21 @@ pub(super) struct Pace {
     chunk_bytes: usize,
     /// The shortest time that a chunk has taken. It estimates the round-trip time, during which the link is free for
     /// other traffic.
-    fastest: Duration,
+    fastest_chunk_time: Duration,
     /// The moving average of the difference in transfer time between consecutive chunks of equal size. Smaller chunks
     /// would not avoid that delay.
     jitter: Duration,
     /// The size in bytes and the transfer time of the previous chunk.
-    last: (usize, Duration),
+    last_chunk: (usize, Duration),
 }
 
 impl Pace {
     pub fn new() -> Self {
         Self {
             chunk_bytes: CHUNK_BYTES_MIN.get(),
-            fastest: Duration::MAX,
+            fastest_chunk_time: Duration::MAX,
             jitter: Duration::ZERO,
-            last: (0, Duration::ZERO),
+            last_chunk: (0, Duration::ZERO),
         }
     }
 
@@ -54,19 +54,19 @@ impl Pace {
 
     /// Records that a chunk of `bytes` bytes was confirmed after the time `took`, and adjusts the size of the next
     /// chunks.
-    pub fn sent(&mut self, bytes: usize, took: Duration) {
+    pub fn record_chunk(&mut self, bytes: usize, took: Duration) {
         // Four deviations, as in TCP's retransmission timeout.
         let allowed = CHUNK_TIME_MAX + (4 * self.jitter).min(JITTER_MAX);
-        let (last_bytes, last_took) = std::mem::replace(&mut self.last, (bytes, took));
+        let (last_bytes, last_took) = std::mem::replace(&mut self.last_chunk, (bytes, took));
         if bytes == last_bytes {
             // The cap keeps a single stall from counting for much.
             self.jitter = (7 * self.jitter + took.abs_diff(last_took).min(allowed)) / 8;
         }
-        self.fastest = self.fastest.min(took);
-        let occupied = took - self.fastest;
+        self.fastest_chunk_time = self.fastest_chunk_time.min(took);
+        let occupied = took - self.fastest_chunk_time;
         if occupied >= allowed / 2 && bytes <= CHUNK_BYTES_MIN.get() {
             // The chunk already has the minimum size, so the round-trip time must have grown.
-            self.fastest = took;
+            self.fastest_chunk_time = took;
         } else if occupied > allowed {
             self.chunk_bytes = (self.chunk_bytes / 2).max(CHUNK_BYTES_MIN.get());
         } else if occupied < allowed / 2 && bytes >= self.chunk_bytes {
@@ -77,7 +77,7 @@ impl Pace {
 
 /// Returns how long a snapshot transfer pauses after a step that lasted `took`. The pause grows with the member's
 /// `load`, from zero when idle to the step's own duration when busy, and is capped at `PAUSE_MAX`.
-pub(super) fn pause(took: Duration, load: u64) -> Duration {
+pub(super) fn pause_after(took: Duration, load: u64) -> Duration {
     let share = (load.clamp(IDLE, BUSY) - IDLE) as u32;
     took.min(PAUSE_MAX) * share / (BUSY - IDLE) as u32
 }
@@ -95,7 +95,7 @@ mod tests {
         let send = |number| {
             let bytes = std::mem::replace(&mut next, pace.chunk_bytes());
             let busy = Duration::from_secs_f64(bytes as f64 / bytes_per_second(number));
-            pace.sent(bytes, busy + Duration::from_millis(round_trip_ms(number)));
+            pace.record_chunk(bytes, busy + Duration::from_millis(round_trip_ms(number)));
             bytes
         };
         (0..100).map(send).collect()
@@ -145,9 +145,9 @@ mod tests {
     fn transfer_pauses_never_when_idle_and_half_the_time_when_busy() {
         let took = Duration::from_millis(40);
         assert_eq!(
-            [0, IDLE, 150, BUSY, u64::MAX].map(|load| pause(took, load).as_millis()),
+            [0, IDLE, 150, BUSY, u64::MAX].map(|load| pause_after(took, load).as_millis()),
             [0, 0, 20, 40, 40]
         );
-        assert_eq!(pause(Duration::from_secs(60), BUSY), PAUSE_MAX);
+        assert_eq!(pause_after(Duration::from_secs(60), BUSY), PAUSE_MAX);
     }
 }

@@ -29,7 +29,7 @@ pub(super) struct Receiver<D: Disk> {
     inbox: Inbox<D>,
     transfer: Option<Transfer>,
     /// When the received files will be removed unless another request arrives. `None` if there are no files to remove.
-    expires: Option<Instant>,
+    expires_at: Option<Instant>,
 }
 
 struct Transfer {
@@ -37,7 +37,7 @@ struct Transfer {
     /// The sender's id for the metrics, or `None` if it is not a known peer. Anyone can invent ids, and metric labels
     /// are kept forever.
     known: Option<NodeId>,
-    started: Duration,
+    started_at: Duration,
 }
 
 enum Served {
@@ -84,11 +84,11 @@ impl<E: Environment> Transport<E> {
                 }
             }
         };
-        self.blocking(async { Ok(serve.await) }).await.map_err(internal_error)?
+        self.run_blocking(async { Ok(serve.await) }).await.map_err(internal_error)?
     }
 }
 
-fn not_saved(error: io::Error) -> Refused {
+fn save_error(error: io::Error) -> Refused {
     match error.kind() {
         io::ErrorKind::InvalidInput => bad_request(error),
         _ => internal_error(format!("failed to save KV snapshot ({error})")),
@@ -99,7 +99,7 @@ impl<D: Disk> Receiver<D> {
     /// Creates a receiver with no transfer in progress. It schedules a cleanup of `inbox`, because an earlier process
     /// may have left files there.
     pub fn new(inbox: Inbox<D>, now: Instant) -> Self {
-        Self { inbox, transfer: None, expires: Some(now.after(SILENCE_MAX_MS.get())) }
+        Self { inbox, transfer: None, expires_at: Some(now.after(SILENCE_MAX_MS.get())) }
     }
 
     fn serve(
@@ -117,17 +117,17 @@ impl<D: Disk> Receiver<D> {
         }
 
         let record_and_reject = |error: io::Error| {
-            transport.note_snapshot_failure(&error);
-            not_saved(error)
+            transport.record_snapshot_failure(&error);
+            save_error(error)
         };
         let served = match step.split('/').collect::<Vec<_>>()[..] {
-            ["offer"] => self.offer(&body.concat(), record_and_reject).map(Served::Step),
+            ["offer"] => self.handle_offer(&body.concat(), record_and_reject).map(Served::Step),
             ["piece", name, offset] => self.write_chunk(name, offset, body, record_and_reject),
             ["finish"] => self.finish(transport, files, from, &body.concat()).map(Served::Finished),
             _ => Err(bad_request("invalid path")),
         };
 
-        self.expires = Some(transport.env.now().after(SILENCE_MAX_MS.get()));
+        self.expires_at = Some(transport.env.now().after(SILENCE_MAX_MS.get()));
         if let Err((_, why)) = &served {
             self.fail(&transport.env, why);
         }
@@ -138,10 +138,14 @@ impl<D: Disk> Receiver<D> {
         self.fail(&transport.env, "the transfer broke off, and another one begins");
         let known = transport.known_sender(from);
         transport.env.observe(Observation::Receiving(known, Progress::Began));
-        self.transfer = Some(Transfer { from, known, started: transport.env.elapsed() });
+        self.transfer = Some(Transfer { from, known, started_at: transport.env.elapsed() });
     }
 
-    fn offer(&mut self, body: &[u8], refusal: impl Fn(io::Error) -> Refused) -> Result<Vec<u8>, Refused> {
+    fn handle_offer(
+        &mut self,
+        body: &[u8],
+        refusal: impl Fn(io::Error) -> Refused,
+    ) -> Result<Vec<u8>, Refused> {
         let sizes =
             serde_json::from_slice(body).map_err(|error| bad_request(format!("invalid offer ({error})")))?;
         let checksums = self.inbox.offer(sizes).map_err(refusal)?;
@@ -179,9 +183,9 @@ impl<D: Disk> Receiver<D> {
 
         let checksums = serde_json::from_slice(&body)
             .map_err(|error| bad_request(format!("invalid checksums ({error})")))?;
-        self.inbox.verify(&checksums).map_err(not_saved)?;
+        self.inbox.verify(&checksums).map_err(save_error)?;
         if let Err(why) = (files.check)(&transport.env.disk(), self.inbox.dir(), snapshot.meta.last) {
-            self.inbox.clear().map_err(not_saved)?;
+            self.inbox.clear().map_err(save_error)?;
             let text = format!(
                 "the table files arrived intact, but cannot be read: {why}. The sender's backend may be corrupt; it \
                  sends the next snapshot as rows"
@@ -191,11 +195,11 @@ impl<D: Disk> Receiver<D> {
 
         let env = &transport.env;
         let commit_started = env.elapsed();
-        let body = self.inbox.commit(snapshot.meta.last.index).map_err(not_saved)?;
-        transport.note_snapshot_stored();
+        let body = self.inbox.commit(snapshot.meta.last.index).map_err(save_error)?;
+        transport.record_snapshot_stored();
         env.observe(Observation::Synced(env.elapsed() - commit_started));
-        if let Some(Transfer { known, started, .. }) = self.transfer.take() {
-            env.observe(Observation::Receiving(known, Progress::Done(env.elapsed() - started)));
+        if let Some(Transfer { known, started_at, .. }) = self.transfer.take() {
+            env.observe(Observation::Receiving(known, Progress::Done(env.elapsed() - started_at)));
         }
         Ok(PeerEvent::SnapshotReceived { from, term, snapshot, body })
     }
@@ -211,13 +215,13 @@ impl<D: Disk> Receiver<D> {
     /// Removes the files of an abandoned transfer once their expiry time has passed. Returns whether that time had
     /// passed.
     pub fn expire(&mut self, now: Instant) -> bool {
-        if self.expires.is_none_or(|expires| now < expires) {
+        if self.expires_at.is_none_or(|expires| now < expires) {
             return false;
         }
-        self.expires = None;
+        self.expires_at = None;
         if let Err(error) = self.inbox.clear() {
             tracing::warn!(%error, "failed to remove {}; will retry", self.inbox.dir().display());
-            self.expires = Some(now.after(SILENCE_MAX_MS.get()));
+            self.expires_at = Some(now.after(SILENCE_MAX_MS.get()));
         }
         true
     }
@@ -249,8 +253,9 @@ mod tests {
     fn an_offer_that_does_not_fit_on_the_disk_is_refused_at_once() {
         let home = tempfile::tempdir().expect("a directory");
         let mut receiver = receiver_in(&home);
-        let (status, why) =
-            receiver.offer(br#"{"1.sst":18446744073709551615,"2.sst":9}"#, not_saved).expect_err("too large");
+        let (status, why) = receiver
+            .handle_offer(br#"{"1.sst":18446744073709551615,"2.sst":9}"#, save_error)
+            .expect_err("too large");
         assert!(status.is_server_error() && why.contains("not enough disk space"), "{why}");
         assert!(!receiver.inbox.dir().exists());
     }

@@ -53,7 +53,7 @@ pub(super) async fn send<E: Environment>(
         Sender { transport, files, peer: &peer, url, connection: None, pace, spare: Bytes::new() };
     let sent = sender.send(message, &dir).await;
     if sent.is_err() {
-        peer.url_failed(&sender.url);
+        peer.rotate_url_after_failure(&sender.url);
     }
     sent
 }
@@ -73,7 +73,7 @@ impl<E: Environment> Sender<'_, E> {
     async fn send(&mut self, message: &Message, dir: &Path) -> io::Result<()> {
         let disk = self.transport.env.disk();
         let listed = dir.to_owned();
-        let sizes = self.transport.blocking(async move { snapshot_inbox::list(&disk, &listed) }).await?;
+        let sizes = self.transport.run_blocking(async move { snapshot_inbox::list(&disk, &listed) }).await?;
         let bytes: u64 = sizes.values().sum();
         let timeout = RESPONSE_TIMEOUT + Duration::from_secs(bytes >> 20);
         let response = self.post("offer", serde_json::to_vec(&sizes)?.into(), timeout).await?;
@@ -115,7 +115,7 @@ impl<E: Environment> Sender<'_, E> {
         while reader.offset < reader.size {
             let started = self.transport.env.elapsed();
             let buffer = std::mem::take(&mut self.spare);
-            (reader, self.spare) = reader.next(self.transport, COMPARE_BYTES, buffer).await?;
+            (reader, self.spare) = reader.read_chunk(self.transport, COMPARE_BYTES, buffer).await?;
             self.pause(self.transport.env.elapsed() - started).await;
         }
         Ok(reader.hasher.digest128())
@@ -124,13 +124,13 @@ impl<E: Environment> Sender<'_, E> {
     /// Sends the table file `name` to the peer in paced chunks, and returns the file's checksum.
     async fn send_file(&mut self, name: &str, reader: Reader<E>) -> io::Result<u128> {
         let (mut reader, mut chunk) =
-            reader.next(self.transport, self.pace.chunk_bytes(), Bytes::new()).await?;
+            reader.read_chunk(self.transport, self.pace.chunk_bytes(), Bytes::new()).await?;
         while !chunk.is_empty() {
             let started = self.transport.env.elapsed();
             let length = chunk.len();
             let path = format!("piece/{name}/{}", reader.offset - length as u64);
             let buffer = std::mem::take(&mut self.spare);
-            let reading = reader.next(self.transport, self.pace.chunk_bytes(), buffer);
+            let reading = reader.read_chunk(self.transport, self.pace.chunk_bytes(), buffer);
             let posting = self.post(&path, chunk.clone(), RESPONSE_TIMEOUT);
             let (next, posted) = join(reading, posting).await;
             posted?;
@@ -139,14 +139,14 @@ impl<E: Environment> Sender<'_, E> {
 
             self.transport.env.count(&self.peer.env_state, Count::Sent(length as u64));
             let took = self.transport.env.elapsed() - started;
-            self.pace.sent(length, took);
+            self.pace.record_chunk(length, took);
             self.pause(took).await;
         }
         Ok(reader.hasher.digest128())
     }
 
     async fn pause(&mut self, took: Duration) {
-        let pause = pace::pause(took, self.files.load.load(Relaxed));
+        let pause = pace::pause_after(took, self.files.load.load(Relaxed));
         if !pause.is_zero() {
             self.transport.env.sleep(pause).await;
         }
@@ -164,7 +164,7 @@ impl<E: Environment> Sender<'_, E> {
             headers.insert(headers::TO, to);
         }
         let content_type = Some("application/octet-stream");
-        let request = headers::request(
+        let request = headers::build_request(
             Method::POST,
             &format!("{PATH}{path}"),
             headers,
@@ -176,7 +176,7 @@ impl<E: Environment> Sender<'_, E> {
         let status = response.status();
         if !status.is_success() {
             if matches!(status, StatusCode::NOT_FOUND | StatusCode::UNPROCESSABLE_ENTITY) {
-                lock(&self.files.refusing).insert(self.peer.id);
+                lock(&self.files.refusing_peers).insert(self.peer.id);
             }
             let text = self.transport.body_text(response.into_body()).await;
             return Err(status_error(status, &text));
@@ -198,13 +198,13 @@ struct Reader<E: Environment> {
 impl<E: Environment> Reader<E> {
     async fn open(transport: &Transport<E>, path: PathBuf, size: u64) -> io::Result<Self> {
         let disk = transport.env.disk();
-        let file = transport.blocking(async move { disk.open(&path, OpenMode::Read) }).await?;
+        let file = transport.run_blocking(async move { disk.open(&path, OpenMode::Read) }).await?;
         Ok(Self { file, size, offset: 0, hasher: Box::new(Xxh3::new()) })
     }
 
     /// Reads the file's next chunk, of at most `bytes_max` bytes, reusing the buffer `spare` if it is not shared.
     /// Returns the reader and the chunk, which is empty at the end of the file.
-    async fn next(
+    async fn read_chunk(
         mut self,
         transport: &Transport<E>,
         bytes_max: usize,
@@ -221,6 +221,6 @@ impl<E: Environment> Reader<E> {
             self.offset += chunk.len() as u64;
             Ok((self, chunk.freeze()))
         };
-        transport.blocking(read).await
+        transport.run_blocking(read).await
     }
 }

@@ -38,15 +38,15 @@ impl<T> Repaired<T> {
     }
 
     /// Whether the client has pinged too often.
-    pub fn too_many_pings(&self) -> bool {
-        self.inbound.pings.as_ref().is_some_and(Pings::too_many)
+    pub fn has_too_many_pings(&self) -> bool {
+        self.inbound.pings.as_ref().is_some_and(Pings::has_too_many)
     }
 
     /// Passes the frames in `bytes`, which were just sent to the client, to the ping counter.
-    fn wrote(&mut self, mut bytes: &[u8]) {
+    fn record_sent(&mut self, mut bytes: &[u8]) {
         let Some(pings) = &mut self.inbound.pings else { return };
         while let Some(frame) = self.written.next(&mut bytes) {
-            pings.written(frame);
+            pings.record_sent(frame);
         }
     }
 }
@@ -70,7 +70,7 @@ impl<T: AsyncRead + Unpin> Repaired<T> {
 
     /// Waits until the client starts its first HTTP/2 request. Call it after [`Self::is_http2`]. It is cancel safe, and
     /// later reads return all bytes that it has read.
-    pub async fn first_request(&mut self) -> io::Result<()> {
+    pub async fn wait_for_first_request(&mut self) -> io::Result<()> {
         let mut chunk = vec![0; 1024];
         loop {
             let seen = self.ready.get(PREFACE.len()..).unwrap_or_default();
@@ -141,7 +141,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Repaired<T> {
         {
             for slice in slices {
                 let part = remaining.min(slice.len());
-                self.wrote(&slice[..part]);
+                self.record_sent(&slice[..part]);
                 remaining -= part;
             }
         }

@@ -202,7 +202,11 @@ async fn pings_are_counted_wherever_the_bytes_are_cut() {
             while let Ok(read @ 1..) = repaired.read(&mut chunk).await {
                 passed.extend_from_slice(&chunk[..read]);
             }
-            assert_eq!((&passed, repaired.too_many_pings()), (&sent, too_many), "pieces of {length} bytes");
+            assert_eq!(
+                (&passed, repaired.has_too_many_pings()),
+                (&sent, too_many),
+                "pieces of {length} bytes"
+            );
         }
     }
 }
