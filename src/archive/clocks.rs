@@ -109,7 +109,7 @@ impl Clocks {
 
     /// Returns the error bounds of the timestamp that the member `writer` gave to the entry `at`: the least and the
     /// most milliseconds that may have to be added to it.
-    pub(super) fn errors(&self, writer: NodeId, at: Point) -> ErrorBounds {
+    pub(super) fn error_bounds(&self, writer: NodeId, at: Point) -> ErrorBounds {
         let steps = self.steps_of(writer);
         let (before, after) = steps.split_at(count_before(steps, at.index));
         bounds(self.readings(writer, at, before, after))
@@ -117,7 +117,7 @@ impl Clocks {
 
     /// Returns the least and the most milliseconds that may have to be added to the timestamp of a snapshot. Unlike an
     /// entry, a snapshot may have been timestamped at any time until the next entry was applied.
-    pub(super) fn errors_of_snapshot(&self, writer: NodeId, at: Point) -> ErrorBounds {
+    pub(super) fn snapshot_error_bounds(&self, writer: NodeId, at: Point) -> ErrorBounds {
         let steps = self.steps_of(writer);
         let fewest = count_before(steps, at.index);
         let most = count_before(steps, at.index.next());
@@ -227,9 +227,9 @@ mod tests {
     #[test]
     fn clock_step_makes_earlier_and_nearby_later_times_uncertain() {
         let clocks = stepped(&[(50, -HOUR)]);
-        let errors = [at(1, 0), at(51, -HOUR), at(61, -HOUR)].map(|at| clocks.errors(NodeId(1), at));
+        let errors = [at(1, 0), at(51, -HOUR), at(61, -HOUR)].map(|at| clocks.error_bounds(NodeId(1), at));
         assert_eq!(errors.map(|bounds| (bounds.least, bounds.most)), [(-HOUR, 0), (0, HOUR), (0, 0)]);
-        assert_eq!(clocks.errors(NodeId(2), at(1, 0)), ErrorBounds::default());
+        assert_eq!(clocks.error_bounds(NodeId(2), at(1, 0)), ErrorBounds::default());
     }
 
     #[test]
@@ -237,7 +237,7 @@ mod tests {
         let clocks = stepped(&[(2, HOUR), (4, -HOUR), (6, HOUR), (8, 9 - HOUR)]);
         let errors = [at(1, 0), at(3, HOUR), at(5, 0), at(7, HOUR), at(9, 0)];
         assert_eq!(
-            errors.map(|at| clocks.errors(NodeId(1), at)),
+            errors.map(|at| clocks.error_bounds(NodeId(1), at)),
             [0, -HOUR, 0, -HOUR, 0].map(|least| ErrorBounds { least, most: 0 })
         );
     }
@@ -248,7 +248,10 @@ mod tests {
             for (from, millis) in [(6, 0), (3, HOUR)] {
                 clocks.add_skew(ClockSkew { member: NodeId(1), from: Index(from), millis });
             }
-            assert_eq!([2, 3, 6].map(|index| clocks.errors(NodeId(2), at(index, 0)).most), [0, most, 0]);
+            assert_eq!(
+                [2, 3, 6].map(|index| clocks.error_bounds(NodeId(2), at(index, 0)).most),
+                [0, most, 0]
+            );
         }
     }
 

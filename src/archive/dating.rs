@@ -104,9 +104,9 @@ impl<'a> Dates<'a> {
         let mut runs = Vec::new();
         let clocks = &timeline.about.clocks;
         for (SnapshotName { writer, at, .. }, path) in timeline.paths() {
-            runs.push(Run::new(clocks.errors_of_snapshot(writer, at), writer, at.time, at));
+            runs.push(Run::new(clocks.snapshot_error_bounds(writer, at), writer, at.time, at));
             for name in path {
-                let errors = clocks.errors(name.writer, name.end);
+                let errors = clocks.error_bounds(name.writer, name.end);
                 let run = Run::new(errors, name.writer, name.end.time, name.end);
                 runs.push(Run { unread: Some(name), ..run });
             }
@@ -127,7 +127,7 @@ impl<'a> Dates<'a> {
         let runs = delta.runs_after(after).map(|(end, run)| Run {
             changes: run.changes(),
             ends_chain: ends_chain && end == name.end,
-            ..Run::new(self.clocks.errors(name.writer, end), name.writer, run.earliest, end)
+            ..Run::new(self.clocks.error_bounds(name.writer, end), name.writer, run.earliest, end)
         });
         self.runs.splice(at..=at, runs);
     }
@@ -222,7 +222,7 @@ impl<'a> Dates<'a> {
                 // A clock may have been off by more than the step shows, since time has passed between the two runs.
                 widen_all(&mut intervals[first..at], floor);
                 widen_all(&mut intervals[at..end], ceiling);
-                self.doubt_around(at, step, &mut intervals);
+                self.widen_around_step(at, step, &mut intervals);
                 set_back.push(at - 1);
             }
         }
@@ -239,7 +239,7 @@ impl<'a> Dates<'a> {
 
     /// Widens `intervals` for a backward clock jump of `step` milliseconds before the run at position `at`, as if a
     /// member had recorded that clock step.
-    fn doubt_around(&self, at: usize, step: u64, intervals: &mut [Interval]) {
+    fn widen_around_step(&self, at: usize, step: u64, intervals: &mut [Interval]) {
         // An unread delta may turn out to have been applied late.
         let Run { writer, unread: None, .. } = self.runs[at - 1] else { return };
         for (nth, (run, interval)) in self.runs.iter().zip(intervals).enumerate() {

@@ -190,7 +190,7 @@ impl<'a> Restore<'a> {
 
         if let Some(Doubt { until, longest_ms }) = placement.doubt {
             if longest_ms > SKEW_MS {
-                return Err(uncertain(&self.timeline, time, before, until, placement.dated));
+                return Err(uncertain_time_error(&self.timeline, time, before, until, placement.dated));
             }
             self.caveats.push(Caveat::Between(before, until));
         } else if placement.ends_chain && before.time < time {
@@ -264,7 +264,7 @@ impl<'a> Restore<'a> {
         if let Some(key) = self.snapshot.key {
             self.keys.find(&self.snapshot, key)?;
         }
-        for name in needed(&self.timeline, self.snapshot.link(), self.target) {
+        for name in needed_deltas(&self.timeline, self.snapshot.link(), self.target) {
             if let Some(key) = name.key {
                 self.keys.find(&name, key)?;
             }
@@ -284,7 +284,7 @@ impl<'a> Restore<'a> {
     ) -> Result<Restored, Fault> {
         let mut replay = Replay::new(tables, write, &self.snapshot, self.target, self.observer)?;
         let mut from = self.snapshot.link();
-        while let Err(damage) = self.follow(&mut from, &mut replay).await? {
+        while let Err(damage) = self.apply_deltas(&mut from, &mut replay).await? {
             self.exclude(damage);
         }
         if let Some(fork) = find_fork(self.store, &self.keys, &self.timeline, replay.at.index).await {
@@ -315,12 +315,12 @@ impl<'a> Restore<'a> {
 
     /// Applies the deltas after the entry `from` up to the target, and advances `from` past each applied delta. The
     /// inner error names a damaged delta.
-    async fn follow<T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>>(
+    async fn apply_deltas<T: Tables, W: Fn(&T, Batch) -> Result<(), Fault>>(
         &mut self,
         from: &mut Link,
         replay: &mut Replay<'_, T, W>,
     ) -> Checked<()> {
-        let path = needed(&self.timeline, *from, self.target);
+        let path = needed_deltas(&self.timeline, *from, self.target);
         let mut deltas = ReadAhead::deltas(self.store, &path);
         for name in &path {
             let delta = match deltas.delta(name, &self.keys).await? {
@@ -351,7 +351,7 @@ impl<'a> Restore<'a> {
 
 /// Returns the deltas that a restore needs after the entry `from`: up to and including the first one that ends after
 /// `target`.
-fn needed(timeline: &Timeline, from: Link, target: Target) -> Vec<DeltaName> {
+fn needed_deltas(timeline: &Timeline, from: Link, target: Target) -> Vec<DeltaName> {
     let mut path = timeline.path(from);
     if let Some(last) = path.iter().position(|name| !target.includes(name.end)) {
         let begins_after_target = target == Target::Index(path[last].after.index);
@@ -370,7 +370,7 @@ fn plan(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Result<(Snap
         if !target.includes(snapshot.at) {
             continue;
         }
-        let path = needed(timeline, snapshot.link(), target);
+        let path = needed_deltas(timeline, snapshot.link(), target);
         let end = path.last().map_or(snapshot.at, |last| last.end);
         if let Err(fault) = check_end(timeline, target, end, damaged) {
             first_fault.get_or_insert(fault);
@@ -379,7 +379,7 @@ fn plan(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Result<(Snap
         let delta_bytes: u64 = path.iter().map(|name| name.bytes).sum();
         return Ok((*snapshot, Progress { done: 0, total: snapshot.bytes + delta_bytes }));
     }
-    Err(first_fault.unwrap_or_else(|| too_early(timeline, target, damaged)))
+    Err(first_fault.unwrap_or_else(|| too_early_error(timeline, target, damaged)))
 }
 
 /// Returns the last point that is certainly not after `time`, according to `placement`. Fails if there is no such
@@ -400,12 +400,12 @@ fn last_before(
     if let Some(doubt) = placement.doubt
         && let Some(first) = timeline.snapshots.first()
     {
-        return Err(uncertain(timeline, time, first.at, doubt.until, placement.dated));
+        return Err(uncertain_time_error(timeline, time, first.at, doubt.until, placement.dated));
     }
-    Err(too_early(timeline, target, damaged))
+    Err(too_early_error(timeline, target, damaged))
 }
 
-fn uncertain(
+fn uncertain_time_error(
     timeline: &Timeline,
     time: UnixMillis,
     before: Point,
@@ -425,7 +425,7 @@ fn uncertain(
     refusal(timeline, Target::Time(time), &[], &text)
 }
 
-fn too_early(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Fault {
+fn too_early_error(timeline: &Timeline, target: Target, damaged: &[Damage]) -> Fault {
     let mut instead = match timeline.snapshots.first() {
         Some(first) => format!("the first moment that can be restored is {}", first.at),
         None => "it has no usable snapshot, so nothing can be restored from it".to_owned(),

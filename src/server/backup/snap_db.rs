@@ -107,7 +107,7 @@ impl<R: Runtime> Refresher<R> {
             disk: handle.runtime().disk(),
             pace: Pace::new(),
             due_at: 0,
-            compared: None,
+            last_comparison: None,
             is_short_of_space: false,
             reported_at: None,
             metrics: metrics.add_snap_db(),
@@ -128,7 +128,8 @@ impl<R: Runtime> Refresher<R> {
         let mut sleep_unless_stopping = |pause| sleep(pause) && !self.is_stopping.load(Relaxed);
         let mut pause = POLL;
         while sleep_unless_stopping(pause) {
-            let Some(next_pause) = self.file.blocking_lock().attempt(&mut sleep_unless_stopping) else {
+            let Some(next_pause) = self.file.blocking_lock().attempt_refresh(&mut sleep_unless_stopping)
+            else {
                 return;
             };
             pause = next_pause;
@@ -163,7 +164,7 @@ struct DbFile<R: Runtime> {
     pace: Pace,
     /// When the next refresh is due, if `--snap-db-interval` is set.
     due_at: u64,
-    compared: Option<Comparison>,
+    last_comparison: Option<Comparison>,
     /// Whether the member has logged that the disk is too full for the backup, and has written none since.
     is_short_of_space: bool,
     /// When a failed refresh was last logged, in microseconds of `clock`.
@@ -200,7 +201,7 @@ enum Refresh {
 impl<R: Runtime> DbFile<R> {
     /// Makes one attempt to refresh `member/snap/db`, and reports the result in the metrics and the log. Returns the
     /// delay before the next attempt, or `None` if the member is stopping.
-    fn attempt(&mut self, sleep: Sleep) -> Option<Duration> {
+    fn attempt_refresh(&mut self, sleep: Sleep) -> Option<Duration> {
         let unix_seconds = self.clock.unix_millis() / 1000;
         match self.refresh(false, sleep) {
             Ok(Refresh::Stopped) => return None,
@@ -398,7 +399,7 @@ impl<R: Runtime> DbFile<R> {
         revision: Revision,
     ) -> Result<Backup, Fault> {
         let Some(saved) = saved else { return Ok(Backup::None) };
-        let is_current = match self.compared {
+        let is_current = match self.last_comparison {
             _ if saved.index == applied => true,
             // An outdated backup stays outdated.
             Some(last) if last.saved == saved.index && (last.applied == applied || !last.is_current) => {
@@ -406,7 +407,7 @@ impl<R: Runtime> DbFile<R> {
             }
             _ => saved.has_data_of(view, revision)?,
         };
-        self.compared = Some(Comparison { saved: saved.index, applied, is_current });
+        self.last_comparison = Some(Comparison { saved: saved.index, applied, is_current });
         if is_current {
             // Only a backup that is going to stay is worth verifying.
             return Ok(if self.is_intact() { Backup::Current } else { Backup::None });
@@ -490,7 +491,7 @@ impl<R: Runtime> DbFile<R> {
 
         file.write(&hash.finalize()).map_err(fault)?;
         file.sync().map_err(fault)?;
-        self.move_etcds_aside().map_err(fault)?;
+        self.move_etcd_database_aside().map_err(fault)?;
         file.keep().map_err(fault)?;
         self.is_checked = true;
         self.is_short_of_space = false;
@@ -531,7 +532,7 @@ impl<R: Runtime> DbFile<R> {
 
     /// Writes the placeholder over `member/snap/db`. If the disk is too full even for that, removes the old file first.
     fn write_placeholder(&self) -> io::Result<()> {
-        self.move_etcds_aside()?;
+        self.move_etcd_database_aside()?;
         match SnapDb::write_placeholder(&self.disk, &self.paths) {
             Err(error)
                 if matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded) =>
@@ -553,7 +554,7 @@ impl<R: Runtime> DbFile<R> {
 
     /// If `member/snap/db` is an etcd database that etcd's tools or an operator have put there, renames it to an unused
     /// name so that it is not overwritten.
-    fn move_etcds_aside(&self) -> io::Result<()> {
+    fn move_etcd_database_aside(&self) -> io::Result<()> {
         // Unlike `SnapDb::of`, this fails if the process is out of file descriptors.
         if SnapDb::of_file(&self.disk.open(&self.path, OpenMode::Read)?) != SnapDb::Etcd {
             return Ok(());

@@ -1,16 +1,26 @@
 //! Tracks the applied entries that the archive may still need. The apply worker adds entries through the `Feed`, and
 //! the archiver builds deltas from them. This module does no I/O.
 //!
+//! A *delta* is an archive object with consecutive entries. A *request* is an entry that carries a command. Only a
+//! request has a *link*: its index and a digest, by which the archive tells one cluster's history from another's.
+//!
 //! The WAL stores the entries, and the newest are also cached here. The WAL lacks their revisions and times, so those
-//! are kept in *marks*, one for each run of entries (an apply batch, or several merged). The first mark covers all
+//! are kept in *marks*, one for each batch of entries (an apply batch, or several merged). The first mark covers all
 //! entries up to it.
+//!
+//! ```text
+//!   log     ──────────┬────────────────────────────────────┬──▶ index
+//!              archived_through                         applied
+//!   marks   ──────────┤───────┤────┤──────────┤────────┤         each ┤ is the last entry of a mark
+//!   cache                        ├─────────────────────────┤     older entries are read from the WAL
+//! ```
 
 use std::collections::VecDeque;
 
 use crate::{
     archive::{Link, Point, SKEW_MS, UnixMillis},
     raft::{Entry, LogId},
-    types::{Index, Instant, Revision},
+    types::{Index, Instant, Revision, Term},
 };
 
 /// The approximate memory overhead of one cached entry, in bytes, on top of its payload.
@@ -29,11 +39,11 @@ const MARKS_MAX: usize = 16_384;
 pub(super) struct Stamp {
     /// The store's revision after the batch of entries was applied.
     pub revision: Revision,
-    /// The earliest wall-clock time at which the entries may have been committed. `time` is the latest.
-    pub earliest: UnixMillis,
-    pub time: UnixMillis,
+    /// The earliest wall-clock time at which the entries may have been committed. `latest_time` is the latest.
+    pub earliest_time: UnixMillis,
+    pub latest_time: UnixMillis,
     /// The monotonic time since which the entries have been waiting for their upload.
-    pub since: Instant,
+    pub waiting_since: Instant,
     /// Whether the entries changed any state that is worth an upload, such as keys, leases or users.
     pub changed: bool,
 }
@@ -44,19 +54,19 @@ impl Stamp {
     /// near `SKEW_MS` that the result would flap.
     pub fn ahead_of(self, other: UnixMillis) -> Option<i64> {
         // The mark of an installed snapshot has no time.
-        if self.time.0 == 0 || self.time.0 > self.earliest.0 + SKEW_MS {
+        if self.latest_time.0 == 0 || self.latest_time.0 > self.earliest_time.0 + SKEW_MS {
             return None;
         }
 
-        let before_earliest = self.earliest.0.saturating_sub(other.0);
-        let after_latest = other.0.saturating_sub(self.time.0);
+        let before_earliest = self.earliest_time.0.saturating_sub(other.0);
+        let after_latest = other.0.saturating_sub(self.latest_time.0);
         let distance = before_earliest.max(after_latest);
         if distance <= SKEW_MS / 2 {
             Some(0)
         } else if distance <= SKEW_MS {
             None
         } else {
-            Some(self.time.0 as i64 - other.0 as i64)
+            Some(self.latest_time.0 as i64 - other.0 as i64)
         }
     }
 }
@@ -75,15 +85,19 @@ pub(super) struct Mark {
 
 impl Mark {
     pub fn point(&self) -> Point {
-        Point { index: self.last.index, revision: self.stamp.revision, time: self.stamp.time }
+        Point { index: self.last.index, revision: self.stamp.revision, time: self.stamp.latest_time }
     }
 
     /// Merges this mark with the `next` one into a single mark that covers the entries of both.
-    fn join(self, next: Self) -> Self {
+    fn merge(self, next: Self) -> Self {
         let stamp = Stamp {
-            earliest: self.stamp.earliest.min(next.stamp.earliest),
-            time: self.stamp.time.max(next.stamp.time),
-            since: if self.stamp.changed { self.stamp.since } else { next.stamp.since },
+            earliest_time: self.stamp.earliest_time.min(next.stamp.earliest_time),
+            latest_time: self.stamp.latest_time.max(next.stamp.latest_time),
+            waiting_since: if self.stamp.changed {
+                self.stamp.waiting_since
+            } else {
+                next.stamp.waiting_since
+            },
             changed: self.stamp.changed || next.stamp.changed,
             ..next.stamp
         };
@@ -105,13 +119,21 @@ pub(super) enum Provenance {
     Unknown,
 }
 
+/// What the backlog can tell about an archived entry's [`Provenance`] without I/O.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum ProvenanceCheck {
+    Known(Provenance),
+    /// The entry has to be read from the WAL. The mark is that of the batch which contains it.
+    NeedsWal(Mark),
+}
+
 /// A summary of the applied changes that have not been uploaded to the archive yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pending {
     /// When the oldest change that awaits its upload was applied.
-    pub since: Instant,
+    pub waiting_since: Instant,
     /// Whether enough bytes await their upload to fill a delta, which makes the upload due immediately.
-    pub large: bool,
+    pub fills_delta: bool,
 }
 
 /// The applied entries that the archive may still need: a bounded cache of the newest entries, and marks with the
@@ -121,20 +143,20 @@ pub(super) struct Backlog {
     /// The revision and times of each batch of applied entries, in log order. Never empty.
     marks: VecDeque<Mark>,
     /// Marks that were saved before the restart, for entries that have yet to be applied again.
-    ahead: VecDeque<Mark>,
+    saved_marks_to_replay: VecDeque<Mark>,
     /// The index at which a full snapshot is being taken. The mark there is not merged into the next, so that a delta
     /// can end at this index.
-    pinned: Index,
+    pinned_index: Index,
     cache: VecDeque<Entry>,
     cached_bytes: usize,
     bytes_max: usize,
     applied: Index,
     /// The lowest index from which this member can continue the archive, because earlier entries are gone from its WAL.
-    lost: Index,
+    first_resumable_index: Index,
     /// The index up to which the archive is known to have all entries.
-    released: Index,
+    archived_through: Index,
     /// The archived entry that was most recently looked up and found in the WAL, cached to avoid reading it again.
-    looked_up: Option<Link>,
+    found_in_wal: Option<Link>,
     pending_since: Option<Instant>,
     pending_bytes: usize,
     /// The size, in bytes, of the entries that were applied since the last call of [`Self::take_for_saving`].
@@ -149,19 +171,28 @@ impl Backlog {
     /// Creates the backlog of a member that has applied the entries up to `last`, any of which the archive may lack.
     /// `saved` are the marks from before the restart, and `bytes_max` limits the entry cache.
     pub fn new(last: LogId, stamp: Stamp, saved: Vec<Mark>, bytes_max: usize) -> Self {
-        let (marks, ahead) = saved.into_iter().partition(|mark| mark.last.index <= last.index);
-        let pending_since = Some(stamp.since);
-        let mut backlog =
-            Self { marks, ahead, bytes_max, applied: last.index, pending_since, ..Self::default() };
-        backlog.add(Mark { last, link: None, stamp, bytes: 0 });
+        let (marks, saved_marks_to_replay) =
+            saved.into_iter().partition(|mark| mark.last.index <= last.index);
+        let pending_since = Some(stamp.waiting_since);
+        let mut backlog = Self {
+            marks,
+            saved_marks_to_replay,
+            bytes_max,
+            applied: last.index,
+            pending_since,
+            ..Self::default()
+        };
+        backlog.add_new_mark(Mark { last, link: None, stamp, bytes: 0 });
         backlog
     }
 
     /// Resets the backlog after the member has installed a Raft snapshot, which replaces the entries up to `index`.
     pub fn install(&mut self, index: Index, now: Instant) {
-        let stamp = Stamp { since: self.pending_since.unwrap_or(now), changed: true, ..Stamp::default() };
-        let new = Self::new(LogId { index, ..LogId::default() }, stamp, Vec::new(), self.bytes_max);
-        *self = Self { lost: index.next(), ..new };
+        let stamp =
+            Stamp { waiting_since: self.pending_since.unwrap_or(now), changed: true, ..Stamp::default() };
+        let last = LogId { term: Term::default(), index };
+        *self = Self::new(last, stamp, Vec::new(), self.bytes_max);
+        self.first_resumable_index = index.next();
     }
 
     pub fn applied(&self) -> Index {
@@ -177,12 +208,13 @@ impl Backlog {
     }
 
     /// Returns the index of the first entry that the WAL should keep for the archiver.
-    pub fn needed(&self) -> Index {
-        self.lost.max(self.released)
+    pub fn first_needed_index(&self) -> Index {
+        self.first_resumable_index.max(self.archived_through)
     }
 
     pub fn pending(&self) -> Option<Pending> {
-        self.pending_since.map(|since| Pending { since, large: self.is_large(self.pending_bytes) })
+        self.pending_since
+            .map(|since| Pending { waiting_since: since, fills_delta: self.is_large(self.pending_bytes) })
     }
 
     fn is_large(&self, bytes: usize) -> bool {
@@ -199,12 +231,13 @@ impl Backlog {
 
         // Entries that are applied again after a restart get the marks that were saved for them.
         let mut unmarked = entries;
-        while let Some(saved) = self.ahead.pop_front_if(|mark| mark.last.index <= last.index) {
+        while let Some(saved) = self.saved_marks_to_replay.pop_front_if(|mark| mark.last.index <= last.index)
+        {
             let count = unmarked.partition_point(|entry| entry.index <= saved.last.index);
-            let (run, rest) = unmarked.split_at(count);
-            let is_of_other_entries = saved.link.is_some() && run.last().and_then(Link::of) != saved.link;
+            let (batch, rest) = unmarked.split_at(count);
+            let is_of_other_entries = saved.link.is_some() && batch.last().and_then(Link::of) != saved.link;
             if is_of_other_entries {
-                self.ahead.clear();
+                self.saved_marks_to_replay.clear();
                 break;
             }
             self.marks.push_back(saved);
@@ -215,7 +248,7 @@ impl Backlog {
         for entry in unmarked.iter().rev() {
             if let Some(link) = Link::of(entry) {
                 let last = LogId { term: entry.term, index: entry.index };
-                self.add(Mark { last, link: Some(link), stamp, bytes: bytes_of(unmarked) });
+                self.add_new_mark(Mark { last, link: Some(link), stamp, bytes: bytes_of(unmarked) });
                 break;
             }
         }
@@ -226,7 +259,7 @@ impl Backlog {
         let has_request = self.head().is_some_and(|head| head.index >= first.index);
         // Entries without an effect are uploaded, too, before they pile up.
         if (stamp.changed && has_request) || self.is_large(self.pending_bytes) {
-            self.pending_since.get_or_insert(stamp.since);
+            self.pending_since.get_or_insert(stamp.waiting_since);
         }
 
         self.cached_bytes += bytes;
@@ -237,16 +270,17 @@ impl Backlog {
         }
     }
 
-    fn add(&mut self, mut mark: Mark) {
+    /// Adds a mark that was not saved before the restart, unless the last mark already covers its entries.
+    fn add_new_mark(&mut self, mut mark: Mark) {
         if self.marks.back().is_some_and(|before| before.last.index >= mark.last.index) {
             return;
         }
-        // These entries belong to a batch that was timestamped before the restart.
-        if let Some(saved) = self.ahead.front() {
-            mark.stamp.earliest = saved.stamp.earliest;
-            mark.stamp.time = saved.stamp.time;
+        // If a saved mark is still ahead, the entries are part of its batch, and keep that batch's times.
+        if let Some(saved) = self.saved_marks_to_replay.front() {
+            mark.stamp.earliest_time = saved.stamp.earliest_time;
+            mark.stamp.latest_time = saved.stamp.latest_time;
         }
-        self.append(mark, 0);
+        self.push_or_merge_mark(mark, 0);
         if self.marks.len() > MARKS_MAX {
             self.thin_out_marks();
         }
@@ -255,33 +289,33 @@ impl Backlog {
     /// Reduces the marks to half of `MARKS_MAX`. It merges neighbours whose times are ever further apart, and forgets
     /// the oldest marks if that is not enough.
     fn thin_out_marks(&mut self) {
-        let mut grain = 1;
-        while self.marks.len() > MARKS_MAX / 2 && grain < u64::from(u32::MAX) {
+        let mut tolerance_ms = 1;
+        while self.marks.len() > MARKS_MAX / 2 && tolerance_ms < u64::from(u32::MAX) {
             for mark in std::mem::take(&mut self.marks) {
-                self.append(mark, grain);
+                self.push_or_merge_mark(mark, tolerance_ms);
             }
-            grain *= 2;
+            tolerance_ms *= 2;
         }
         self.forget_marks(self.marks.len().saturating_sub(MARKS_MAX / 2));
     }
 
-    /// Appends `mark`, or merges it into the last mark if their times differ by at most `grain` milliseconds.
-    fn append(&mut self, mark: Mark, grain: u64) {
+    /// Appends `mark`, or merges it into the last mark if their times differ by at most `tolerance_ms` milliseconds.
+    fn push_or_merge_mark(&mut self, mark: Mark, tolerance_ms: u64) {
         // Nothing is merged into the first mark, which covers all entries up to it.
         let count = self.marks.len();
-        if count >= 2 && self.can_merge(self.marks[count - 1], mark, grain) {
-            self.marks[count - 1] = self.marks[count - 1].join(mark);
+        if count >= 2 && self.can_merge(self.marks[count - 1], mark, tolerance_ms) {
+            self.marks[count - 1] = self.marks[count - 1].merge(mark);
         } else {
             self.marks.push_back(mark);
         }
     }
 
-    /// Returns whether `next` may be merged into `previous`, if times may differ by `grain` milliseconds.
-    fn can_merge(&self, previous: Mark, next: Mark, grain: u64) -> bool {
-        let are_close = previous.stamp.time.0.abs_diff(next.stamp.time.0) <= grain
-            && previous.stamp.earliest.0.abs_diff(next.stamp.earliest.0) <= grain;
+    /// Returns whether `next` may be merged into `previous`, if times may differ by `tolerance_ms` milliseconds.
+    fn can_merge(&self, previous: Mark, next: Mark, tolerance_ms: u64) -> bool {
+        let are_close = previous.stamp.latest_time.0.abs_diff(next.stamp.latest_time.0) <= tolerance_ms
+            && previous.stamp.earliest_time.0.abs_diff(next.stamp.earliest_time.0) <= tolerance_ms;
         are_close
-            && previous.last.index != self.pinned
+            && previous.last.index != self.pinned_index
             && next.link.is_some()
             && !self.is_large(previous.bytes)
     }
@@ -290,7 +324,7 @@ impl Backlog {
     fn forget_marks(&mut self, count: usize) {
         self.marks.drain(..count);
         let first = &mut self.marks[0].stamp;
-        first.earliest = UnixMillis(0);
+        first.earliest_time = UnixMillis(0);
         first.changed = true;
     }
 
@@ -301,60 +335,66 @@ impl Backlog {
     }
 
     /// Returns the last applied request, like [`Self::head`], and the revision after it. Keeps its mark from being
-    /// merged, so that a delta can end at that entry until the next call.
+    /// merged, so that a delta can end at that entry. Only one mark is pinned, so this unpins the previous one.
     pub fn pin_head(&mut self) -> Option<(Link, Revision)> {
         let mark = self.marks.back()?;
         let link = mark.link?;
-        self.pinned = link.index;
+        self.pinned_index = link.index;
         Some((link, mark.stamp.revision))
     }
 
     /// Returns the position in `marks` of the first mark whose last entry is after `index`.
-    fn first_after(&self, index: Index) -> usize {
+    fn position_after(&self, index: Index) -> usize {
         self.marks.partition_point(|mark| mark.last.index <= index)
     }
 
     /// Determines from memory whether the archived entry `link` belongs to this member's history.
-    ///
-    /// # Errors
-    /// If the entry has to be read from the WAL to decide, returns the mark of the batch that contains it.
-    pub fn provenance(&self, link: Link) -> Result<Provenance, Mark> {
+    pub fn provenance(&self, link: Link) -> ProvenanceCheck {
         if link.index > self.applied {
-            return Ok(Provenance::Ahead);
+            return ProvenanceCheck::Known(Provenance::Ahead);
         }
-        let Some(run) = self.run_of(link.index) else { return Ok(Provenance::Foreign) };
-        match self.has_entry(link, run) {
-            Some(false) => Ok(Provenance::Foreign),
-            _ if link.index < self.lost => Ok(Provenance::Unknown),
-            Some(true) => Ok(Provenance::Own),
-            None => Err(run),
+        let Some(mark) = self.mark_covering(link.index) else {
+            // Marks cover all applied requests, so this member's entry at that index is no request, unlike `link`.
+            return ProvenanceCheck::Known(Provenance::Foreign);
+        };
+
+        let has_entry = self.has_entry(link, mark);
+        if has_entry == Some(false) {
+            ProvenanceCheck::Known(Provenance::Foreign)
+        } else if link.index < self.first_resumable_index {
+            // Even if the entry matches, the WAL lacks the entries to continue the archive from it.
+            ProvenanceCheck::Known(Provenance::Unknown)
+        } else if has_entry == Some(true) {
+            ProvenanceCheck::Known(Provenance::Own)
+        } else {
+            ProvenanceCheck::NeedsWal(mark)
         }
     }
 
-    /// Returns whether this member's log has the entry `link`, or `None` if only the WAL can tell. `run` is the mark of
+    /// Returns whether this member's log has the entry `link`, or `None` if only the WAL can tell. `mark` is that of
     /// the batch at that index.
-    fn has_entry(&self, link: Link, run: Mark) -> Option<bool> {
-        for known in [run.link, self.looked_up] {
+    fn has_entry(&self, link: Link, mark: Mark) -> Option<bool> {
+        for known in [mark.link, self.found_in_wal] {
             if let Some(own) = known
                 && own.index == link.index
             {
                 return Some(own == link);
             }
         }
-        let entries = self.cached(link.index, link.index)?;
+        let entries = self.cached_entries(link.index, link.index)?;
         Some(Link::of(&entries[0]) == Some(link))
     }
 
     /// Returns the mark of the batch that contains the entry `index`, or `None` if the entry is after the last mark.
-    pub fn run_of(&self, index: Index) -> Option<Mark> {
+    pub fn mark_covering(&self, index: Index) -> Option<Mark> {
         self.marks.get(self.marks.partition_point(|mark| mark.last.index < index)).copied()
     }
 
     /// Returns whether the backlog's marks prove that this member's revision at `point.index` differed from
     /// `point.revision`.
     pub fn contradicts(&self, point: Point) -> bool {
-        let before = self.marks.range(..self.first_after(point.index)).next_back();
-        let after = self.run_of(point.index);
+        let before = self.marks.range(..self.position_after(point.index)).next_back();
+        let after = self.mark_covering(point.index);
         let is_too_low =
             before.is_some_and(|mark| mark.link.is_some() && point.revision < mark.stamp.revision);
         let is_too_high =
@@ -363,17 +403,17 @@ impl Backlog {
     }
 
     /// Records that the archived entry `link` was found in the WAL, so that it need not be read again.
-    pub fn found(&mut self, link: Link) {
-        self.looked_up = Some(link);
+    pub fn record_found_in_wal(&mut self, link: Link) {
+        self.found_in_wal = Some(link);
     }
 
     /// Records that the WAL lacks entries that are needed to continue the archive from `index`.
-    pub fn mark_lost(&mut self, index: Index) {
-        self.lost = self.lost.max(index.next());
+    pub fn record_lost(&mut self, index: Index) {
+        self.first_resumable_index = self.first_resumable_index.max(index.next());
     }
 
     /// Returns the entries `first..=last`, or `None` if `first` is no longer in the cache.
-    pub fn cached(&self, first: Index, last: Index) -> Option<Vec<Entry>> {
+    pub fn cached_entries(&self, first: Index, last: Index) -> Option<Vec<Entry>> {
         let oldest = self.cache.front()?.index;
         let start = first.0.checked_sub(oldest.0)? as usize;
         let end = last.0.checked_sub(oldest.0)? as usize;
@@ -383,25 +423,26 @@ impl Backlog {
     /// Returns the marks of the entry batches for the next delta, which begins after `index` and ends at `until` at the
     /// latest. Returns `None` if those entries are gone from the WAL.
     pub fn delta(&self, index: Index, until: Index) -> Option<Vec<Mark>> {
-        if index < self.lost {
+        if index < self.first_resumable_index {
             return None;
         }
-        let mut runs = Vec::new();
+        let mut marks = Vec::new();
         let mut bytes = 0;
-        for mark in self.marks.range(self.first_after(index)..) {
+        for mark in self.marks.range(self.position_after(index)..) {
+            // With a tiny cache even 0 bytes count as large, and the delta would stay empty.
             let is_full = bytes > 0 && self.is_large(bytes);
             if is_full || mark.last.index > until {
                 break;
             }
-            runs.push(*mark);
+            marks.push(*mark);
             bytes += mark.bytes;
         }
-        Some(runs)
+        Some(marks)
     }
 
     /// Records that the entries after `index`, up to the mark at `until`, contain no requests and so need no upload.
     pub fn skip_upload(&mut self, index: Index, until: Index) {
-        let idle = self.first_after(index)..self.first_after(until);
+        let idle = self.position_after(index)..self.position_after(until);
         for mark in self.marks.range_mut(idle) {
             mark.stamp.changed = false;
             mark.bytes = 0;
@@ -409,11 +450,13 @@ impl Backlog {
     }
 
     /// Records that the archive has the entries up to `index` and no later ones, and recomputes what awaits its upload.
-    pub fn archived(&mut self, index: Index) {
-        let mut missing = self.marks.range(self.first_after(index)..);
+    pub fn record_archived(&mut self, index: Index) {
+        let mut missing = self.marks.range(self.position_after(index)..);
         let bytes = missing.clone().map(|mark| mark.bytes).sum();
-        let oldest = missing.find(|mark| mark.stamp.changed || self.is_large(bytes));
-        self.pending_since = oldest.map(|mark| mark.stamp.since);
+        // Entries without an effect await their upload only once they fill a delta.
+        let fills_delta = self.is_large(bytes);
+        let oldest = missing.find(|mark| fills_delta || mark.stamp.changed);
+        self.pending_since = oldest.map(|mark| mark.stamp.waiting_since);
         self.pending_bytes = bytes;
     }
 
@@ -421,13 +464,14 @@ impl Backlog {
     /// Returns the evicted entries, so that the caller can free them after releasing its lock.
     #[must_use]
     pub fn release(&mut self, index: Index) -> Vec<Entry> {
-        self.released = index;
+        self.archived_through = index;
         // The last of the archived marks stays, as the first mark.
-        let archived_marks = self.first_after(index);
+        let archived_marks = self.position_after(index);
         if archived_marks >= 2 {
             self.forget_marks(archived_marks - 1);
         }
 
+        // The entry at `index` stays, so that `provenance` can compare it with the archive's without the WAL.
         let archived_entries = self.cache.partition_point(|entry| entry.index < index);
         let evicted: Vec<_> = self.cache.drain(..archived_entries).collect();
         self.cached_bytes -= bytes_of(&evicted);
@@ -442,118 +486,9 @@ impl Backlog {
 
     pub fn take_for_saving(&mut self) -> Vec<Mark> {
         self.unsaved_bytes = 0;
-        self.marks.iter().chain(&self.ahead).copied().collect()
+        self.marks.iter().chain(&self.saved_marks_to_replay).copied().collect()
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::{
-        raft::Payload,
-        state::{Command, Request},
-        types::Term,
-        wire::command,
-    };
-
-    fn request(index: u64, id: u64) -> Entry {
-        let request = Request { id, user: String::new(), auth_revision: 0, command: Command::Nothing };
-        Entry { term: Term(2), index: Index(index), payload: Payload::Command(command::encode(&request)) }
-    }
-
-    fn link(index: u64) -> Link {
-        Link::of(&request(index, index)).unwrap()
-    }
-
-    fn start(applied: u64, saved: Vec<Mark>, bytes_max: usize) -> Backlog {
-        Backlog::new(LogId { term: Term(2), index: Index(applied) }, Stamp::default(), saved, bytes_max)
-    }
-
-    /// Appends the entries up to index `last` to `backlog` as one batch, whose revision and time also equal `last`.
-    fn push(backlog: &mut Backlog, last: u64, changed: bool) {
-        let entries: Vec<_> = (backlog.applied().0 + 1..=last).map(|index| request(index, index)).collect();
-        let revision = Revision(last as i64);
-        let time = UnixMillis(last);
-        backlog.push(&entries, Stamp { revision, earliest: time, time, since: Instant(last), changed });
-    }
-
-    /// Returns the last index and the time of each batch in the next delta after the entry `after`.
-    fn delta(backlog: &Backlog, after: u64) -> Option<Vec<(u64, u64)>> {
-        let runs = backlog.delta(Index(after), Index(u64::MAX))?;
-        Some(runs.iter().map(|mark| (mark.last.index.0, mark.stamp.time.0)).collect())
-    }
-
-    #[test]
-    fn installed_snapshot_yields_no_clock_skew() {
-        let mut backlog = start(3, Vec::new(), 1 << 20);
-        backlog.install(Index(9), Instant(0));
-        push(&mut backlog, 10, true);
-        let ahead = |index| backlog.run_of(Index(index)).unwrap().stamp.ahead_of(UnixMillis(60_010));
-        assert_eq!([5, 9, 10].map(ahead), [None, None, Some(-60_000)]);
-    }
-
-    #[test]
-    fn archived_entry_is_own_only_if_its_request_id_matches() {
-        let mut backlog = start(3, Vec::new(), 1 << 20);
-        push(&mut backlog, 6, true);
-        let restored = Link::of(&request(5, 99)).unwrap();
-        let provenance = [link(3), link(5), restored, link(7)].map(|link| backlog.provenance(link).ok());
-        assert_eq!(
-            provenance,
-            [None, Some(Provenance::Own), Some(Provenance::Foreign), Some(Provenance::Ahead)]
-        );
-        backlog.mark_lost(Index(3));
-        assert_eq!((backlog.provenance(link(3)), delta(&backlog, 3)), (Ok(Provenance::Unknown), None));
-        drop(backlog.release(Index(6)));
-        assert_eq!((backlog.pin_head(), delta(&backlog, 6)), (Some((link(6), Revision(6))), Some(vec![])));
-    }
-
-    #[test]
-    fn a_revision_must_lie_between_those_of_the_marks_around_it() {
-        let mut backlog = start(0, Vec::new(), 1 << 20);
-        [3, 6].into_iter().for_each(|last| push(&mut backlog, last, true));
-        let possible = |index| {
-            let at =
-                |revision| Point { index: Index(index), revision: Revision(revision), ..Point::default() };
-            (1..9).filter(|revision| !backlog.contradicts(at(*revision))).collect::<Vec<_>>()
-        };
-        assert_eq!([2, 4, 6].map(possible), [vec![1, 2, 3], vec![3, 4, 5, 6], vec![6]]);
-    }
-
-    #[test]
-    fn entries_without_an_effect_are_uploaded_only_once_they_pile_up() {
-        let mut backlog = start(0, Vec::new(), 16_000);
-        backlog.archived(Index(0));
-        push(&mut backlog, 2, false);
-        assert_eq!(backlog.pending(), None);
-        push(&mut backlog, 3, true);
-        push(&mut backlog, 4, false);
-        assert_eq!(backlog.pending(), Some(Pending { since: Instant(3), large: false }));
-        backlog.archived(Index(3));
-        assert_eq!(backlog.pending(), None);
-        push(&mut backlog, 30, false);
-        assert_eq!(backlog.pending(), Some(Pending { since: Instant(30), large: true }));
-    }
-
-    #[test]
-    fn a_long_outage_takes_bounded_memory_and_keeps_each_time_within_its_run() {
-        let mut backlog = start(0, Vec::new(), 1 << 20);
-        (1..=3 * MARKS_MAX as u64).for_each(|last| push(&mut backlog, last, true));
-        backlog.archived(Index(0));
-        assert!(backlog.cached_bytes() <= 1 << 20 && backlog.marks.len() <= MARKS_MAX);
-        assert_eq!(backlog.pending().map(|pending| pending.since), Some(Instant(1)));
-        for pair in backlog.take_for_saving().windows(2) {
-            let Stamp { earliest, time, .. } = pair[1].stamp;
-            assert_eq!((earliest.0, time.0), (pair[0].last.index.0 + 1, pair[1].last.index.0));
-        }
-    }
-
-    #[test]
-    fn entries_reapplied_after_a_restart_keep_their_times() {
-        let mut backlog = start(0, Vec::new(), 1 << 20);
-        [2, 4, 6].into_iter().for_each(|last| push(&mut backlog, last, true));
-        let mut backlog = start(3, backlog.take_for_saving(), 1 << 20);
-        push(&mut backlog, 9, true);
-        assert_eq!(delta(&backlog, 1), Some(vec![(2, 2), (3, 4), (4, 4), (6, 6), (9, 9)]));
-    }
-}
+mod tests;

@@ -68,11 +68,11 @@ pub(super) struct Cursor {
     /// The delta that ends at the highest index in the timeline.
     pub tail: Option<DeltaName>,
     /// The last delta that this member has read back from the store to check it.
-    pub checked: Option<DeltaName>,
+    pub checked_delta: Option<DeltaName>,
     /// The deltas most recently listed or written, at most `RECENT_MAX`.
     pub recent: Vec<DeltaName>,
     /// The sequence number of the delta at which the last listing ended.
-    listed: u64,
+    last_listed_number: u64,
     /// The highest sequence number among the deltas that were listed or written.
     number: Option<u64>,
     /// The index up to which deltas follow the newest verified snapshot without a gap. `None` if there is no such
@@ -89,9 +89,9 @@ impl Cursor {
             about: About::default(),
             damaged: None,
             tail: None,
-            checked: None,
+            checked_delta: None,
             recent: Vec::new(),
-            listed: 0,
+            last_listed_number: 0,
             number: None,
             reach: None,
             bytes_since_base: 0,
@@ -120,9 +120,9 @@ impl Cursor {
 
     /// Returns the index up to which the archived deltas can be relied on. The newest delta counts only once it has
     /// been read back, because it may be damaged.
-    pub fn settled(&self) -> Index {
+    pub fn settled_index(&self) -> Index {
         let Some(tail) = self.tail else { return Index(0) };
-        if self.checked == Some(tail) { tail.end.index } else { tail.after.index }
+        if self.checked_delta == Some(tail) { tail.end.index } else { tail.after.index }
     }
 
     /// Replaces the known snapshots with those in `listing`, a complete listing of the timeline's snapshot directory.
@@ -156,7 +156,7 @@ impl Cursor {
     pub fn begin_listing(&mut self) -> String {
         self.recent.clear();
         let first = match self.tail {
-            Some(tail) => tail.number.min(self.listed),
+            Some(tail) => tail.number.min(self.last_listed_number),
             None => self.base().map_or(0, |base| base.number),
         };
         self.id.deltas_from(first.saturating_sub(NUMBER_SLACK))
@@ -164,7 +164,7 @@ impl Cursor {
 
     /// Records the next delta that a listing has returned, and how far the listing has reached.
     pub fn add_listed(&mut self, name: DeltaName) {
-        self.listed = name.number;
+        self.last_listed_number = name.number;
         self.add_delta(name);
     }
 

@@ -46,7 +46,7 @@ pub(crate) struct Feed {
     pub(super) save: Notify,
     summary: Mutex<BackupSummary>,
     /// The number of operations on the archive store that have succeeded. A shutdown watches it to detect progress.
-    pub(super) calls: Count,
+    pub(super) successful_calls: Count,
     pub uploaded_bytes: Count,
     pub failures: Count,
     last_failure: Mutex<String>,
@@ -65,7 +65,7 @@ pub(crate) struct BackupSummary {
     pub age_at_start: u64,
     /// The period in which this member was last cut off from the quorum. Changes that it applied by the second instant
     /// may have been committed as early as the first.
-    late: (Instant, Instant),
+    cut_off_period: (Instant, Instant),
     /// The wall-clock time up to which all changes can be restored from the archive.
     pub complete_at: UnixMillis,
     /// The newest snapshot in the archive that was verified by reading it back.
@@ -114,14 +114,20 @@ impl<C: Clock> BackupHooks<C> for Feed {
         timing.applied = last.index;
         drop(timing);
 
-        // This increases the backup's age but makes no upload due sooner, because the leader has better times for these
-        // entries.
+        // Entries that are applied while the member is cut off may be as old as the cut. That increases the backup's
+        // age but makes no upload due sooner, because the leader has better times for them.
         if let Some(cut_off) = cut_off {
             let oldest = self.pending_since().map_or(cut_off, |pending| pending.min(cut_off));
-            self.summary().late = (oldest, since);
+            self.summary().cut_off_period = (oldest, since);
         }
 
-        let stamp = Stamp { revision: applied.revision, earliest, time: reading.time, since, changed };
+        let stamp = Stamp {
+            revision: applied.revision,
+            earliest_time: earliest,
+            latest_time: reading.time,
+            waiting_since: since,
+            changed,
+        };
         let mut backlog = self.backlog();
         let pending_before = backlog.pending();
         backlog.push(entries, stamp);
@@ -141,7 +147,7 @@ impl<C: Clock> BackupHooks<C> for Feed {
     }
 
     fn needs_log(&self) -> (Index, u64) {
-        (self.backlog().needed(), self.archive.options.wal_bytes_max)
+        (self.backlog().first_needed_index(), self.archive.options.wal_bytes_max)
     }
 }
 
@@ -164,12 +170,12 @@ impl Feed {
 
         // The first mark is skipped, because it only stands for whatever came before the others.
         let oldest = saved.iter().skip(1).find(|mark| mark.stamp.changed);
-        let age_at_start = oldest.map_or(0, |mark| time.0.saturating_sub(mark.stamp.time.0));
+        let age_at_start = oldest.map_or(0, |mark| time.0.saturating_sub(mark.stamp.latest_time.0));
         let stamp = Stamp {
             revision: machine.store().revision(),
-            earliest: UnixMillis(0),
-            time,
-            since: now,
+            earliest_time: UnixMillis(0),
+            latest_time: time,
+            waiting_since: now,
             changed: true,
         };
         let last = LogId { term: machine.term(), index: machine.applied() };
@@ -184,7 +190,7 @@ impl Feed {
                 age_at_start,
                 ..BackupSummary::default()
             }),
-            calls: Count::default(),
+            successful_calls: Count::default(),
             uploaded_bytes: Count::default(),
             failures: Count::default(),
             last_failure: Mutex::new(String::new()),
@@ -206,8 +212,8 @@ impl Feed {
     /// Returns the earliest instant at which the oldest change that awaits its upload may have been committed, or
     /// `None` if no change is waiting.
     pub(super) fn pending_since(&self) -> Option<Instant> {
-        let applied = self.backlog().pending()?.since;
-        let (from, until) = self.summary().late;
+        let applied = self.backlog().pending()?.waiting_since;
+        let (from, until) = self.summary().cut_off_period;
         Some(if applied <= until { applied.min(from) } else { applied })
     }
 
@@ -231,7 +237,7 @@ impl Feed {
         index
     }
 
-    pub(super) fn failed(&self, fault: &Fault) {
+    pub(super) fn record_failure(&self, fault: &Fault) {
         *lock(&self.last_failure) = fault.to_string();
         self.failures.add(1);
     }

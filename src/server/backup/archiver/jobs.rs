@@ -231,14 +231,14 @@ impl<R: Runtime> Jobs<R> {
     }
 
     async fn verify(&self, name: SnapshotName) -> Result<(), Fault> {
-        self.check(name).await?;
+        self.check_or_remove(name).await?;
         self.remote.put(&name.verified_marker(), Bytes::new()).await?;
         tracing::info!(snapshot = %name, revision = %name.at.revision, bytes = name.bytes, "backed up a full snapshot");
         Ok(())
     }
 
     /// Reads a snapshot back and checks its SHA-256. If it is damaged, removes it from the store and returns an error.
-    async fn check(&self, name: SnapshotName) -> Result<(), Fault> {
+    async fn check_or_remove(&self, name: SnapshotName) -> Result<(), Fault> {
         let Err(why) = self.read_again_if_damaged(name).await? else { return Ok(()) };
         self.remove(name).await?;
         Err(Fault::corrupt(format!("{name} was damaged in the store ({why}), and is removed")))
@@ -247,10 +247,10 @@ impl<R: Runtime> Jobs<R> {
     /// Reads a snapshot and checks its SHA-256; the inner error describes the damage. After a mismatch it reads again,
     /// to distinguish damage in the store from damage in transit.
     async fn read_again_if_damaged(&self, name: SnapshotName) -> Result<Result<(), &'static str>, Fault> {
-        if self.read(name).await?.is_ok() { Ok(Ok(())) } else { self.read(name).await }
+        if self.check_once(name).await?.is_ok() { Ok(Ok(())) } else { self.check_once(name).await }
     }
 
-    async fn read(&self, snapshot: SnapshotName) -> Result<Result<(), &'static str>, Fault> {
+    async fn check_once(&self, snapshot: SnapshotName) -> Result<Result<(), &'static str>, Fault> {
         let remote = &self.remote;
         let name = snapshot.to_string();
         // Use the size that the store reports, which may differ from the size that was written.
@@ -281,7 +281,7 @@ impl<R: Runtime> Jobs<R> {
     async fn expire(&self, Expiry { retained, older }: Expiry) -> Result<(), Fault> {
         // Without its key, the marker of its writer has to vouch for the snapshot.
         if !older.is_empty() && self.remote.keys().can_read(retained.key) {
-            self.check(retained).await?;
+            self.check_or_remove(retained).await?;
         }
         for name in &older {
             self.remove(*name).await?;

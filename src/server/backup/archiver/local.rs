@@ -68,8 +68,8 @@ pub(super) async fn persist_marks<R: Runtime>(handle: &Handle<R>, remote: &Remot
 
         let unsaved_bytes = feed.backlog().unsaved_bytes();
         let pending = feed.backlog().pending();
-        let is_late =
-            pending.is_some_and(|pending| remote.clock.now().since(pending.since) >= SAVE_AFTER_LAGS * lag);
+        let is_late = pending
+            .is_some_and(|pending| remote.clock.now().since(pending.waiting_since) >= SAVE_AFTER_LAGS * lag);
         let steps = feed.timing().steps.clone();
         let needs_saving = unsaved_bytes >= UNSAVED_BYTES_MAX || (unsaved_bytes > 0 && is_late);
         let is_file_obsolete = has_file && pending.is_none();

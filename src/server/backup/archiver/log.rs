@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use super::{
-    backlog::{Mark, Provenance},
+    backlog::{Mark, Provenance, ProvenanceCheck},
     feed::UNSAVED_BYTES_MAX,
     remote::Remote,
 };
@@ -37,17 +37,17 @@ impl<R: Runtime> Log<R> {
         Self { handle, remote, lookup: Lookup::default() }
     }
 
-    /// Returns the entries from index `first` to the end of the last mark in `runs`.
+    /// Returns the entries from index `first` to the end of the last mark in `marks`.
     ///
     /// # Errors
     /// Returns [`Fault::Corrupt`] if the WAL no longer has the entries.
-    pub async fn read(&mut self, first: Index, runs: &[Mark]) -> Result<Vec<Entry>, Fault> {
-        let Some(&Mark { last, link, .. }) = runs.last() else { return Ok(Vec::new()) };
-        if let Some(entries) = self.remote.feed.backlog().cached(first, last.index) {
+    pub async fn read(&mut self, first: Index, marks: &[Mark]) -> Result<Vec<Entry>, Fault> {
+        let Some(&Mark { last, link, .. }) = marks.last() else { return Ok(Vec::new()) };
+        if let Some(entries) = self.remote.feed.backlog().cached_entries(first, last.index) {
             return Ok(entries);
         }
 
-        let bytes_max = UNMARKED_BYTES_MAX + runs.iter().map(|run| run.bytes).sum::<usize>();
+        let bytes_max = UNMARKED_BYTES_MAX + marks.iter().map(|mark| mark.bytes).sum::<usize>();
         let mut lookup = std::mem::take(&mut self.lookup).then(Wanted { first, last, bytes_max });
         let entries = loop {
             let Some(read) = self.handle.read_log(first, lookup.next, CHUNK_BYTES).await else {
@@ -82,20 +82,20 @@ impl<R: Runtime> Log<R> {
             return Ok(Provenance::Ahead);
         }
 
-        let run = match feed.backlog().provenance(link) {
-            Ok(Provenance::Ahead) => return Ok(Provenance::Foreign),
-            Ok(provenance) => return Ok(provenance),
-            Err(run) => run,
+        let mark = match feed.backlog().provenance(link) {
+            ProvenanceCheck::Known(Provenance::Ahead) => return Ok(Provenance::Foreign),
+            ProvenanceCheck::Known(provenance) => return Ok(provenance),
+            ProvenanceCheck::NeedsWal(mark) => mark,
         };
-        match self.read(link.index, &[run]).await {
+        match self.read(link.index, &[mark]).await {
             Ok(entries) if entries.first().and_then(Link::of) == Some(link) => {
-                feed.backlog().found(link);
+                feed.backlog().record_found_in_wal(link);
                 Ok(Provenance::Own)
             }
             Ok(_) => Ok(Provenance::Foreign),
             Err(Fault::Corrupt(why)) => {
                 tracing::info!(index = %link.index, why, "the WAL does not reach back to an entry of the backup");
-                feed.backlog().mark_lost(link.index);
+                feed.backlog().record_lost(link.index);
                 Ok(Provenance::Unknown)
             }
             Err(fault) => Err(fault),

@@ -43,7 +43,13 @@ fn decode_mark(mut fields: &[u8], since: Instant) -> Mark {
     Mark {
         last: LogId { term: Term(term), index },
         link: if digest == 0 { None } else { Some(Link { index, digest }) },
-        stamp: Stamp { revision: Revision(revision as i64), earliest, time, since, changed: changed != 0 },
+        stamp: Stamp {
+            revision: Revision(revision as i64),
+            earliest_time: earliest,
+            latest_time: time,
+            waiting_since: since,
+            changed: changed != 0,
+        },
         bytes: bytes as usize,
     }
 }
@@ -64,8 +70,8 @@ pub(super) fn write(disk: &impl Disk, paths: &Paths, marks: &[Mark]) -> io::Resu
                 last.term.0,
                 digest,
                 revision,
-                stamp.earliest.0,
-                stamp.time.0,
+                stamp.earliest_time.0,
+                stamp.latest_time.0,
                 *bytes as u64,
                 stamp.changed.into(),
             ];

@@ -112,9 +112,9 @@ async fn run<R: Runtime>(
         // The final uploads get more time as long as store operations keep succeeding.
         let periods = if is_orderly { LAST_CALLS } else { 1 };
         for _ in 0..periods {
-            let calls = feed.calls.get();
+            let calls = feed.successful_calls.get();
             remote.clock.sleep(LAST_CALL_MAX).await;
-            if feed.calls.get() == calls {
+            if feed.successful_calls.get() == calls {
                 break;
             }
         }

@@ -57,7 +57,7 @@ impl<C: Clock> Remote<C> {
                         Err(io::Error::new(io::ErrorKind::TimedOut, format!("no response within {timeout:?}")))
                     }
                 };
-        self.feed.calls.add(result.is_ok().into());
+        self.feed.successful_calls.add(result.is_ok().into());
         result.map_err(|error| Fault::io(format!("{verb} {name}"), error))
     }
 

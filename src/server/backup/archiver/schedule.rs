@@ -73,9 +73,9 @@ impl Schedule {
     /// at the earliest, because the other members could not upload before the store came back.
     pub fn upload_at(self, role: Role, pending: Pending, recovered: Instant) -> Instant {
         match role {
-            Role::Leader | Role::Substitute if pending.large => pending.since,
-            Role::Leader | Role::Substitute => pending.since.after(self.delay(role)),
-            Role::Standby(_) => pending.since.max(recovered).after(self.delay(role)),
+            Role::Leader | Role::Substitute if pending.fills_delta => pending.waiting_since,
+            Role::Leader | Role::Substitute => pending.waiting_since.after(self.delay(role)),
+            Role::Standby(_) => pending.waiting_since.max(recovered).after(self.delay(role)),
         }
     }
 
@@ -159,7 +159,13 @@ mod tests {
         let schedule = Schedule::new(Duration::from_secs(5));
         let at = |large, recovered| {
             ROLES.map(|role| {
-                schedule.upload_at(role, Pending { since: Instant(0), large }, Instant(recovered)).0
+                schedule
+                    .upload_at(
+                        role,
+                        Pending { waiting_since: Instant(0), fills_delta: large },
+                        Instant(recovered),
+                    )
+                    .0
             })
         };
         assert_eq!(at(false, 0), [2000, 2500, 4000, 6500]);

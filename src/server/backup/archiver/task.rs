@@ -34,7 +34,7 @@ use crate::{
 const WARN_EVERY_MS: u64 = 60_000;
 
 /// Returns whether a warning that is next allowed at `next` may be logged `now`. If so, it postpones `next`.
-fn may_warn(next: &mut Instant, now: Instant) -> bool {
+fn try_claim_warning(next: &mut Instant, now: Instant) -> bool {
     if now < *next {
         return false;
     }
@@ -65,7 +65,7 @@ pub(super) async fn run<R: Runtime>(
         schedule: remote.schedule,
         timelines: Timelines::new(Handle::clone(&handle), remote.clone()),
         retention: Retention::new(feed.archive.options),
-        repaired: Index(handle.ledger().index),
+        repaired_index: Index(handle.ledger().index),
         handle,
         feed,
         remote,
@@ -107,43 +107,43 @@ struct State {
     survey_at: Instant,
     /// The number of consecutive rounds that failed or found no timeline to continue. It determines `not_before`, the
     /// earliest time for the next round.
-    stalls: u32,
+    stalled_rounds: u32,
     not_before: Instant,
-    /// Whether the archiver's last round failed. `recovered` is when a round last succeeded after a failure.
-    failing: bool,
-    recovered: Instant,
+    /// Whether the archiver's last round failed. `recovered_at` is when a round last succeeded after a failure.
+    is_failing: bool,
+    recovered_at: Instant,
     /// The earliest time at which a failed round may be logged again. `lag_warn_at` does the same for the warning that
     /// the backup is behind.
     failure_warn_at: Instant,
     lag_warn_at: Instant,
     /// When this member proposed an entry to prepare a new chain, because it found no timeline to continue. The wait
     /// for the other members counts from then.
-    announced: Option<Instant>,
-    job_runs: bool,
+    chain_announced_at: Option<Instant>,
+    is_job_running: bool,
     job_due_since: Option<Instant>,
-    snapshots: Backoff,
-    expiry: Backoff,
+    snapshot_backoff: Backoff,
+    expiry_backoff: Backoff,
     chain: Chain,
     /// The index up to which the archive's timestamps have been compared with this member's clock. `skews` holds the
     /// differences that are not yet recorded in the archive.
-    compared: Index,
+    clocks_compared_through: Index,
     skews: VecDeque<ClockSkew>,
     /// When this member last wrote a delta or a heartbeat.
-    written: Instant,
+    last_write_at: Instant,
     /// The index of the last operator request for a snapshot that the upload loop has noticed.
-    wanted: Index,
+    requested_snapshot_index: Index,
     /// The index of the last full snapshot that this member started.
-    snapshot_taken: Index,
+    last_snapshot_index: Index,
     /// When a recheck job last listed the newest chain.
-    relisted: Option<Instant>,
+    relisted_at: Option<Instant>,
     /// When a recheck job last read the objects of the newest chain.
-    reread: Option<Instant>,
+    reread_at: Option<Instant>,
     /// When a recheck job last searched the whole timeline for another cluster's deltas.
-    searched: Option<Instant>,
+    searched_at: Option<Instant>,
     /// The number of consecutive recheck jobs that failed because of a store error.
-    unreadable: u32,
+    failed_rechecks: u32,
     /// The oldest snapshot that the last retention job kept. All older objects have been removed, or are being removed.
-    expired: Option<SnapshotName>,
+    oldest_retained: Option<SnapshotName>,
 }
 
 struct Uploader<R: Runtime> {
@@ -155,7 +155,7 @@ struct Uploader<R: Runtime> {
     retention: Retention,
     /// The log index at which this member was last repaired. A snapshot from before that index may contain damaged
     /// data, and is replaced.
-    repaired: Index,
+    repaired_index: Index,
     start_job: mpsc::UnboundedSender<Job<BackendView<R>>>,
     state: State,
 }
@@ -169,18 +169,18 @@ impl<R: Runtime> Uploader<R> {
             let has_key = !feed.summary().lacks_key;
             feed.summary().uploads = self.role().uploads() && has_key;
             let wanted = feed.summary().wanted;
-            if wanted != self.state.wanted {
+            if wanted != self.state.requested_snapshot_index {
                 // An operator has requested a snapshot, which should not wait for a survey or a backoff.
-                self.state.wanted = wanted;
+                self.state.requested_snapshot_index = wanted;
                 self.state.survey_at = clock.now();
-                self.state.snapshots = Backoff::default();
+                self.state.snapshot_backoff = Backoff::default();
             }
 
             let wait = Duration::from_millis(self.next_round().since(clock.now()));
             tokio::select! {
                 biased;
                 _ = &mut finish => break,
-                Some(result) = ended.recv() => self.job_ended(result),
+                Some(result) = ended.recv() => self.handle_job_result(result),
                 Ok(()) = leader.changed() => {
                     self.state.is_substitute = false;
                     // A new leader takes over the uploads that its predecessor left undone.
@@ -189,13 +189,13 @@ impl<R: Runtime> Uploader<R> {
                     }
                 }
                 () = clock.sleep(wait) => {
-                    let result = self.round().await;
-                    self.round_ended(result);
+                    let result = self.run_round().await;
+                    self.handle_round_result(result);
                 }
                 () = feed.wake.notified() => {}
             }
         }
-        if let Err(error) = self.last_round(ended).await {
+        if let Err(error) = self.run_last_round(ended).await {
             tracing::warn!(%error, "failed to back up the last changes before stopping");
         }
     }
@@ -225,7 +225,7 @@ impl<R: Runtime> Uploader<R> {
 
     fn upload_at(&self) -> Option<Instant> {
         let pending = self.feed.backlog().pending()?;
-        Some(self.schedule.upload_at(self.role(), pending, self.state.recovered))
+        Some(self.schedule.upload_at(self.role(), pending, self.state.recovered_at))
     }
 
     fn is_upload_due(&self) -> bool {
@@ -250,7 +250,7 @@ impl<R: Runtime> Uploader<R> {
     /// Runs one round of the archiver: lists the archive, and then continues this member's timeline or prepares a new
     /// chain. Returns `false` if the member has no timeline to continue yet or lacks the key, so that the caller backs
     /// off.
-    async fn round(&mut self) -> Result<bool, Fault> {
+    async fn run_round(&mut self) -> Result<bool, Fault> {
         let began = self.now();
         let survey = self.now() >= self.state.survey_at;
         let found = self.timelines.find_own(survey).await;
@@ -308,7 +308,7 @@ impl<R: Runtime> Uploader<R> {
     }
 
     async fn continue_timeline(&mut self, mut cursor: Cursor, survey: bool) -> Result<(), Fault> {
-        self.state.announced = None;
+        self.state.chain_announced_at = None;
         if !survey && !cursor.is_restorable() && self.state.chain == Chain::Whole {
             // Survey before reporting a gap: a newer snapshot may have made the missing objects unnecessary.
             self.state.survey_at = self.now();
@@ -328,9 +328,9 @@ impl<R: Runtime> Uploader<R> {
         }
         // If another member is working through a burst of writes, a second uploader would not help.
         let is_catching_up =
-            !is_tail_unchanged && self.feed.backlog().pending().is_some_and(|pending| pending.large);
-        if self.state.failing || is_catching_up {
-            self.state.recovered = self.now();
+            !is_tail_unchanged && self.feed.backlog().pending().is_some_and(|pending| pending.fills_delta);
+        if self.state.is_failing || is_catching_up {
+            self.state.recovered_at = self.now();
         }
 
         let is_due = self.is_upload_due();
@@ -357,14 +357,14 @@ impl<R: Runtime> Uploader<R> {
         if self.role().uploads() {
             self.record(&mut cursor).await?;
             self.end_orphaned_skew(&mut cursor).await?;
-            self.heartbeat(&mut cursor).await?;
+            self.write_heartbeat_if_due(&mut cursor).await?;
         }
         Ok(())
     }
 
     /// Runs the archiver's final round at shutdown. Uploads the remaining changes, and waits for a running snapshot job
     /// if they can't be restored without that snapshot.
-    async fn last_round(&mut self, mut ended: mpsc::UnboundedReceiver<JobResult>) -> Result<(), Fault> {
+    async fn run_last_round(&mut self, mut ended: mpsc::UnboundedReceiver<JobResult>) -> Result<(), Fault> {
         let (mut next, in_doubt) = loop {
             let mut cursor = match self.timelines.find_own(true).await? {
                 Found::Own(cursor) => cursor,
@@ -381,11 +381,11 @@ impl<R: Runtime> Uploader<R> {
             }
             self.record(&mut cursor).await?;
             self.record_clocks(&mut cursor).await?;
-            if cursor.is_restorable() || !self.state.job_runs {
+            if cursor.is_restorable() || !self.state.is_job_running {
                 return Ok(());
             }
             if let Some(result) = ended.recv().await {
-                self.job_ended(result);
+                self.handle_job_result(result);
             }
         };
 
@@ -404,27 +404,27 @@ impl<R: Runtime> Uploader<R> {
         Ok(())
     }
 
-    fn round_ended(&mut self, result: Result<bool, Fault>) {
+    fn handle_round_result(&mut self, result: Result<bool, Fault>) {
         let now = self.now();
         if matches!(result, Ok(true)) {
-            self.state.stalls = 0;
+            self.state.stalled_rounds = 0;
         } else {
-            self.state.not_before = self.schedule.retry_after(now, self.state.stalls);
-            self.state.stalls = self.state.stalls.saturating_add(1);
+            self.state.not_before = self.schedule.retry_after(now, self.state.stalled_rounds);
+            self.state.stalled_rounds = self.state.stalled_rounds.saturating_add(1);
         }
 
-        let was_failing = self.state.failing;
-        self.state.failing = result.is_err();
+        let was_failing = self.state.is_failing;
+        self.state.is_failing = result.is_err();
         let age = Duration::from_millis(self.feed.age(now));
         match result {
             Err(error) => {
-                self.feed.failed(&error);
+                self.feed.record_failure(&error);
                 // The store failed, so no other member could have continued the timeline meanwhile. Restart the wait.
-                if self.state.announced.is_some() {
-                    self.state.announced = Some(now);
+                if self.state.chain_announced_at.is_some() {
+                    self.state.chain_announced_at = Some(now);
                 }
                 self.state.survey_at = now;
-                if may_warn(&mut self.state.failure_warn_at, now) {
+                if try_claim_warning(&mut self.state.failure_warn_at, now) {
                     tracing::warn!(%error, backup_age = ?age, "continuous backup failed; retrying");
                 }
             }
@@ -432,7 +432,7 @@ impl<R: Runtime> Uploader<R> {
             Ok(_) => {
                 if self.role().uploads()
                     && age > 2 * self.feed.archive.options.lag_max
-                    && may_warn(&mut self.state.lag_warn_at, now)
+                    && try_claim_warning(&mut self.state.lag_warn_at, now)
                 {
                     let snapshot_missing = self.feed.summary().unrestorable_since.is_some();
                     tracing::warn!(backup_age = ?age, snapshot_missing, "continuous backup is behind");
@@ -451,10 +451,10 @@ impl<R: Runtime> Uploader<R> {
         let missing_since = self.feed.pending_since().unwrap_or(now);
 
         let mut backlog = self.feed.backlog();
-        let previous_since = backlog.pending().map_or(now, |pending| pending.since);
-        backlog.archived(tail.end.index);
-        let has_advanced = backlog.pending().is_none_or(|pending| pending.since > previous_since);
-        let released = backlog.release(cursor.settled());
+        let previous_since = backlog.pending().map_or(now, |pending| pending.waiting_since);
+        backlog.record_archived(tail.end.index);
+        let has_advanced = backlog.pending().is_none_or(|pending| pending.waiting_since > previous_since);
+        let released = backlog.release(cursor.settled_index());
         // The entries are freed outside the lock, which the apply worker needs too.
         drop(backlog);
         drop(released);

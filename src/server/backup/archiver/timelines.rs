@@ -61,7 +61,7 @@ pub(super) struct Timelines<R: Runtime> {
     number: u32,
     /// The overlaps among recent deltas that were already checked and found to belong to one history, so they need not
     /// be read again.
-    cleared: Vec<Overlap>,
+    consistent_overlaps: Vec<Overlap>,
     /// The number of consecutive failed reads of the timeline's newest delta.
     failed_reads: u32,
 }
@@ -83,7 +83,7 @@ impl<R: Runtime> Timelines<R> {
             marked: BTreeSet::new(),
             key_switches: Vec::new(),
             number: 0,
-            cleared: Vec::new(),
+            consistent_overlaps: Vec::new(),
             failed_reads: 0,
         }
     }
@@ -126,7 +126,7 @@ impl<R: Runtime> Timelines<R> {
                 }
                 Provenance::Ahead => {
                     if was_own {
-                        self.remote.feed.backlog().archived(tail.end.index);
+                        self.remote.feed.backlog().record_archived(tail.end.index);
                     }
                     return Ok(Found::Undecided);
                 }
@@ -434,7 +434,7 @@ impl<R: Runtime> Timelines<R> {
                 // deltas.
                 let head = self.remote.feed.backlog().head();
                 let overlaps = Overlap::among(&cursor.recent, head);
-                self.remote.find_fork(overlaps, &mut self.cleared).await.is_some()
+                self.remote.find_fork(overlaps, &mut self.consistent_overlaps).await.is_some()
             }
         };
         Ok(if is_foreign { Provenance::Foreign } else { provenance })
@@ -444,7 +444,7 @@ impl<R: Runtime> Timelines<R> {
     /// the store and returns an error.
     pub async fn check_tail(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         let Some(tail) = cursor.tail else { return Ok(()) };
-        if cursor.checked == Some(tail) {
+        if cursor.checked_delta == Some(tail) {
             return Ok(());
         }
 
@@ -466,7 +466,7 @@ impl<R: Runtime> Timelines<R> {
             }
             Err(_) => cursor.damaged = cursor.base(),
         }
-        cursor.checked = Some(tail);
+        cursor.checked_delta = Some(tail);
         self.remember(cursor);
         Ok(())
     }

@@ -31,7 +31,7 @@ pub(super) struct Timing {
     confirmed: Reading,
     /// The term in which this member was the leader during the last successful linearizable read, or `None` if it was
     /// not the leader.
-    led: Option<Term>,
+    led_term: Option<Term>,
     last: Reading,
     member: NodeId,
     /// The index of the last applied entry that was given a timestamp.
@@ -47,19 +47,19 @@ impl Timing {
     pub fn new(member: NodeId, start: Reading, applied: Index, steps: VecDeque<ClockStep>) -> Self {
         let confirmed = Reading { time: UnixMillis(0), ..start };
         let step_number = steps.back().map_or(0, |step| step.number);
-        Self { confirmed, led: None, last: start, member, applied, steps, step_number }
+        Self { confirmed, led_term: None, last: start, member, applied, steps, step_number }
     }
 
     /// Records that a linearizable read, started at `began`, has succeeded. `led` is the term if this member was the
     /// leader during the read.
     pub fn confirm(&mut self, began: Reading, led: Option<Term>) {
         self.confirmed = began;
-        self.led = led;
+        self.led_term = led;
     }
 
     /// Returns whether this member was the leader during the last successful linearizable read.
     pub fn has_led(&self) -> bool {
-        self.led.is_some()
+        self.led_term.is_some()
     }
 
     /// Returns the instant since which the cluster may have committed writes that this member does not know of. Returns
@@ -93,7 +93,7 @@ impl Timing {
     /// `terms` are those of its first and last entry. For a current leader's own entries this is the time of `reading`,
     /// because the leader commits them itself.
     pub fn earliest(&self, reading: Reading, terms: [Term; 2]) -> UnixMillis {
-        let are_own_entries = terms.iter().all(|term| self.led == Some(*term));
+        let are_own_entries = terms.iter().all(|term| self.led_term == Some(*term));
         if are_own_entries && self.cut_off_since(reading.now).is_none() {
             return reading.time;
         }

@@ -50,7 +50,7 @@ pub(crate) fn key_in_header(start: &[u8]) -> Option<KeyId> {
     }
 
     let finder = Finder(Cell::new(None));
-    // This always fails, after it has shown each stanza to the finder.
+    // The decryption always fails. It runs only to show each stanza of the header to the finder.
     let _ = age::Decryptor::new_buffered(start).ok()?.decrypt(iter::once(&finder as &dyn Identity));
     finder.0.get()
 }

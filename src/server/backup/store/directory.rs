@@ -70,13 +70,13 @@ impl Directory {
         self.executor.run_blocking(bytes, move || {
             let result = mount.check(&root).and_then(|()| work(&path));
             // The mount may have been lost meanwhile.
-            mount.check(&root).and(result).map_err(|error| naming(&path, &error))
+            mount.check(&root).and(result).map_err(|error| error_with_path(&path, &error))
         })
     }
 }
 
 /// Returns `error` as a store error whose message names `path`.
-fn naming(path: &Path, error: &io::Error) -> io::Error {
+fn error_with_path(path: &Path, error: &io::Error) -> io::Error {
     StoreError::io(error.kind(), format!("{}: {}", path.display(), go::io_text(error)))
 }
 
@@ -246,7 +246,7 @@ struct NewFile {
     /// The object's directory, if that is on a disk that the member uses too. Each write then checks the free space
     /// there.
     shared_disk: Option<PathBuf>,
-    unsynced: usize,
+    unsynced_bytes: usize,
 }
 
 impl NewFile {
@@ -263,7 +263,7 @@ impl NewFile {
         let is_shared = guarded.iter().any(|own| fs::metadata(own).is_ok_and(|own| own.dev() == device));
         let shared_disk = if is_shared { Some(dir.to_owned()) } else { None };
         let file = StagedFile::create(OsDisk, dir, &name.to_string_lossy(), rand::random())?;
-        Ok(Self { file, path: path.to_owned(), shared_disk, unsynced: 0 })
+        Ok(Self { file, path: path.to_owned(), shared_disk, unsynced_bytes: 0 })
     }
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<()> {
@@ -275,9 +275,9 @@ impl NewFile {
             return Err(io::Error::new(ErrorKind::StorageFull, text));
         }
         self.file.write(bytes)?;
-        self.unsynced += bytes.len();
-        if self.unsynced >= UNSYNCED_MAX {
-            self.unsynced = 0;
+        self.unsynced_bytes += bytes.len();
+        if self.unsynced_bytes >= UNSYNCED_MAX {
+            self.unsynced_bytes = 0;
             self.file.sync()?;
         }
         Ok(())
@@ -315,7 +315,7 @@ impl FileUpload {
         self.executor.run_blocking(bytes, move || {
             let file = held.file.take().ok_or_else(|| io::Error::other("the upload has failed before"))?;
             let path = file.path.clone();
-            work(file).map_err(|error| naming(&path, &error))
+            work(file).map_err(|error| error_with_path(&path, &error))
         })
     }
 }

@@ -63,12 +63,12 @@ pub(super) struct Retrying {
     store: Arc<dyn ArchiveStore>,
     warn: fn(&str),
     health: Mutex<Health>,
-    warned: Mutex<Option<Instant>>,
+    warned_at: Mutex<Option<Instant>>,
 }
 
 impl Retrying {
     pub fn new(store: Arc<dyn ArchiveStore>, warn: fn(&str)) -> Self {
-        Self { store, warn, health: Mutex::new(Health::Unknown), warned: Mutex::new(None) }
+        Self { store, warn, health: Mutex::new(Health::Unknown), warned_at: Mutex::new(None) }
     }
 
     async fn retry<'a, T>(&self, read: impl Fn() -> Call<'a, T>) -> io::Result<T> {
@@ -107,7 +107,7 @@ impl Retrying {
     }
 
     fn report(&self, error: &io::Error, remaining: Duration) {
-        let mut warned = lock(&self.warned);
+        let mut warned = lock(&self.warned_at);
         if warned.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL) {
             *warned = Some(Instant::now());
             (self.warn)(&format!(

@@ -20,12 +20,14 @@ impl<R: Runtime> Uploader<R> {
         for delta in cursor.recent.iter().filter(|delta| delta.entries() > 0) {
             let no_skew = ClockSkew { member, from: Index(0), millis: 0 };
             let latest = state.skews.back().copied().or(recorded).unwrap_or(no_skew);
-            if delta.end.index <= state.compared.max(latest.from) || state.skews.len() >= CLOCK_RECORDS_MAX {
+            if delta.end.index <= state.clocks_compared_through.max(latest.from)
+                || state.skews.len() >= CLOCK_RECORDS_MAX
+            {
                 continue;
             }
-            state.compared = delta.end.index;
+            state.clocks_compared_through = delta.end.index;
 
-            let Some(own) = self.feed.backlog().run_of(delta.end.index) else { continue };
+            let Some(own) = self.feed.backlog().mark_covering(delta.end.index) else { continue };
             let Some(millis) = own.stamp.ahead_of(delta.end.time) else { continue };
             if millis.abs_diff(latest.millis) > SKEW_MS {
                 let from = delta.after.index.max(latest.from).next();
@@ -63,7 +65,7 @@ impl<R: Runtime> Uploader<R> {
     /// record itself.
     pub(super) async fn end_orphaned_skew(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         let view = self.handle.view();
-        let end = cursor.settled();
+        let end = cursor.settled_index();
         let orphan =
             cursor.about.clocks.skews_at(Index(u64::MAX)).find(|skew| {
                 skew.millis != 0 && view.roster.members().all(|member| member.id != skew.member)

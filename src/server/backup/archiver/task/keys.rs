@@ -49,7 +49,7 @@ impl<R: Runtime> Uploader<R> {
         }
         match self.key_choice(cursor) {
             KeyChoice::Use(key) => Ok(key),
-            KeyChoice::Missing(key) => Err(self.missing_key(key)),
+            KeyChoice::Missing(key) => Err(self.missing_key_error(key)),
             KeyChoice::Switch(switch) => {
                 self.timelines.record_key_switch(switch).await?;
                 tracing::info!(key = %switch.key, "the continuous backup is encrypted with a new key");
@@ -58,7 +58,7 @@ impl<R: Runtime> Uploader<R> {
         }
     }
 
-    fn missing_key(&self, key: KeyId) -> Fault {
+    fn missing_key_error(&self, key: KeyId) -> Fault {
         Fault::Refused(format!(
             "the archive is encrypted with {}",
             self.feed.archive.keys.describe_missing(key)

@@ -33,9 +33,9 @@ const VERIFICATIONS_MAX: u32 = 6;
 impl<R: Runtime> Uploader<R> {
     pub(super) fn send(&mut self, job: Job<BackendView<R>>) {
         if let Job::Snapshot(name, ..) = &job {
-            self.state.snapshot_taken = name.at.index;
+            self.state.last_snapshot_index = name.at.index;
         }
-        self.state.job_runs = self.start_job.send(job).is_ok();
+        self.state.is_job_running = self.start_job.send(job).is_ok();
     }
 
     /// Starts a retention job if snapshots have expired. A round calls this before it uploads, because retention frees
@@ -45,16 +45,16 @@ impl<R: Runtime> Uploader<R> {
         let Some(expiry) = self.retention.expiry(&cursor.snapshots, reading) else { return };
         let state = &self.state;
         // A failing follower may run retention too: while the store is full, it can't take over the uploads.
-        let is_in_charge = (self.role().uploads() || state.failing) && !self.handle.has_corrupt_alarm();
+        let is_in_charge = (self.role().uploads() || state.is_failing) && !self.handle.has_corrupt_alarm();
         if !is_in_charge
-            || state.job_runs
-            || state.expired == Some(expiry.retained)
-            || reading.now < state.expiry.not_before
+            || state.is_job_running
+            || state.oldest_retained == Some(expiry.retained)
+            || reading.now < state.expiry_backoff.not_before
         {
             return;
         }
         if surveyed {
-            self.state.expired = Some(expiry.retained);
+            self.state.oldest_retained = Some(expiry.retained);
             self.send(Job::Expire(expiry));
         } else {
             self.state.survey_at = reading.now;
@@ -90,7 +90,7 @@ impl<R: Runtime> Uploader<R> {
         let now = self.now();
         let reason = match self.snapshot_reason(cursor) {
             // A member named by a CORRUPT alarm must not replace good snapshots with its own data.
-            Some(reason) if !self.state.job_runs && !self.handle.has_corrupt_alarm() => reason,
+            Some(reason) if !self.state.is_job_running && !self.handle.has_corrupt_alarm() => reason,
             Some(_) | None => {
                 self.state.job_due_since = None;
                 self.start_recheck(cursor, surveyed);
@@ -125,13 +125,13 @@ impl<R: Runtime> Uploader<R> {
         let due = cursor.snapshot_due(self.time(), interval, bytes_min);
         let Some(base) = cursor.base() else { return due };
 
-        if base.at.index < self.state.wanted {
+        if base.at.index < self.state.requested_snapshot_index {
             Some(Reason::Requested)
         } else if due.is_some() {
             due
         } else if base.key != self.current_key(cursor) {
             Some(Reason::NewKey)
-        } else if base.at.index < self.repaired {
+        } else if base.at.index < self.repaired_index {
             Some(Reason::Suspect)
         } else {
             None
@@ -148,7 +148,7 @@ impl<R: Runtime> Uploader<R> {
                 self.schedule.job_at(self.role(), since, self.is_other_writer_connected(cursor))
             }
         };
-        start_at.max(self.state.snapshots.not_before)
+        start_at.max(self.state.snapshot_backoff.not_before)
     }
 
     /// Returns whether another member wrote the timeline's newest delta, and is still connected.
@@ -159,9 +159,11 @@ impl<R: Runtime> Uploader<R> {
 
     /// Returns whether verifying the snapshot `name` can take the place of a new snapshot.
     fn is_worth_verifying(&self, cursor: &Cursor, name: SnapshotName) -> bool {
-        let is_hopeless =
-            self.state.snapshots.failures >= VERIFICATIONS_MAX && name.at.index != self.state.snapshot_taken;
-        name.at.index >= self.state.wanted && !is_hopeless && name.key == self.current_key(cursor)
+        let is_hopeless = self.state.snapshot_backoff.failures >= VERIFICATIONS_MAX
+            && name.at.index != self.state.last_snapshot_index;
+        name.at.index >= self.state.requested_snapshot_index
+            && !is_hopeless
+            && name.key == self.current_key(cursor)
     }
 
     /// Starts a job that rechecks the newest chain in the archive, if one is due. Every member runs its own rechecks,
@@ -174,51 +176,53 @@ impl<R: Runtime> Uploader<R> {
         let now = self.now();
         let size = cursor.chain_size();
         let is_due =
-            self.state.relisted.is_none_or(|last| now >= self.schedule.relist_after(last, size.deltas));
-        if !is_due || !surveyed || !cursor.is_restorable() || self.state.job_runs {
+            self.state.relisted_at.is_none_or(|last| now >= self.schedule.relist_after(last, size.deltas));
+        if !is_due || !surveyed || !cursor.is_restorable() || self.state.is_job_running {
             return;
         }
 
         // The findings from before a restart are unknown, so the first recheck reads everything.
-        let reads = self.state.unreadable > 0
+        let reads = self.state.failed_rechecks > 0
             || self
                 .state
-                .reread
+                .reread_at
                 .is_none_or(|last| now >= self.schedule.reread_after(last, size.deltas, size.bytes));
-        let searches_all =
-            self.state.searched.is_none_or(|last| now >= self.schedule.relist_after(last, cursor.deltas()));
+        let searches_all = self
+            .state
+            .searched_at
+            .is_none_or(|last| now >= self.schedule.relist_after(last, cursor.deltas()));
 
-        self.state.relisted = Some(now);
+        self.state.relisted_at = Some(now);
         if reads {
-            self.state.reread = Some(now);
+            self.state.reread_at = Some(now);
         }
         if searches_all {
-            self.state.searched = Some(now);
+            self.state.searched_at = Some(now);
         }
-        self.send(Job::Recheck(Recheck { base, until: cursor.settled(), reads, searches_all }));
+        self.send(Job::Recheck(Recheck { base, until: cursor.settled_index(), reads, searches_all }));
     }
 
-    pub(super) fn job_ended(&mut self, ended: JobResult) {
+    pub(super) fn handle_job_result(&mut self, ended: JobResult) {
         let now = self.now();
-        self.state.job_runs = false;
+        self.state.is_job_running = false;
         self.state.survey_at = now;
         let (result, backoff, message) = match ended {
             JobResult::Snapshot(result) => {
-                (result, &mut self.state.snapshots, "failed to back up a full snapshot; retrying")
+                (result, &mut self.state.snapshot_backoff, "failed to back up a full snapshot; retrying")
             }
             JobResult::Expiry(result) => {
                 if result.is_err() {
-                    // Otherwise `start_expiry` would take this expiry for done.
-                    self.state.expired = None;
+                    // `start_expiry` skips an expiry that it has already started, so forget this one to retry it.
+                    self.state.oldest_retained = None;
                 }
                 (
                     result,
-                    &mut self.state.expiry,
+                    &mut self.state.expiry_backoff,
                     "failed to remove what is older than the backup's retention; retrying",
                 )
             }
             JobResult::Recheck(base, result) => {
-                self.rechecked(base, result);
+                self.handle_recheck_result(base, result);
                 return;
             }
         };
@@ -229,12 +233,12 @@ impl<R: Runtime> Uploader<R> {
         };
         backoff.not_before = self.schedule.job_retry_after(now, backoff.failures);
         backoff.failures = backoff.failures.saturating_add(1);
-        self.feed.failed(&error);
+        self.feed.record_failure(&error);
         tracing::warn!(%error, backup_age = ?Duration::from_millis(self.feed.age(now)), "{message}");
     }
 
-    fn rechecked(&mut self, base: SnapshotName, result: Result<Histories, Fault>) {
-        let earlier_failures = std::mem::take(&mut self.state.unreadable);
+    fn handle_recheck_result(&mut self, base: SnapshotName, result: Result<Histories, Fault>) {
+        let earlier_failures = std::mem::take(&mut self.state.failed_rechecks);
         let error = match result {
             Ok(Histories::One) => return,
             Ok(Histories::Two) => {
@@ -244,14 +248,14 @@ impl<R: Runtime> Uploader<R> {
             Err(error) => error,
         };
 
-        self.state.searched = None;
-        self.feed.failed(&error);
+        self.state.searched_at = None;
+        self.feed.record_failure(&error);
         tracing::warn!(%error, "the recheck of the backup has failed");
         let failures = earlier_failures + 1;
         if matches!(error, Fault::Corrupt(_)) || failures >= UNREADABLE_RECHECKS {
             self.timelines.mark_damaged(base);
         } else {
-            self.state.unreadable = failures;
+            self.state.failed_rechecks = failures;
         }
     }
 }

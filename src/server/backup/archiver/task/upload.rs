@@ -10,7 +10,7 @@ use crate::{
     raft::Entry,
     runtime::{Entropy as _, Runtime},
     server::backup::archiver::{
-        backlog::{Mark, Provenance, Stamp},
+        backlog::{Mark, Provenance, ProvenanceCheck, Stamp},
         cursor::Cursor,
         jobs::Job,
     },
@@ -28,7 +28,7 @@ fn encode(name: &DeltaName, entries: &[Entry], marks: &[Mark]) -> Bytes {
         if count == 0 {
             continue;
         }
-        let Stamp { revision, earliest, time, .. } = mark.stamp;
+        let Stamp { revision, earliest_time: earliest, latest_time: time, .. } = mark.stamp;
         runs.push(Run { entries: &rest[..count], revision, earliest, time });
         rest = &rest[count..];
     }
@@ -39,11 +39,11 @@ fn encode(name: &DeltaName, entries: &[Entry], marks: &[Mark]) -> Bytes {
 /// because other entries don't change the revision.
 fn last_request(entries: &[Entry], marks: &[Mark]) -> Option<(Link, Point)> {
     let link = entries.iter().rev().find_map(Link::of)?;
-    let run = marks.iter().find(|mark| mark.last.index >= link.index)?;
-    Some((link, Point { index: link.index, ..run.point() }))
+    let mark = marks.iter().find(|mark| mark.last.index >= link.index)?;
+    Some((link, Point { index: link.index, ..mark.point() }))
 }
 
-fn entries_gone(why: &str) -> Fault {
+fn entries_gone_error(why: &str) -> Fault {
     Fault::Refused(format!("entries were gone from the WAL before the store could take them: {why}"))
 }
 
@@ -65,12 +65,12 @@ impl<R: Runtime> Uploader<R> {
         self.timelines.check_tail(cursor).await?;
         while let Some(after) = self.next_delta_after(cursor) {
             let Some(marks) = self.feed.backlog().delta(after.index, until) else {
-                return Err(entries_gone("a snapshot has replaced them"));
+                return Err(entries_gone_error("a snapshot has replaced them"));
             };
             let entries = match self.timelines.log.read(after.index.next(), &marks).await {
                 Err(Fault::Corrupt(why)) => {
-                    self.feed.backlog().mark_lost(after.index);
-                    return Err(entries_gone(&why));
+                    self.feed.backlog().record_lost(after.index);
+                    return Err(entries_gone_error(&why));
                 }
                 read => read?,
             };
@@ -107,8 +107,8 @@ impl<R: Runtime> Uploader<R> {
         let claim = *cursor.about.claims.iter().min()?;
         let backlog = self.feed.backlog();
         let is_recent = cursor.is_empty()
-            && backlog.provenance(claim) == Ok(Provenance::Own)
-            && backlog.cached(claim.index, claim.index).is_some();
+            && backlog.provenance(claim) == ProvenanceCheck::Known(Provenance::Own)
+            && backlog.cached_entries(claim.index, claim.index).is_some();
         if is_recent { Some(claim) } else { None }
     }
 
@@ -141,7 +141,7 @@ impl<R: Runtime> Uploader<R> {
         // If the bytes differ, `check_tail` reads the delta again, and removes it if it is damaged.
         let stored = self.remote.call("read", &text, name.bytes, self.remote.store().get(&text)).await?;
         if stored == bytes {
-            cursor.checked = Some(name);
+            cursor.checked_delta = Some(name);
         }
         self.timelines.check_tail(cursor).await?;
         if ends_plain_chain {
@@ -152,7 +152,7 @@ impl<R: Runtime> Uploader<R> {
         self.timelines.remember(cursor);
         self.update_status(cursor);
         self.state.tail = cursor.tail;
-        self.state.written = self.now();
+        self.state.last_write_at = self.now();
         if !self.role().uploads() {
             tracing::info!("the leader does not upload the backup; this member stands in for it");
             self.state.is_substitute = true;
@@ -174,7 +174,7 @@ impl<R: Runtime> Uploader<R> {
     ) -> Result<bool, Fault> {
         self.state.survey_at = self.now();
         let head = self.feed.backlog().head();
-        let Some(announced) = self.state.announced else { return Ok(self.announce_chain().await) };
+        let Some(announced) = self.state.chain_announced_at else { return Ok(self.announce_chain().await) };
         let Some(head) = head else { return Ok(self.announce_chain().await) };
 
         let others = if in_doubt { self.handle.view().roster.members().count().saturating_sub(1) } else { 0 };
@@ -191,11 +191,11 @@ impl<R: Runtime> Uploader<R> {
         if !self.timelines.claim(&mut cursor, head).await? {
             // The other cluster may have backed off too, so retry after a random delay.
             let pause = self.handle.runtime().entropy().next_u64() % self.schedule.lag();
-            self.state.announced = Some(self.now().after(pause));
+            self.state.chain_announced_at = Some(self.now().after(pause));
             return Ok(false);
         }
 
-        if let Some(cause) = self.gap_before(&cursor) {
+        if let Some(cause) = self.describe_gap_before(&cursor) {
             self.report_gap(&cause);
         }
         self.record(&mut cursor).await?;
@@ -208,13 +208,13 @@ impl<R: Runtime> Uploader<R> {
     /// proposal has succeeded.
     async fn announce_chain(&mut self) -> bool {
         let is_announced = self.handle.announce().await;
-        self.state.announced = if is_announced { Some(self.now()) } else { None };
+        self.state.chain_announced_at = if is_announced { Some(self.now()) } else { None };
         is_announced
     }
 
     /// Returns a message that explains why history is missing before a chain that begins now, or `None` if nothing is
     /// missing.
-    fn gap_before(&self, cursor: &Cursor) -> Option<String> {
+    fn describe_gap_before(&self, cursor: &Cursor) -> Option<String> {
         if let Some(last) = cursor.tail {
             return Some(format!("entries after {} were gone before they could be backed up", last.end));
         }
@@ -274,7 +274,7 @@ impl<R: Runtime> Uploader<R> {
         }
 
         // If a job is still running, a later round finds that the snapshot is missing.
-        if !self.state.job_runs {
+        if !self.state.is_job_running {
             let number = cursor.tail.map_or(0, |tail| tail.number);
             let name =
                 SnapshotName { timeline: cursor.id, number, at, digest: link.digest, writer, key, bytes: 0 };
@@ -301,17 +301,17 @@ impl<R: Runtime> Uploader<R> {
 
     /// Writes a heartbeat object if one is due, to record that the idle cluster is alive and has no changes after the
     /// newest delta. Only the newest two heartbeats are kept.
-    pub(super) async fn heartbeat(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
+    pub(super) async fn write_heartbeat_if_due(&mut self, cursor: &mut Cursor) -> Result<(), Fault> {
         let now = self.now();
         let time = self.time();
         let Some(tail) = cursor.tail else { return Ok(()) };
-        if cursor.checked != Some(tail) {
+        if cursor.checked_delta != Some(tail) {
             return Ok(());
         }
-        if now < self.schedule.heartbeat_after(self.state.written) || self.feed.age(now) > 0 {
+        if now < self.schedule.heartbeat_after(self.state.last_write_at) || self.feed.age(now) > 0 {
             return Ok(());
         }
-        self.state.written = now;
+        self.state.last_write_at = now;
 
         // Remove first any heartbeat that a wrong clock has dated in the future.
         cursor.about.heartbeats.sort_by_key(|heartbeat| heartbeat.time <= time);
