@@ -66,7 +66,7 @@ static START: LazyLock<Instant> = LazyLock::new(Instant::now);
 static NEXT_LOG: [AtomicU64; LIMITS.len()] = [const { AtomicU64::new(0) }; LIMITS.len()];
 
 impl Limit {
-    pub fn reached(self) {
+    pub fn record_reached(self) {
         let (limit, message) = LIMITS[self as usize];
         let now = START.elapsed().as_secs();
         REACHED.with_label_values(&[limit]).inc();
@@ -82,7 +82,7 @@ impl Limit {
 
     /// Counts and logs that this limit was reached, and returns etcd's "too many requests" error for the client.
     pub fn refuse(self) -> Refusal {
-        self.reached();
+        self.record_reached();
         Refusal::TooManyRequests
     }
 }

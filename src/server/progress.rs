@@ -68,14 +68,14 @@ pub(crate) type Show = fn(&mut dyn Iterator<Item = Sample>);
 pub(crate) struct Meter {
     done: Arc<AtomicU64>,
     total: Arc<AtomicU64>,
-    began: Instant,
+    began_at: Instant,
     period: Duration,
     show: Show,
 }
 
 impl Meter {
     pub fn new(period: Duration, show: Show) -> Self {
-        Self { done: Arc::default(), total: Arc::default(), began: Instant::now(), period, show }
+        Self { done: Arc::default(), total: Arc::default(), began_at: Instant::now(), period, show }
     }
 
     /// Creates a progress meter that reports to the server's log.
@@ -110,14 +110,14 @@ impl Meter {
             step,
             done: self.done.load(Relaxed),
             total: self.total.load(Relaxed),
-            seconds: self.began.elapsed().as_secs(),
+            seconds: self.began_at.elapsed().as_secs(),
         })
     }
 
     /// Returns the time until the next progress sample. The schedule counts from the start of the whole operation, not
     /// of the step, so that a series of short steps is reported, too.
     fn pause(&self) -> Duration {
-        let elapsed = self.began.elapsed();
+        let elapsed = self.began_at.elapsed();
         let Some(since_first) = elapsed.checked_sub(REPORT_DELAY) else { return REPORT_DELAY - elapsed };
         let nanos_into_period = since_first.as_nanos() % self.period.as_nanos();
         self.period - Duration::from_nanos(nanos_into_period as u64)

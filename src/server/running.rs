@@ -64,9 +64,9 @@ impl<R: Runtime> Running<R> {
             checked.ready().await;
             tokio::select! {
                 biased;
-                () = checked.caught_up() => {}
+                () = checked.wait_until_caught_up() => {}
                 // It can't catch up before it has space, and its data are too old for the check.
-                () = member::until_stalled(&checked) => return,
+                () = member::wait_until_stalled(&checked) => return,
             }
             if checked.settings().integrity.initial_check {
                 startup.enter(Phase::Checking);

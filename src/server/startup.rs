@@ -49,7 +49,7 @@ pub(crate) struct Status {
     /// text of [`Phase::Waiting`].
     waits_for: Option<String>,
     /// A callback that returns whether the member has recovered its data and users, and lacks only a leader. It is
-    /// `None` until [`Startup::member_runs`] is called.
+    /// `None` until [`Startup::record_member_running`] is called.
     is_stranded: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
 }
 
@@ -96,7 +96,7 @@ impl Startup {
 
     /// Records that the member is running and that its services are attached to the ports. `is_stranded` must return
     /// whether the member has recovered its data and users, and lacks only a leader.
-    pub fn member_runs(&self, is_stranded: impl Fn() -> bool + Send + Sync + 'static) {
+    pub fn record_member_running(&self, is_stranded: impl Fn() -> bool + Send + Sync + 'static) {
         self.0.send_modify(|status| status.is_stranded = Some(Arc::new(is_stranded)));
     }
 
@@ -119,14 +119,14 @@ impl Startup {
     }
 
     /// Waits until the member is in `phase`.
-    pub async fn until(&self, phase: Phase) {
+    pub async fn wait_for_phase(&self, phase: Phase) {
         // These waits can't fail, because `self` is a sender.
         let _ = self.subscribe().wait_for(|status| status.phase() == phase).await;
     }
 
     /// Waits until the member is running and its services are attached to the ports, as signalled by
-    /// [`Self::member_runs`].
-    pub async fn until_member_runs(&self) {
+    /// [`Self::record_member_running`].
+    pub async fn wait_until_member_runs(&self) {
         let _ = self.subscribe().wait_for(|status| status.is_stranded.is_some()).await;
     }
 }

@@ -136,13 +136,13 @@ impl<D: Disk> Files<D> {
         StagedFile::replace(&self.disk, dir, name, text.as_bytes()).map_err(fault("writing", &dir.join(name)))
     }
 
-    fn kept(&self, number: u32) -> PathBuf {
+    fn removed_dir(&self, number: u32) -> PathBuf {
         self.paths.data.join(format!("removed-{number}"))
     }
 
     pub fn keeps_removed_data(&self) -> Result<bool, Fault> {
         for number in 1..=KEPT_MAX {
-            if self.exists(&self.kept(number).join("member"))? {
+            if self.exists(&self.removed_dir(number).join("member"))? {
                 return Ok(true);
             }
         }
@@ -159,7 +159,7 @@ impl<D: Disk> Files<D> {
             return Ok(None);
         }
         wal::check_unused(&self.disk, wal)?;
-        for kept in (1..=KEPT_MAX).map(|number| self.kept(number)) {
+        for kept in (1..=KEPT_MAX).map(|number| self.removed_dir(number)) {
             if self.exists(&kept)? {
                 continue;
             }
@@ -224,7 +224,7 @@ mod tests {
                 files.disk.heal();
                 files.move_removed_aside().unwrap();
                 assert!(!files.has_data().unwrap() && files.keeps_removed_data().unwrap(), "step {step}");
-                let kept = Paths::new(&files.kept(1), None);
+                let kept = Paths::new(&files.removed_dir(1), None);
                 let foreign = files.paths.wal.join("lost+found/file");
                 for file in [kept.wal.join(SEGMENT), kept.backend.join("file"), foreign] {
                     assert!(files.exists(&file).unwrap(), "step {step}: {}", file.display());
@@ -238,7 +238,7 @@ mod tests {
     fn removed_member_directories_are_limited_and_never_overwritten() {
         let files = removed_member(None);
         for number in 1..=KEPT_MAX {
-            files.disk.create_dir_all(&files.kept(number)).unwrap();
+            files.disk.create_dir_all(&files.removed_dir(number)).unwrap();
         }
         let refused = files.move_removed_aside().unwrap_err().to_string();
         assert!(refused.contains("16 removed members") && files.has_data().unwrap(), "{refused}");

@@ -142,8 +142,8 @@ struct State<R: Runtime> {
     /// Whether this process is about to force a new cluster: set from the safety checks until the request is rejected
     /// or the member runs. Peers see it, so that two members don't force at once.
     is_forcing: bool,
-    served: bool,
-    leaving: bool,
+    has_served: bool,
+    is_leaving: bool,
 }
 
 /// The reason why the process is waiting, and when that reason is next logged.
@@ -170,8 +170,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             has_reached_itself: false,
             stored_last: None,
             is_forcing: false,
-            served: false,
-            leaving: false,
+            has_served: false,
+            is_leaving: false,
         };
         let paths = Paths::new(&options.data_dir, options.wal_dir.as_deref());
         let files = Files { disk: runtime.disk(), paths };
@@ -354,7 +354,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     /// Call it when the member is ready, before serving clients, so that a rolling update continues only after these
     /// changes.
     pub async fn settled(&self) {
-        self.state().served = true;
+        self.state().has_served = true;
         let mut settled = self.settled.subscribe();
         self.within(SETTLE_MS, async { drop(settled.wait_for(|settled| *settled).await) }).await;
     }
@@ -367,7 +367,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         match reason {
             StopReason::Removed => {
                 self.files.mark_removed()?;
-                Ok(!self.state().served)
+                Ok(!self.state().has_served)
             }
             // Only managed membership stops a member with this reason.
             StopReason::Stopped => Ok(true),

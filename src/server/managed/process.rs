@@ -158,11 +158,11 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
     match start {
         Start::Restart { force_new_cluster } => config.force_new_cluster = force_new_cluster,
         Start::Join(list) => {
-            config.initial_cluster = flag_of(&list);
+            config.initial_cluster = format_initial_cluster(&list);
             config.force_new_cluster = false;
         }
         Start::Bootstrap(list) => {
-            config.initial_cluster = flag_of(&list);
+            config.initial_cluster = format_initial_cluster(&list);
             config.force_new_cluster = false;
             config.initial_state = InitialState::New;
         }
@@ -171,7 +171,7 @@ async fn prepare(mut config: Config) -> Result<(Config, Managed), Fault> {
 }
 
 /// Formats `list` as a value of `--initial-cluster`.
-fn flag_of(list: &List) -> String {
+fn format_initial_cluster(list: &List) -> String {
     let pairs = list.iter().flat_map(|(name, urls)| urls.iter().map(move |url| format!("{name}={url}")));
     pairs.collect::<Vec<_>>().join(",")
 }
@@ -205,7 +205,7 @@ async fn serve_probes_until<T>(
         let mut stopped = ports.stop.subscribe();
         let stopped = async move { drop(stopped.changed().await) };
         ports.tasks.spawn(listen::serve(
-            bound.port(&secure, false),
+            bound.into_port(&secure, false),
             peers.clone(),
             peer_options(connections),
             stopped,

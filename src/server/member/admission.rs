@@ -83,21 +83,21 @@ pub(super) enum Verdict {
     Waits(usize),
 }
 
-pub(crate) fn sorted(urls: &[String]) -> Urls {
+pub(crate) fn sorted_urls(urls: &[String]) -> Urls {
     let mut urls = urls.to_vec();
     urls.sort();
     urls
 }
 
 /// Returns the member in `members` whose peer URLs are `urls`, in any order.
-fn listed_at<'a>(members: &'a [Member], urls: &[String]) -> Option<&'a Member> {
-    let urls = sorted(urls);
-    members.iter().find(|member| sorted(&member.peer_urls) == urls)
+fn find_by_peer_urls<'a>(members: &'a [Member], urls: &[String]) -> Option<&'a Member> {
+    let urls = sorted_urls(urls);
+    members.iter().find(|member| sorted_urls(&member.peer_urls) == urls)
 }
 
 /// Returns etcd's "has already been bootstrapped" error, with advice on replacing a member that may have lost votes and
 /// entries.
-fn already_bootstrapped(id: NodeId) -> String {
+fn already_bootstrapped_error(id: NodeId) -> String {
     format!(
         "member {id} has already been bootstrapped: it has run in this cluster before, but its data \
          directory is new, so it may have lost votes and raft log entries. Remove it from the cluster \
@@ -108,9 +108,9 @@ fn already_bootstrapped(id: NodeId) -> String {
 
 /// Returns how many more of the other voters must respond, so that at least one response comes from a member that would
 /// know whether `me` has started before.
-fn missing(me: NodeId, members: &[Member], has_responded: impl Fn(&Urls) -> bool) -> usize {
+fn count_missing_responses(me: NodeId, members: &[Member], has_responded: impl Fn(&Urls) -> bool) -> usize {
     let others: Vec<&Member> = members.iter().filter(|member| member.id != me && !member.learner).collect();
-    let responded = others.iter().filter(|member| has_responded(&sorted(&member.peer_urls))).count();
+    let responded = others.iter().filter(|member| has_responded(&sorted_urls(&member.peer_urls))).count();
     let voters = others.len() + 1;
     // Enough responses to overlap with every majority: one more than the voters outside a majority.
     (voters - majority(voters) + 1).saturating_sub(responded)
@@ -124,7 +124,7 @@ impl InitialMember {
         let mut urls = BTreeMap::new();
         for member in self.members.iter().chain(reported) {
             if member.id != self.id {
-                urls.insert(member.id, sorted(&member.peer_urls));
+                urls.insert(member.id, sorted_urls(&member.peer_urls));
             }
         }
         urls.into_values().collect()
@@ -140,7 +140,7 @@ impl InitialMember {
     pub fn judge(&self, responses: &PeerResponses) -> Verdict {
         let lists: Vec<&Vec<Member>> = self.member_lists(responses).collect();
         if lists.iter().any(|list| list.iter().any(|member| member.id == self.id && member.has_published())) {
-            return Verdict::Refused(already_bootstrapped(self.id));
+            return Verdict::Refused(already_bootstrapped_error(self.id));
         }
 
         // A list in which a member has published its client URLs comes from a cluster that has had a leader.
@@ -160,7 +160,7 @@ impl InitialMember {
             missing_responses = majority(voters).saturating_sub(lists.len() + 1);
         }
         for list in established {
-            let missing_for_list = missing(self.id, list, |urls| {
+            let missing_for_list = count_missing_responses(self.id, list, |urls| {
                 responses.get(urls).is_some_and(|(cluster, _)| *cluster == self.cluster)
             });
             missing_responses = missing_responses.max(missing_for_list);
@@ -222,13 +222,14 @@ pub(super) fn join(
             continue;
         }
         // A list without this id may be from after the id's removal, and then does not show whether the member has run.
-        let unconfirmed =
-            missing(me, members, |urls| lists(responses, urls, me) || lagging.contains(&(urls.clone(), me)));
+        let unconfirmed = count_missing_responses(me, members, |urls| {
+            is_listed_by(responses, urls, me) || lagging.contains(&(urls.clone(), me))
+        });
         if unconfirmed == 0 {
             let others = members.iter().filter(|member| member.id != me).cloned().collect();
             return Ok(Joined { id: me, cluster: *id, others });
         }
-        refused = Some(match missing(me, members, |urls| responses.contains_key(urls)) {
+        refused = Some(match count_missing_responses(me, members, |urls| responses.contains_key(urls)) {
             0 => format!(
                 "error validating peerURLs: too few of the other members list member {me}: it has probably \
                  been removed. Add it again (member add); if the cluster still has it, start more of the others first"
@@ -242,7 +243,7 @@ pub(super) fn join(
     }
 
     if let Some(me) = has_run {
-        return Err(already_bootstrapped(me));
+        return Err(already_bootstrapped_error(me));
     }
     let silence = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs";
     Err(refused.unwrap_or_else(|| silence.into()))
@@ -264,7 +265,7 @@ pub(super) fn peers_missing_id(
     for (id, members) in responses.values() {
         let Ok(node) = own_id(name, cluster, members) else { continue };
         for urls in responses.keys() {
-            if !lists(responses, urls, node) {
+            if !is_listed_by(responses, urls, node) {
                 found.insert((urls.clone(), node), *id);
             }
         }
@@ -273,19 +274,19 @@ pub(super) fn peers_missing_id(
 }
 
 /// Returns whether the peer at `urls` has responded with a member list that contains `id`.
-pub(crate) fn lists(responses: &PeerResponses, urls: &Urls, id: NodeId) -> bool {
+pub(crate) fn is_listed_by(responses: &PeerResponses, urls: &Urls, id: NodeId) -> bool {
     responses.get(urls).is_some_and(|(_, members)| members.iter().any(|member| member.id == id))
 }
 
 /// Returns whether all peers have reported the same set of members. If not, some of them are lagging.
-pub(super) fn agree(responses: &PeerResponses) -> bool {
-    all_listed(responses).all(|member| responses.keys().all(|urls| lists(responses, urls, member.id)))
+pub(super) fn member_lists_agree(responses: &PeerResponses) -> bool {
+    all_listed(responses).all(|member| responses.keys().all(|urls| is_listed_by(responses, urls, member.id)))
 }
 
 /// Returns this member's id in a peer's member list, if that list matches the flags.
 fn own_id(name: &str, cluster: &BTreeMap<String, Vec<String>>, members: &[Member]) -> Result<NodeId, String> {
-    let own_urls = sorted(cluster.get(name).map_or(&[], Vec::as_slice));
-    let me = listed_at(members, &own_urls).map(|me| me.id).ok_or_else(|| {
+    let own_urls = sorted_urls(cluster.get(name).map_or(&[], Vec::as_slice));
+    let me = find_by_peer_urls(members, &own_urls).map(|me| me.id).ok_or_else(|| {
         format!("the cluster has no member at {}: add it first (member add)", own_urls.join(","))
     });
     if members.len() != cluster.len() {
@@ -301,7 +302,7 @@ fn own_id(name: &str, cluster: &BTreeMap<String, Vec<String>>, members: &[Member
         ));
     }
     for (name, urls) in cluster {
-        if listed_at(members, urls).is_none() {
+        if find_by_peer_urls(members, urls).is_none() {
             return Err(format!(
                 "error validating peerURLs: unmatched member while checking PeerURLs: {name} at {}",
                 urls.join(",")
@@ -374,7 +375,7 @@ mod tests {
                         Ok(joined) => {
                             format!("joins as {}, and knows {} others", joined.id, joined.others.len())
                         }
-                        Err(why) if agree(&responses) => format!("refused: {why}"),
+                        Err(why) if member_lists_agree(&responses) => format!("refused: {why}"),
                         Err(why) => format!("asks again, or is refused: {why}"),
                     },
                 );

@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::admission::{PeerResponses, Urls, sorted};
+use super::admission::{PeerResponses, Urls, sorted_urls};
 use crate::membership::{
     resolved::{self, Resolved},
     urls::Url,
@@ -16,7 +16,7 @@ type Cluster = BTreeMap<String, Urls>;
 /// Returns the host names that must be resolved to match `--initial-cluster` with the peers' member lists. The result
 /// is empty if the URLs are spelled alike.
 pub(super) fn names_to_resolve(cluster: &Cluster, responses: &PeerResponses) -> Vec<String> {
-    let Unmatched { given, known } = unmatched(cluster, responses);
+    let Unmatched { given, known } = find_unmatched(cluster, responses);
     let mut names = BTreeSet::new();
     for given_urls in &given {
         for known_urls in &known {
@@ -28,12 +28,12 @@ pub(super) fn names_to_resolve(cluster: &Cluster, responses: &PeerResponses) -> 
 
 /// Replaces each member's URLs in `--initial-cluster` with the URLs from the peers' member lists that resolve to the
 /// same addresses. The keys of `responses` are rewritten in the same way.
-pub(super) fn respell(
+pub(super) fn use_listed_urls(
     cluster: &Cluster,
     responses: PeerResponses,
     resolved: &Resolved,
 ) -> (Cluster, PeerResponses) {
-    let Unmatched { given, mut known } = unmatched(cluster, &responses);
+    let Unmatched { given, mut known } = find_unmatched(cluster, &responses);
     let mut aliases = BTreeMap::new();
     for urls in given {
         let same =
@@ -45,7 +45,7 @@ pub(super) fn respell(
         }
     }
 
-    let listed_spelling = |urls: &Urls| aliases.get(&sorted(urls)).unwrap_or(urls).clone();
+    let listed_spelling = |urls: &Urls| aliases.get(&sorted_urls(urls)).unwrap_or(urls).clone();
     let cluster = cluster.iter().map(|(name, urls)| (name.clone(), listed_spelling(urls))).collect();
     let responses =
         responses.into_iter().map(|(urls, response)| (listed_spelling(&urls), response)).collect();
@@ -61,11 +61,11 @@ struct Unmatched {
 }
 
 /// Compares `--initial-cluster` with the peers' member lists. Lists of another length are ignored.
-fn unmatched(cluster: &Cluster, responses: &PeerResponses) -> Unmatched {
-    let given: BTreeSet<Urls> = cluster.values().map(|urls| sorted(urls)).collect();
+fn find_unmatched(cluster: &Cluster, responses: &PeerResponses) -> Unmatched {
+    let given: BTreeSet<Urls> = cluster.values().map(|urls| sorted_urls(urls)).collect();
     let lists =
         responses.values().map(|(_, members)| members).filter(|members| members.len() == cluster.len());
-    let known: BTreeSet<Urls> = lists.flatten().map(|member| sorted(&member.peer_urls)).collect();
+    let known: BTreeSet<Urls> = lists.flatten().map(|member| sorted_urls(&member.peer_urls)).collect();
     Unmatched { given: &given - &known, known: &known - &given }
 }
 
@@ -99,7 +99,7 @@ mod tests {
             .into_iter()
             .map(|name| (name.clone(), address(&name)))
             .collect();
-        let (cluster, responses) = respell(&cluster, responses, &resolved);
+        let (cluster, responses) = use_listed_urls(&cluster, responses, &resolved);
         join("2", true, &cluster, &responses, &BTreeSet::new()).map(|joined| joined.id)
     }
 

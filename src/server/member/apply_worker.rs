@@ -40,7 +40,7 @@ pub(crate) struct ApplyWorker<R: Runtime> {
     /// for the whole of a long backlog.
     pub run_entries_max: usize,
     /// The duration above which an apply batch is logged as slow.
-    pub slow: Duration,
+    pub slow_threshold: Duration,
     /// Asks the task in `retirement` to free the key index. The task responds with [`ApplyJob::Resume`].
     pub retirement: mpsc::UnboundedSender<()>,
     pub pending_install: Option<PendingInstall<R>>,
@@ -73,15 +73,15 @@ impl<R: Runtime> ApplyWorker<R> {
                     if batch.len() < self.run_entries_max {
                         continue;
                     }
-                    self.guarded(|worker| worker.apply(&std::mem::take(&mut batch)));
+                    self.run_unless_failed(|worker| worker.apply(&std::mem::take(&mut batch)));
                 }
                 ApplyJob::Install(snapshot) => {
-                    self.guarded(|worker| worker.apply(&std::mem::take(&mut batch)));
+                    self.run_unless_failed(|worker| worker.apply(&std::mem::take(&mut batch)));
                     self.begin_install(snapshot);
                 }
                 ApplyJob::Resume => {
                     let mut pending = self.pending_install.take().expect("no install to resume");
-                    self.guarded(|worker| worker.install(&pending.snapshot));
+                    self.run_unless_failed(|worker| worker.install(&pending.snapshot));
                     pending.later_jobs.append(&mut jobs);
                     jobs = pending.later_jobs;
                 }
@@ -97,7 +97,7 @@ impl<R: Runtime> ApplyWorker<R> {
                     let _ = done.send(waiting);
                 }
                 ApplyJob::Inspect(inspect) => {
-                    self.guarded(|worker| worker.apply(&std::mem::take(&mut batch)));
+                    self.run_unless_failed(|worker| worker.apply(&std::mem::take(&mut batch)));
                     // After a fatal error the state machine may be in the middle of a batch.
                     if !self.failed {
                         inspect(&self.machine);
@@ -105,11 +105,11 @@ impl<R: Runtime> ApplyWorker<R> {
                 }
             }
         }
-        self.guarded(|worker| worker.apply(&batch));
+        self.run_unless_failed(|worker| worker.apply(&batch));
     }
 
     /// Runs `act`, unless the worker has already failed. An error from `act` stops the member.
-    fn guarded(&mut self, act: impl FnOnce(&mut Self) -> Result<(), Fault>) {
+    fn run_unless_failed(&mut self, act: impl FnOnce(&mut Self) -> Result<(), Fault>) {
         if self.failed {
             return;
         }
@@ -137,7 +137,7 @@ impl<R: Runtime> ApplyWorker<R> {
             applied.members_changed &=
                 check.is_none() || self.shared.facts.view().roster != *self.machine.roster();
             if applied.members_changed || applied.alarms_changed {
-                self.renew_view();
+                self.publish_view();
             }
             self.machine.publish();
             self.serve_checks(check, &mut applied)?;
@@ -152,13 +152,13 @@ impl<R: Runtime> ApplyWorker<R> {
             stats.apply_time.observe_batch(&applied.replies, took);
             stats.logged.ran(start..start + took.as_micros() as u64);
             let entries = (applied.index.0 - before.0) as usize;
-            if slow::is_slow(took, entries, self.slow) {
+            if slow::is_slow(took, entries, self.slow_threshold) {
                 stats.slow_applies.add(1);
-                let expected = self.slow;
+                let expected = self.slow_threshold;
                 let request = slow::summary(&applied);
                 tracing::warn!(?took, "expected-duration" = ?expected, request, "apply request took too long");
             }
-            self.report(applied);
+            self.report_applied(applied);
         }
         Ok(())
     }
@@ -203,7 +203,7 @@ impl<R: Runtime> ApplyWorker<R> {
     }
 
     /// Passes the results of an apply batch to the sessions, the metrics, the watch worker and finally the driver.
-    fn report(&mut self, applied: Applied) {
+    fn report_applied(&mut self, applied: Applied) {
         let Applied {
             index,
             state_hash,
@@ -220,7 +220,7 @@ impl<R: Runtime> ApplyWorker<R> {
         // Tokens are invalidated before readers see the changed users.
         self.shared.sessions.note(applied.sessions, self.shared.runtime.clock().now());
         if applied.auth_changed {
-            self.show_state();
+            self.publish_state();
             let _ = self.shared.hub.send(HubJob::Users(self.machine.auth().clone()));
         }
 
@@ -230,7 +230,7 @@ impl<R: Runtime> ApplyWorker<R> {
         self.shared.disk.set_expiry_bytes(self.machine.leases().expiry_bytes());
         lock(&self.shared.receipts).keep(self.shared.me, &replies);
         if applied.members_changed {
-            self.members_changed();
+            self.handle_membership_change();
         }
         let outcomes = self.machine.take_v2_outcomes();
         if !outcomes.is_empty() {
@@ -247,7 +247,7 @@ impl<R: Runtime> ApplyWorker<R> {
         }
         if let Some(revision) = compacted {
             let _ = self.shared.hub.send(HubJob::Compacted(revision));
-            self.shared.facts.compact.send_replace(revision);
+            self.shared.facts.requested_compaction.send_replace(revision);
         }
 
         let changes = changes.into_iter().map(|applied| (applied.index, applied.change)).collect();
@@ -258,7 +258,7 @@ impl<R: Runtime> ApplyWorker<R> {
     }
 
     /// Publishes the state machine's current backend, key index and users to readers.
-    fn show_state(&self) {
+    fn publish_state(&self) {
         if !self.machine.auth().enabled() {
             self.shared.sessions.end_all();
         }
@@ -267,7 +267,7 @@ impl<R: Runtime> ApplyWorker<R> {
 
     /// Publishes the current member list and alarms to readers. This happens before their revision is published, so a
     /// client that has seen the revision never gets an older list.
-    fn renew_view(&self) {
+    fn publish_view(&self) {
         let alarms = self.machine.alarms().get(AlarmKind::None);
         let before = self.shared.facts.view();
         space::log_alarms(&before.alarms, &alarms);
@@ -276,7 +276,7 @@ impl<R: Runtime> ApplyWorker<R> {
     }
 
     /// Updates the peer links to match the member list, and logs if this member was removed.
-    fn members_changed(&self) {
+    fn handle_membership_change(&self) {
         let me = self.shared.me;
         let roster = self.machine.roster();
         update_peer_links(&self.shared.peers, me, roster, &[], &self.shared.log_membership.removed);
@@ -318,15 +318,15 @@ impl<R: Runtime> ApplyWorker<R> {
 
         // The entries that the snapshot replaces may have changed passwords, and so invalidated tokens.
         shared.sessions.end_all();
-        self.renew_view();
-        self.show_state();
+        self.publish_view();
+        self.publish_state();
         // The snapshot may contain an unfinished compaction. This wakes the task that finishes it.
-        shared.facts.compact.send_replace(self.machine.store().compacted());
+        shared.facts.requested_compaction.send_replace(self.machine.store().compacted());
         shared.measure_state()?;
         shared.disk.set_expiry_bytes(self.machine.leases().expiry_bytes());
         shared.v2.end_watches();
         shared.integrity.installed(index, self.machine.state_hash().is_some());
-        self.members_changed();
+        self.handle_membership_change();
         self.shared.facts.note_applied(index);
         let _ = self.shared.hub.send(HubJob::Restored(users));
         // The watch worker gets its job first, because a reader may go on to watch from the revision that it has read.

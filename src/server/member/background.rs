@@ -153,7 +153,7 @@ pub(crate) async fn auto_compact<R: Runtime>(handle: Handle<R>, retention: Reten
 /// Removes compacted revisions from the backend, step by step. Revisions that a reader still needs stay until the
 /// reader is done.
 pub(crate) async fn compact<R: Runtime>(shared: Arc<Shared<R>>) {
-    let mut requested_revision = shared.facts.compact.subscribe();
+    let mut requested_revision = shared.facts.requested_compaction.subscribe();
     let clock = shared.runtime.clock();
     let mut began = clock.micros();
     // A step blocks: the backend reads each row that it deletes, to count its bytes.

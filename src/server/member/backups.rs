@@ -107,7 +107,7 @@ pub(crate) async fn stream_to_client<R: Runtime>(
             biased;
             permit = chunks.reserve() => permit,
             () = clock.sleep(IDLE_MAX) => {
-                Limit::StalledClient.reached();
+                Limit::StalledClient.record_reached();
                 tracing::warn!("aborted sending database snapshot: the client has stopped reading");
                 return;
             }

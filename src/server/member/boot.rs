@@ -82,7 +82,8 @@ pub(crate) async fn boot<R: Runtime>(
         }
     }
 
-    // Otherwise a member that has lost its disk would remove the members that have the data, and skip admission.
+    // A member without data ignores `--force-new-cluster`. If it obeyed after losing its disk, it would remove the
+    // members that have the data, and skip admission.
     if options.force_new_cluster {
         tracing::warn!(
             "--force-new-cluster is ignored: this member has no data. To recover a cluster, stop this member, and \
@@ -183,7 +184,7 @@ pub(crate) fn wal_options(options: &MemberOptions) -> WalOptions {
 /// Creates the data directories, checks that they are writable, and syncs them. The sync is needed because a killed
 /// process may have left unsynced changes that this start acts on, and that a power loss would undo.
 fn prepare_dirs(disk: &impl Disk, paths: &Paths, contents: Contents) -> Result<(), Fault> {
-    // This comes first, because leftovers may be what fills the disk.
+    // Remove leftovers before writing anything, because they may be what fills the disk.
     snapshot_file::remove_leftovers(disk, &paths.snap)?;
     snapshot_dir::remove_all_outgoing(disk, paths)?;
     for dir in [&paths.data, &paths.member, &paths.snap] {
@@ -282,7 +283,7 @@ async fn restart<R: Runtime>(
     tracing::info!(
         local_member_id = %me, cluster_id = %cluster, commit_index = %hard.commit, "restarting local member"
     );
-    warn_of_ignored(options, me, cluster);
+    warn_of_ignored_flags(options, me, cluster);
 
     let wal_id = match WalId::read(&disk, paths) {
         // The first command is gone, but the file can still tell it from that of another WAL.
@@ -315,7 +316,7 @@ fn check_received<R: Runtime>(runtime: &R, paths: &Paths, index: Index) -> Resul
 
 /// Logs a warning if `--name` or the initial-cluster flags contradict the data directory. As in etcd, the directory
 /// takes precedence.
-fn warn_of_ignored(options: &MemberOptions, me: NodeId, cluster: ClusterId) {
+fn warn_of_ignored_flags(options: &MemberOptions, me: NodeId, cluster: ClusterId) {
     if options.existing || options.cluster.is_empty() || !options.cluster_given {
         // Here --initial-cluster lists the members at the time of the join, is empty because of discovery, or is a
         // default. The cluster id can't be derived from any of those.
@@ -349,10 +350,11 @@ async fn finish<R: Runtime>(
     found: Found<R::Backend>,
 ) -> Result<Booted<R>, StopReason> {
     let Found { backend, machine, mut history, wal_id, mut hard, log, is_forced } = found;
-    // This precedes any new entry. Without the file, a restored backend takes a WAL with new entries for an old one.
+    // Store the WAL's id before any new entry. Without it, a restored backend takes a WAL with new entries for an old
+    // one.
     wal_id.store(&runtime.disk(), paths)?;
     let base = if let Log::Stored(log, _) = &log { log.base() } else { Index(0) };
-    let mut machine = machine_from(&runtime.disk(), options, paths, backend, machine, base)?;
+    let mut machine = recover_machine(&runtime.disk(), options, paths, backend, machine, base)?;
     let (snapshot, mut entries) = match log {
         Log::New(entries) => (SnapshotMeta::default(), entries),
         Log::Stored(log, memory) => {
@@ -366,7 +368,8 @@ async fn finish<R: Runtime>(
     // A change of the commit index alone is not synced to the WAL, so the backend may be ahead of it.
     hard.commit = hard.commit.max(applied);
     if is_forced {
-        let changes = force(runtime, options, paths, &joined, &machine, &mut entries, &mut hard).await?;
+        let changes =
+            force_new_cluster(runtime, options, paths, &joined, &machine, &mut entries, &mut hard).await?;
         wal.append(&changes, Some(hard), true)?;
         if let Known::Id(id) = history {
             history = Known::Id(id.forked(runtime.entropy().next_u64()));
@@ -408,7 +411,7 @@ async fn finish<R: Runtime>(
 
 /// Applies `--force-new-cluster` to the log `entries` and to `hard`, unless a peer objects. Returns the new entries,
 /// which the caller must append to the WAL.
-async fn force<R: Runtime>(
+async fn force_new_cluster<R: Runtime>(
     runtime: &R,
     options: &Settings,
     paths: &Paths,
@@ -424,15 +427,21 @@ async fn force<R: Runtime>(
     // A crash may have left a received snapshot that the WAL never got.
     snapshot_file::remove_after(&runtime.disk(), &paths.snap, hard.commit)?;
     let peer_urls = if options.peer_urls_given { Some(&options.peer_urls[..]) } else { None };
-    let changes =
-        recovery::force_alone(entries, hard, (roster, applied), joined.id, peer_urls, options.learners_max)?;
+    let changes = recovery::force_sole_member(
+        entries,
+        hard,
+        (roster, applied),
+        joined.id,
+        peer_urls,
+        options.learners_max,
+    )?;
     tracing::warn!("forcing a new cluster of this member alone; the others can join it as new members");
     Ok(changes)
 }
 
 /// Returns the state machine on a backend that has applied at least index `base`. If the backend is behind that, the
 /// received snapshot at `base` is installed first.
-fn machine_from<B: Backend>(
+fn recover_machine<B: Backend>(
     disk: &impl Disk,
     options: &MemberOptions,
     paths: &Paths,

@@ -137,22 +137,22 @@ pub(super) struct Facts {
     /// The peers that have rejected this member as removed. It is set once they are enough for the member to leave.
     pub removed_by: OnceLock<BTreeSet<NodeId>>,
     /// The index of an entry from the current leader that this release does not support, or 0 if there is none.
-    rejected: AtomicU64,
+    unsupported_index: AtomicU64,
     /// The revision up to which compaction has finished deleting old versions from the backend.
     pub compacted: watch::Sender<Revision>,
     /// The revision up to which a compaction was requested.
-    pub compact: watch::Sender<Revision>,
+    pub requested_compaction: watch::Sender<Revision>,
     /// Wakes the readers that wait for the state from a snapshot, once that is published.
     pub installed: Notify,
     view: watch::Sender<Arc<View>>,
     /// The time at which each peer last reported that its data is damaged.
     pub damaged_peers: Mutex<BTreeMap<NodeId, Instant>>,
     term: AtomicU64,
-    last: AtomicU64,
+    last_index: AtomicU64,
     last_term: AtomicU64,
     commit: AtomicU64,
     applied: AtomicU64,
-    requests: AtomicU64,
+    request_counter: AtomicU64,
 }
 
 impl Facts {
@@ -171,18 +171,18 @@ impl Facts {
             relay_target: watch::Sender::new(None),
             is_stalled: AtomicBool::new(false),
             removed_by: OnceLock::new(),
-            rejected: AtomicU64::new(0),
+            unsupported_index: AtomicU64::new(0),
             compacted: watch::Sender::new(Revision(0)),
-            compact: watch::Sender::new(Revision(0)),
+            requested_compaction: watch::Sender::new(Revision(0)),
             installed: Notify::new(),
             view: watch::Sender::new(Arc::new(view)),
             damaged_peers: Mutex::default(),
             term: AtomicU64::new(0),
-            last: AtomicU64::new(0),
+            last_index: AtomicU64::new(0),
             last_term: AtomicU64::new(0),
             commit: AtomicU64::new(0),
             applied: AtomicU64::new(applied.0),
-            requests: AtomicU64::new((me.0 & 0xffff) << 48 | random >> 17),
+            request_counter: AtomicU64::new((me.0 & 0xffff) << 48 | random >> 17),
         }
     }
 
@@ -191,7 +191,7 @@ impl Facts {
     }
 
     pub fn last_index(&self) -> Index {
-        Index(self.last.load(Relaxed))
+        Index(self.last_index.load(Relaxed))
     }
 
     /// The term of the entry at [`Self::last_index`].
@@ -210,7 +210,7 @@ impl Facts {
     pub fn note_raft(&self, raft: &Raft) {
         self.term.store(raft.term().0, Relaxed);
         let last = raft.last();
-        self.last.store(last.index.0, Relaxed);
+        self.last_index.store(last.index.0, Relaxed);
         self.last_term.store(last.term.0, Relaxed);
         self.commit.store(raft.commit().0, Relaxed);
     }
@@ -218,7 +218,7 @@ impl Facts {
     pub fn note_lead(&self, lead: Lead) {
         self.term.store(lead.term.0, Relaxed);
         // A different leader may not have the unsupported entry.
-        self.rejected.store(0, Relaxed);
+        self.unsupported_index.store(0, Relaxed);
         let for_clients = lock(&self.leader_for_clients);
         for sender in for_clients.iter().chain([&self.leader]) {
             sender.send_if_modified(|leader| std::mem::replace(leader, lead.leader) != lead.leader);
@@ -234,14 +234,14 @@ impl Facts {
         }
     }
 
-    pub fn note_rejected(&self, index: Index) {
-        self.rejected.store(index.0, Relaxed);
+    pub fn note_unsupported_entry(&self, index: Index) {
+        self.unsupported_index.store(index.0, Relaxed);
     }
 
     /// Returns an error while this member is blocked on an entry from the leader that it does not support. Reads don't
     /// reveal this state, because they still succeed while that entry is uncommitted.
     pub fn check_progress(&self) -> Result<(), String> {
-        let index = Index(self.rejected.load(Relaxed));
+        let index = Index(self.unsupported_index.load(Relaxed));
         if index > self.applied() {
             return Err(format!(
                 "cannot apply entry {index} from the leader; see the server log for the cause"
@@ -270,7 +270,7 @@ impl Facts {
     /// Returns a new request id. The chance that it equals the id of a given request from an earlier start is one in
     /// 2^47.
     pub fn new_request_id(&self) -> u64 {
-        self.requests.fetch_add(1, Relaxed) + 1
+        self.request_counter.fetch_add(1, Relaxed) + 1
     }
 }
 
@@ -281,7 +281,7 @@ impl<R: Runtime> Shared<R> {
 
     /// Stops the member in the damage state `found`, and prepares a self-repair if one is possible. `advice` is shown
     /// to the operator if no repair follows.
-    pub fn stop_in(self: &Arc<Self>, found: Condition, cause: String, advice: Advice) {
+    pub fn stop_as_damaged(self: &Arc<Self>, found: Condition, cause: String, advice: Advice) {
         self.exits.report(self.integrity.self_fence(&self.handle(), found, cause, advice));
     }
 
@@ -289,7 +289,7 @@ impl<R: Runtime> Shared<R> {
     /// reason. Other reasons are returned unchanged.
     pub fn prepare_repair(self: &Arc<Self>, reason: StopReason) -> StopReason {
         match reason {
-            StopReason::Corrupt { cause, advice } if self.integrity.condition().takes_part() => {
+            StopReason::Corrupt { cause, advice } if self.integrity.condition().is_in_service() => {
                 self.integrity.self_fence(&self.handle(), Condition::SelfFenced, cause, advice)
             }
             other => other,

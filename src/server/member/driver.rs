@@ -60,7 +60,7 @@ pub(crate) struct Core<R: Runtime> {
     /// cluster, and had no leader from its own.
     leaderless_ticks: u64,
     /// The latest term for which the leader's capabilities have been reported to the node.
-    introduced: Term,
+    capabilities_term: Term,
     /// The commit index that a leader reported in the most recent read index response.
     read_index: Index,
 }
@@ -104,7 +104,7 @@ impl<R: Runtime> Reports<R> {
         let Some(driver) = self.0.upgrade() else { return };
         driver.shared.turn(|core, reports| {
             if !reports.is_empty() {
-                core.round([], reports);
+                core.run_round([], reports);
             }
             if !core.node.has_left_raft() {
                 inspect(&core.node);
@@ -133,7 +133,7 @@ impl<R: Runtime> Driver<R> {
 
     /// Passes the workers' queued reports to the node. If another thread has locked the node, that thread handles them.
     fn turn(&self) {
-        self.shared.turn(|core, reports| core.round([], reports));
+        self.shared.turn(|core, reports| core.run_round([], reports));
     }
 
     /// Runs the driver's event loop until `stop` fires, or until all senders of `inbox` or of `peer_events` are
@@ -183,14 +183,16 @@ impl<R: Runtime> Driver<R> {
                 Ok(core) => core,
                 Err(poisoned) => {
                     // A worker panicked while it held the lock, so the node may be in an inconsistent state.
-                    poisoned.into_inner().broken("a worker panicked while holding the raft node lock");
+                    poisoned
+                        .into_inner()
+                        .stop_for_worker_exit("a worker panicked while holding the raft node lock");
                     return;
                 }
             };
             let reports = self.shared.take();
             // A report that is routed to this task covers many entries, so it indicates load.
             is_under_load = peer_batch.len() + events.len() > 1 || !reports.is_empty();
-            core.round(peer_batch.drain(..), reports.into_iter().chain(events.drain(..)));
+            core.run_round(peer_batch.drain(..), reports.into_iter().chain(events.drain(..)));
             next_tick = core.next_tick;
             drop(core);
             self.turn();
@@ -224,14 +226,14 @@ impl<R: Runtime> Core<R> {
             shared,
             last_unsupported: Index(0),
             leaderless_ticks: 0,
-            introduced: Term(0),
+            capabilities_term: Term(0),
             read_index: Index(0),
         }
     }
 
     /// Runs one driver round: passes a due tick, the peer events and the other events to the node, then carries out its
     /// effects.
-    fn round(
+    fn run_round(
         &mut self,
         peer_events: impl IntoIterator<Item = PeerEvent>,
         events: impl IntoIterator<Item = Event<Waiter>>,
@@ -249,7 +251,7 @@ impl<R: Runtime> Core<R> {
             self.flush();
         }
         for event in peer_events {
-            self.peer_event(event);
+            self.handle_peer_event(event);
         }
         if self.node.has_left_raft() {
             return;
@@ -308,16 +310,16 @@ impl<R: Runtime> Core<R> {
         self.leaderless_ticks = if is_led || foreign.is_empty() { 0 } else { self.leaderless_ticks + 1 };
         if self.shared.is_known_removed(self.shared.me) {
             for peer in foreign {
-                self.rejected_as_removed(peer);
+                self.handle_removed_rejection(peer);
             }
-        } else if self.shared.exits_for_foreign_peers(foreign, self.leaderless_ticks) {
+        } else if self.shared.stop_if_yielding_to(foreign, self.leaderless_ticks) {
             self.node.leave_raft();
         }
     }
 
     /// Handles `peer` rejecting this member as removed from the cluster. Once enough peers have done so, the member
     /// stops.
-    fn rejected_as_removed(&mut self, peer: NodeId) {
+    fn handle_removed_rejection(&mut self, peer: NodeId) {
         let Shared { me, facts, exits, .. } = &*self.shared;
         let Some(rejected_by) = self.node.note_rejected_as_removed(peer, &facts.view().roster) else {
             return;
@@ -344,28 +346,28 @@ impl<R: Runtime> Core<R> {
     fn check_leader(&mut self) {
         let Shared { me, peers, .. } = &*self.shared;
         if self.node.raft().leader().is_some_and(|leader| leader != *me && peers.is_gone(leader)) {
-            self.node.leader_gone();
+            self.node.report_leader_exit();
         }
     }
 
     /// Reports a new leader's capabilities to the node, before any proposal is forwarded to that leader.
-    fn introduce_leader(&mut self) {
+    fn report_leader_capabilities(&mut self) {
         let term = self.node.raft().term();
         let Some(leader) = self.node.raft().leader() else { return };
-        let is_new_term = std::mem::replace(&mut self.introduced, term) != term;
+        let is_new_term = std::mem::replace(&mut self.capabilities_term, term) != term;
         if is_new_term && self.shared.peers.capabilities(leader).takes_bound_proposals {
-            self.node.leader_takes_bound_proposals();
+            self.node.enable_bound_proposals();
         }
     }
 
-    fn peer_event(&mut self, event: PeerEvent) {
+    fn handle_peer_event(&mut self, event: PeerEvent) {
         if self.node.has_left_raft() {
             return;
         }
         match event {
             PeerEvent::Message(mut message) => {
                 if let Some(lost) = self.node.leave_if_entries_are_lost(&message) {
-                    self.lost_entries(lost);
+                    self.stop_for_lost_entries(lost);
                     return;
                 }
                 if let Body::Propose { payloads } = &mut message.body {
@@ -389,7 +391,7 @@ impl<R: Runtime> Core<R> {
                 self.node.step(Event::SnapshotArrived);
                 drop(self.shared.maintenance.send(MaintenanceJob::Verify { from, term, snapshot, body }));
             }
-            PeerEvent::TurnedAwayBy(peer) => self.rejected_as_removed(peer),
+            PeerEvent::TurnedAwayBy(peer) => self.handle_removed_rejection(peer),
         }
     }
 
@@ -411,7 +413,7 @@ impl<R: Runtime> Core<R> {
 
     /// Carries out the node's effects until it has none left, and publishes its Raft status.
     fn flush(&mut self) {
-        self.introduce_leader();
+        self.report_leader_capabilities();
         // Carrying out an effect may give the node new effects at once.
         loop {
             let effects = self.node.poll();
@@ -419,7 +421,7 @@ impl<R: Runtime> Core<R> {
                 break;
             }
             for effect in effects {
-                self.carry_out(effect);
+                self.execute_effect(effect);
             }
         }
         self.shared.facts.note_raft(self.node.raft());
@@ -428,21 +430,21 @@ impl<R: Runtime> Core<R> {
 
     /// Stops the member because a worker has exited unexpectedly. Clients and peers would otherwise wait for that
     /// worker forever.
-    fn broken(&self, what: &str) {
+    fn stop_for_worker_exit(&self, what: &str) {
         self.shared.exits.report(Fault::Refused(format!("{what}: this is a bug, please report it")));
     }
 
     fn apply(&self, job: ApplyJob<R>) {
         if self.shared.applier.send(job).is_err() {
-            self.broken("apply worker exited unexpectedly");
+            self.stop_for_worker_exit("apply worker exited unexpectedly");
         }
     }
 
-    fn carry_out(&mut self, effect: Effect<Waiter>) {
+    fn execute_effect(&mut self, effect: Effect<Waiter>) {
         match effect {
             Effect::Persist(persist) => {
                 if self.log.send(LogJob::Append(persist)).is_err() {
-                    self.broken("WAL worker exited unexpectedly");
+                    self.stop_for_worker_exit("WAL worker exited unexpectedly");
                 }
             }
             Effect::Apply(entries) => {
@@ -464,10 +466,10 @@ impl<R: Runtime> Core<R> {
             Effect::Checkpoint => drop(self.shared.maintenance.send(MaintenanceJob::Checkpoint)),
             Effect::RevokeLeases(term, ids) => self.revoke(term, ids),
             Effect::CheckpointLeases(term, remaining) => self.checkpoint_leases(term, remaining),
-            Effect::Corrupt(term, member) => self.alarm(term, member),
+            Effect::Corrupt(term, member) => self.handle_hash_mismatch(term, member),
             Effect::Answer(waiter, response) => waiter.respond(response),
             Effect::Unfit(leader, index) => self.warn_unsupported(leader, index),
-            Effect::Diverged(how) => self.diverged(&how),
+            Effect::Diverged(how) => self.stop_for_divergence(&how),
             Effect::Lead(lead) => {
                 let before = *self.shared.facts.leader.borrow();
                 let changed = lead.leader.is_some() && lead.leader != before;
@@ -519,7 +521,7 @@ impl<R: Runtime> Core<R> {
     }
 
     fn warn_unsupported(&mut self, leader: NodeId, index: Index) {
-        self.shared.facts.note_rejected(index);
+        self.shared.facts.note_unsupported_entry(index);
         if std::mem::replace(&mut self.last_unsupported, index) != index {
             tracing::error!(
                 %leader, %index,
@@ -532,23 +534,23 @@ impl<R: Runtime> Core<R> {
         }
     }
 
-    fn diverged(&self, how: &StepError) {
+    fn stop_for_divergence(&self, how: &StepError) {
         let cause = format!("{how}: the raft logs of the two members have diverged");
-        self.shared.stop_in(Condition::OtherHistory, cause, Advice::KeepHistory);
+        self.shared.stop_as_damaged(Condition::OtherHistory, cause, Advice::KeepHistory);
     }
 
     /// Stops the member because it has lost entries that it had acknowledged.
-    fn lost_entries(&self, LostEntries { leader, last, acknowledged }: LostEntries) {
+    fn stop_for_lost_entries(&self, LostEntries { leader, last, acknowledged }: LostEntries) {
         let cause = format!(
             "the WAL is corrupt: it ends at index {last}, but this member had acknowledged index {acknowledged} to the leader"
         );
         let condition = Condition::after_lost_entries(self.shared.me, leader, &self.shared.members_known());
-        self.shared.stop_in(condition, cause, Advice::Replace);
+        self.shared.stop_as_damaged(condition, cause, Advice::Replace);
     }
 
     /// Handles a mismatch in the state hash of `member`, as the leader. It either leaves the decision to that member,
     /// which may repair itself, or raises a CORRUPT alarm.
-    fn alarm(&mut self, term: Term, member: NodeId) {
+    fn handle_hash_mismatch(&mut self, term: Term, member: NodeId) {
         let Shared { me, peers, integrity, .. } = &*self.shared;
         // A leader that can't repair itself proposes its own alarm at once: it transfers leadership at the next tick,
         // and accepts no proposal then.

@@ -15,7 +15,7 @@ const KEEP_MS: u64 = 20 * 60 * 1_000;
 #[derive(Default)]
 pub(crate) struct DroppedProposals {
     ids: BTreeSet<u64>,
-    until: Instant,
+    expires_at: Instant,
 }
 
 impl DroppedProposals {
@@ -26,7 +26,7 @@ impl DroppedProposals {
         let fits = self.ids.len() + ids.len() <= IDS_MAX;
         if fits {
             self.ids.extend(ids);
-            self.until = now.after(KEEP_MS);
+            self.expires_at = now.after(KEEP_MS);
         }
         fits
     }
@@ -44,7 +44,7 @@ impl DroppedProposals {
     }
 
     fn expire(&mut self, now: Instant) {
-        if now >= self.until {
+        if now >= self.expires_at {
             self.ids.clear();
         }
     }

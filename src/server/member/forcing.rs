@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 
 use super::{
-    admission::{FORCE_SURVIVOR, Joined, PeerResponses, Urls, sorted},
+    admission::{FORCE_SURVIVOR, Joined, PeerResponses, Urls, sorted_urls},
     bootstrap,
 };
 use crate::{
@@ -55,7 +55,7 @@ pub(super) async fn check<R: Runtime>(
     // A slow name server must not make a running peer look stopped.
     let peer_urls = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
     runtime.look_up_ahead(peer_urls).await;
-    let attempts = members.iter().map(|member| reach(runtime, sorted(&member.peer_urls)));
+    let attempts = members.iter().map(|member| fetch_peer_cluster(runtime, sorted_urls(&member.peer_urls)));
     let mut running: PeerResponses = join_all(attempts).await.into_iter().flatten().collect();
     let peers: Vec<Urls> = running.keys().cloned().collect();
     check_not_removed(runtime, own, &peers).await?;
@@ -64,7 +64,7 @@ pub(super) async fn check<R: Runtime>(
 }
 
 /// Asks the peer at `urls` for its cluster until it responds. The result is empty if it has not done so in time.
-async fn reach<R: Runtime>(runtime: &R, urls: Urls) -> PeerResponses {
+async fn fetch_peer_cluster<R: Runtime>(runtime: &R, urls: Urls) -> PeerResponses {
     let clock = runtime.clock();
     let attempts = async {
         loop {
@@ -136,7 +136,7 @@ async fn check_no_leader<R: Runtime>(
 fn can_elect(running: &PeerResponses) -> bool {
     running.values().any(|(_, members)| {
         let voters: Vec<_> = members.iter().filter(|member| !member.learner).collect();
-        let up = voters.iter().filter(|voter| running.contains_key(&sorted(&voter.peer_urls))).count();
+        let up = voters.iter().filter(|voter| running.contains_key(&sorted_urls(&voter.peer_urls))).count();
         up >= majority(voters.len())
     })
 }

@@ -56,12 +56,12 @@ pub(super) struct Gathering<R: Runtime> {
     pub reads: Reads<R>,
     pub reservation: Reservation,
     /// The memory needs of the cursors that have been measured so far, in cursor order.
-    counted: Vec<CursorMemory>,
+    cursor_memory: Vec<CursorMemory>,
     /// The number of bytes of values that were loaded from the backend so far.
     loaded_bytes: usize,
     /// The results of the finished ranges, each with the slot of its operation in the response. `current` is the range
     /// that is being read.
-    pub found: Vec<(usize, RangeResponse)>,
+    pub finished_ranges: Vec<(usize, RangeResponse)>,
     pub current: RangeResponse,
     /// The backend view from which the remaining values are read while the response is sent. It is set once the
     /// response can keep no more key-values in memory.
@@ -121,9 +121,9 @@ impl<R: Runtime> Gathering<R> {
             handle: handle.clone(),
             reads,
             reservation,
-            counted: Vec::new(),
+            cursor_memory: Vec::new(),
             loaded_bytes: 0,
-            found: Vec::new(),
+            finished_ranges: Vec::new(),
             current: RangeResponse::default(),
             source: None,
         });
@@ -135,7 +135,7 @@ impl<R: Runtime> Gathering<R> {
         let mut locator_bytes = 0;
         let mut largest_locator_bytes = 0;
         let mut working_bytes = 0;
-        for memory in &gathering.counted {
+        for memory in &gathering.cursor_memory {
             if form == Form::Response {
                 locator_bytes += memory.places;
                 largest_locator_bytes = largest_locator_bytes.max(memory.places);
@@ -169,7 +169,7 @@ impl<R: Runtime> Gathering<R> {
         if locator_bytes == 0 {
             reservation.plan = None;
         }
-        Ok(done.found)
+        Ok(done.finished_ranges)
     }
 
     /// Repeats `step` until it returns true. The first call runs on the current task, and later calls on the reader
@@ -179,7 +179,7 @@ impl<R: Runtime> Gathering<R> {
         step: fn(&mut Self) -> Result<bool, mvcc::Error>,
     ) -> Result<Box<Self>, Refusal> {
         let first = step(&mut self);
-        if self.handle.checked(first)? { Ok(self) } else { self.run_on_readers(step).await }
+        if self.handle.convert_read_result(first)? { Ok(self) } else { self.run_on_readers(step).await }
     }
 
     /// Repeats `step` on the thread pool for long reads until it returns true.
@@ -196,14 +196,15 @@ impl<R: Runtime> Gathering<R> {
             Err(error) => Some(Err(error)),
         };
         let result = handle.shared.readers.chunked.run(requester, next_step).await?;
-        handle.checked(result)
+        handle.convert_read_result(result)
     }
 
     /// Measures the memory needs of the next few cursors. Returns whether all are measured.
     fn count(&mut self) -> Result<bool, mvcc::Error> {
-        let uncounted = self.reads.cursors.range_mut(self.counted.len()..);
-        self.counted.extend(uncounted.take(STEP_RANGES_MAX.get()).map_while(|(_, cursor)| cursor.memory()));
-        Ok(self.counted.len() == self.reads.cursors.len())
+        let uncounted = self.reads.cursors.range_mut(self.cursor_memory.len()..);
+        self.cursor_memory
+            .extend(uncounted.take(STEP_RANGES_MAX.get()).map_while(|(_, cursor)| cursor.memory()));
+        Ok(self.cursor_memory.len() == self.reads.cursors.len())
     }
 
     /// Reads one chunk, or a few short ranges. Returns whether all ranges are finished.
@@ -218,7 +219,7 @@ impl<R: Runtime> Gathering<R> {
 
     /// Returns whether there is something to send: key-values, their row locators, or the end of a range.
     pub fn has_results(&self) -> bool {
-        !self.found.is_empty() || !self.current.kvs.is_empty() || self.source.is_some()
+        !self.finished_ranges.is_empty() || !self.current.kvs.is_empty() || self.source.is_some()
     }
 
     /// Reads one chunk from the first cursor. Returns true if the chunk was small and finished its range, so that the
@@ -251,7 +252,7 @@ impl<R: Runtime> Gathering<R> {
         let Some(tail) = chunk.tail else { return Ok(false) };
         let kvs = std::mem::take(&mut self.current.kvs);
         let response = RangeResponse { revision: tail.revision, kvs, more: tail.more, count: tail.count };
-        self.found.push((*slot, response));
+        self.finished_ranges.push((*slot, response));
         self.reads.cursors.pop_front();
         Ok(self.source.is_none() && bytes <= chunk_bytes / STEP_RANGES_MAX.get())
     }
@@ -301,7 +302,7 @@ impl<R: Runtime> Source for ViewSource<R> {
         };
         Box::pin(async move {
             let result = self.handle.shared.readers.chunked.run(self.connection.clone().into(), read).await?;
-            self.handle.checked(result.map_err(Into::into))
+            self.handle.convert_read_result(result.map_err(Into::into))
         })
     }
 }

@@ -68,7 +68,7 @@ impl<R: Runtime> Handle<R> {
 
     /// Waits until this member has applied all entries that are committed at the time of the call. It retries without a
     /// time limit.
-    pub(crate) async fn caught_up(&self) {
+    pub(crate) async fn wait_until_caught_up(&self) {
         while let Err(error) = self.catch_up().await {
             if error == Refusal::Timeout {
                 tracing::warn!(
@@ -119,7 +119,7 @@ impl<R: Runtime> Handle<R> {
 
     /// Converts the result of a store read for the client. An error response is passed on; a fatal error stops the
     /// member and yields `Refusal::Stopped`.
-    pub(crate) fn checked<T>(&self, result: Result<T, mvcc::Error>) -> Result<T, Refusal> {
+    pub(crate) fn convert_read_result<T>(&self, result: Result<T, mvcc::Error>) -> Result<T, Refusal> {
         self.shared.exits.check(mvcc::Error::split(result)).ok_or(Refusal::Stopped)?
     }
 
@@ -208,7 +208,7 @@ impl<R: Runtime> Handle<R> {
         }
     }
 
-    async fn change(&self, change: Change) -> Result<Vec<membership::Member>, Refusal> {
+    async fn change_membership(&self, change: Change) -> Result<Vec<membership::Member>, Refusal> {
         let id = match &change {
             Change::Single { id, .. } => *id,
             Change::Joint { .. } => 0,
@@ -512,7 +512,7 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         if self.shared.settings.strict_reconfig_check {
             self.shared.facts.view().roster.may_add(learner, &self.connectivity())?;
         }
-        let members = self.change(member.to_add(self.shared.facts.new_request_id())).await?;
+        let members = self.change_membership(member.to_add(self.shared.facts.new_request_id())).await?;
         Ok((Some(member), members))
     }
 
@@ -522,14 +522,17 @@ impl<R: Runtime> api::LocalMember for Handle<R> {
         if self.shared.settings.strict_reconfig_check {
             roster.may_remove(id, &self.connectivity())?;
         }
-        let members =
-            if id == self.shared.me { self.remove_self(change).await } else { self.change(change).await };
+        let members = if id == self.shared.me {
+            self.remove_self(change).await
+        } else {
+            self.change_membership(change).await
+        };
         Ok((None, members?))
     }
 
     async fn member_update(&self, id: NodeId, peer_urls: Vec<String>) -> MembersReply {
         let change = membership::update(self.shared.facts.new_request_id(), id, &peer_urls);
-        Ok((None, self.change(change).await?))
+        Ok((None, self.change_membership(change).await?))
     }
 
     async fn member_promote(&self, id: NodeId, token: Option<&str>) -> MembersReply {

@@ -24,7 +24,7 @@ use crate::{
 const CATCH_UP_TIMEOUTS: u64 = 5;
 
 /// Formats the error message for a member that stops because its history of committed entries differs from its peers'.
-fn other_history(evidence: &str) -> String {
+fn other_history_message(evidence: &str) -> String {
     format!("this member has another history than its peers: {evidence}")
 }
 
@@ -52,7 +52,11 @@ impl<R: Runtime> Handle<R> {
     /// Stops the member because its peers have a different history of committed entries. `evidence` goes into the error
     /// message.
     pub(crate) fn stop_for_other_history(&self, evidence: &str) {
-        self.shared.stop_in(Condition::OtherHistory, other_history(evidence), Advice::KeepHistory);
+        self.shared.stop_as_damaged(
+            Condition::OtherHistory,
+            other_history_message(evidence),
+            Advice::KeepHistory,
+        );
     }
 }
 
@@ -107,7 +111,7 @@ impl<R: Runtime> Shared<R> {
     /// the cluster. Returns whether it stops.
     ///
     /// If one side has removed the other side's members, it is the side that keeps running, as in etcd.
-    pub(super) fn exits_for_foreign_peers(
+    pub(super) fn stop_if_yielding_to(
         self: &Arc<Self>,
         mut foreign: Vec<NodeId>,
         leaderless_ticks: u64,
@@ -118,8 +122,9 @@ impl<R: Runtime> Shared<R> {
         }
         if let Some(peer) = self.peers.foreign_removers().iter().find(|peer| foreign.contains(peer)) {
             let me = self.me;
-            let cause =
-                other_history(&format!("in that of {peer}, member {me} has been removed from the cluster"));
+            let cause = other_history_message(&format!(
+                "in that of {peer}, member {me} has been removed from the cluster"
+            ));
             self.stop_without_fence(&cause);
             return true;
         }
@@ -128,18 +133,22 @@ impl<R: Runtime> Shared<R> {
         let voters: Vec<_> =
             members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
         let ids: Vec<_> = foreign.iter().map(NodeId::to_string).collect();
-        let cause = other_history(&format!("either it or {} bootstrapped or restored again", ids.join(", ")));
+        let cause =
+            other_history_message(&format!("either it or {} bootstrapped or restored again", ids.join(", ")));
         let may_catch_up = leaderless_ticks <= CATCH_UP_TIMEOUTS * self.settings.options.election_ticks;
         match HistoryConflict::of(&voters, &foreign) {
             HistoryConflict::Ignores => return false,
             HistoryConflict::LacksQuorum if may_catch_up => return false,
             HistoryConflict::LacksQuorum => self.stop_without_fence(&cause),
-            HistoryConflict::Outnumbered => self.stop_in(Condition::OtherHistory, cause, Advice::KeepHistory),
+            HistoryConflict::Outnumbered => {
+                self.stop_as_damaged(Condition::OtherHistory, cause, Advice::KeepHistory)
+            }
         }
         true
     }
 
-    /// Stops the member because of peers with another history. Unlike [`Self::stop_in`], it records no damage state.
+    /// Stops the member because of peers with another history. Unlike [`Self::stop_as_damaged`], it records no damage
+    /// state.
     fn stop_without_fence(&self, cause: &str) {
         self.exits.report(Fault::Refused(Advice::KeepHistory.after(cause)));
     }

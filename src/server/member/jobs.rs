@@ -55,7 +55,7 @@ impl Waiter {
     /// Sends the response to the waiting task. Does nothing if the task no longer waits.
     pub fn respond(self, response: Result<Response, Refusal>) {
         if matches!(response, Err(Refusal::TooManyRequests)) {
-            Limit::Backlog.reached();
+            Limit::Backlog.record_reached();
         }
         if let Some(sender) = self.sender {
             let _ = sender.send(response);

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::{
-    admission::{self, Joined, Lagging, sorted},
+    admission::{self, Joined, Lagging, sorted_urls},
     aliases, bootstrap,
     stop_reason::StopReason,
 };
@@ -27,7 +27,7 @@ pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Re
         .cluster
         .iter()
         .filter(|(name, _)| **name != options.name)
-        .map(|(_, urls)| sorted(urls))
+        .map(|(_, urls)| sorted_urls(urls))
         .collect();
     // The join fails if no peer responds to the first request, so its timeout must not go to a slow name server.
     runtime.look_up_ahead(others.concat()).await;
@@ -37,7 +37,7 @@ pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Re
     let deadline = clock.now().after(LAG_MAX_MS);
     loop {
         let resolved = runtime.resolve_hosts(aliases::names_to_resolve(&options.cluster, &responses)).await;
-        let (cluster, respelled) = aliases::respell(&options.cluster, responses.clone(), &resolved);
+        let (cluster, respelled) = aliases::use_listed_urls(&options.cluster, responses.clone(), &resolved);
         let is_last = clock.now() >= deadline;
         let mut lagging = Lagging::new();
         if is_last {
@@ -55,7 +55,7 @@ pub(super) async fn join<R: Runtime>(runtime: &R, options: &MemberOptions) -> Re
             Err(why) => why,
         };
         // If the peers agree, none of them lags, so there is nothing to wait for.
-        if is_last || admission::agree(&respelled) {
+        if is_last || admission::member_lists_agree(&respelled) {
             for error in resolved.values().filter_map(|addresses| addresses.as_ref().err()) {
                 why = format!("{why} ({error})");
             }

@@ -34,11 +34,11 @@ fn parse_signer(value: &str) -> Result<Option<Arc<dyn TokenSigner>>, String> {
     // Only `jwt` uses its options. For the other types, only their syntax is checked.
     match kind {
         "" => {
-            pairs(options)?;
+            parse_options(options)?;
             Ok(Some(Arc::new(NoTokens)))
         }
         "simple" => {
-            pairs(options)?;
+            parse_options(options)?;
             Ok(None)
         }
         "jwt" => Ok(Some(Arc::new(Jwt::of_options(options)?))),
@@ -66,7 +66,7 @@ impl TokenSigner for NoTokens {
 }
 
 /// Parses the comma-separated `name=value` options that follow the token type in `--auth-token`.
-fn pairs(options: &str) -> Result<Vec<(&str, &str)>, String> {
+fn parse_options(options: &str) -> Result<Vec<(&str, &str)>, String> {
     options
         .split(',')
         .filter(|option| !option.is_empty())
@@ -101,7 +101,7 @@ impl Jwt {
         let mut ttl = TTL_DEFAULT;
         let mut audience = AUDIENCE_DEFAULT;
         // An empty value means the default, as in etcd.
-        for (name, value) in pairs(options)?.into_iter().filter(|(_, value)| !value.is_empty()) {
+        for (name, value) in parse_options(options)?.into_iter().filter(|(_, value)| !value.is_empty()) {
             match name {
                 "pub-key" => public = read(value)?,
                 "priv-key" => private = read(value)?,

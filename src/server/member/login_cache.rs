@@ -65,7 +65,7 @@ impl LoginCache {
     fn contains(&mut self, login: Login<'_>, now: Instant) -> bool {
         self.entries.retain(|_, entry| now < entry.expires);
         let Some(entry) = self.entries.get(login.user) else { return false };
-        // This comparison takes constant time.
+        // `verify_slice` compares in constant time.
         self.hmac(login).verify_slice(&entry.tag).is_ok()
     }
 

@@ -36,38 +36,40 @@ pub(crate) struct MaintenanceWorker<R: Runtime> {
     too_small_for_index: u64,
     /// The indexes of the received snapshots that were passed to the node, and are neither discarded nor applied. A
     /// snapshot that has arrived twice is listed twice, but has one body.
-    unapplied: Vec<Index>,
+    unapplied_snapshots: Vec<Index>,
 }
 
 impl<R: Runtime> MaintenanceWorker<R> {
     pub fn new(shared: Arc<Shared<R>>, log: UnboundedSender<LogJob>, files: SnapshotFiles<R::Disk>) -> Self {
-        Self { shared, log, files, too_small_for_index: 0, unapplied: Vec::new() }
+        Self { shared, log, files, too_small_for_index: 0, unapplied_snapshots: Vec::new() }
     }
 
     pub fn work(&mut self, jobs: Vec<MaintenanceJob>) {
         for job in jobs {
-            if let Err(fault) = self.job(job) {
+            if let Err(fault) = self.run_job(job) {
                 self.shared.exits.report(fault);
             }
         }
     }
 
-    fn job(&mut self, job: MaintenanceJob) -> Result<(), Fault> {
+    fn run_job(&mut self, job: MaintenanceJob) -> Result<(), Fault> {
         match job {
             MaintenanceJob::Checkpoint => self.checkpoint(),
             MaintenanceJob::Purge(segments, index) => {
                 segments.remove(&self.files.disk)?;
                 self.files.purge(index)
             }
-            MaintenanceJob::Compacted => self.compacted(),
+            MaintenanceJob::Compacted => self.handle_compaction(),
             MaintenanceJob::Close(done) => {
                 self.close()?;
                 // Sending fails if the caller has given up.
                 let _ = done.send(());
                 Ok(())
             }
-            MaintenanceJob::BuildSnapshot(to) => self.build(to),
-            MaintenanceJob::Verify { from, term, snapshot, body } => self.verify(from, term, snapshot, &body),
+            MaintenanceJob::BuildSnapshot(to) => self.build_snapshot(to),
+            MaintenanceJob::Verify { from, term, snapshot, body } => {
+                self.verify_snapshot(from, term, snapshot, &body)
+            }
             MaintenanceJob::Discard(index) => self.discard(index),
             MaintenanceJob::Sent(to) => self.remove_outgoing(to),
         }
@@ -96,7 +98,7 @@ impl<R: Runtime> MaintenanceWorker<R> {
         Ok(())
     }
 
-    fn compacted(&mut self) -> Result<(), Fault> {
+    fn handle_compaction(&mut self) -> Result<(), Fault> {
         let state = self.shared.state();
         let had_saved_index = SavedIndexName::load(state.tables())?.is_some();
         let has_saved = self.save_index(&state, Occasion::Compaction)?;
@@ -182,12 +184,18 @@ impl<R: Runtime> MaintenanceWorker<R> {
 
     /// Verifies the data of a received snapshot, and reports the result to the driver. An incomplete snapshot does not
     /// stop the member: it is deleted, and the sender retries.
-    fn verify(&mut self, from: NodeId, term: Term, snapshot: Snapshot, body: &Path) -> Result<(), Fault> {
+    fn verify_snapshot(
+        &mut self,
+        from: NodeId,
+        term: Term,
+        snapshot: Snapshot,
+        body: &Path,
+    ) -> Result<(), Fault> {
         match self.try_verify(&snapshot, body) {
             Ok(()) => {
                 let applied = self.shared.facts.applied();
-                self.unapplied.retain(|index| *index > applied);
-                self.unapplied.push(snapshot.meta.last.index);
+                self.unapplied_snapshots.retain(|index| *index > applied);
+                self.unapplied_snapshots.push(snapshot.meta.last.index);
                 let _ = self.shared.driver.send(Event::SnapshotReceived { from, term, snapshot });
                 Ok(())
             }
@@ -222,7 +230,7 @@ impl<R: Runtime> MaintenanceWorker<R> {
 
     /// Writes a snapshot to disk for the peer `to`, and reports it to the driver. A failure does not stop the member:
     /// the peer stays behind, and the node retries.
-    fn build(&mut self, to: NodeId) -> Result<(), Fault> {
+    fn build_snapshot(&mut self, to: NodeId) -> Result<(), Fault> {
         let built = self.try_build(to);
         if let Err(error) = &built {
             tracing::warn!(%to, %error, "failed to create snapshot for a slow follower; will retry");
@@ -286,18 +294,18 @@ impl<R: Runtime> MaintenanceWorker<R> {
         let Some(view) = snapshot_dir::build(&disk, paths, state.tables(), to)? else { return Ok(None) };
         let snapshot = snapshot_body::describe(&view)?;
         drop(view);
-        snapshot_dir::name(&disk, paths, to, snapshot.meta.last.index)?;
+        snapshot_dir::rename_for_index(&disk, paths, to, snapshot.meta.last.index)?;
         Ok(Some(snapshot))
     }
 
     /// Deletes the data of a received snapshot that the node has rejected. Kept, it could take the space that the next
     /// snapshot needs.
     fn discard(&mut self, index: Index) -> Result<(), Fault> {
-        if let Some(position) = self.unapplied.iter().position(|listed| *listed == index) {
-            self.unapplied.remove(position);
+        if let Some(position) = self.unapplied_snapshots.iter().position(|listed| *listed == index) {
+            self.unapplied_snapshots.remove(position);
         }
         // The same snapshot may have been received again, and be needed now.
-        if self.unapplied.contains(&index) && index > self.shared.facts.applied() {
+        if self.unapplied_snapshots.contains(&index) && index > self.shared.facts.applied() {
             return Ok(());
         }
         snapshot_dir::remove_received(&self.shared.runtime.disk(), &self.shared.paths, |at| at == index)?;

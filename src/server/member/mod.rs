@@ -76,11 +76,11 @@ mod sync {
 }
 
 pub(super) use self::{
-    admission::{PeerResponses, lists, sorted},
+    admission::{PeerResponses, is_listed_by, sorted_urls},
     blocking_pool::BlockingPool,
     boot::{Booted, boot, wal_options},
     bootstrap::fetch_clusters,
-    disk::{boot_with_space, until_stalled},
+    disk::{boot_with_space, wait_until_stalled},
     handle::WeakHandle,
     recovery::{UnappliedMembership, is_only_bootstrapped},
     start::{Workers, start as start_workers},

@@ -25,7 +25,7 @@ pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
     let mut has_had_leader = false;
     loop {
         let current = *leader.borrow_and_update();
-        if let Some(text) = changed(shared.me, known, current, shared.facts.term()) {
+        if let Some(text) = leader_change_message(shared.me, known, current, shared.facts.term()) {
             if current == Some(shared.me) {
                 tracing::info!("{} became leader at term {}", shared.me, shared.facts.term());
             }
@@ -49,7 +49,7 @@ pub(super) async fn run<R: Runtime>(shared: Arc<Shared<R>>) {
             () = clock.sleep(pause), if known.is_none() => {
                 let view = shared.facts.view();
                 let connected = connected_voters(&shared, &view.roster);
-                if let Some(text) = leaderless(&view.roster, &connected) {
+                if let Some(text) = leaderless_message(&view.roster, &connected) {
                     let seconds = clock.now().since(since) / 1_000;
                     // Members rarely start at the same moment. If the wait lasts, the problem list warns of it.
                     if has_had_leader {
@@ -76,7 +76,12 @@ fn connected_voters<R: Runtime>(shared: &Shared<R>, roster: &Roster) -> BTreeSet
 
 /// Returns the log message that etcd's raft library prints for a leader change, or `None` if the leader has not
 /// changed.
-fn changed(me: NodeId, before: Option<NodeId>, now: Option<NodeId>, term: Term) -> Option<String> {
+fn leader_change_message(
+    me: NodeId,
+    before: Option<NodeId>,
+    now: Option<NodeId>,
+    term: Term,
+) -> Option<String> {
     match (before, now) {
         (None, Some(leader)) => Some(format!("raft.node: {me} elected leader {leader} at term {term}")),
         (Some(leader), None) => Some(format!("raft.node: {me} lost leader {leader} at term {term}")),
@@ -88,7 +93,7 @@ fn changed(me: NodeId, before: Option<NodeId>, now: Option<NodeId>, term: Term) 
 }
 
 /// Returns the log message that explains why there is no leader. Returns `None` if this member knows no voters yet.
-fn leaderless(roster: &Roster, connected: &BTreeSet<NodeId>) -> Option<String> {
+fn leaderless_message(roster: &Roster, connected: &BTreeSet<NodeId>) -> Option<String> {
     let voters = roster.voters().count();
     let quorum = majority(voters);
     if voters == 0 {
@@ -123,7 +128,7 @@ mod tests {
     #[test]
     fn leader_changes_are_logged_with_etcd_messages() {
         let [one, two] = [NodeId(0xa1), NodeId(0xb2)];
-        let text = |before, now| changed(one, before, now, Term(7)).unwrap_or_default();
+        let text = |before, now| leader_change_message(one, before, now, Term(7)).unwrap_or_default();
         assert_eq!(text(None, Some(two)), "raft.node: a1 elected leader b2 at term 7");
         assert_eq!(text(Some(two), None), "raft.node: a1 lost leader b2 at term 7");
         assert_eq!(text(Some(two), Some(one)), "raft.node: a1 changed leader from b2 to a1 at term 7");
@@ -137,12 +142,12 @@ mod tests {
         let roster = Roster::initial(&cluster, "token").expect("a cluster");
         let of = |names: &[&str]| {
             let ids = roster.members().filter(|m| names.contains(&m.name.as_str())).map(|m| m.id).collect();
-            leaderless(&roster, &ids).expect("there are voters")
+            leaderless_message(&roster, &ids).expect("there are voters")
         };
         let text = of(&["n1"]);
         assert!(text.contains("1 of 3 voters are connected and 2 are needed; not connected: "), "{text}");
         assert!(text.contains("n2 (") && text.contains("http://10.0.0.3:2380"), "{text}");
         assert!(of(&["n1", "n2"]).contains("have not elected one yet"));
-        assert_eq!(leaderless(&Roster::default(), &BTreeSet::new()), None);
+        assert_eq!(leaderless_message(&Roster::default(), &BTreeSet::new()), None);
     }
 }

@@ -19,9 +19,9 @@ const CLEAN_UP_TIMES: u64 = 7;
 /// claim.
 #[derive(Clone, Copy)]
 pub(super) struct Space {
-    pub free: u64,
+    pub free_bytes: u64,
     /// The unused bytes in the quotas of all other prefixes.
-    pub promised: u64,
+    pub promised_bytes: u64,
 }
 
 /// Returns the total unused bytes in the quotas that don't overlap `prefix`. A quota that is nested in another is not
@@ -77,7 +77,7 @@ pub(super) fn check(
         let for_clean_up = if is_terminating() { u64::MAX } else { reserve + deleted_bytes };
         // A clean-up must not raise NOSPACE for others. If their unused quotas exceed the free space anyway, they are
         // ignored.
-        let Space { free, promised } = space();
+        let Space { free_bytes: free, promised_bytes: promised } = space();
         let free_at_limit = free.saturating_add(quota.used.bytes.saturating_sub(limit));
         let unpromised = free_at_limit.checked_sub(promised).unwrap_or(free_at_limit);
         reserve = for_clean_up.min(limit.saturating_mul(CLEAN_UP_TIMES)).min(unpromised / 2);
@@ -153,7 +153,12 @@ mod tests {
                 ..growth(used, Amount { keys, bytes: 1 })
             };
             let fits = |used: &u64| {
-                check(&at(*used), || is_terminating, || Space { free: 29_000 - used, promised }).is_ok()
+                check(
+                    &at(*used),
+                    || is_terminating,
+                    || Space { free_bytes: 29_000 - used, promised_bytes: promised },
+                )
+                .is_ok()
             };
             (0..9_000).take_while(fits).count()
         };

@@ -102,7 +102,7 @@ impl<R: Runtime> Handle<R> {
                     self.sleep(COMPACTION_PAUSE).await;
                 }
                 Obstacle::Full(prefix, growth, excess) => {
-                    return Err(self.over_quota(&write.user, explain(&prefix, &growth, excess)));
+                    return Err(self.over_quota_error(&write.user, describe_excess(&prefix, &growth, excess)));
                 }
             }
         }
@@ -124,12 +124,12 @@ impl<R: Runtime> Handle<R> {
 
     fn space_beside(&self, prefix: &[u8]) -> Space {
         Space {
-            free: self.limits().quota_bytes_max.saturating_sub(self.db_size()),
-            promised: unused_by_other_quotas(prefix, &self.shared.state().store().quotas()),
+            free_bytes: self.limits().quota_bytes_max.saturating_sub(self.db_size()),
+            promised_bytes: unused_by_other_quotas(prefix, &self.shared.state().store().quotas()),
         }
     }
 
-    fn over_quota(&self, user: &str, text: String) -> WriteError {
+    fn over_quota_error(&self, user: &str, text: String) -> WriteError {
         self.shared.stats.quota_refusals.add(1);
         if self.shared.quota_warnings.admit(self, None) {
             tracing::warn!(user, error = text, "refused a write that exceeds the quota of its prefix");
@@ -140,7 +140,7 @@ impl<R: Runtime> Handle<R> {
 
 /// Formats the error message for a write that exceeds a prefix quota. It does not advise a compaction, which would
 /// destroy the revisions that a rejected `ctl undo` still needs.
-fn explain(prefix: &[u8], Growth { quota, adds, .. }: &Growth, excess: Excess) -> String {
+fn describe_excess(prefix: &[u8], Growth { quota, adds, .. }: &Growth, excess: Excess) -> String {
     let (used, limit, adds, unit) = match excess {
         Excess::Keys(limit) => (quota.used.keys, limit, adds.keys, "keys"),
         Excess::Bytes(limit) => (quota.used.bytes, limit, adds.bytes, "bytes"),

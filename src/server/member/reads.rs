@@ -51,7 +51,7 @@ impl<R: Runtime> Handle<R> {
     ) -> Result<RangeResponse, Refusal> {
         if request.range.end == RangeEnd::Single {
             let state = self.shared.state();
-            match self.checked(state.store().range(request)) {
+            match self.convert_read_result(state.store().range(request)) {
                 Ok(found) if reservation.keep(memory_of(&found.kvs), usize::MAX) => return Ok(found),
                 Err(refusal) if !state.store().is_retired() => return Err(refusal),
                 // The code below waits: for memory, or for the state from a snapshot.
@@ -77,7 +77,7 @@ impl<R: Runtime> Handle<R> {
     ) -> Result<Box<Gathering<R>>, Refusal> {
         let open = || {
             self.read_state(move |state| async move {
-                let cursor = self.checked(state.store().range_cursor(request))?;
+                let cursor = self.convert_read_result(state.store().range_cursor(request))?;
                 let cursors = VecDeque::from([(0, cursor)]);
                 Ok(((), Reads { state, cursors }))
             })
@@ -106,9 +106,9 @@ impl<R: Runtime> Handle<R> {
                     reading = reading.run_on_readers(stream_step).await?;
                 }
                 let mut reservation = reading.reservation.take();
-                reservation.held_elsewhere = cursor_permit.as_ref().map_or(0, Permit::pooled_bytes);
+                reservation.externally_held_bytes = cursor_permit.as_ref().map_or(0, Permit::pooled_bytes);
                 reading.source = None;
-                if let Some((_, RangeResponse { revision, kvs, more, count })) = reading.found.pop() {
+                if let Some((_, RangeResponse { revision, kvs, more, count })) = reading.finished_ranges.pop() {
                     yield (RangeChunk { kvs, tail: Some(RangeTail { revision, more, count }) }, reservation);
                     return;
                 }
@@ -129,7 +129,7 @@ impl<R: Runtime> Handle<R> {
         if !request.is_read_only() {
             return Box::pin(self.read_state(|state| {
                 let result = state.store().txn_readonly(request);
-                ready(self.checked(result))
+                ready(self.convert_read_result(result))
             }))
             .await;
         }
@@ -173,7 +173,7 @@ impl<R: Runtime> Handle<R> {
         } else {
             store.txn_readonly(&compares_only)
         };
-        let response = self.checked(decided)?;
+        let response = self.convert_read_result(decided)?;
 
         let branch = if response.succeeded { &request.success } else { &request.failure };
         let mut cursors = VecDeque::new();
@@ -184,7 +184,7 @@ impl<R: Runtime> Handle<R> {
             if range.revision.0 <= 0 {
                 range.revision = response.revision;
             }
-            match self.checked(store.range_cursor(&range)) {
+            match self.convert_read_result(store.range_cursor(&range)) {
                 Err(Refusal::Compacted) if requested.revision.0 <= 0 => return Ok(None),
                 Err(refusal) => return Err(refusal),
                 Ok(cursor) => cursors.push_back((cursors.len(), cursor)),
@@ -207,7 +207,7 @@ impl<R: Runtime> Handle<R> {
                 Some(shared.stats.hash_kv_time.time(&clock, || state.store().hash_kv(revision)))
             };
             let hashed = self.shared.readers.uninterruptible.run(connection.clone().into(), hash).await?;
-            self.checked(hashed)
+            self.convert_read_result(hashed)
         })
         .await
     }

@@ -1,7 +1,7 @@
 //! Decides how a member restarts from its WAL: where reading begins, which members the log contains, and which entries
 //! `--force-new-cluster` writes. This is pure logic: `boot` reads the disk and passes in what it found.
 
-use super::admission::{FORCE_SURVIVOR, sorted};
+use super::admission::{FORCE_SURVIVOR, sorted_urls};
 use crate::{
     error::Fault,
     membership::{Change, Member, Roster, promotion, removal, update},
@@ -114,7 +114,7 @@ impl UnappliedMembership {
                     };
                     // A member that publishes was added, so that change and all before it are committed.
                     if roster.member(id).is_none()
-                        && let Some(added) = uncommitted.iter().position(|change| concerns(change, id))
+                        && let Some(added) = uncommitted.iter().position(|change| is_change_for(change, id))
                     {
                         for change in uncommitted.drain(..=added) {
                             drop(roster.apply_change(change, learners_max, &mut unused));
@@ -134,7 +134,7 @@ impl UnappliedMembership {
 }
 
 /// Returns whether `change` is a single membership change for the member `id`.
-fn concerns(change: &Change, id: NodeId) -> bool {
+fn is_change_for(change: &Change, id: NodeId) -> bool {
     matches!(change, Change::Single { step, .. } if step.node == id)
 }
 
@@ -148,7 +148,7 @@ fn concerns(change: &Change, id: NodeId) -> bool {
 /// If this member is a learner, it is promoted before the removals, so that each configuration in the log has a voter.
 /// If `peer_urls` differ from those that the cluster has for it, it takes them last, when no other member can have
 /// them. Members that join later would otherwise dial its old address.
-pub(super) fn force_alone(
+pub(super) fn force_sole_member(
     entries: &mut Vec<Entry>,
     hard: &mut HardState,
     (roster, applied): (&Roster, Index),
@@ -183,8 +183,8 @@ pub(super) fn force_alone(
     for other in roster.members().filter(|member| member.id != me) {
         payloads.push(Payload::Change(removal(0, other.id)));
     }
-    if let Some(peer_urls) = peer_urls.map(sorted)
-        && peer_urls != sorted(&own.peer_urls)
+    if let Some(peer_urls) = peer_urls.map(sorted_urls)
+        && peer_urls != sorted_urls(&own.peer_urls)
     {
         payloads.push(Payload::Change(update(0, me, &peer_urls)));
     }
@@ -345,7 +345,8 @@ mod tests {
             {
                 roster.apply_change(&addition(NodeId(*id), learner), 1, &mut Batch::default()).0?;
             }
-            match force_alone(&mut entries, &mut hard, (&roster, applied), me, peer_urls.as_deref(), 1) {
+            match force_sole_member(&mut entries, &mut hard, (&roster, applied), me, peer_urls.as_deref(), 1)
+            {
                 Ok(removals) => {
                     let texts = |entries: &[Entry]| entries.iter().map(show).collect::<Vec<_>>().join(" ");
                     write!(

@@ -71,7 +71,7 @@ impl Sessions {
             tokens.note(session, now);
         }
         if tokens.is_full() {
-            Limit::Tokens.reached();
+            Limit::Tokens.record_reached();
         }
     }
 

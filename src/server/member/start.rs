@@ -174,12 +174,12 @@ pub(crate) fn start<R: Runtime>(
     let driver = Driver::new(Core::new(node, shared.settings.tick_ms, log_tx.clone(), shared.clone()));
     let mut log = log_worker(&shared, booted.wal, booted.end, booted.files.clone(), &driver);
     runtime.spawn_worker("log", log_rx, LOG_BATCH_MAX, move |jobs| log.work(jobs));
-    let mut applier = applier(&shared, machine, &driver);
+    let mut applier = new_apply_worker(&shared, machine, &driver);
     runtime.spawn_worker("applier", applier_rx, APPLY_BATCH_MAX.get(), move |jobs| applier.work(jobs));
     let mut maintenance = MaintenanceWorker::new(shared.clone(), log_tx, booted.files);
     runtime.spawn_worker("keeper", maintenance_rx, MAINTENANCE_BATCH_MAX, move |jobs| maintenance.work(jobs));
     start_backups(&shared, backups_rx);
-    let mut hub = hub_worker(&shared);
+    let mut hub = new_hub_worker(&shared);
     runtime.spawn_worker("watch", hub_rx, HUB_BATCH_MAX.get(), move |jobs: Vec<HubJob>| hub.work(jobs));
 
     let (stop, stopped) = oneshot::channel();
@@ -225,7 +225,7 @@ fn open_node<R: Runtime>(
 ) -> Result<Node<Waiter>, Fault> {
     let Shared { runtime, settings, paths, me, .. } = shared;
     shared.measure_state()?;
-    let options = node_config(settings, settings.memory, *me, runtime.entropy().next_u64());
+    let options = node_options(settings, settings.memory, *me, runtime.entropy().next_u64());
     Node::new((settings.lower_limits)(options), restored, start)
         .map_err(|e| Fault::corrupt(format!("{e}: cannot restart from the WAL in {}", paths.wal.display())))
 }
@@ -283,7 +283,7 @@ fn log_worker<R: Runtime>(
     }
 }
 
-fn applier<R: Runtime>(
+fn new_apply_worker<R: Runtime>(
     shared: &Arc<Shared<R>>,
     machine: Machine<R::Backend>,
     driver: &Arc<Driver<R>>,
@@ -293,14 +293,14 @@ fn applier<R: Runtime>(
         shared: shared.clone(),
         driver: driver.reporter(),
         run_entries_max: shared.settings.tuning.run_entries_max,
-        slow: shared.settings.slow_apply,
+        slow_threshold: shared.settings.slow_apply,
         retirement: super::retirement::start(shared),
         pending_install: None,
         failed: false,
     }
 }
 
-fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
+fn new_hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
     let options = &shared.settings;
     let tuning = &options.tuning;
     let config = HubOptions {
@@ -328,7 +328,7 @@ fn hub_worker<R: Runtime>(shared: &Arc<Shared<R>>) -> HubWorker<R> {
         clock: shared.runtime.clock(),
         stalls_checked: shared.runtime.clock().now(),
         is_stopping: false,
-        counted: shared.runtime.clock().now(),
+        metrics_updated_at: shared.runtime.clock().now(),
         stats: shared.stats.clone(),
         watch_activity: shared.watch_activity.clone(),
         again: shared.hub.downgrade(),
@@ -353,7 +353,7 @@ fn start_background_tasks<R: Runtime>(handle: &Handle<R>) -> Vec<Task> {
     tasks
 }
 
-fn node_config(options: &MemberOptions, memory: MemoryBudget, me: NodeId, seed: u64) -> NodeOptions {
+fn node_options(options: &MemberOptions, memory: MemoryBudget, me: NodeId, seed: u64) -> NodeOptions {
     let tuning = &options.tuning;
     let log_bytes = memory.share(Part::Log);
     let raft = RaftOptions {
@@ -403,7 +403,7 @@ mod tests {
         let mut options =
             MemberOptions { election_ticks: 50, pre_vote: false, ..MemberOptions::new("m", "data".into()) };
         options.limits.lease_ttl_min = 8;
-        let NodeOptions { raft, expirer, .. } = node_config(&options, MemoryBudget::default(), NodeId(1), 0);
+        let NodeOptions { raft, expirer, .. } = node_options(&options, MemoryBudget::default(), NodeId(1), 0);
         assert_eq!((raft.election_ticks, raft.persist_ticks_max, raft.pre_vote), (50, 50, false));
         assert_eq!(expirer.ttl_min, 8);
     }

@@ -43,7 +43,8 @@ pub(crate) fn read_log<L>(
     read: impl Fn(Option<LogId>) -> Result<(L, StoredLog), Fault>,
 ) -> Result<(L, StoredLog), StopReason> {
     let applied = dir.applied();
-    // This comes first, because another WAL would also fail the checks for damage, and so start a repair.
+    // Check first that the WAL is this directory's own. A foreign one would fail the checks for damage, and so start a
+    // repair.
     dir.check_opening(disk, paths)?;
     let end = wal::check_end(disk, paths);
     let (mut log, mut recovered) = read(None).map_err(StopReason::unchanged)?;
@@ -55,7 +56,7 @@ pub(crate) fn read_log<L>(
         BackendRecovery::Ready | BackendRecovery::Install => {}
         BackendRecovery::Lost => return Err(backend_lost(disk, paths, base)),
         BackendRecovery::Rebuild(start) => {
-            // This may hold the WAL's lock, which the second read takes again.
+            // `log` may hold the WAL's lock, which the second read takes again.
             drop(log);
             (log, recovered) = read(Some(start)).map_err(|_| backend_lost(disk, paths, base))?;
         }

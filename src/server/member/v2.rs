@@ -131,7 +131,7 @@ impl V2Member {
 
     /// Registers for the result of the v2 proposal `id`. Returns the receiver of the result, and a guard that
     /// unregisters it when dropped.
-    pub fn await_result(&self, id: u64) -> (oneshot::Receiver<Result<Event, v2::Error>>, impl Send) {
+    pub fn register_proposal(&self, id: u64) -> (oneshot::Receiver<Result<Event, v2::Error>>, impl Send) {
         let (sender, result) = oneshot::channel();
         lock(&self.proposals).insert(id, sender);
         (result, scopeguard::guard((), move |()| drop(lock(&self.proposals).remove(&id))))
@@ -149,7 +149,7 @@ impl V2Member {
         // watcher.
         let mut watchers = lock(&self.watchers);
         if watchers.count() >= WATCHERS_MAX {
-            Limit::V2Watchers.reached();
+            Limit::V2Watchers.record_reached();
             let cause = format!("this member has {WATCHERS_MAX} v2 watchers already; use another");
             return Err(v2::Error::new(ErrorCode::RAFT_INTERNAL, cause, 0));
         }

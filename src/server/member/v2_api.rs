@@ -67,7 +67,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     async fn serve_v2(&self, request: Request) -> Result<Event, V2Error> {
-        let request = request.checked()?;
+        let request = request.validate()?;
         self.check_not_diverged()?;
         if request.method == Method::Get {
             return self.read_v2(request).await;
@@ -122,7 +122,7 @@ impl<R: Runtime> Handle<R> {
         let payload = Entry { id, request, base }.encode();
 
         // Register before proposing: the apply worker delivers the result before the proposal completes.
-        let (mut result, _registration) = shared.v2.await_result(id);
+        let (mut result, _registration) = shared.v2.register_proposal(id);
         let admitted = self.admit(V2_USER, &Connection::default(), || cost.max(payload.len())).await?;
         self.submit_admitted(id, payload, admitted, None).await?;
         Ok(result.try_recv().ok())
@@ -131,7 +131,7 @@ impl<R: Runtime> Handle<R> {
     fn watch_v2(&self, mut request: Request) -> Result<V2Watch, V2Error> {
         request.method = Method::Get;
         request.wait = true;
-        let request = request.checked()?;
+        let request = request.validate()?;
         self.check_not_diverged()?;
         let (start_index, events) = self.shared.v2.watch(
             &|| self.shared.state(),

@@ -216,7 +216,7 @@ pub(crate) struct HubWorker<R: Runtime> {
     pub streams: BTreeMap<StreamId, StreamSender>,
     pub clock: R::Clock,
     /// The time at which the watcher count metrics were last updated.
-    pub counted: Instant,
+    pub metrics_updated_at: Instant,
     pub stalls_checked: Instant,
     pub stats: Arc<Stats>,
     pub out: mpsc::UnboundedSender<Outgoing>,
@@ -247,7 +247,7 @@ impl<R: Runtime> HubWorker<R> {
             if matches!(job, HubJob::Skipped(_)) && matches!(jobs.peek(), Some(HubJob::Skipped(_))) {
                 continue;
             }
-            self.job(job, now);
+            self.run_job(job, now);
         }
 
         if may_need_memory {
@@ -265,14 +265,14 @@ impl<R: Runtime> HubWorker<R> {
         if self.hub.holds_memory() || self.stats.watch_bytes.get() > 0 {
             return EVERY_TICK;
         }
-        let count_due = self.counted.after(COUNT_MS);
+        let count_due = self.metrics_updated_at.after(COUNT_MS);
         match self.hub.earliest_tick() {
             Some(progress_due) => progress_due.min(count_due),
             None => count_due,
         }
     }
 
-    fn job(&mut self, job: HubJob, now: Instant) {
+    fn run_job(&mut self, job: HubJob, now: Instant) {
         match job {
             HubJob::Open(..) if self.is_stopping => {}
             HubJob::Open(client, reply) => {
@@ -311,14 +311,14 @@ impl<R: Runtime> HubWorker<R> {
             }
             HubJob::Skipped(revision) => self.hub.restored(revision),
             HubJob::Compacted(revision) => self.hub.compacted(revision),
-            HubJob::Users(users) => self.revoke(&users),
+            HubJob::Users(users) => self.cancel_unauthorized(&users),
             HubJob::Restored(before) => {
                 self.store = self.current.get().store().clone();
                 self.hub.restored(self.store.revision());
                 // Read after the revision, so that the users are at least as new.
                 let state = self.current.get();
                 self.close_replaced(&before, state.users());
-                self.revoke(state.users());
+                self.cancel_unauthorized(state.users());
             }
             HubJob::Tick(tick_time) => {
                 self.evict_stalled();
@@ -328,9 +328,9 @@ impl<R: Runtime> HubWorker<R> {
                 if progress {
                     self.stats.watch_progress_time.observe((self.clock.micros() - start) as f64);
                 }
-                if tick_time.since(self.counted) >= COUNT_MS {
-                    self.counted = tick_time;
-                    self.count();
+                if tick_time.since(self.metrics_updated_at) >= COUNT_MS {
+                    self.metrics_updated_at = tick_time;
+                    self.update_watcher_metrics();
                 }
             }
             HubJob::Poll => {}
@@ -363,7 +363,7 @@ impl<R: Runtime> HubWorker<R> {
     }
 
     /// Cancels the watches whose clients lack read permission according to `users`.
-    fn revoke(&mut self, users: &AuthStore) {
+    fn cancel_unauthorized(&mut self, users: &AuthStore) {
         if users.enabled() {
             for (stream, sender) in self.streams.iter() {
                 self.hub.revoke(*stream, |range| sender.may_read(users, range));
@@ -422,7 +422,7 @@ impl<R: Runtime> HubWorker<R> {
         }
     }
 
-    fn count(&self) {
+    fn update_watcher_metrics(&self) {
         let (watches, behind) = self.hub.watches();
         self.stats.watchers.set(watches as u64);
         self.stats.slow_watchers.set(behind as u64);

@@ -28,11 +28,11 @@ const READ_COST: usize = 128 * KEY_COST;
 const UNTAKEN_BRANCH_COST: usize = 180 << 10;
 
 /// Returns the write-window cost of the keys and stored values that `command` would visit if it were applied now.
-pub(super) fn of_visits(store: &Store<impl Tables>, command: &Command) -> usize {
+pub(super) fn visit_cost(store: &Store<impl Tables>, command: &Command) -> usize {
     match command {
-        Command::Put(put) => of_put(store, put),
+        Command::Put(put) => put_cost(store, put),
         Command::Delete(delete) => keys_in(store, &delete.range) * KEY_COST,
-        Command::Txn(txn) => of_txn(store, txn),
+        Command::Txn(txn) => txn_cost(store, txn),
         _ => 0,
     }
 }
@@ -41,20 +41,20 @@ fn keys_in(store: &Store<impl Tables>, range: &KeyRange) -> usize {
     if range.end == RangeEnd::Single { 1 } else { store.count_now(range) }
 }
 
-fn of_put(store: &Store<impl Tables>, put: &PutRequest) -> usize {
+fn put_cost(store: &Store<impl Tables>, put: &PutRequest) -> usize {
     PUT_COST + if put.ignore_value { store.size_now(&put.key) } else { 0 }
 }
 
-fn of_op(store: &Store<impl Tables>, op: &Op) -> usize {
+fn op_cost(store: &Store<impl Tables>, op: &Op) -> usize {
     match op {
-        Op::Put(put) => of_put(store, put),
-        Op::Txn(nested) => of_txn(store, nested),
+        Op::Put(put) => put_cost(store, put),
+        Op::Txn(nested) => txn_cost(store, nested),
         Op::Delete(delete) => keys_in(store, &delete.range) * KEY_COST,
         Op::Range(_) | Op::Missing => 0,
     }
 }
 
-fn of_compare(store: &Store<impl Tables>, Compare { target, range, .. }: &Compare) -> usize {
+fn compare_cost(store: &Store<impl Tables>, Compare { target, range, .. }: &Compare) -> usize {
     match target {
         CompareTarget::Value(_) if range.end == RangeEnd::Single => store.size_now(&range.start),
         CompareTarget::Value(_) => keys_in(store, range) * READ_COST,
@@ -62,10 +62,10 @@ fn of_compare(store: &Store<impl Tables>, Compare { target, range, .. }: &Compar
     }
 }
 
-fn of_txn(store: &Store<impl Tables>, txn: &TxnRequest) -> usize {
-    let success: usize = txn.success.iter().map(|op| of_op(store, op)).sum();
-    let failure: usize = txn.failure.iter().map(|op| of_op(store, op)).sum();
-    let compares: usize = txn.compare.iter().map(|compare| of_compare(store, compare)).sum();
+fn txn_cost(store: &Store<impl Tables>, txn: &TxnRequest) -> usize {
+    let success: usize = txn.success.iter().map(|op| op_cost(store, op)).sum();
+    let failure: usize = txn.failure.iter().map(|op| op_cost(store, op)).sum();
+    let compares: usize = txn.compare.iter().map(|compare| compare_cost(store, compare)).sum();
     let costlier_branch = success.max(failure);
 
     // If the compares are cheap and a branch is expensive, evaluate them to see which branch would run.
@@ -85,10 +85,10 @@ mod tests {
 
     #[test]
     fn an_expensive_branch_that_would_not_run_is_neither_free_nor_paid_in_full() {
-        let store =
-            Store::open(crate::storage::MemBackend::new(), Default::default()).expect("empty tables open");
+        let store = Store::open(crate::storage::MemBackend::new(), crate::mvcc::StoreOptions::default())
+            .expect("empty tables open");
         let puts = || vec![Op::Put(PutRequest::default()); 5_000];
-        let cost = |success, failure| of_txn(&store, &TxnRequest { compare: Vec::new(), success, failure });
+        let cost = |success, failure| txn_cost(&store, &TxnRequest { compare: Vec::new(), success, failure });
         assert_eq!(
             [cost(puts(), Vec::new()), cost(Vec::new(), puts())],
             [5_000 * PUT_COST, UNTAKEN_BRANCH_COST]

@@ -119,7 +119,7 @@ impl<R: Runtime> Handle<R> {
             return Err(Refusal::NotSupportedForLearner.into());
         }
         if let Some(id) = request.relayed.as_ref().and_then(|relayed| relayed.proposal) {
-            request.usage().awaits(Stage::Commit);
+            request.usage().record_waiting_for(Stage::Commit);
             return Ok(Box::pin(self.repeat(id, &who.user, command, reservation)).await?);
         }
         let timer = RequestTimer::request(self, command.name());
@@ -156,7 +156,7 @@ impl<R: Runtime> Handle<R> {
         let proposed_at = self.micros();
         let trace = {
             let mut usage = request.usage();
-            usage.passed(Stage::Propose, proposed_at, Some(Stage::Commit));
+            usage.record_stage_end(Stage::Propose, proposed_at, Some(Stage::Commit));
             usage.trace.clone()
         };
         let _traced = trace.map(|trace| logged.trace(id, trace));
@@ -173,8 +173,8 @@ impl<R: Runtime> Handle<R> {
         if let Some((user, expected)) = expected
             && let Some(reads) = expected.take()
         {
-            request.usage().awaits(Stage::Read);
-            reply = Box::pin(self.complete(reply, reads, &user, reservation)).await?;
+            request.usage().record_waiting_for(Stage::Read);
+            reply = Box::pin(self.complete_reply(reply, reads, &user, reservation)).await?;
         }
         Ok((reply, Header { revision, ..self.shared.header() }))
     }
@@ -203,7 +203,7 @@ impl<R: Runtime> Handle<R> {
                 let cursor = state.store().try_deferred_cursor(read).ok_or(Refusal::Timeout)?;
                 cursors.push_back((read.slot, cursor));
             }
-            reply = self.complete(reply, Reads { state, cursors }, user, reservation).await?;
+            reply = self.complete_reply(reply, Reads { state, cursors }, user, reservation).await?;
         }
         Ok((reply, Header { revision, ..self.shared.header() }))
     }
@@ -221,7 +221,7 @@ impl<R: Runtime> Handle<R> {
         }
         match Box::pin(self.timeout(admission)).await {
             Some(admitted) => admitted,
-            None => Err(self.admission_timed_out().into()),
+            None => Err(self.admission_timeout_error().into()),
         }
     }
 
@@ -243,8 +243,8 @@ impl<R: Runtime> Handle<R> {
             fixed_cost += key_count * write_cost::KEY_COST;
         }
 
-        // These are callbacks, because the keys that the write visits may change while it waits.
-        let price_now = || fixed_cost + write_cost::of_visits(self.shared.state().store(), &entry.command);
+        // The price is computed in a callback, because the keys that the write visits may change while it waits.
+        let price_now = || fixed_cost + write_cost::visit_cost(self.shared.state().store(), &entry.command);
         let admit = || self.admit(&entry.user, &request.connection, price_now);
         let has_quotas =
             self.shared.quota_writes.awaits_a_quota() || self.shared.state().store().has_quotas();
@@ -254,7 +254,7 @@ impl<R: Runtime> Handle<R> {
             Box::pin(self.while_log_advances(self.within_quotas(entry, &request.connection, admit))).await??
         };
 
-        // This queue is not fair. It comes last, so that only the writes in the window are in it.
+        // The queue for disk space is not fair. It comes last, so that only the writes in the window are in it.
         let disks = self.admit_to_disks(&entry.command, bytes).await?;
         Ok(Admitted { disks, ..admitted })
     }
@@ -284,13 +284,13 @@ impl<R: Runtime> Handle<R> {
                 return Ok(done);
             }
             if self.applied() == applied_before {
-                return Err(self.admission_timed_out());
+                return Err(self.admission_timeout_error());
             }
         }
     }
 
     /// Returns the error for a write that has waited too long for its admission, and was not proposed.
-    fn admission_timed_out(&self) -> Refusal {
+    fn admission_timeout_error(&self) -> Refusal {
         match self.known_leader() {
             Some(_) => Limit::WriteWindow.refuse(),
             None => Refusal::DeadlineExceeded,
@@ -355,7 +355,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Completes the reply to an applied write by reading its deferred ranges and previous values.
-    async fn complete(
+    async fn complete_reply(
         &self,
         reply: Reply,
         reads: Reads<R>,

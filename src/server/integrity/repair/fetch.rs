@@ -18,7 +18,7 @@ use crate::{
     runtime::{Clock, Entropy, Runtime},
     server::{
         integrity::calls::{CALL_TIMEOUT, Call, Cursor, Request, Response},
-        member::{StopReason, fetch_clusters, sorted},
+        member::{StopReason, fetch_clusters, sorted_urls},
         settings::MemberOptions,
     },
     state,
@@ -93,7 +93,7 @@ pub(super) async fn snapshot<R: Runtime>(
     others.rotate_left(first);
 
     let disk = runtime.disk();
-    disk.create_dir_all(&paths.snap).map_err(|error| local(&paths.snap, error))?;
+    disk.create_dir_all(&paths.snap).map_err(|error| local_failure(&paths.snap, error))?;
     // A file left by an earlier attempt may be what fills the disk.
     discard_download(&disk, paths);
     RepairSpace::new(&disk, paths, damage.evidence).require(0, 0).map_err(Failure::Local)?;
@@ -131,9 +131,14 @@ fn discard_download(disk: &impl Disk, paths: &Paths) {
 /// `--initial-cluster`.
 fn contacts(options: &MemberOptions, damage: &Damage) -> BTreeSet<Vec<String>> {
     if !damage.contacts.is_empty() {
-        return damage.contacts.iter().map(|urls| sorted(urls)).collect();
+        return damage.contacts.iter().map(|urls| sorted_urls(urls)).collect();
     }
-    options.cluster.iter().filter(|(name, _)| **name != options.name).map(|(_, urls)| sorted(urls)).collect()
+    options
+        .cluster
+        .iter()
+        .filter(|(name, _)| **name != options.name)
+        .map(|(_, urls)| sorted_urls(urls))
+        .collect()
 }
 
 /// Returns whether `members` include the member `id`, and have no quorum without it.
@@ -154,7 +159,7 @@ async fn find_members<R: Runtime>(
     }
     let responses = fetch_clusters(runtime, contacts, CALL_TIMEOUT).await;
     if responses.is_empty() {
-        return Err(later(NO_RESPONSE));
+        return Err(retry_later(NO_RESPONSE));
     }
     let Candidate { identity, is_certain } = match damage.identity() {
         Some(identity) => Candidate { identity, is_certain: true },
@@ -176,7 +181,7 @@ async fn find_members<R: Runtime>(
         if member.id == identity.node {
             continue;
         }
-        let urls = sorted(&member.peer_urls);
+        let urls = sorted_urls(&member.peer_urls);
         if responses.contains_key(&urls) && others.iter().all(|other| other.id != member.id) {
             others.push(member.clone());
         }
@@ -185,10 +190,10 @@ async fn find_members<R: Runtime>(
         }
     }
     if !is_certain {
-        return Err(later("its id is lost, and no majority of the voters has named it"));
+        return Err(retry_later("its id is lost, and no majority of the voters has named it"));
     }
     damage.set_identity(identity);
-    if others.is_empty() { Err(later(NO_RESPONSE)) } else { Ok((identity, others)) }
+    if others.is_empty() { Err(retry_later(NO_RESPONSE)) } else { Ok((identity, others)) }
 }
 
 /// A peer from which the repair requests a snapshot.
@@ -198,11 +203,11 @@ struct Source<'a, R> {
     member: &'a Member,
 }
 
-fn later(why: impl ToString) -> Failure {
+fn retry_later(why: impl ToString) -> Failure {
     Failure::Later(why.to_string())
 }
 
-fn local(path: &Path, error: io::Error) -> Failure {
+fn local_failure(path: &Path, error: io::Error) -> Failure {
     Failure::Local(Fault::io(format!("write {}", path.display()), error))
 }
 
@@ -212,13 +217,15 @@ impl<R: Runtime> Source<'_, R> {
     async fn fetch(&self, paths: &Paths, damage: &Damage) -> Result<Fetched, Failure> {
         let Offer { term, history, snapshot, bytes: offered_bytes } = self.offer().await?;
         let last = snapshot.meta.last;
-        let roster = Roster::from_snapshot(&snapshot.data).map_err(later)?;
+        let roster = Roster::from_snapshot(&snapshot.data).map_err(retry_later)?;
         let published = roster.member(self.identity.node).is_none_or(Member::has_published);
         // The check entry is newer than any entry that this member has applied, so it is not counted.
         let present = MemberRecord { history, applied: last.index.0.saturating_sub(1), published };
         match damage.past.relation_to(&present) {
             Relation::Continues => {}
-            Relation::BeforeFork => return Err(later("it has the history from before --force-new-cluster")),
+            Relation::BeforeFork => {
+                return Err(retry_later("it has the history from before --force-new-cluster"));
+            }
             Relation::Other(evidence) => {
                 let cause = format!(
                     "{}. It is not repaired, because the others have another history: {evidence}",
@@ -231,7 +238,7 @@ impl<R: Runtime> Source<'_, R> {
             }
         }
         if !snapshot.meta.config.contains(self.identity.node) || term < last.term {
-            return Err(later("its snapshot does not have this member"));
+            return Err(retry_later("its snapshot does not have this member"));
         }
 
         let bytes = self.download(paths, damage, last.index, offered_bytes).await?;
@@ -246,13 +253,13 @@ impl<R: Runtime> Source<'_, R> {
         while clock.now() < until {
             let (response, payload) = self.call(Call::Offer, CALL_TIMEOUT, TRIES_MAX).await?;
             if let Response::Offer { term, history, bytes } = response {
-                let snapshot = snapshot_file::decode_snapshot(payload).map_err(later)?;
+                let snapshot = snapshot_file::decode_snapshot(payload).map_err(retry_later)?;
                 return Ok(Offer { term: Term(term), history, snapshot, bytes });
             }
             clock.sleep(pause).await;
             pause = (2 * pause).min(POLL_MAX);
         }
-        Err(later("it takes too long to compare its data"))
+        Err(retry_later("it takes too long to compare its data"))
     }
 
     /// Downloads the backend rows of the snapshot at `index` into a snapshot file, which is durable on return.
@@ -277,29 +284,29 @@ impl<R: Runtime> Source<'_, R> {
             let (response, rows) =
                 self.call(Call::Rows { index: index.0, from }, ROWS_TIMEOUT, TRIES_MAX).await?;
             let Response::Rows { checksum, next } = response else {
-                return Err(later("it sent no rows"));
+                return Err(retry_later("it sent no rows"));
             };
             if crc32c::crc32c(&rows) != checksum {
-                return Err(later("its rows were damaged on the way"));
+                return Err(retry_later("its rows were damaged on the way"));
             }
-            if let Some(found) = state::index_in(&state::decode_rows(rows.clone()).map_err(later)?) {
+            if let Some(found) = state::index_in(&state::decode_rows(rows.clone()).map_err(retry_later)?) {
                 index_in_rows = Some(found);
             }
 
             let received = written + rows.len() as u64;
             space.require_for_download(offered_bytes.max(received), written).map_err(Failure::Local)?;
             if !rows.is_empty() {
-                body.frame(|out| out.put_slice(&rows)).map_err(Failure::Local)?;
+                body.write_frame(|out| out.put_slice(&rows)).map_err(Failure::Local)?;
             }
             written = received;
             cursor = next;
         }
 
         if index_in_rows != Some(index) {
-            return Err(later("its rows are of another snapshot"));
+            return Err(retry_later("its rows are of another snapshot"));
         }
-        let (mut file, _) = body.end().map_err(Failure::Local)?;
-        file.sync().map_err(|error| local(&path, error))?;
+        let (mut file, _) = body.finish().map_err(Failure::Local)?;
+        file.sync().map_err(|error| local_failure(&path, error))?;
         Ok(written)
     }
 
@@ -309,7 +316,7 @@ impl<R: Runtime> Source<'_, R> {
         let mut last_error = String::new();
         for _ in 0..tries {
             match request.send(self.runtime, &self.member.peer_urls, timeout).await {
-                Ok((Response::Refused(why), _)) => return Err(later(why)),
+                Ok((Response::Refused(why), _)) => return Err(retry_later(why)),
                 Ok((Response::Removed, _)) => {
                     return Err(Failure::Never(StopReason::RemovedBeforeRepair(node)));
                 }
@@ -317,6 +324,6 @@ impl<R: Runtime> Source<'_, R> {
                 Err(why) => last_error = why,
             }
         }
-        Err(later(last_error))
+        Err(retry_later(last_error))
     }
 }

@@ -100,7 +100,7 @@ pub(crate) fn is_marked(disk: &impl Disk, paths: &Paths) -> bool {
     disk.exists(&marker(paths)).unwrap_or(false)
 }
 
-pub(super) fn unmark(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
+pub(super) fn remove_marker(disk: &impl Disk, paths: &Paths) -> Result<(), Fault> {
     let path = marker(paths);
     match remove_durably(disk, &path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", &path)(error)),

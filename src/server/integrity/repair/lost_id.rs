@@ -3,7 +3,7 @@
 
 use crate::{
     membership::{Member, majority},
-    server::member::{PeerResponses, lists, sorted},
+    server::member::{PeerResponses, is_listed_by, sorted_urls},
     storage::wal::Identity,
 };
 
@@ -23,8 +23,10 @@ pub(super) fn find(name: &str, peer_urls: &[String], responses: &PeerResponses) 
             continue;
         };
         let voters = members.iter().filter(|member| !member.learner);
-        let witnesses =
-            voters.clone().filter(|voter| lists(responses, &sorted(&voter.peer_urls), own.id)).count();
+        let witnesses = voters
+            .clone()
+            .filter(|voter| is_listed_by(responses, &sorted_urls(&voter.peer_urls), own.id))
+            .count();
         candidates.push(Candidate {
             identity: Identity { node: own.id, cluster: *cluster },
             is_certain: witnesses >= majority(voters.count()),
@@ -35,7 +37,8 @@ pub(super) fn find(name: &str, peer_urls: &[String], responses: &PeerResponses) 
 
 fn is_same_member(listed: &Member, name: &str, peer_urls: &[String]) -> bool {
     // A member that has just joined is listed without a name.
-    (listed.name == name || listed.name.is_empty()) && sorted(&listed.peer_urls) == sorted(peer_urls)
+    (listed.name == name || listed.name.is_empty())
+        && sorted_urls(&listed.peer_urls) == sorted_urls(peer_urls)
 }
 
 #[cfg(test)]

@@ -145,7 +145,7 @@ pub(crate) async fn boot_repaired<R: Runtime>(
     }
 
     loop {
-        let mut damage = match known.take_if(|damage| !damage.condition.takes_part()) {
+        let mut damage = match known.take_if(|damage| !damage.condition.is_in_service()) {
             Some(damage) => damage,
             None => match boot(runtime, settings, paths).await {
                 Err(StopReason::Corrupt { cause, advice }) if repairs => {
@@ -158,7 +158,7 @@ pub(crate) async fn boot_repaired<R: Runtime>(
                     }
                 }
                 Ok(booted) if known.is_some() => {
-                    files::unmark(&disk, paths)?;
+                    files::remove_marker(&disk, paths)?;
                     return Ok(booted);
                 }
                 booted => return booted,
@@ -255,7 +255,7 @@ async fn repair<R: Runtime>(
         if retry.is_none() || waited >= NO_SOURCE_MS.get() {
             damage.step(RepairEvent::NoSource, true);
         }
-        if damage.condition.takes_part() {
+        if damage.condition.is_in_service() {
             tracing::warn!(why, "no member can repair this one now; starting it if its WAL is sound");
             let mut ledger = Ledger::read(&disk, paths);
             ledger.failures = ledger.failures.saturating_add(1);
@@ -311,9 +311,9 @@ fn replace<R: Runtime>(
 
     // The snapshot is durable now. Free the space before the marker goes: the next start needs it for the backend.
     if !keeps_old_files {
-        damaged_dirs::empty(&disk, &evidence);
+        damaged_dirs::delete_member_files(&disk, &evidence);
     }
-    files::unmark(&disk, paths)?;
+    files::remove_marker(&disk, paths)?;
     files::remove_old_backup(&disk, &evidence);
     damage.step(RepairEvent::Replaced, true);
     let old_files =

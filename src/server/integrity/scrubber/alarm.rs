@@ -29,7 +29,7 @@ pub(super) enum Until {
     Repair,
 }
 
-pub(super) fn corrupt(member: NodeId) -> Alarm {
+pub(super) fn corrupt_alarm(member: NodeId) -> Alarm {
     Alarm { member, kind: AlarmKind::Corrupt }
 }
 
@@ -53,7 +53,7 @@ pub(in super::super) async fn act_on_state_hashes<R: Runtime>(handle: CheckedMem
 }
 
 impl<R: Runtime> CheckedMember<R> {
-    pub(super) async fn act_on(&self, compared: &Compared) {
+    pub(super) async fn act_on_comparison(&self, compared: &Compared) {
         let Compared { verdict, what, differing, .. } = compared;
         match verdict {
             Verdict::Agreed => {
@@ -89,14 +89,14 @@ impl<R: Runtime> CheckedMember<R> {
     pub(super) async fn stop_as_outvoted(&self, what: &str) {
         let cause =
             format!("found data inconsistency with peers: this member's {what} differs from the majority's");
-        self.stop_for(Condition::Outvoted, cause, Advice::Replace).await;
+        self.transfer_and_stop(Condition::Outvoted, cause, Advice::Replace).await;
     }
 
     /// Transfers leadership if this member leads, and then stops it in the damage state `found`. A repair follows if
     /// one is possible.
-    pub(super) async fn stop_for(&self, found: Condition, cause: String, advice: Advice) {
+    pub(super) async fn transfer_and_stop(&self, found: Condition, cause: String, advice: Advice) {
         self.transfer_leadership().await;
-        self.stop_in(found, cause, advice);
+        self.stop_as_damaged(found, cause, advice);
     }
 
     /// Raises a CORRUPT alarm for this member, and logs `why`. Returns whether the alarm is active.
@@ -130,7 +130,7 @@ impl<R: Runtime> CheckedMember<R> {
             if self.links().capabilities(member).answers_calls {
                 continue;
             }
-            if self.leads() && !self.view().alarms.contains(&corrupt(member)) {
+            if self.leads() && !self.view().alarms.contains(&corrupt_alarm(member)) {
                 let advice = Advice::REPLACE_AND_DISARM;
                 tracing::error!(%member, "raising a CORRUPT alarm: the member's {what} differs from the majority's. {advice}");
                 self.set_alarm(AlarmAction::Activate, member).await;
@@ -143,6 +143,6 @@ impl<R: Runtime> CheckedMember<R> {
     }
 
     async fn set_alarm(&self, action: AlarmAction, member: NodeId) -> bool {
-        self.propose(Who::member(), Command::Alarm { action, alarm: corrupt(member) }).await.is_ok()
+        self.propose(Who::member(), Command::Alarm { action, alarm: corrupt_alarm(member) }).await.is_ok()
     }
 }

@@ -75,7 +75,7 @@ pub(super) async fn digests<R: Runtime>(
     let others =
         config.members().filter(|id| *id != handle.id() && handle.links().capabilities(*id).answers_calls);
     let mut responses: FuturesUnordered<_> =
-        others.map(|id| async move { (id, digest_of(handle, id, index).await) }).collect();
+        others.map(|id| async move { (id, poll_digest(handle, id, index).await) }).collect();
 
     let mut digests = BTreeMap::from([(handle.id(), own)]);
     let mut damaged = Vec::new();
@@ -102,7 +102,11 @@ pub(super) async fn digests<R: Runtime>(
 
 /// Polls `member` for its digest of the consistency check at `index`. Returns `None` if the member is disconnected, or
 /// takes too long.
-async fn digest_of<R: Runtime>(handle: &CheckedMember<R>, member: NodeId, index: Index) -> Option<Response> {
+async fn poll_digest<R: Runtime>(
+    handle: &CheckedMember<R>,
+    member: NodeId,
+    index: Index,
+) -> Option<Response> {
     let clock = handle.runtime().clock();
     let mut pause = POLL_MIN;
     let pending_ms = handle.pending_ms();

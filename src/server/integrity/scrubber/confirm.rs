@@ -37,7 +37,7 @@ impl<R: Runtime> CheckedMember<R> {
         }
         for _ in 0..CHECKS_MAX {
             let verdict = match self.catch_up().await {
-                Ok(()) if !self.compares_contents() => Some(hash_kv::compare_present(self).await),
+                Ok(()) if !self.compares_contents() => Some(hash_kv::compare_current_data(self).await),
                 Ok(()) => self.check_now().await,
                 Err(_) => None,
             };

@@ -31,7 +31,7 @@ const LOG_EVERY_MS: u64 = 60_000;
 
 /// A running member's progress in handling damage that was found in its WAL or backend.
 pub(super) struct DamageHandler {
-    started: Instant,
+    started_at: Instant,
     /// The first log index after the damaged WAL segments. It is reset to `None` once a checkpoint has reached that
     /// index and the segments are set aside.
     sound_from: Option<Index>,
@@ -40,18 +40,18 @@ pub(super) struct DamageHandler {
     has_raised_alarm: bool,
     log_at: Instant,
     /// The decision about the damage that was logged last. A different decision is logged immediately.
-    logged: Option<Remedy>,
+    logged_remedy: Option<Remedy>,
 }
 
 impl DamageHandler {
     pub fn new(started: Instant) -> Self {
         Self {
-            started,
+            started_at: started,
             sound_from: None,
             set_aside: None,
             has_raised_alarm: false,
             log_at: started,
-            logged: None,
+            logged_remedy: None,
         }
     }
 
@@ -64,7 +64,7 @@ impl DamageHandler {
         };
         // Start a new segment: startup mistakes damage for a torn write only in the last segment.
         if is_log_damaged && self.sound_from.is_none() {
-            self.sound_from = handle.cut_log().await;
+            self.sound_from = handle.start_wal_segment().await;
         }
         match (condition, self.sound_from) {
             (Condition::Sound | Condition::LogDamaged, Some(index)) => self.checkpoint(handle, index).await,
@@ -104,8 +104,8 @@ impl DamageHandler {
         let remedy = remedy(handle).await;
         let why = match remedy {
             Remedy::SelfFence => match self.check_ready(handle) {
-                Ok(()) if others_commit(handle).await => {
-                    handle.stop_for(Condition::SelfFenced, cause.into(), Advice::Replace).await;
+                Ok(()) if can_others_commit(handle).await => {
+                    handle.transfer_and_stop(Condition::SelfFenced, cause.into(), Advice::Replace).await;
                     return;
                 }
                 Ok(()) => "too few of the others have stored a new entry in time".into(),
@@ -122,8 +122,8 @@ impl DamageHandler {
         };
 
         let now = handle.runtime().clock().now();
-        if self.logged != Some(remedy) || now >= self.log_at {
-            self.logged = Some(remedy);
+        if self.logged_remedy != Some(remedy) || now >= self.log_at {
+            self.logged_remedy = Some(remedy);
             self.log_at = now.after(LOG_EVERY_MS);
             tracing::error!(error = cause, "this member is damaged, and goes on serving for now: {why}");
         }
@@ -138,7 +138,7 @@ impl DamageHandler {
             return Ok(());
         }
 
-        let uptime = Duration::from_millis(clock.now().since(self.started));
+        let uptime = Duration::from_millis(clock.now().since(self.started_at));
         let pause = ledger.pause(options.repair_window).saturating_sub(uptime);
         let wait = ledger.wait(clock.unix_millis() / 1000, options.repair_window).max(pause);
         RepairSpace::new(&handle.runtime().disk(), handle.paths(), None).require(handle.db_size(), 0)?;
@@ -171,7 +171,7 @@ async fn free_replaced_files<R: Runtime>(handle: &CheckedMember<R>) {
 }
 
 /// Queries the health of the voter `id`. The voter concludes from the request that this member is damaged.
-pub(super) async fn health_of<R: Runtime>(handle: &CheckedMember<R>, id: NodeId) -> (NodeId, PeerHealth) {
+pub(super) async fn query_health<R: Runtime>(handle: &CheckedMember<R>, id: NodeId) -> (NodeId, PeerHealth) {
     if handle.links().active_since(id).is_none() {
         return (id, PeerHealth::Unreachable);
     }
@@ -191,12 +191,12 @@ pub(super) async fn health_of<R: Runtime>(handle: &CheckedMember<R>, id: NodeId)
 async fn remedy<R: Runtime>(handle: &CheckedMember<R>) -> Remedy {
     let voters: Vec<_> = handle.view().roster.voters().map(|member| member.id).collect();
     let other_voters = voters.iter().copied().filter(|id| *id != handle.id());
-    let others = join_all(other_voters.map(|id| health_of(handle, id))).await;
+    let others = join_all(other_voters.map(|id| query_health(handle, id))).await;
     Remedy::of(handle.id(), voters.len(), &others, handle.settings().integrity.repair)
 }
 
 /// Proposes an entry, and returns whether enough other voters store it for this member to stop safely. Without a write,
 /// a frozen disk would go unnoticed in an idle cluster.
-async fn others_commit<R: Runtime>(handle: &CheckedMember<R>) -> bool {
+async fn can_others_commit<R: Runtime>(handle: &CheckedMember<R>) -> bool {
     handle.announce().await && remedy(handle).await == Remedy::SelfFence
 }

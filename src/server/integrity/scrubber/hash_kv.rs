@@ -31,7 +31,7 @@ pub(super) async fn compare_newest<R: Runtime>(handle: &CheckedMember<R>) -> Com
 /// Compares all members' current data by `HashKV`. At the revision of a compaction, `HashKV` returns the hash from
 /// before that compaction, which only some members have. In that case each member hashes its newest revision instead,
 /// which is the same on all unless a write intervenes.
-pub(super) async fn compare_present<R: Runtime>(handle: &CheckedMember<R>) -> Verdict {
+pub(super) async fn compare_current_data<R: Runtime>(handle: &CheckedMember<R>) -> Verdict {
     let revision = handle.state().store().revision();
     if revision == handle.state().store().compacted() {
         let compared = compare(handle, Revision(0)).await;
@@ -52,7 +52,7 @@ struct PeerHash {
 
 /// Requests the `HashKV` at `revision` from the peer `id`. Returns `None` if the peer is disconnected, or gives no
 /// hash.
-async fn hash_of_peer<R: Runtime>(
+async fn request_peer_hash<R: Runtime>(
     handle: &CheckedMember<R>,
     id: NodeId,
     revision: Revision,
@@ -69,7 +69,8 @@ async fn hash_of_peer<R: Runtime>(
 
 async fn compare<R: Runtime>(handle: &CheckedMember<R>, revision: Revision) -> Compared {
     let config = Configuration::of_voters(handle.view().roster.voters().map(|member| member.id));
-    let peers = join_all(handle.others().into_iter().map(|member| hash_of_peer(handle, member.id, revision)));
+    let peers =
+        join_all(handle.others().into_iter().map(|member| request_peer_hash(handle, member.id, revision)));
     let own = handle.hash_revisions(revision, Connection::default());
     let (own, peers) = join(own, peers).await;
 
@@ -108,7 +109,7 @@ pub(crate) async fn before_serving<R: Runtime>(handle: &CheckedMember<R>) {
             std::future::pending::<()>().await;
         }
     }
-    handle.act_on(&compared).await;
+    handle.act_on_comparison(&compared).await;
 }
 
 /// Runs the periodic check of the feature gate `CompactHashCheck`, which compares the hashes that the members computed
@@ -134,7 +135,7 @@ pub(in super::super) async fn after_compactions<R: Runtime>(handle: CheckedMembe
         // A member that has restarted has no compaction hash. A split among the remaining members does not justify an
         // alarm.
         if compared.verdict.is_settled(compared.is_complete, 0) {
-            handle.act_on(&compared).await;
+            handle.act_on_comparison(&compared).await;
         }
         checked = revision;
     }

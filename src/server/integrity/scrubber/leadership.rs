@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use super::{POLL_EVERY, alarm::corrupt, damage::health_of};
+use super::{POLL_EVERY, alarm::corrupt_alarm, damage::query_health};
 use crate::{
     node::{Condition, PeerHealth, Request, Response},
     runtime::{Clock, Runtime},
@@ -31,8 +31,8 @@ pub(in super::super) async fn avoid_leading_while_damaged<R: Runtime>(handle: Ch
             if let Some(leader) = handle.known_leader()
                 && leader != handle.id()
             {
-                // This call makes the leader disregard this member's `--leader-priority`.
-                health_of(&handle, leader).await;
+                // The response is not needed: the request makes the leader disregard this member's `--leader-priority`.
+                query_health(&handle, leader).await;
             } else if handle.leads()
                 && clock.now() >= transfer_at
                 && let Some(to) = transferee(&handle).await
@@ -60,9 +60,9 @@ async fn transferee<R: Runtime>(handle: &CheckedMember<R>) -> Option<NodeId> {
 
     let eligible = view.roster.voters().map(|voter| voter.id).filter(|id| {
         let keeps_up = matched.get(id).is_some_and(|index| *index >= committed);
-        *id != handle.id() && keeps_up && !view.alarms.contains(&corrupt(*id))
+        *id != handle.id() && keeps_up && !view.alarms.contains(&corrupt_alarm(*id))
     });
-    let candidates = join_all(eligible.map(|id| health_of(handle, id))).await;
+    let candidates = join_all(eligible.map(|id| query_health(handle, id))).await;
     for preferred in [PeerHealth::Source, PeerHealth::Connected] {
         if let Some((id, _)) = candidates.iter().find(|(_, health)| *health == preferred) {
             return Some(*id);

@@ -61,12 +61,12 @@ const OFFER_IDLE_MS: Knob<u64> = Knob::new("scrubber.offer_idle_ms", 120_000, 5_
 
 struct Scrubber<R: Runtime> {
     handle: CheckedMember<R>,
-    started: Instant,
+    started_at: Instant,
     schedule: Schedule,
     /// The time at which this member last proposed a consistency check.
-    proposed: Instant,
+    proposed_at: Instant,
     /// The number of consecutive consistency checks in which voters differed and no digest had a quorum.
-    splits: u32,
+    split_checks: u32,
     /// Whether a CORRUPT alarm named this member at the scrubber's last poll.
     has_alarm: bool,
 }
@@ -79,17 +79,17 @@ pub(super) async fn run<R: Runtime>(handle: CheckedMember<R>, is_new: bool) {
     let now = clock.now();
     let mut scrubber = Scrubber {
         handle: handle.clone(),
-        started: now,
+        started_at: now,
         schedule: Schedule::new(handle.settings().integrity.check_interval, activity(&handle), is_new),
-        proposed: now,
-        splits: 0,
+        proposed_at: now,
+        split_checks: 0,
         has_alarm: false,
     };
     let mut damage_handler = DamageHandler::new(now);
     loop {
         let wait = scrubber.poll_delay();
         tokio::select! { biased; () = integrity.wake.notified() => {}, () = clock.sleep(wait) => {} }
-        if let Some(moment) = scrubber.next_moment().await {
+        if let Some(moment) = scrubber.next_check_view().await {
             let newest_check = *integrity.newest.borrow();
             let index = moment.check.map_or(newest_check, |(index, _)| index);
             let mut newest = integrity.newest.subscribe();
@@ -136,7 +136,7 @@ impl<R: Runtime> Scrubber<R> {
         if self.schedule.is_due(activity(&self.handle)) {
             return POLL_EVERY / 10;
         }
-        match self.schedule.ended.after(self.schedule.pause_ms).since(self.now()) {
+        match self.schedule.pass_ended_at.after(self.schedule.pause_ms).since(self.now()) {
             0 => POLL_EVERY,
             remaining_ms => Duration::from_millis(remaining_ms).min(POLL_EVERY),
         }
@@ -144,7 +144,7 @@ impl<R: Runtime> Scrubber<R> {
 
     /// Returns the backend view to check, or `None` if no check is due. This is the view at a consistency check entry,
     /// which this member may first propose, or else the current view for a local check.
-    async fn next_moment(&mut self) -> Option<CheckView<R>> {
+    async fn next_check_view(&mut self) -> Option<CheckView<R>> {
         let handle = self.handle.clone();
         let others = self.handle.others();
         let restarts_hash = !handle.integrity.hash_known.load(Relaxed)
@@ -157,7 +157,7 @@ impl<R: Runtime> Scrubber<R> {
         let is_overdue = restarts_hash
             && is_ready
             && self.handle.compares_contents()
-            && self.now() >= self.proposed.after(RETRY_MS);
+            && self.now() >= self.proposed_at.after(RETRY_MS);
         if !is_overdue && let Some(moment) = self.take_due_check() {
             return Some(moment);
         }
@@ -165,12 +165,12 @@ impl<R: Runtime> Scrubber<R> {
         let had_alarm = self.has_alarm;
         self.has_alarm = handle.has_corrupt_alarm();
         let is_new_alarm = self.has_alarm && !had_alarm;
-        let retries_hash = restarts_hash && self.now() >= self.schedule.ended.after(RETRY_MS);
+        let retries_hash = restarts_hash && self.now() >= self.schedule.pass_ended_at.after(RETRY_MS);
         let is_due = is_new_alarm || is_overdue || retries_hash || self.schedule.is_due(activity(&handle));
         if !is_due {
             return None;
         }
-        if !is_ready && self.now() < self.started.after(LEADER_MS.get()) {
+        if !is_ready && self.now() < self.started_at.after(LEADER_MS.get()) {
             return None;
         }
 
@@ -178,7 +178,7 @@ impl<R: Runtime> Scrubber<R> {
             let (id, entry) = self.handle.check_entry(Check { restarts_hash, urgent: false });
             // If the proposal fails, the member can still read its own files.
             let _ = self.handle.submit(id, entry).await;
-            self.proposed = self.now();
+            self.proposed_at = self.now();
         }
         if let Some(moment) = self.take_due_check() {
             return Some(moment);
@@ -262,9 +262,9 @@ impl<R: Runtime> Scrubber<R> {
             }
             return None;
         };
-        self.splits = if compared.verdict == Verdict::Split { self.splits + 1 } else { 0 };
-        if compared.verdict.is_settled(compared.is_complete, self.splits) {
-            handle.act_on(&compared).await;
+        self.split_checks = if compared.verdict == Verdict::Split { self.split_checks + 1 } else { 0 };
+        if compared.verdict.is_settled(compared.is_complete, self.split_checks) {
+            handle.act_on_comparison(&compared).await;
         }
         // Wait, so that this member's next check does not supersede the current check of a slower member.
         if let Some(stragglers) = stragglers {

@@ -107,7 +107,9 @@ impl<'m, R: Runtime> Pass<'m, R> {
             for offset in (0..).step_by(STEP_BYTES) {
                 let disk = self.handle.runtime().disk();
                 let path = path.clone();
-                let read = self.blocking(move || device::compare(&disk, &path, offset, STEP_BYTES)).await?;
+                let read = self
+                    .blocking(move || device::compare_with_page_cache(&disk, &path, offset, STEP_BYTES))
+                    .await?;
                 self.pace(read).await;
                 if read < STEP_BYTES {
                     break;

@@ -60,8 +60,8 @@ pub(super) struct Schedule {
     /// The value of `--corrupt-check-time`, or zero if it is not set.
     interval: Duration,
     /// When the last pass ended, or when the member started if there was none.
-    pub ended: Instant,
-    /// The time after `ended` before which no pass is due.
+    pub pass_ended_at: Instant,
+    /// The time after `pass_ended_at` before which no pass is due.
     pub pause_ms: u64,
     /// What has to happen, besides the pause, before a pass is due. `None` if the pause suffices.
     quiet: Option<Quiet>,
@@ -82,7 +82,7 @@ impl Schedule {
     /// postpone the daily pass. One that `is_new` has nothing to read yet.
     pub fn new(interval: Duration, start: Activity, is_new: bool) -> Self {
         let mut schedule =
-            Self { interval, ended: start.now, pause_ms: FIRST_PASS_MS, quiet: None, retries: 0 };
+            Self { interval, pass_ended_at: start.now, pause_ms: FIRST_PASS_MS, quiet: None, retries: 0 };
         if is_new {
             schedule.note_pass(start, start.now, 0, 0, Outcome::Clean);
             // The alerts expect a first pass within two hours of a start.
@@ -103,7 +103,7 @@ impl Schedule {
         read_bytes: u64,
         outcome: Outcome,
     ) {
-        self.ended = ended;
+        self.pass_ended_at = ended;
         self.pause_ms = match self.interval {
             Duration::ZERO => PAUSE_MIN_MS.get().max(PAUSE_FACTOR * took_ms),
             interval => (interval.as_millis() as u64).max(100),
@@ -126,7 +126,7 @@ impl Schedule {
     }
 
     pub fn is_due(&self, activity: Activity) -> bool {
-        let paused_ms = activity.now.since(self.ended);
+        let paused_ms = activity.now.since(self.pass_ended_at);
         if paused_ms < self.pause_ms {
             return false;
         }

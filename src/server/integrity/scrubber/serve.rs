@@ -37,7 +37,7 @@ type CallResult = Result<(Response, Bytes), String>;
 /// A repair snapshot that is offered to a peer: its log index, and the view of the backend at that index.
 type Offered<R> = (Index, Arc<BackendView<R>>);
 
-fn bare(response: Response) -> CallResult {
+fn without_payload(response: Response) -> CallResult {
     Ok((response, Bytes::new()))
 }
 
@@ -62,21 +62,21 @@ impl<R: Runtime> CheckedMember<R> {
             return Err(format!("it is member {} of cluster {}", self.id(), self.cluster()));
         }
         if view.roster.is_removed(from) {
-            return bare(Response::Removed);
+            return without_payload(Response::Removed);
         }
         if view.roster.member(from).is_none() {
             return Err(format!("it does not know member {from}"));
         }
 
         match call {
-            Call::Digest { index } => bare(integrity.digest(Index(index), self.applied())),
+            Call::Digest { index } => without_payload(integrity.digest(Index(index), self.applied())),
             // Only entries that are synced to the WAL are applied, so a member with a frozen disk does not respond.
             Call::Health => {
                 self.note_damaged_peer(from);
                 self.catch_up().await.map_err(|refusal| refusal.to_string())?;
                 match self.condition() {
-                    Condition::Damaged => bare(Response::Damaged),
-                    condition if condition.is_source() => bare(Response::Done),
+                    Condition::Damaged => without_payload(Response::Damaged),
+                    condition if condition.is_source() => without_payload(Response::Done),
                     _ => Err(DAMAGED.into()),
                 }
             }
@@ -86,11 +86,11 @@ impl<R: Runtime> CheckedMember<R> {
                 self.catch_up().await.map_err(|refusal| refusal.to_string())?;
                 let present = self.record_of(from);
                 let is_removed = self.view().roster.is_removed(from);
-                bare(if is_removed { Response::Removed } else { Response::History(present) })
+                without_payload(if is_removed { Response::Removed } else { Response::History(present) })
             }
             Call::Outvoted { index } if self.known_leader() == Some(from) => {
                 integrity.note_outvoted(self.id(), Index(index));
-                bare(Response::Done)
+                without_payload(Response::Done)
             }
             Call::Outvoted { .. } => Err("it follows another leader".into()),
             Call::Offer => self.offer(from),
@@ -110,7 +110,7 @@ impl<R: Runtime> CheckedMember<R> {
         self.register_offer(member, id);
         let proposed = self.submit(id, entry).await;
         proposed.map_err(|refusal| format!("it cannot commit without member {member}: {refusal}"))?;
-        bare(Response::Done)
+        without_payload(Response::Done)
     }
 
     /// Records that the consistency check with the request id `id` is proposed for the repair of `member`. This
@@ -144,7 +144,7 @@ impl<R: Runtime> CheckedMember<R> {
 
     /// Returns the repair snapshot that is offered to `member`, `None` while it is not ready, or the reason why there
     /// will be none.
-    fn offered(&self, member: NodeId) -> Result<Option<Offered<R>>, String> {
+    fn offered_snapshot(&self, member: NodeId) -> Result<Option<Offered<R>>, String> {
         let mut findings = self.integrity.findings();
         let peer = findings.offers.get_mut(&member).ok_or("it has restarted")?;
         peer.requested_at = self.runtime().clock().now();
@@ -156,7 +156,9 @@ impl<R: Runtime> CheckedMember<R> {
     }
 
     fn offer(&self, member: NodeId) -> CallResult {
-        let Some((index, view)) = self.offered(member)? else { return bare(Response::Pending) };
+        let Some((index, view)) = self.offered_snapshot(member)? else {
+            return without_payload(Response::Pending);
+        };
         let snapshot = snapshot_body::describe(&*view).map_err(|fault| fault.to_string())?;
         tracing::info!(%member, %index, "sending a snapshot to a member that repairs itself");
         let term = self.term().0;
@@ -166,7 +168,7 @@ impl<R: Runtime> CheckedMember<R> {
     }
 
     async fn rows(&self, member: NodeId, index: Index, cursor: Cursor) -> CallResult {
-        let view = match self.offered(member)? {
+        let view = match self.offered_snapshot(member)? {
             Some((offered_index, view)) if offered_index == index => view,
             Some(_) | None => return Err("it no longer has that snapshot".into()),
         };

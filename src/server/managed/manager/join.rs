@@ -49,8 +49,8 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
                 decision
             };
             let why = match decision {
-                Decision::Bootstrap(list) => break self.decided(Start::Bootstrap(list)),
-                Decision::Join(list) => break self.decided(Start::Join(list)),
+                Decision::Bootstrap(list) => break self.log_decision(Start::Bootstrap(list)),
+                Decision::Join(list) => break self.log_decision(Start::Join(list)),
                 Decision::Apply(cluster) => format!(
                     "cluster {cluster} has not added this member yet. If this persists, check that its members can reach {}, and \
                      list it in --initial-cluster",
@@ -66,7 +66,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
         }
     }
 
-    fn decided(&self, start: Start) -> Start {
+    fn log_decision(&self, start: Start) -> Start {
         match start {
             Start::Bootstrap(_) => {
                 tracing::info!("no member has existing data; bootstrapping the cluster")

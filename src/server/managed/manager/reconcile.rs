@@ -35,7 +35,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
     pub(super) async fn reconcile(&self, handle: &Handle<R>) -> Result<Option<StopReason>, Fault> {
         let began = self.now();
         let bootstraps = matches!(self.state().start, Some(Start::Bootstrap(_)));
-        while !self.state().leaving {
+        while !self.state().is_leaving {
             if bootstraps && self.now().since(began) > BOOTSTRAP_MS && self.files.is_bootstrapping()? {
                 tracing::warn!("too few initial members have started; probing peers again");
                 return Ok(Some(StopReason::Stopped));
@@ -84,7 +84,7 @@ impl<R: Runtime, T: Transport> Manager<R, T> {
             }
             let change = change_for(handle, step).or_else(|| self.move_sole_member(handle, &local));
             if let Some(change) = change
-                && !self.state().leaving
+                && !self.state().is_leaving
             {
                 if !self.propose(handle, change).await {
                     self.sleep(SHORT_PAUSE_MS).await;
@@ -171,7 +171,7 @@ request,
     /// Removes the member from its cluster if a scale-down has dropped it from the list of members. Call it when the
     /// process is asked to stop.
     pub async fn leave(&self) {
-        self.state().leaving = true;
+        self.state().is_leaving = true;
         let Some(handle) = self.state().handle.clone() else { return };
         let leave = async {
             loop {

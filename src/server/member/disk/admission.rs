@@ -81,7 +81,7 @@ fn range_deletion_bytes(store: &Store<impl Tables>, range: &KeyRange) -> u64 {
 
 /// Returns the headroom of the best quorum that the `connected` ones of `voters` voters can form. Without a quorum it
 /// is ample, because a write then fails for that reason.
-fn of_best_quorum(mut connected: Vec<Headroom>, voters: usize) -> Headroom {
+fn best_quorum_headroom(mut connected: Vec<Headroom>, voters: usize) -> Headroom {
     connected.sort_by(|one, other| other.cmp(one));
     connected.get(majority(voters) - 1).copied().unwrap_or(Headroom::Ample)
 }
@@ -114,7 +114,7 @@ impl<R: Runtime> Handle<R> {
             return Headroom::Ample;
         }
         let connected = self.connected_voters(&reports).into_iter().map(|(headroom, _)| headroom);
-        of_best_quorum(connected.collect(), self.view().roster.voters().count())
+        best_quorum_headroom(connected.collect(), self.view().roster.voters().count())
     }
 
     /// Returns whether this member's own disks have plenty of free space.
@@ -184,12 +184,12 @@ mod tests {
 
     #[test]
     fn writes_are_refused_only_if_no_connected_quorum_has_room() {
-        assert_eq!(of_best_quorum(vec![Low], 1), Low);
-        assert_eq!(of_best_quorum(vec![Low, Ample, Scarce], 3), Scarce);
-        assert_eq!(of_best_quorum(vec![Low, Ample, Low], 3), Low);
-        assert_eq!(of_best_quorum(vec![Low, Low, Ample, Ample, Ample], 5), Ample);
+        assert_eq!(best_quorum_headroom(vec![Low], 1), Low);
+        assert_eq!(best_quorum_headroom(vec![Low, Ample, Scarce], 3), Scarce);
+        assert_eq!(best_quorum_headroom(vec![Low, Ample, Low], 3), Low);
+        assert_eq!(best_quorum_headroom(vec![Low, Low, Ample, Ample, Ample], 5), Ample);
         // The low member would become full, and the cluster could then not even delete.
-        assert_eq!(of_best_quorum(vec![Low, Ample], 3), Low);
-        assert_eq!(of_best_quorum(vec![Low], 3), Ample);
+        assert_eq!(best_quorum_headroom(vec![Low, Ample], 3), Low);
+        assert_eq!(best_quorum_headroom(vec![Low], 3), Ample);
     }
 }

@@ -104,7 +104,7 @@ impl FreeSpace {
     }
 
     /// Returns the free space beside what a flush and the smallest step that frees space need.
-    pub(super) fn beside_smallest_step(&self) -> u64 {
+    pub(super) fn free_beyond_smallest_step(&self) -> u64 {
         self.data.saturating_sub(self.unflushed + 3 * FULL_BYTES)
     }
 

@@ -187,8 +187,8 @@ impl<R: Runtime> DiskGuard<R> {
             return;
         }
         let status = &self.shared.disk;
-        let available = free.beside_smallest_step();
-        let compacted = *self.shared.facts.compact.borrow();
+        let available = free.free_beyond_smallest_step();
+        let compacted = *self.shared.facts.requested_compaction.borrow();
         let is_low = status.headroom() == Headroom::Low;
         if !is_low || self.deletion_floor.compacted != Some(compacted) {
             self.deletion_floor = DeletionFloor {
@@ -233,7 +233,7 @@ impl<R: Runtime> DiskGuard<R> {
         }
         // One attempt is enough: without the file, a start on a full disk waits for space.
         self.reserved = wanted;
-        if let Err(error) = reserve::keep(&self.shared.runtime.disk(), &self.shared.paths, wanted) {
+        if let Err(error) = reserve::ensure(&self.shared.runtime.disk(), &self.shared.paths, wanted) {
             tracing::warn!(%error, "failed to reserve disk space for the next start");
         }
     }

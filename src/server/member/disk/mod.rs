@@ -55,7 +55,7 @@ pub(super) async fn watch<R: Runtime>(handle: Handle<R>) {
 /// Completes once the member is full or lacks the space for a snapshot, and has applied all that it knew to be
 /// committed when it started. It then knows as much as a member that got there while it ran, and can relay its clients
 /// as that one does.
-pub(crate) async fn until_stalled<R: Runtime>(handle: &Handle<R>) {
+pub(crate) async fn wait_until_stalled<R: Runtime>(handle: &Handle<R>) {
     if !FreeSpace::is_limited(&handle.shared) {
         return std::future::pending().await;
     }

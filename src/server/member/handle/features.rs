@@ -230,7 +230,7 @@ impl<R: Runtime> Handle<R> {
     }
 
     /// Starts a new WAL segment, and returns its first log index. Returns `None` if the member is stopping.
-    pub(crate) async fn cut_log(&self) -> Option<Index> {
+    pub(crate) async fn start_wal_segment(&self) -> Option<Index> {
         self.send_log_job(LogJob::Cut).await.ok()
     }
 
@@ -257,8 +257,8 @@ impl<R: Runtime> Handle<R> {
 
     /// Stops the member in the damage state `found`, and prepares a self-repair if one is possible. `advice` is shown
     /// to the operator if no repair follows.
-    pub(crate) fn stop_in(&self, found: Condition, cause: String, advice: Advice) {
-        self.shared.stop_in(found, cause, advice);
+    pub(crate) fn stop_as_damaged(&self, found: Condition, cause: String, advice: Advice) {
+        self.shared.stop_as_damaged(found, cause, advice);
     }
 
     /// Returns the value of a successful backend operation. On an error, stops the member and returns `None`.

@@ -129,7 +129,8 @@ impl<R: Runtime> Handle<R> {
     }
 
     async fn propose_promotion(&self, id: NodeId) -> Result<Vec<Member>, Refusal> {
-        let members = self.change(membership::promotion(self.shared.facts.new_request_id(), id)).await?;
+        let members =
+            self.change_membership(membership::promotion(self.shared.facts.new_request_id(), id)).await?;
         self.shared.stats.promotions.add(1);
         Ok(members)
     }

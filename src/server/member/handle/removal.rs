@@ -24,7 +24,11 @@ impl<R: Runtime> Handle<R> {
             while leader.changed().await.is_ok() {}
             self.remaining_members().await
         };
-        tokio::select! { biased; members = self.change(change) => members, members = rejected, if is_member => members }
+        tokio::select! {
+            biased;
+            members = self.change_membership(change) => members,
+            members = rejected, if is_member => members,
+        }
     }
 
     /// Fetches the remaining members from the peers that have applied this member's removal. The local member list may
