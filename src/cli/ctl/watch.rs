@@ -460,7 +460,8 @@ mod tests {
         assert_eq!(&spec.request.range_end[..], b"b");
         let words: Vec<String> = vec!["".into(), "--prefix".into()];
         let known: Vec<_> = tree::find(&["watch".to_string()]).expect("a command").flags().collect();
-        let all = super::spec(&Flags::parse(known, &words).expect("a line"), "", "").expect("all keys");
+        let all =
+            super::parse_watch_spec(&Flags::parse(known, &words).expect("a line"), "", "").expect("all keys");
         assert_eq!((&all.request.key[..], &all.request.range_end[..]), (&b"\0"[..], &b"\0"[..]));
     }
 

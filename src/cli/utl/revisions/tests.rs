@@ -68,7 +68,7 @@ fn entries(commands: impl IntoIterator<Item = (Command, bool)>) -> Vec<Entry> {
 fn applied(entries: &[Entry]) -> (Backend, Vec<Option<Revision>>) {
     let tables = Overlay::new(MemBackend::new());
     let mut machine = open(tables.clone()).unwrap();
-    let revisions = forward(&mut machine, entries).unwrap();
+    let revisions = replay_forward(&mut machine, entries).unwrap();
     while let Some(batch) = machine.store().compact_step(100).unwrap() {
         tables.write(batch).unwrap();
     }
