@@ -47,9 +47,9 @@ struct LeaseLog<'a> {
     /// The revocations of the lease that succeeded or have an unknown outcome.
     revocations: Vec<&'a Op>,
     /// The calls whose response or error shows that the lease did not exist.
-    missed: Vec<&'a Op>,
+    not_found_calls: Vec<&'a Op>,
     /// The revisions at which the lease's revocation or expiry deleted its keys.
-    ends: Vec<i64>,
+    end_revisions: Vec<i64>,
     /// The successful puts that attached a key to the lease, each with its revision.
     puts: Vec<(i64, &'a Op)>,
     /// The successful `LeaseTimeToLive` calls for the lease.
@@ -89,7 +89,7 @@ impl<'a> LeaseLog<'a> {
 
     /// Returns true if the lease that `op` saw may have been granted with `ttl`. A member may grant a longer TTL than
     /// was requested.
-    fn may_have(&self, op: &Op, ttl: Micros) -> bool {
+    fn may_have_ttl(&self, op: &Op, ttl: Micros) -> bool {
         self.grants_for(op).into_iter().any(|(grant, granted)| match (granted, &grant.call) {
             (None, Call::LeaseGrant(request)) => seconds(request.ttl) <= ttl,
             _ => granted == Some(ttl),
@@ -108,7 +108,7 @@ struct Attached<'a> {
     until: i64,
 }
 
-fn leads(fact: &Fact) -> bool {
+fn is_from_leader(fact: &Fact) -> bool {
     matches!(fact, Fact::Heartbeat { .. } | Fact::Append { .. })
 }
 
@@ -117,7 +117,7 @@ fn leads(fact: &Fact) -> bool {
 /// period. `None` if the run has no liveness phase.
 pub(crate) fn led_since(history: &History) -> Option<Micros> {
     let liveness_from = history.settings.calm_from?;
-    let leading = history.messages.iter().filter(|message| leads(&message.fact));
+    let leading = history.messages.iter().filter(|message| is_from_leader(&message.fact));
     match leading.clone().map(|message| message.term).max() {
         Some(term) => {
             let first = leading.filter(|message| message.term == term).map(|message| message.at).min()?;
@@ -131,7 +131,7 @@ struct Leases<'a> {
     history: &'a History,
     timeline: &'a Timeline,
     logs: BTreeMap<i64, LeaseLog<'a>>,
-    attached: BTreeMap<i64, Vec<Attached<'a>>>,
+    attached_keys: BTreeMap<i64, Vec<Attached<'a>>>,
     /// The calls with an unknown outcome that may have deleted keys, each with the ranges that it may delete.
     open_deletions: Vec<(&'a Op, Vec<Span>)>,
     /// Pairs each apparently early lease expiry with a distinct call from `open_deletions` that may have deleted the
@@ -140,13 +140,13 @@ struct Leases<'a> {
     /// The successful `LeaseLeases` calls.
     lists: Vec<&'a Op>,
     /// The successful range, put or transaction with the latest start time.
-    latest: Option<&'a Op>,
+    latest_kv_call: Option<&'a Op>,
     /// Whether a grant with an unknown outcome let the cluster choose the lease id, so that any id may exist.
     unknown_id: bool,
     /// The time from which a stable leader has been counting down all leases in the liveness phase, if the run has that
     /// phase.
     led_since: Option<Micros>,
-    found: Vec<Violation>,
+    violations: Vec<Violation>,
 }
 
 pub(crate) const fn seconds(ttl: i64) -> Micros {
@@ -177,35 +177,35 @@ impl<'a> Leases<'a> {
             history,
             timeline,
             logs: BTreeMap::new(),
-            attached: BTreeMap::new(),
+            attached_keys: BTreeMap::new(),
             open_deletions: Vec::new(),
             other_causes: Matching::default(),
             lists: Vec::new(),
-            latest: None,
+            latest_kv_call: None,
             unknown_id: false,
             led_since: led_since(history),
-            found: Vec::new(),
+            violations: Vec::new(),
         };
         for op in &history.ops {
-            leases.take(op);
-            leases.take_other(op);
+            leases.record_call(op);
+            leases.record_other_call(op);
         }
         for (number, owner) in timeline.owners.iter().enumerate() {
             if let Owner::LeaseEnd(lease) = owner {
                 let revision = history.settings.first_revision + 1 + number as i64;
-                leases.logs.entry(*lease).or_default().ends.push(revision);
+                leases.logs.entry(*lease).or_default().end_revisions.push(revision);
             }
         }
         for (key, versions) in timeline.model.histories() {
             for (at, kv) in versions.iter().enumerate().filter(|(_, kv)| kv.lease != 0) {
                 let until = versions.get(at + 1).map_or(i64::MAX, |next| next.mod_revision);
-                leases.attached.entry(kv.lease).or_default().push(Attached { key, until });
+                leases.attached_keys.entry(kv.lease).or_default().push(Attached { key, until });
             }
         }
         leases
     }
 
-    fn take(&mut self, op: &'a Op) {
+    fn record_call(&mut self, op: &'a Op) {
         match (&op.call, &op.outcome) {
             (_, Outcome::Ok(Reply::LeaseGrant(reply))) => {
                 self.logs.entry(reply.id).or_default().grants.push((op, seconds(reply.ttl)));
@@ -227,7 +227,7 @@ impl<'a> Leases<'a> {
                 if reply.ttl > 0 {
                     log.renewals.push((op, seconds(reply.ttl)));
                 } else {
-                    log.missed.push(op);
+                    log.not_found_calls.push(op);
                 }
             }
             (Call::LeaseKeepAlive(request), Outcome::Unknown(_)) => {
@@ -239,12 +239,12 @@ impl<'a> Leases<'a> {
             (Call::LeaseRevoke(request), Outcome::Refused { message, .. })
                 if *message == Refusal::LeaseNotFound.to_string() =>
             {
-                self.logs.entry(request.id).or_default().missed.push(op);
+                self.logs.entry(request.id).or_default().not_found_calls.push(op);
             }
             (Call::Put(request), Outcome::Refused { message, .. })
                 if request.lease != 0 && *message == Refusal::LeaseNotFound.to_string() =>
             {
-                self.logs.entry(request.lease).or_default().missed.push(op);
+                self.logs.entry(request.lease).or_default().not_found_calls.push(op);
             }
             (Call::Put(request), Outcome::Ok(Reply::Put(reply))) if request.lease != 0 => {
                 let revision = reply.header.as_ref().map_or(0, |header| header.revision);
@@ -256,7 +256,7 @@ impl<'a> Leases<'a> {
 
     /// Records `op` if it is a deletion with an unknown outcome, a `LeaseTimeToLive`, a `LeaseLeases`, or the latest
     /// successful key-value call.
-    fn take_other(&mut self, op: &'a Op) {
+    fn record_other_call(&mut self, op: &'a Op) {
         if op.outcome.is_unknown() {
             let deletes = Writes::of(&op.call).deletes;
             if !deletes.is_empty() {
@@ -269,23 +269,23 @@ impl<'a> Leases<'a> {
             }
             (_, Some(Reply::LeaseLeases(_))) => self.lists.push(op),
             (_, Some(Reply::Range(_) | Reply::Put(_) | Reply::Txn(_)))
-                if self.latest.is_none_or(|latest| latest.start < op.start) =>
+                if self.latest_kv_call.is_none_or(|latest| latest.start < op.start) =>
             {
-                self.latest = Some(op);
+                self.latest_kv_call = Some(op);
             }
             _ => {}
         }
     }
 
     fn report(&mut self, rule: &'static str, text: String, ops: &[&Op]) {
-        if self.found.len() < LISTED_MAX {
-            self.found.push(violation(rule, text, ops));
+        if self.violations.len() < LISTED_MAX {
+            self.violations.push(violation(rule, text, ops));
         }
     }
 
     /// Returns the time before which a lease must not expire, given that `op` granted or renewed it with `ttl`. Allows
     /// for clock drift.
-    fn certain(&self, op: &Op, ttl: Micros) -> Micros {
+    fn guaranteed_until(&self, op: &Op, ttl: Micros) -> Micros {
         let settings = &self.history.settings;
         let drift = ttl.0 / 1_000_000 * settings.clock_drift_ppm;
         Micros((op.start.0 + ttl.0).saturating_sub(drift))
@@ -293,26 +293,26 @@ impl<'a> Leases<'a> {
 
     /// Returns a grant or renewal, with its TTL, which proves that the lease should still have existed at the time
     /// `gone`. Only calls that ended before `requested_at`, and that no revocation may have followed, count.
-    fn alive(&self, log: &LeaseLog<'a>, requested_at: Micros, gone: Micros) -> Option<(&'a Op, Micros)> {
+    fn guarantee(&self, log: &LeaseLog<'a>, requested_at: Micros, gone: Micros) -> Option<(&'a Op, Micros)> {
         log.grants
             .iter()
             .chain(&log.renewals)
             .copied()
-            .filter(|(op, ttl)| precedes(op, requested_at) && self.certain(op, *ttl) > gone)
+            .filter(|(op, ttl)| precedes(op, requested_at) && self.guaranteed_until(op, *ttl) > gone)
             .filter(|(op, _)| {
                 !log.revocations.iter().any(|revoke| revoke.start <= gone && !precedes(revoke, op.start))
             })
-            .max_by_key(|(op, ttl)| self.certain(op, *ttl))
+            .max_by_key(|(op, ttl)| self.guaranteed_until(op, *ttl))
     }
 
-    fn never_early(&mut self, lease: i64, log: &LeaseLog<'a>) {
-        for revision in log.ends.iter().filter(|revision| **revision <= self.timeline.sound_until) {
+    fn check_no_early_expiry(&mut self, lease: i64, log: &LeaseLog<'a>) {
+        for revision in log.end_revisions.iter().filter(|revision| **revision <= self.timeline.sound_until) {
             let Some(gone) = self.timeline.seen.first(*revision) else { continue };
             // If the id is reused, a response between the expiry and its observation may belong to the next lease.
             let is_reused = log.grants.len() + log.open_grants.len() > 1;
             let before = if is_reused { self.not_before(*revision) } else { gone };
-            if let Some((shown, ttl)) = self.alive(log, before, gone)
-                && !self.other_causes.take(self.deletions(lease, *revision, gone))
+            if let Some((shown, ttl)) = self.guarantee(log, before, gone)
+                && !self.other_causes.take(self.possible_deletions(lease, *revision, gone))
             {
                 let text = format!(
                     "lease {lease:x} ended at revision {revision}, seen at {gone}, and {} at {} gave it {ttl} more",
@@ -322,9 +322,9 @@ impl<'a> Leases<'a> {
                 self.report("lease/early", text, &[shown]);
             }
         }
-        for op in &log.missed {
+        for op in &log.not_found_calls {
             let Some(end) = op.end else { continue };
-            if let Some((shown, ttl)) = self.alive(log, op.start, end) {
+            if let Some((shown, ttl)) = self.guarantee(log, op.start, end) {
                 let text = format!(
                     "{} found no lease at {end}, and {} at {} gave it {ttl} more",
                     describe(op),
@@ -336,7 +336,7 @@ impl<'a> Leases<'a> {
         }
         for (grant, _) in &log.grants {
             let Some(end) = grant.end else { continue };
-            if let Some((shown, ttl)) = self.alive(log, grant.start, end) {
+            if let Some((shown, ttl)) = self.guarantee(log, grant.start, end) {
                 let text = format!(
                     "{} was answered, though {} at {} had given it {ttl} more",
                     describe(grant),
@@ -350,9 +350,9 @@ impl<'a> Leases<'a> {
 
     /// Returns the ids of the calls with an unknown outcome that, instead of the lease's expiry, may have deleted its
     /// keys at `revision`. `gone` is when that revision was first seen.
-    fn deletions(&self, lease: i64, revision: i64, gone: Micros) -> Vec<u64> {
+    fn possible_deletions(&self, lease: i64, revision: i64, gone: Micros) -> Vec<u64> {
         let gone_keys: Vec<&Bytes> = self
-            .attached
+            .attached_keys
             .get(&lease)
             .into_iter()
             .flatten()
@@ -384,11 +384,11 @@ impl<'a> Leases<'a> {
 
     /// Returns the (from, to) intervals within which the lease certainly expired or was revoked: the deletion of its
     /// keys was seen, or a revocation succeeded.
-    fn gone(&self, lease: i64, log: &LeaseLog<'a>) -> Vec<(Micros, Micros)> {
+    fn end_intervals(&self, lease: i64, log: &LeaseLog<'a>) -> Vec<(Micros, Micros)> {
         let mut intervals = Vec::new();
-        for &revision in log.ends.iter().filter(|revision| **revision <= self.timeline.sound_until) {
+        for &revision in log.end_revisions.iter().filter(|revision| **revision <= self.timeline.sound_until) {
             let Some(gone) = self.timeline.seen.first(revision) else { continue };
-            if self.deletions(lease, revision, gone).is_empty() {
+            if self.possible_deletions(lease, revision, gone).is_empty() {
                 intervals.push((self.not_before(revision), gone));
             }
         }
@@ -402,8 +402,8 @@ impl<'a> Leases<'a> {
         intervals
     }
 
-    fn stays_gone(&mut self, lease: i64, log: &LeaseLog<'a>) {
-        let spans = self.gone(lease, log);
+    fn check_stays_gone(&mut self, lease: i64, log: &LeaseLog<'a>) {
+        let spans = self.end_intervals(lease, log);
         for (op, _) in &log.renewals {
             let Some(gone) = log.ended_before(op, &spans) else { continue };
             let text = format!("{} was answered with a TTL, and the lease had ended by {gone}", describe(op));
@@ -422,11 +422,11 @@ impl<'a> Leases<'a> {
     }
 
     /// Checks that in the liveness phase a lease expires in time once it is no longer renewed.
-    fn ends(&mut self, lease: i64, log: &LeaseLog<'a>) {
+    fn check_expires(&mut self, lease: i64, log: &LeaseLog<'a>) {
         let settings = &self.history.settings;
         let Some(liveness_from) = self.led_since else { return };
         let Some(ttl) = log.grants.iter().chain(&log.renewals).map(|(_, ttl)| *ttl).max() else { return };
-        if !log.open_grants.is_empty() || !log.ends.is_empty() {
+        if !log.open_grants.is_empty() || !log.end_revisions.is_empty() {
             return;
         }
         let grants = log.grants.iter().map(|(op, _)| *op);
@@ -444,7 +444,7 @@ impl<'a> Leases<'a> {
             .iter()
             .filter(|op| matches!(op.outcome.reply(), Some(Reply::LeaseTimeToLive(reply)) if reply.ttl > 0));
         let listing = self.lists.iter().filter(|op| lists_lease(op, lease));
-        let with_keys = if self.holds_keys(lease) { self.latest } else { None };
+        let with_keys = if self.holds_keys(lease) { self.latest_kv_call } else { None };
         let mut witnesses = with_ttl.chain(listing).copied().chain(with_keys);
         if let Some(op) = witnesses.find(|op| op.start > due && !is_stale_list(self.history, op, due)) {
             let text = format!("{} finds lease {lease:x}, which should have ended by {due}", describe(op));
@@ -459,7 +459,7 @@ impl<'a> Leases<'a> {
 
     /// Checks that in the liveness phase a leader change does not restart a lease's TTL. It may add only about the time
     /// since the last lease checkpoint.
-    fn never_restarts(&mut self, lease: i64, log: &LeaseLog<'a>) {
+    fn check_ttl_not_restarted(&mut self, lease: i64, log: &LeaseLog<'a>) {
         let settings = &self.history.settings;
         let Some(liveness_from) = settings.calm_from else { return };
         let Some(interval) = settings.lease_checkpoint else { return };
@@ -481,7 +481,7 @@ impl<'a> Leases<'a> {
                 .history
                 .messages
                 .iter()
-                .filter(|message| (grant.start..=end).contains(&message.at) && leads(&message.fact))
+                .filter(|message| (grant.start..=end).contains(&message.at) && is_from_leader(&message.fact))
                 .map(|message| message.term)
                 .collect();
             let passed = op.start.since(granted);
@@ -505,7 +505,7 @@ impl<'a> Leases<'a> {
     }
 
     /// Checks the lease ids and TTLs in the responses to a lease's grants, renewals and `LeaseTimeToLive` calls.
-    fn numbers(&mut self, lease: i64, log: &LeaseLog<'a>) {
+    fn check_ids_and_ttls(&mut self, lease: i64, log: &LeaseLog<'a>) {
         let Some((first, ttl)) = log.grants.first().copied() else { return };
         for (grant, ttl) in &log.grants {
             let Call::LeaseGrant(request) = &grant.call else { continue };
@@ -518,7 +518,7 @@ impl<'a> Leases<'a> {
         let longest =
             if log.open_grants.is_empty() { log.grants.iter().map(|(_, ttl)| *ttl).max() } else { None };
         for (op, renewed) in &log.renewals {
-            if !log.may_have(op, *renewed) {
+            if !log.may_have_ttl(op, *renewed) {
                 let text =
                     format!("{} gave {renewed}, and {} had given {ttl}", describe(op), describe(first));
                 self.report("lease/ttl", text, &[first, op]);
@@ -528,7 +528,7 @@ impl<'a> Leases<'a> {
             let Some(Reply::LeaseTimeToLive(reply)) = op.outcome.reply() else { continue };
             let exists = reply.ttl >= 0;
             let too_long = longest.is_some_and(|longest| seconds(reply.ttl - EXTENDED_MAX) > longest);
-            if exists && (!log.may_have(op, seconds(reply.granted_ttl)) || too_long) {
+            if exists && (!log.may_have_ttl(op, seconds(reply.granted_ttl)) || too_long) {
                 let text = format!(
                     "{} was answered with {} of {} s, and it was granted for {ttl}",
                     describe(op),
@@ -549,7 +549,7 @@ pub(crate) const CHECKPOINT_LATE_MAX: i64 = 3;
 
 /// Checks that each key in a `LeaseTimeToLive` response was attached to that lease at some time, and is listed only
 /// once.
-fn listed(history: &History, leases: &Leases<'_>) -> Vec<Violation> {
+fn check_listed_keys(history: &History, leases: &Leases<'_>) -> Vec<Violation> {
     let mut violations = Vec::new();
     if !leases.timeline.whole {
         return violations;
@@ -557,7 +557,7 @@ fn listed(history: &History, leases: &Leases<'_>) -> Vec<Violation> {
     for op in &history.ops {
         let Call::LeaseTimeToLive(request) = &op.call else { continue };
         let Some(Reply::LeaseTimeToLive(reply)) = op.outcome.reply() else { continue };
-        let attached = leases.attached.get(&request.id);
+        let attached = leases.attached_keys.get(&request.id);
         let stray = reply
             .keys
             .iter()
@@ -578,15 +578,15 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut leases = Leases::of(history, timeline);
     let logs = std::mem::take(&mut leases.logs);
     for (lease, log) in &logs {
-        leases.never_early(*lease, log);
-        leases.stays_gone(*lease, log);
-        leases.ends(*lease, log);
-        leases.never_restarts(*lease, log);
-        leases.numbers(*lease, log);
+        leases.check_no_early_expiry(*lease, log);
+        leases.check_stays_gone(*lease, log);
+        leases.check_expires(*lease, log);
+        leases.check_ttl_not_restarted(*lease, log);
+        leases.check_ids_and_ttls(*lease, log);
     }
-    let listed = listed(history, &leases);
-    let mut found = leases.found;
-    found.extend(listed);
+    let stray_keys = check_listed_keys(history, &leases);
+    let mut found = leases.violations;
+    found.extend(stray_keys);
     found
 }
 

@@ -142,7 +142,7 @@ fn is_interrupted(history: &History, op: &Op) -> bool {
     })
 }
 
-fn calls(history: &History) -> Vec<Violation> {
+fn check_calls(history: &History) -> Vec<Violation> {
     let settings = &history.settings;
     let Some(calm_from) = settings.calm_from else { return Vec::new() };
     let from = calm_from.after(settings.settle_max);
@@ -189,7 +189,7 @@ fn calls(history: &History) -> Vec<Violation> {
     violations
 }
 
-fn convergence(history: &History) -> Vec<Violation> {
+fn check_convergence(history: &History) -> Vec<Violation> {
     let settings = &history.settings;
     if settings.calm_from.is_none_or(|calm_from| calm_from.after(settings.settle_max) > settings.ended) {
         return Vec::new();
@@ -233,7 +233,7 @@ fn convergence(history: &History) -> Vec<Violation> {
 
 /// Checks that in the liveness phase a member which keeps responding to snapshots eventually installs one. This also
 /// applies to members outside `calm_nodes`.
-fn catching_up(history: &History) -> Option<Violation> {
+fn check_catch_up(history: &History) -> Option<Violation> {
     let from = history.settings.calm_from?.after(history.settings.settle_max);
     // For each member, the index of the snapshot that awaits its response, and how many it has not installed.
     let mut sent: BTreeMap<u64, (Option<u64>, usize)> = BTreeMap::new();
@@ -260,9 +260,9 @@ fn catching_up(history: &History) -> Option<Violation> {
 
 /// Checks the liveness phase of `history`: calls get responses in time, members converge, and snapshots are installed.
 pub fn check(history: &History) -> Vec<Violation> {
-    let mut violations = calls(history);
-    violations.extend(convergence(history));
-    violations.extend(catching_up(history));
+    let mut violations = check_calls(history);
+    violations.extend(check_convergence(history));
+    violations.extend(check_catch_up(history));
     violations.truncate(LISTED_MAX);
     violations
 }

@@ -33,7 +33,7 @@ pub fn key_of(name: &[u8], lease: i64) -> Bytes {
 }
 
 /// Groups the grant, keep-alive and revoke calls in `history` by lease id.
-fn by_lease(history: &History) -> BTreeMap<i64, Vec<&Op>> {
+fn calls_by_lease(history: &History) -> BTreeMap<i64, Vec<&Op>> {
     let mut calls: BTreeMap<i64, Vec<&Op>> = BTreeMap::new();
     for op in &history.ops {
         let lease = match (&op.call, op.outcome.reply()) {
@@ -50,7 +50,7 @@ fn by_lease(history: &History) -> BTreeMap<i64, Vec<&Op>> {
 
 /// Returns the time until which the holder in `held` certainly still held its lock or leadership. `calls` are the calls
 /// for its lease, and `open` the calls that may have removed its key.
-fn until(
+fn held_until(
     held: &Held,
     calls: &[&Op],
     open: &[(&Op, Vec<Span>)],
@@ -146,7 +146,7 @@ fn open_deletions<'a>(history: &'a History, timeline: &Timeline) -> Vec<(&'a Op,
 
 /// Returns the newest revision that may have existed at the time `at`: the call that created the next revision had not
 /// started yet.
-fn newest(history: &History, timeline: &Timeline, at: Micros) -> i64 {
+fn newest_revision_at(history: &History, timeline: &Timeline, at: Micros) -> i64 {
     let first = history.settings.first_revision;
     let first_unstarted = timeline
         .owners
@@ -162,7 +162,7 @@ fn newest(history: &History, timeline: &Timeline, at: Micros) -> i64 {
 
 /// Checks successful `Lock` and `Campaign` calls: at some moment during the call, the returned key must have existed
 /// and been the oldest in its queue.
-fn turns(history: &History, timeline: &Timeline) -> Vec<Violation> {
+fn check_queue_order(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
         let (key, made) = match op.outcome.reply() {
@@ -173,7 +173,7 @@ fn turns(history: &History, timeline: &Timeline) -> Vec<Violation> {
             },
             _ => continue,
         };
-        let to = newest(history, timeline, op.end.unwrap_or(op.start));
+        let to = newest_revision_at(history, timeline, op.end.unwrap_or(op.start));
         let Some(slash) = key.iter().rposition(|byte| *byte == b'/') else { continue };
         if to > timeline.sound_until {
             continue;
@@ -228,7 +228,7 @@ fn holder_violation(rule: &'static str, at: Micros, text: String) -> Violation {
 }
 
 /// Checks that each `Leader` response returns the oldest key of the election at the response's revision.
-fn leaders(history: &History, timeline: &Timeline) -> Vec<Violation> {
+fn check_leader_responses(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
         let Call::Leader(request) = &op.call else { continue };
@@ -252,15 +252,15 @@ fn leaders(history: &History, timeline: &Timeline) -> Vec<Violation> {
 /// Checks that each lock and election in `history` had one holder at a time, in queue order. `timeline` is the
 /// history's key-value replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
-    let mut violations = turns(history, timeline);
-    violations.extend(leaders(history, timeline));
+    let mut violations = check_queue_order(history, timeline);
+    violations.extend(check_leader_responses(history, timeline));
 
-    let calls = by_lease(history);
+    let calls = calls_by_lease(history);
     let open = open_deletions(history, timeline);
     let mut spans: Vec<(&Held, Micros)> = Vec::with_capacity(history.held.len());
     for held in &history.held {
         let calls = calls.get(&held.lease).map_or(&[] as &[&Op], Vec::as_slice);
-        spans.push((held, until(held, calls, &open, history, timeline)));
+        spans.push((held, held_until(held, calls, &open, history, timeline)));
     }
     spans.sort_by_key(|(held, _)| held.from);
     for (number, (held, until)) in spans.iter().enumerate() {
@@ -283,7 +283,7 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
                 violations.push(holder_violation("locks/exclusive", other.from, text));
             }
         }
-        let now = newest(history, timeline, held.from);
+        let now = newest_revision_at(history, timeline, held.from);
         if now > timeline.sound_until {
             continue;
         }

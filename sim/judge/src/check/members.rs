@@ -11,7 +11,7 @@ use crate::history::{Call, History, Op, Outcome, Reply};
 pub use crate::deprecated::members::*;
 
 /// Returns the member list in the response to `op`, if it is a successful call of the cluster service.
-pub(super) fn listed(op: &Op) -> Option<&[pb::Member]> {
+pub(super) fn listed_members(op: &Op) -> Option<&[pb::Member]> {
     match &op.outcome {
         Outcome::Ok(Reply::MemberAdd(reply)) => Some(&reply.members),
         Outcome::Ok(Reply::MemberRemove(reply)) => Some(&reply.members),
@@ -23,7 +23,7 @@ pub(super) fn listed(op: &Op) -> Option<&[pb::Member]> {
 }
 
 /// Returns a violation if a successful `MemberAdd` added a voter when a learner was requested, or the reverse.
-fn added(op: &Op) -> Option<Violation> {
+fn check_added_kind(op: &Op) -> Option<Violation> {
     let Call::MemberAdd(request) = &op.call else { return None };
     let Outcome::Ok(Reply::MemberAdd(reply)) = &op.outcome else { return None };
     let member = reply.member.as_ref()?;
@@ -33,14 +33,14 @@ fn added(op: &Op) -> Option<Violation> {
     }
     let text = format!(
         "a {} was asked for, and {:x} was added as a {}",
-        kind(request.is_learner),
+        kind_name(request.is_learner),
         member.id,
-        kind(member.is_learner)
+        kind_name(member.is_learner)
     );
     Some(violation("members/added", text, &[op]))
 }
 
-fn kind(is_learner: bool) -> &'static str {
+fn kind_name(is_learner: bool) -> &'static str {
     if is_learner { "learner" } else { "voter" }
 }
 
@@ -92,9 +92,9 @@ pub(super) fn check_knowing(history: &History, has_ledger: bool) -> Vec<Violatio
         known.insert((voters, learners));
     }
 
-    let mut violations: Vec<Violation> = history.ops.iter().filter_map(added).collect();
+    let mut violations: Vec<Violation> = history.ops.iter().filter_map(check_added_kind).collect();
     for op in &history.ops {
-        let Some(members) = listed(op) else { continue };
+        let Some(members) = listed_members(op) else { continue };
         let voters = members.iter().filter(|member| !member.is_learner).map(|member| member.id).collect();
         let learners = members.iter().filter(|member| member.is_learner).map(|member| member.id).collect();
         let reported: (BTreeSet<u64>, BTreeSet<u64>) = (voters, learners);

@@ -76,7 +76,7 @@ pub fn check(history: &History) -> Vec<Violation> {
         }
     }
     for ((member, _), ops) in by_member {
-        violations.extend(backwards(member, ops));
+        violations.extend(check_monotonic_headers(member, ops));
     }
     violations.truncate(LISTED_MAX);
     violations
@@ -89,7 +89,7 @@ fn header_of(op: &Op) -> pb::ResponseHeader {
 
 /// Checks that no response in `ops` has a lower revision or term than one that arrived before its call started. All
 /// `ops` must have been served by one process of `member`.
-fn backwards(member: u64, mut ops: Vec<&Op>) -> Vec<Violation> {
+fn check_monotonic_headers(member: u64, mut ops: Vec<&Op>) -> Vec<Violation> {
     let mut by_end = ops.clone();
     by_end.sort_by_key(|op| op.end);
     ops.sort_by_key(|op| op.start);

@@ -37,7 +37,7 @@ fn state_violation(rule: &'static str, at: Micros, text: String) -> Violation {
     Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at }
 }
 
-fn states(history: &History) -> Vec<Violation> {
+fn check_state_hashes(history: &History) -> Vec<Violation> {
     let mut first: BTreeMap<u64, (u64, u64)> = BTreeMap::new();
     let mut violations = Vec::new();
     for state_hash in state_hashes(history) {
@@ -56,7 +56,7 @@ fn states(history: &History) -> Vec<Violation> {
     violations
 }
 
-fn revisions(history: &History) -> Vec<Violation> {
+fn check_revisions(history: &History) -> Vec<Violation> {
     let mut first: BTreeMap<u64, (i64, u64)> = BTreeMap::new();
     let mut violations = Vec::new();
     for applied in &history.applied {
@@ -83,7 +83,7 @@ fn revisions(history: &History) -> Vec<Violation> {
     violations
 }
 
-fn hash_kv(history: &History) -> Vec<Violation> {
+fn check_hash_kv(history: &History) -> Vec<Violation> {
     let mut first: BTreeMap<(i64, i64), (u32, &Op)> = BTreeMap::new();
     let mut violations = Vec::new();
     for op in &history.ops {
@@ -139,9 +139,9 @@ pub fn stopped_by_the_unknown(running: &[bool]) -> Option<String> {
 /// Checks that the members in `history` agree on the state hash and revision at each applied index, and on `HashKV` at
 /// each revision.
 pub fn check(history: &History) -> Vec<Violation> {
-    let mut violations = states(history);
-    violations.extend(revisions(history));
-    violations.extend(hash_kv(history));
+    let mut violations = check_state_hashes(history);
+    violations.extend(check_revisions(history));
+    violations.extend(check_hash_kv(history));
     violations.truncate(LISTED_MAX);
     violations
 }

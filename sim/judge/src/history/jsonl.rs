@@ -121,7 +121,7 @@ struct WatchEndLine {
     ended: Option<Micros>,
 }
 
-fn decode(text: &str) -> Result<Bytes> {
+fn decode_base64(text: &str) -> Result<Bytes> {
     Ok(BASE64.decode(text).context("not base64")?.into())
 }
 
@@ -154,10 +154,10 @@ impl OpLine {
 
     fn read(self) -> Result<Op> {
         let no_method = || format!("no method {}", self.call);
-        let call = Call::decode(&self.call, decode(&self.request)?).with_context(no_method)?;
+        let call = Call::decode(&self.call, decode_base64(&self.request)?).with_context(no_method)?;
         let outcome = match (self.ok, self.refused, self.unknown) {
             (Some(reply), None, None) => {
-                let reply = Reply::decode(&self.call, decode(&reply)?).with_context(no_method)?;
+                let reply = Reply::decode(&self.call, decode_base64(&reply)?).with_context(no_method)?;
                 Outcome::Ok(reply.context("not the method's response")?)
             }
             (None, Some(refused), None) => Outcome::Refused { code: refused.code, message: refused.message },
@@ -180,8 +180,8 @@ impl OpLine {
 
 impl WatchLine {
     fn read(self) -> Result<WatchLog> {
-        let create =
-            pb::WatchCreateRequest::decode(decode(&self.create)?).context("not a WatchCreateRequest")?;
+        let create = pb::WatchCreateRequest::decode(decode_base64(&self.create)?)
+            .context("not a WatchCreateRequest")?;
         let Self { id, client, member, user, stream, start, resumes, .. } = self;
         Ok(WatchLog { user, stream, resumes, ..WatchLog::new(id, client, member, create, start) })
     }
@@ -196,7 +196,7 @@ struct Reader {
 }
 
 impl Reader {
-    fn line(&mut self, text: &str) -> Result<()> {
+    fn parse_line(&mut self, text: &str) -> Result<()> {
         let history = &mut self.history;
         match serde_json::from_str(text)? {
             Line::Settings(settings) => history.settings = settings,
@@ -212,7 +212,7 @@ impl Reader {
                 history.watches.push(watch.read().with_context(|| format!("watch {id}"))?);
             }
             Line::Response(response) => {
-                let decoded = pb::WatchResponse::decode(decode(&response.bytes)?);
+                let decoded = pb::WatchResponse::decode(decode_base64(&response.bytes)?);
                 let decoded = decoded.context("not a WatchResponse")?;
                 self.watch(response.watch)?.responses.push((response.at, decoded));
             }
@@ -245,7 +245,7 @@ pub fn read(from: impl BufRead) -> Result<History> {
     for (number, line) in from.lines().enumerate() {
         let line = line?;
         if !line.trim().is_empty() {
-            reader.line(&line).with_context(|| format!("line {}", number + 1))?;
+            reader.parse_line(&line).with_context(|| format!("line {}", number + 1))?;
         }
     }
     Ok(reader.history)

@@ -26,7 +26,7 @@ pub(crate) fn text(member: u64, kind: AlarmType) -> String {
 
 /// Returns a violation if an `Alarm` response lists an alarm that `request` does not refer to. This check does not
 /// depend on which alarms are active.
-pub(super) fn unrelated(request: &pb::AlarmRequest, listed: &[pb::AlarmMember]) -> Option<String> {
+pub(super) fn check_listed_alarms(request: &pb::AlarmRequest, listed: &[pb::AlarmMember]) -> Option<String> {
     for alarm in listed {
         let is_related = match request.action() {
             _ if alarm.alarm() == AlarmType::None => false,
@@ -59,16 +59,16 @@ impl Alarms {
                 let mut listed: Vec<_> =
                     response.alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm())).collect();
                 listed.sort_unstable();
-                listed != self.act(request)
+                listed != self.apply_request(request)
             }
             (_, Outcome::Ok(Reply::Status(status))) => {
                 let listed = status.errors.iter().filter(|error| error.contains("alarm:")).cloned();
                 let active: BTreeSet<_> = self.0.iter().map(|(member, kind)| text(*member, *kind)).collect();
                 listed.collect::<BTreeSet<_>>() != active
             }
-            (_, Outcome::Ok(_)) => self.blocks(call).is_some(),
+            (_, Outcome::Ok(_)) => self.blocking_error(call).is_some(),
             (_, Outcome::Refused { message, .. }) if [CORRUPT, NO_SPACE].contains(&message.as_str()) => {
-                self.blocks(call) != Some(message)
+                self.blocking_error(call) != Some(message)
             }
             (_, Outcome::Refused { .. } | Outcome::Unknown(_)) => false,
         };
@@ -83,7 +83,7 @@ impl Alarms {
 
     /// Applies an `Alarm` request to the model, and returns the (member id, alarm type) pairs that the response must
     /// list.
-    fn act(&mut self, request: &pb::AlarmRequest) -> Vec<(u64, AlarmType)> {
+    fn apply_request(&mut self, request: &pb::AlarmRequest) -> Vec<(u64, AlarmType)> {
         let alarm = (request.member_id, request.alarm());
         let any = request.alarm() == AlarmType::None;
         match request.action() {
@@ -99,7 +99,7 @@ impl Alarms {
 
     /// Returns the error message that `call` must get if an active alarm blocks it. CORRUPT blocks all changes to keys
     /// and leases; NOSPACE blocks puts and lease grants.
-    fn blocks(&self, call: &Call) -> Option<&'static str> {
+    fn blocking_error(&self, call: &Call) -> Option<&'static str> {
         let writes = Writes::of(call);
         let grows = !writes.puts.is_empty() || matches!(call, Call::LeaseGrant(_));
         let changes = grows || !writes.is_empty() || matches!(call, Call::Compact(_) | Call::LeaseRevoke(_));

@@ -33,8 +33,10 @@ pub fn wrong(
 
     let mut previous: Option<Kv> = None;
     for response in responses {
-        let Some(header) = &response.header else { return Some(incomplete(response)) };
-        let Some(kv) = response.kv.as_ref().and_then(Kv::from_raw) else { return Some(incomplete(response)) };
+        let Some(header) = &response.header else { return Some(describe_incomplete(response)) };
+        let Some(kv) = response.kv.as_ref().and_then(Kv::from_raw) else {
+            return Some(describe_incomplete(response));
+        };
         let now = header.revision;
         if now > timeline.sound_until {
             return None;
@@ -68,6 +70,6 @@ pub fn wrong(
     None
 }
 
-fn incomplete(response: &LeaderResponse) -> String {
+fn describe_incomplete(response: &LeaderResponse) -> String {
     format!("a response lacks its header or its key: {response:?}")
 }

@@ -164,7 +164,7 @@ impl Served {
         let before = self.before.header;
         let after = self.after.header;
         let Some(header) = header else { return Some("it has no header".to_owned()) };
-        if let Some(wrong) = self.ids(header) {
+        if let Some(wrong) = self.check_ids(header) {
             return Some(wrong);
         }
 
@@ -180,7 +180,7 @@ impl Served {
         None
     }
 
-    fn ids(&self, header: &pb::ResponseHeader) -> Option<String> {
+    fn check_ids(&self, header: &pb::ResponseHeader) -> Option<String> {
         let own = (self.before.header.cluster.0, self.before.header.member.0);
         let named = (header.cluster_id, header.member_id);
         if named != own {
@@ -192,7 +192,8 @@ impl Served {
     /// Checks the response or error of a unary call against the member's state. Returns the name of the first violated
     /// rule and a description.
     pub fn call(&self, call: &Call, result: Result<&Reply, &Status>) -> Option<(&'static str, String)> {
-        // These wait for a leader even without `hasleader`, and fail with "no leader" if none is elected.
+        // Calls that are forwarded to the leader wait for one even without `hasleader`, and fail with "no leader" if
+        // none is elected.
         let forwarded =
             matches!(call, Call::LeaseKeepAlive(_) | Call::LeaseTimeToLive(_) | Call::MemberPromote(_));
         if (!forwarded || result.is_ok())
@@ -200,24 +201,26 @@ impl Served {
         {
             return Some(("api/has-leader", wrong));
         }
-        if let Some(wrong) = self.learner(call, result.err()) {
+        if let Some(wrong) = self.check_learner(call, result.err()) {
             return Some(("api/learner", wrong));
         }
 
         let reply = match result {
             Ok(reply) => reply,
-            Err(status) => return self.revision(call, status).map(|wrong| ("api/revision", wrong)),
+            Err(status) => {
+                return self.check_revision_error(call, status).map(|wrong| ("api/revision", wrong));
+            }
         };
-        if let Some(wrong) = self.header_of(reply) {
+        if let Some(wrong) = self.check_reply_header(reply) {
             return Some(("api/header", wrong));
         }
-        if let Some(wrong) = self.maintenance(call, reply) {
+        if let Some(wrong) = self.check_maintenance(call, reply) {
             return Some(("api/maintenance", wrong));
         }
-        self.members(call, reply).map(|wrong| ("api/members", wrong))
+        self.check_member_list(call, reply).map(|wrong| ("api/members", wrong))
     }
 
-    fn header_of(&self, reply: &Reply) -> Option<String> {
+    fn check_reply_header(&self, reply: &Reply) -> Option<String> {
         match (reply, reply.header()) {
             // As in etcd, these have no header, and the headers of the cluster service have no revision.
             (Reply::Defragment(_) | Reply::MoveLeader(_), _) => None,
@@ -229,7 +232,7 @@ impl Served {
                 | Reply::MemberList(_),
                 Some(header),
             ) => {
-                if let Some(wrong) = self.ids(header) {
+                if let Some(wrong) = self.check_ids(header) {
                     return Some(wrong);
                 }
                 let applied = self.after.header.revision.0;
@@ -247,7 +250,7 @@ impl Served {
 
     /// Returns a violation unless a learner serves exactly `Status` and serializable `Range` calls. `status` is `None`
     /// if the call succeeded.
-    fn learner(&self, call: &Call, status: Option<&Status>) -> Option<String> {
+    fn check_learner(&self, call: &Call, status: Option<&Status>) -> Option<String> {
         let allowed =
             matches!(call, Call::Status(_) | Call::Range(pb::RangeRequest { serializable: true, .. }));
         if self.before.learner && self.after.learner {
@@ -267,7 +270,7 @@ impl Served {
 
     /// Returns a violation if a read wrongly failed as "compacted" or "future revision". The current revision is never
     /// compacted, and a revision that the member already has is not in the future.
-    fn revision(&self, call: &Call, status: &Status) -> Option<String> {
+    fn check_revision_error(&self, call: &Call, status: &Status) -> Option<String> {
         let requested = match call {
             Call::Range(range) => range.revision,
             Call::HashKv(hash) => hash.revision,
@@ -290,13 +293,14 @@ impl Served {
         None
     }
 
-    fn maintenance(&self, call: &Call, reply: &Reply) -> Option<String> {
+    fn check_maintenance(&self, call: &Call, reply: &Reply) -> Option<String> {
         match (call, reply) {
             (_, Reply::Status(status)) => {
                 let before = self.before.status.as_ref()?;
                 let after = self.after.status.as_ref()?;
                 crate::judged!("api/maintenance");
-                self.status(status, before, after).map(|field| format!("{field} is wrong in {status:?}"))
+                self.wrong_status_field(status, before, after)
+                    .map(|field| format!("{field} is wrong in {status:?}"))
             }
             (Call::HashKv(request), Reply::HashKv(hash)) => {
                 let now = hash.header.as_ref()?.revision;
@@ -315,7 +319,9 @@ impl Served {
                 }
                 None
             }
-            (Call::Alarm(request), Reply::Alarm(response)) => alarms::unrelated(request, &response.alarms),
+            (Call::Alarm(request), Reply::Alarm(response)) => {
+                alarms::check_listed_alarms(request, &response.alarms)
+            }
             (Call::Compact(request), _) => {
                 if request.physical && !self.may_be_relayed && !self.after.has_compacted {
                     return Some(
@@ -324,14 +330,14 @@ impl Served {
                 }
                 None
             }
-            (Call::MoveLeader(request), _) => self.moved(NodeId(request.target_id)),
+            (Call::MoveLeader(request), _) => self.check_move_leader(NodeId(request.target_id)),
             _ => None,
         }
     }
 
     /// Checks a successful `MoveLeader` call. A transfer takes one term, so unless further terms have passed, no member
     /// but `target` may be the leader.
-    fn moved(&self, target: NodeId) -> Option<String> {
+    fn check_move_leader(&self, target: NodeId) -> Option<String> {
         let terms = self.after.header.term.0.saturating_sub(self.before.header.term.0);
         let needed = u64::from(target != self.before.header.member);
         let leader = self.after.leader?;
@@ -343,7 +349,7 @@ impl Served {
 
     /// Returns a violation if the member list in a cluster service response does not reflect the call's change or, for
     /// `MemberList`, differs from the serving member's own list.
-    fn members(&self, call: &Call, reply: &Reply) -> Option<String> {
+    fn check_member_list(&self, call: &Call, reply: &Reply) -> Option<String> {
         let right = match (call, reply) {
             (Call::MemberAdd(add), Reply::MemberAdd(response)) => {
                 response.member.as_ref().is_some_and(|added| {
@@ -392,7 +398,7 @@ impl Served {
 
     /// Returns the name of the first field of the `Status` `response` that contradicts the member's status
     /// `before` and `after` the call.
-    fn status(
+    fn wrong_status_field(
         &self,
         response: &pb::StatusResponse,
         before: &api::Status,

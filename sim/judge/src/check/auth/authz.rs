@@ -22,7 +22,7 @@ use bytes::Bytes;
 use kontiki::error::Refusal;
 
 use super::{
-    needed::{By, judged_by},
+    needed::{By, authorization_of},
     rights::{Facts, Need},
 };
 use crate::{
@@ -69,7 +69,7 @@ struct Judge<'a> {
     facts: Facts,
     /// The tokens issued to each (client, user name), ordered by the end time of the `Authenticate` call.
     tokens: BTreeMap<(u32, &'a str), Vec<Token<'a>>>,
-    attached: BTreeMap<i64, Vec<Attached<'a>>>,
+    attached_keys: BTreeMap<i64, Vec<Attached<'a>>>,
     /// The ids of the leases to which a call with an unknown outcome may have attached a key.
     open_leases: BTreeSet<i64>,
     /// The Raft node ids that served under each member number (`Op::member`), according to response headers and
@@ -77,12 +77,12 @@ struct Judge<'a> {
     nodes: BTreeMap<u32, BTreeSet<u64>>,
     /// For each revision after the first, the latest start time of the calls that created this revision or an earlier
     /// one.
-    started: Vec<Micros>,
+    start_times: Vec<Micros>,
     /// The highest index that any member had applied, over time.
     newest_applied: Progress,
     /// The applied index of each member over time, by Raft node id. It drops to 0 at each restart.
     applied: BTreeMap<u64, Progress>,
-    found: Vec<Violation>,
+    violations: Vec<Violation>,
 }
 
 /// An applied index over time, as (time, index from that time on), sorted by time.
@@ -90,16 +90,16 @@ type Progress = Vec<(Micros, u64)>;
 
 /// Returns the batches that members applied. Installed snapshots are left out, because a member starts serving from a
 /// snapshot only some time later.
-fn batches(history: &History) -> impl Iterator<Item = &Applied> {
+fn applied_batches(history: &History) -> impl Iterator<Item = &Applied> {
     history.applied.iter().filter(|applied| !applied.snapshot)
 }
 
 /// Returns the highest applied index of any member over time, and the applied index of each member over time, by Raft
 /// node id.
-fn progress(history: &History) -> (Progress, BTreeMap<u64, Progress>) {
+fn applied_progress(history: &History) -> (Progress, BTreeMap<u64, Progress>) {
     let mut applied: BTreeMap<u64, Progress> = BTreeMap::new();
     let mut newest = Progress::new();
-    for batch in batches(history) {
+    for batch in applied_batches(history) {
         applied.entry(batch.node).or_default().push((batch.at, batch.index));
         newest.push((batch.at, batch.index));
     }
@@ -136,53 +136,56 @@ impl<'a> Judge<'a> {
                 tokens.entry((op.client, &request.name)).or_default().push(token);
             }
             if op.outcome.is_unknown() {
-                let needs = judged_by(&op.call).map(|(_, needs)| needs).unwrap_or_default();
+                let needs = authorization_of(&op.call).map(|(_, needs)| needs).unwrap_or_default();
                 open_leases.extend(needs.iter().filter_map(Need::lease_to_write));
             }
         }
         tokens.values_mut().for_each(|tokens| tokens.sort_by_key(|token| token.op.end));
-        let mut attached: BTreeMap<i64, Vec<Attached<'_>>> = BTreeMap::new();
+        let mut attached_keys: BTreeMap<i64, Vec<Attached<'_>>> = BTreeMap::new();
         for (key, versions) in timeline.model.histories() {
             for (at, kv) in versions.iter().enumerate().filter(|(_, kv)| kv.lease != 0) {
                 let until = versions.get(at + 1).map_or(i64::MAX, |next| next.mod_revision);
-                attached.entry(kv.lease).or_default().push(Attached { key, from: kv.mod_revision, until });
+                attached_keys.entry(kv.lease).or_default().push(Attached {
+                    key,
+                    from: kv.mod_revision,
+                    until,
+                });
             }
         }
         let mut latest = Micros(0);
-        let mut started = Vec::with_capacity(timeline.owners.len());
+        let mut start_times = Vec::with_capacity(timeline.owners.len());
         for owner in &timeline.owners {
             if let Owner::Op(op) = owner {
                 latest = latest.max(history.ops[*op].start);
             }
-            started.push(latest);
+            start_times.push(latest);
         }
 
         let facts = Facts::of(history);
-        let found = Vec::new();
-        let (newest_applied, applied) = progress(history);
+        let (newest_applied, applied) = applied_progress(history);
         Self {
             history,
             timeline,
             facts,
             tokens,
-            attached,
+            attached_keys,
             open_leases,
             nodes,
-            started,
+            start_times,
             newest_applied,
             applied,
-            found,
+            violations: Vec::new(),
         }
     }
 
     fn report(&mut self, rule: &'static str, text: String, op: &Op) {
-        if self.found.len() < LISTED_MAX {
-            self.found.push(violation(rule, text, &[op]));
+        if self.violations.len() < LISTED_MAX {
+            self.violations.push(violation(rule, text, &[op]));
         }
     }
 
     /// Returns the token that `client` would present at time `at`: the last one that it had received for `user`.
-    fn token(&self, client: u32, user: Option<&str>, at: Micros) -> Option<Token<'a>> {
+    fn token_at(&self, client: u32, user: Option<&str>, at: Micros) -> Option<Token<'a>> {
         let tokens = self.tokens.get(&(client, user?))?;
         tokens.iter().rev().find(|token| token.op.end.is_some_and(|end| end < at)).copied()
     }
@@ -193,12 +196,12 @@ impl<'a> Judge<'a> {
         let user = op.user.as_deref();
         let all = user.and_then(|user| self.tokens.get(&(op.client, user))).into_iter().flatten().copied();
         let now = all.filter(|token| token.op.end == Some(op.start));
-        now.chain(self.token(op.client, user, op.start))
+        now.chain(self.token_at(op.client, user, op.start))
     }
 
     /// Returns the time of the oldest auth state that a member may use for a request with `token` if it does not wait
     /// for a read index. That is when a simple token was requested, and 0 for a signed token or none.
-    fn oldest(&self, token: Option<Token<'_>>) -> Micros {
+    fn oldest_auth_time(&self, token: Option<Token<'_>>) -> Micros {
         token.filter(|token| token.index.is_some()).map_or(Micros(0), |token| token.op.start)
     }
 
@@ -228,12 +231,13 @@ impl<'a> Judge<'a> {
     }
 
     /// Returns the (from, to) interval in which the auth state that permitted or denied `op` must lie.
-    fn moments(&self, op: &Op, by: By) -> (Micros, Micros) {
+    fn authorization_interval(&self, op: &Op, by: By) -> (Micros, Micros) {
         let end = op.end.unwrap_or(op.start);
         if by == By::Newest {
             return (op.start, end);
         }
-        let mut from = self.oldest(self.token(op.client, op.user.as_deref(), op.start)).min(op.start);
+        let mut from =
+            self.oldest_auth_time(self.token_at(op.client, op.user.as_deref(), op.start)).min(op.start);
         // The member checked permissions no earlier than the revision that the read returned.
         if let (Call::Range(_) | Call::Txn(_), Some(header)) =
             (&op.call, op.outcome.reply().and_then(Reply::header))
@@ -246,8 +250,8 @@ impl<'a> Judge<'a> {
     }
 
     /// Returns the newest revision that may have existed at time `at`.
-    fn newest(&self, at: Micros) -> i64 {
-        self.history.settings.first_revision + self.started.partition_point(|start| *start <= at) as i64
+    fn newest_revision_at(&self, at: Micros) -> i64 {
+        self.history.settings.first_revision + self.start_times.partition_point(|start| *start <= at) as i64
     }
 
     /// Returns the keys that were certainly attached to `lease` when `op` was authorized: attached from the time
@@ -255,7 +259,7 @@ impl<'a> Judge<'a> {
     /// uncertain for that period.
     fn leased_keys(&self, lease: i64, op: &Op, since: Micros) -> Vec<&'a Bytes> {
         let from = self.timeline.seen.floor(since.min(op.start));
-        let to = self.newest(op.end.unwrap_or(op.start));
+        let to = self.newest_revision_at(op.end.unwrap_or(op.start));
         if from > self.timeline.sound_until || to > self.timeline.sound_until {
             return Vec::new();
         }
@@ -269,7 +273,7 @@ impl<'a> Judge<'a> {
         let revoked = matches!(op.call, Call::LeaseRevoke(_)) && grants.count() <= 1;
 
         let mut keys = Vec::new();
-        for attached in self.attached.get(&lease).into_iter().flatten() {
+        for attached in self.attached_keys.get(&lease).into_iter().flatten() {
             if attached.from > from {
                 continue;
             }
@@ -285,8 +289,8 @@ impl<'a> Judge<'a> {
 
     /// Describes a permission in `needs` that the caller of the successful call `op` certainly lacked. `None` if the
     /// call may have been permitted.
-    fn not_permitted(&self, op: &Op, by: By, needs: &[Need]) -> Option<String> {
-        let (from, to) = self.moments(op, by);
+    fn missing_permission(&self, op: &Op, by: By, needs: &[Need]) -> Option<String> {
+        let (from, to) = self.authorization_interval(op, by);
         let user = op.user.as_deref();
         let off_from = match by {
             By::Newest => from,
@@ -319,11 +323,12 @@ impl<'a> Judge<'a> {
 
     /// Returns true if a "permission denied" error for `op` may have been correct.
     fn may_be_denied(&self, op: &Op, by: By, needs: &[Need]) -> bool {
-        let (from, to) = self.moments(op, by);
-        // These calls are also authorized before they are proposed, by the member's applied state.
+        let (from, to) = self.authorization_interval(op, by);
+        // `UserAdd` and `UserChangePassword` are authorized twice: by the member's applied state before they are
+        // proposed, and again when they are applied.
         let from = match &op.call {
             Call::UserAdd(_) | Call::UserChangePassword(_) => {
-                self.oldest(self.token(op.client, op.user.as_deref(), op.start)).min(from)
+                self.oldest_auth_time(self.token_at(op.client, op.user.as_deref(), op.start)).min(from)
             }
             _ => from,
         };
@@ -336,7 +341,7 @@ impl<'a> Judge<'a> {
             Need::WriteLeased(lease) | Need::ReadLeased(lease) => {
                 self.open_leases.contains(lease)
                     || !self.timeline.whole
-                    || self.attached.get(lease).into_iter().flatten().any(|attached| {
+                    || self.attached_keys.get(lease).into_iter().flatten().any(|attached| {
                         let one = Span::one(attached.key);
                         let need = match need {
                             Need::ReadLeased(_) => Need::Read(one),
@@ -388,7 +393,7 @@ impl<'a> Judge<'a> {
         if nodes.len() != 1 {
             return false;
         }
-        let applied = batches(self.history)
+        let applied = applied_batches(self.history)
             .filter(|a| nodes.contains(&a.node) && a.at < op.start)
             .map(|a| (a.at, a.index));
         let boots = self
@@ -410,27 +415,27 @@ impl<'a> Judge<'a> {
     /// Returns whether `op` was served with a token that its member had no reason to reject.
     fn is_served_with_sure_token(&self, op: &'a Op) -> bool {
         op.outcome.reply().is_some()
-            && self.token(op.client, op.user.as_deref(), op.start).is_some()
+            && self.token_at(op.client, op.user.as_deref(), op.start).is_some()
             && !self.tokens_of(op).any(|token| self.may_be_unknown(token, op))
     }
 
-    fn call(&mut self, op: &'a Op) {
-        let Some((by, needs)) = judged_by(&op.call) else { return };
+    fn check_call(&mut self, op: &'a Op) {
+        let Some((by, needs)) = authorization_of(&op.call) else { return };
         match &op.outcome {
             Outcome::Ok(_) => {
-                if let Some(need) = self.not_permitted(op, by, &needs) {
+                if let Some(need) = self.missing_permission(op, by, &needs) {
                     let who = op.user.as_deref().unwrap_or("nobody");
                     let text = format!("{} was answered, and {who} was not permitted {need}", describe(op));
                     self.report("authz/permitted", text, op);
                 }
             }
-            Outcome::Refused { message, .. } => self.denial(op, by, &needs, message),
+            Outcome::Refused { message, .. } => self.check_denial(op, by, &needs, message),
             Outcome::Unknown(_) => {}
         }
     }
 
-    fn denial(&mut self, op: &'a Op, by: By, needs: &[Need], message: &str) {
-        let token = self.token(op.client, op.user.as_deref(), op.start);
+    fn check_denial(&mut self, op: &'a Op, by: By, needs: &[Need], message: &str) {
+        let token = self.token_at(op.client, op.user.as_deref(), op.start);
         let who = op.user.as_deref().unwrap_or("nobody");
         let is_refusal = |refusal: Refusal| *message == refusal.to_string();
         let end = op.end.unwrap_or(op.start);
@@ -477,10 +482,10 @@ impl<'a> Judge<'a> {
 
     /// Checks that a watch was accepted or denied according to the user's permissions when it was created. `opened` is
     /// when the watch's stream was opened.
-    fn watch(&mut self, log: &WatchLog, opened: Micros) {
+    fn check_watch(&mut self, log: &WatchLog, opened: Micros) {
         let Some((at, created)) = log.responses.iter().find(|(_, response)| response.created) else { return };
         let user = log.user.as_deref();
-        let from = self.oldest(self.token(log.client, user, opened)).min(log.start);
+        let from = self.oldest_auth_time(self.token_at(log.client, user, opened)).min(log.start);
         let span = Span::of_watch(&log.create.key, &log.create.range_end);
         // As in etcd, no permission covers a range that can hold no key.
         let is_coverable = !span.is_empty();
@@ -501,15 +506,15 @@ impl<'a> Judge<'a> {
         } else {
             return;
         };
-        if self.found.len() < LISTED_MAX {
+        if self.violations.len() < LISTED_MAX {
             let text = format!("client {}'s watch {} (member {}) {text}", log.client, log.id, log.member);
             let ops = Vec::new();
             let watches = vec![log.id];
-            self.found.push(Violation { rule: "authz/watch", text, ops, watches, at: *at });
+            self.violations.push(Violation { rule: "authz/watch", text, ops, watches, at: *at });
         }
     }
 
-    fn authenticate(&mut self, op: &'a Op) {
+    fn check_authenticate(&mut self, op: &'a Op) {
         let Call::Authenticate(request) = &op.call else { return };
         let from = op.start;
         let to = op.end.unwrap_or(op.start);
@@ -565,8 +570,8 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     }
     let mut judge = Judge::new(history, timeline);
     for op in &history.ops {
-        judge.call(op);
-        judge.authenticate(op);
+        judge.check_call(op);
+        judge.check_authenticate(op);
     }
     // Counted once, because the exemption is too slow to compute for each served call.
     if history.ops.iter().any(|op| judge.is_served_with_sure_token(op)) {
@@ -578,10 +583,10 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
         *at = (*at).min(log.start);
     }
     for log in &history.watches {
-        judge.watch(log, opened[&log.stream]);
+        judge.check_watch(log, opened[&log.stream]);
     }
     let mut found = judge.facts.check_responses(history);
-    found.append(&mut judge.found);
+    found.append(&mut judge.violations);
     found.truncate(LISTED_MAX);
     found
 }

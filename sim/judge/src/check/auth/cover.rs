@@ -20,7 +20,7 @@ pub(crate) fn bounds(span: &Span) -> Bounds {
 
 /// Returns true if the union of `ranges` contains the whole range from `key` to `end`. An empty range always counts as
 /// covered.
-pub(crate) fn cover(mut ranges: Vec<Bounds>, (key, end): Bounds) -> bool {
+pub(crate) fn is_covered(mut ranges: Vec<Bounds>, (key, end): Bounds) -> bool {
     if end.as_ref().is_some_and(|end| *end <= key) {
         return true;
     }
@@ -52,12 +52,12 @@ mod tests {
     #[test]
     fn adjacent_ranges_together_cover_a_larger_range() {
         let held = || vec![range("a", "c"), range("c", "e"), range("k", "")];
-        assert!(cover(held(), range("a", "e")));
-        assert!(cover(held(), range("b", "d")));
-        assert!(cover(held(), range("k", "")));
-        assert!(!cover(held(), range("a", "f")));
-        assert!(!cover(held(), range("k", "l")));
-        assert!(!cover(held(), range("a", "\0")));
-        assert!(cover(vec![range("m", "\0")], range("z", "\0")));
+        assert!(is_covered(held(), range("a", "e")));
+        assert!(is_covered(held(), range("b", "d")));
+        assert!(is_covered(held(), range("k", "")));
+        assert!(!is_covered(held(), range("a", "f")));
+        assert!(!is_covered(held(), range("k", "l")));
+        assert!(!is_covered(held(), range("a", "\0")));
+        assert!(is_covered(vec![range("m", "\0")], range("z", "\0")));
     }
 }

@@ -19,11 +19,11 @@ pub(crate) enum By {
     Applied,
 }
 
-fn read(key: &Bytes, end: &Bytes) -> Need {
+fn read_need(key: &Bytes, end: &Bytes) -> Need {
     Need::Read(Span::new(key, end))
 }
 
-fn put(request: &pb::PutRequest) -> Vec<Need> {
+fn put_needs(request: &pb::PutRequest) -> Vec<Need> {
     let mut needs = vec![Need::Write(Span::one(&request.key))];
     if request.lease != 0 {
         needs.push(Need::WriteLeased(request.lease));
@@ -34,25 +34,25 @@ fn put(request: &pb::PutRequest) -> Vec<Need> {
     needs
 }
 
-fn delete(request: &pb::DeleteRangeRequest) -> Vec<Need> {
+fn delete_needs(request: &pb::DeleteRangeRequest) -> Vec<Need> {
     let mut needs = vec![Need::Write(Span::new(&request.key, &request.range_end))];
     if request.prev_kv {
-        needs.push(read(&request.key, &request.range_end));
+        needs.push(read_need(&request.key, &request.range_end));
     }
     needs
 }
 
 /// Returns the permissions that a transaction needs: those of its compares and of both branches, whichever branch is
 /// taken.
-fn txn(request: &pb::TxnRequest) -> Vec<Need> {
-    let compares = request.compare.iter().map(|compare| read(&compare.key, &compare.range_end));
+fn txn_needs(request: &pb::TxnRequest) -> Vec<Need> {
+    let compares = request.compare.iter().map(|compare| read_need(&compare.key, &compare.range_end));
     let mut needs: Vec<Need> = compares.collect();
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
-            Some(Request::RequestRange(range)) => needs.push(read(&range.key, &range.range_end)),
-            Some(Request::RequestPut(request)) => needs.extend(put(request)),
-            Some(Request::RequestDeleteRange(request)) => needs.extend(delete(request)),
-            Some(Request::RequestTxn(nested)) => needs.extend(txn(nested)),
+            Some(Request::RequestRange(range)) => needs.push(read_need(&range.key, &range.range_end)),
+            Some(Request::RequestPut(request)) => needs.extend(put_needs(request)),
+            Some(Request::RequestDeleteRange(request)) => needs.extend(delete_needs(request)),
+            Some(Request::RequestTxn(nested)) => needs.extend(txn_needs(nested)),
             None => {}
         }
     }
@@ -65,14 +65,14 @@ const fn unless_serializable(serializable: bool) -> By {
 
 /// Returns the auth state that `call` is checked against, and the permissions that it needs. `None` for calls whose
 /// permissions this mapping does not cover, such as those of locks and elections.
-pub(crate) fn judged_by(call: &Call) -> Option<(By, Vec<Need>)> {
+pub(crate) fn authorization_of(call: &Call) -> Option<(By, Vec<Need>)> {
     Some(match call {
         Call::Range(range) => {
-            (unless_serializable(range.serializable), vec![read(&range.key, &range.range_end)])
+            (unless_serializable(range.serializable), vec![read_need(&range.key, &range.range_end)])
         }
-        Call::Put(request) => (By::Newest, put(request)),
-        Call::DeleteRange(request) => (By::Newest, delete(request)),
-        Call::Txn(request) => (unless_serializable(txn_is_serializable(request)), txn(request)),
+        Call::Put(request) => (By::Newest, put_needs(request)),
+        Call::DeleteRange(request) => (By::Newest, delete_needs(request)),
+        Call::Txn(request) => (unless_serializable(txn_is_serializable(request)), txn_needs(request)),
         Call::LeaseLeases(_) => (By::Applied, vec![Need::User, Need::ReadAllLeased]),
         Call::LeaseRevoke(pb::LeaseRevokeRequest { id })
         | Call::LeaseKeepAlive(pb::LeaseKeepAliveRequest { id }) => {

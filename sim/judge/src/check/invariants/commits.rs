@@ -12,10 +12,11 @@ use kontiki::{
 use super::{Broken, DurableLog, Invariants, Kept, Record, is_quorum};
 use crate::history::{Configuration, LogFact, Micros};
 
-/// The key in `Committed::kinds` for all entries that carry an auth command, such as a change of users or roles.
+/// The key in `Committed::newest_index_by_kind` for all entries that carry an auth command, such as a change of
+/// users or roles.
 pub(super) const AUTH: &str = "Auth";
 
-/// The key in `Committed::kinds` for all membership change entries.
+/// The key in `Committed::newest_index_by_kind` for all membership change entries.
 pub(super) const CHANGE: &str = "ConfChange";
 
 /// The cluster's committed log, up to the highest index that any member has treated as committed.
@@ -27,7 +28,7 @@ pub(super) struct Committed {
     /// The indices of the committed membership changes.
     changes: BTreeSet<u64>,
     /// The index of the newest committed entry of each kind of command, by the kind's name, such as `Put`.
-    pub kinds: BTreeMap<&'static str, u64>,
+    pub newest_index_by_kind: BTreeMap<&'static str, u64>,
     request_ids: BTreeSet<u64>,
     /// The highest index that any member has applied. `revision` is the store's revision at that index.
     pub applied: u64,
@@ -59,7 +60,7 @@ impl Committed {
     fn push(&mut self, entry: Entry) {
         if matches!(entry.payload, Payload::Change(_)) {
             self.changes.insert(entry.index.0);
-            self.kinds.insert(CHANGE, entry.index.0);
+            self.newest_index_by_kind.insert(CHANGE, entry.index.0);
         }
         self.log.push(Entry { payload: Payload::Empty, ..entry });
     }
@@ -99,12 +100,12 @@ impl Committed {
 impl Invariants {
     /// Records that `node` treats the log up to `index` as committed. If no member did so before, checks that a quorum
     /// has the entries, and adds them to the committed log.
-    pub(super) fn commit(&mut self, now: Micros, node: u64, index: u64) -> Kept {
+    pub(super) fn record_commit(&mut self, now: Micros, node: u64, index: u64) -> Kept {
         let known = self.committed.index();
         if index <= known {
             return Ok(());
         }
-        let holder = self.quorum_behind(node, index)?;
+        let holder = self.check_commit_quorum(node, index)?;
         self.committed.term = self.committed.term.max(self.members[&node].log.term());
         for at in known + 1..=index {
             if self.committed.is_requested_change(at - 1) {
@@ -121,7 +122,7 @@ impl Invariants {
                     format!("{holder:x} has a snapshot in place of entry {at}, which was not committed");
                 return Err(Broken { rule: "raft/snapshot", text });
             };
-            self.take_command(now, &entry)?;
+            self.record_command(now, &entry)?;
             self.committed.push(entry);
         }
         Ok(())
@@ -129,7 +130,7 @@ impl Invariants {
 
     /// Checks a newly committed `index`: the entry must be durable on a quorum and, if `node` is the leader,
     /// acknowledged by one. Returns the id of a member whose log has the entry.
-    fn quorum_behind(&self, node: u64, index: u64) -> Result<u64, Broken> {
+    fn check_commit_quorum(&self, node: u64, index: u64) -> Result<u64, Broken> {
         let config = self.committed.config_at(index)?;
         let member = &self.members[&node];
 
@@ -144,9 +145,9 @@ impl Invariants {
             );
             return Err(Broken { rule: "raft/quorum", text });
         };
-        if let Some(term) = member.leads.filter(|term| *term == member.log.term()) {
+        if let Some(term) = member.leader_term.filter(|term| *term == member.log.term()) {
             let leadership = &self.leaderships[&term];
-            let needed = index.max(leadership.first_own());
+            let needed = index.max(leadership.first_own_index());
             let is_acknowledged = is_quorum(config, |voter| {
                 let reached = if voter == node { member.log.last().index } else { leadership.acked(voter) };
                 reached >= needed
@@ -173,7 +174,7 @@ impl Invariants {
 
     /// Records the command of a newly committed entry. Checks that it decodes, that its request id is unique, and that
     /// it does not cut a lease short.
-    fn take_command(&mut self, now: Micros, entry: &Entry) -> Kept {
+    fn record_command(&mut self, now: Micros, entry: &Entry) -> Kept {
         let Payload::Command(bytes) = &entry.payload else { return Ok(()) };
         let index = entry.index.0;
         let request = wire::command::decode(bytes).map_err(|fault| Broken {
@@ -189,14 +190,14 @@ impl Invariants {
             );
         }
         let kind = if matches!(request.command, Command::Auth(_)) { AUTH } else { request.command.name() };
-        self.committed.kinds.insert(kind, index);
+        self.committed.newest_index_by_kind.insert(kind, index);
         self.leases.committed(now, &request)
     }
 
     /// Records that `node` treats its own log up to `index` as committed, and checks that this log is durable and
     /// matches the committed log up to there.
-    pub(super) fn holds_committed(&mut self, now: Micros, node: u64, index: u64) -> Kept {
-        self.commit(now, node, index)?;
+    pub(super) fn check_committed_log(&mut self, now: Micros, node: u64, index: u64) -> Kept {
+        self.record_commit(now, node, index)?;
         let log = &self.members[&node].log;
         demand!(
             index <= log.last().index,
@@ -217,15 +218,15 @@ impl Invariants {
     }
 
     /// Checks the commit `index` that the leader `node` sends to a peer.
-    pub(super) fn sends_commit(&mut self, now: Micros, node: u64, index: u64) -> Kept {
-        self.commit(now, node, index)?;
-        self.counts_from(node, index.saturating_sub(1));
-        self.remembers_changes(node, index)
+    pub(super) fn check_sent_commit(&mut self, now: Micros, node: u64, index: u64) -> Kept {
+        self.record_commit(now, node, index)?;
+        self.advance_counts_from(node, index.saturating_sub(1));
+        self.check_changes_are_durable(node, index)
     }
 
     /// Checks that `node`, which acts on the entries up to `index`, has durably recorded the commit of each membership
     /// change among them. A change may take effect only if the member would still know of its commit after a restart.
-    fn remembers_changes(&self, node: u64, index: u64) -> Kept {
+    fn check_changes_are_durable(&self, node: u64, index: u64) -> Kept {
         let member = &self.members[&node];
         let unapplied = self.committed.change_within(member.applied, index);
         if unapplied.is_some_and(|change| self.committed.is_requested_change(change)) {
@@ -243,7 +244,7 @@ impl Invariants {
     }
 
     /// Checks that a snapshot of `node` ends at a committed entry, and has the Raft configuration of that index.
-    pub(super) fn is_committed_state(&self, node: u64, meta: &SnapshotMeta) -> Kept {
+    pub(super) fn check_snapshot_is_committed(&self, node: u64, meta: &SnapshotMeta) -> Kept {
         let last = LogFact::from(meta.last);
         let config = Configuration::from(&meta.config);
         demand!(
@@ -281,9 +282,9 @@ impl Invariants {
             log.vote()
         );
         let commit = log.commit();
-        self.holds_committed(now, node, commit)?;
+        self.check_committed_log(now, node, commit)?;
         let newest = self.members[&node].log.snapshot();
-        if newest.last == snapshot { Ok(()) } else { self.is_committed_state(node, newest) }
+        if newest.last == snapshot { Ok(()) } else { self.check_snapshot_is_committed(node, newest) }
     }
 
     /// Records and checks that the backend of `node` has applied the entries up to `last`. `revision` and `config` are
@@ -296,8 +297,8 @@ impl Invariants {
         revision: Option<i64>,
         config: Option<Configuration>,
     ) -> Kept {
-        self.holds_committed(now, node, last.index)?;
-        self.remembers_changes(node, last.index)?;
+        self.check_committed_log(now, node, last.index)?;
+        self.check_changes_are_durable(node, last.index)?;
         demand!(
             self.committed.log.holds(last),
             "raft/committed",
@@ -306,7 +307,7 @@ impl Invariants {
             last.term
         );
         self.member(node).applied = last.index;
-        if let Some(term) = self.member(node).leads
+        if let Some(term) = self.member(node).leader_term
             && config.is_some()
         {
             self.leadership(term).reset_last_heard();

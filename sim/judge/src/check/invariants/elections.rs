@@ -13,7 +13,7 @@ use crate::history::LogFact;
 #[derive(Debug, Default)]
 pub(super) struct Voter {
     /// The earliest time at which the member's election timer may last have been reset.
-    reset: u64,
+    timer_reset_at: u64,
     /// When the member last requested pre-votes.
     pre_vote_at: Option<u64>,
     /// The term and time of the member's last response to a heartbeat. For one election timeout after that, it must not
@@ -28,13 +28,13 @@ pub(super) struct Voter {
     /// The newest leader that has sent the member a message.
     leader: Leader,
     /// A lower bound on the last entry of the member's in-memory log, which may be ahead of its disk.
-    holds: LogFact,
+    last_entry_min: LogFact,
     /// The terms whose leaders have sent the member a `TimeoutNow`, telling it to campaign.
     timeout_now: BTreeSet<u64>,
-    /// The vote requests that the member has received, by (term, is pre-vote, candidate). `granted` has the votes that
-    /// it has received, by (term, is pre-vote, voter).
+    /// The vote requests that the member has received, by (term, is pre-vote, candidate).
     requests: BTreeMap<(u64, bool, u64), Candidacy>,
-    granted: BTreeSet<(u64, bool, u64)>,
+    /// The votes that the member has received, by (term, is pre-vote, voter).
+    votes_received: BTreeSet<(u64, bool, u64)>,
 }
 
 /// The leader of one term.
@@ -55,27 +55,27 @@ struct Candidacy {
 
 impl Voter {
     pub fn new(last: LogFact, clock: u64) -> Self {
-        Self { reset: clock, holds: last, ..Self::default() }
+        Self { timer_reset_at: clock, last_entry_min: last, ..Self::default() }
     }
 
-    pub fn hears_leader(&mut self, term: u64, clock: u64) {
-        self.reset = clock;
+    pub fn note_heartbeat(&mut self, term: u64, clock: u64) {
+        self.timer_reset_at = clock;
         self.lease = Some((term, clock));
         self.leader_gone.take_if(|gone| *gone < term);
     }
 
     /// Records that the member's log matches that of the leader of `term` up to the entry `last`. Only a later leader
     /// can replace these entries.
-    pub fn agrees(&mut self, term: u64, last: LogFact) {
+    pub fn note_log_match(&mut self, term: u64, last: LogFact) {
         if term == self.leader.term {
-            self.holds = self.holds.max(last);
+            self.last_entry_min = self.last_entry_min.max(last);
         }
     }
 
     fn note_leader(&mut self, term: u64, leader: u64) {
         if term > self.leader.term {
             self.leader = Leader { term, node: leader };
-            self.holds = LogFact::default();
+            self.last_entry_min = LogFact::default();
         }
     }
 
@@ -86,14 +86,14 @@ impl Voter {
         match message.body {
             Body::Vote { pre, last, transfer } => {
                 let first = Candidacy { at: clock, counts_from, is_behind: true };
-                let is_behind = LogFact::from(last) < self.holds;
+                let is_behind = LogFact::from(last) < self.last_entry_min;
                 self.requests.entry((term, pre, from)).or_insert(first).is_behind &= is_behind;
                 if !transfer && from != self.leader.node {
                     return;
                 }
             }
             Body::VoteReply { pre, granted: true } => {
-                self.granted.insert((term, pre, from));
+                self.votes_received.insert((term, pre, from));
                 if pre {
                     return;
                 }
@@ -118,7 +118,7 @@ impl Member {
 
     /// Checks that the vote of `node` for `candidate` in `term` is durable, as it must be before any message relies on
     /// it.
-    fn has_voted(&self, node: u64, term: u64, candidate: u64) -> Kept {
+    fn check_vote_is_durable(&self, node: u64, term: u64, candidate: u64) -> Kept {
         demand!(
             (self.log.term(), self.log.vote()) == (term, Some(candidate)),
             "raft/synced",
@@ -134,7 +134,7 @@ impl Invariants {
     /// Records that `node` has learned that the process of `peer` has exited. If `peer` has been its leader and
     /// pre-vote is on, `node` may campaign and vote without waiting for a timeout.
     pub fn finds_gone(&mut self, node: u64, peer: u64) {
-        let Member { voter, leaders, options, .. } = self.member(node);
+        let Member { voter, last_heard_from: leaders, options, .. } = self.member(node);
         if options.pre_vote && leaders.contains_key(&peer) {
             voter.leader_gone = Some(voter.leader.term);
             voter.supports_from = voter.supports_from.max(voter.leader.term + 1);
@@ -143,7 +143,7 @@ impl Invariants {
 
     /// Checks a request of `node` for a vote, or for a pre-vote if `pre` is set. The member must be a voter with a
     /// current configuration and a reason to campaign, and a real campaign needs a durable term, vote and log.
-    pub(super) fn campaigns(
+    pub(super) fn check_campaign(
         &mut self,
         node: u64,
         term: u64,
@@ -153,7 +153,7 @@ impl Invariants {
         clock: u64,
     ) -> Kept {
         let commit = self.members[&node].log.commit();
-        self.counts_from(node, commit);
+        self.advance_counts_from(node, commit);
         let member = &self.members[&node];
         let voter = &member.voter;
         let applied = member.applied;
@@ -168,7 +168,7 @@ impl Invariants {
             "{node:x} campaigns in term {term}, and is no voter"
         );
         if !pre {
-            member.has_voted(node, term, node)?;
+            member.check_vote_is_durable(node, term, node)?;
             let durable = member.log.last();
             demand!(
                 last == durable,
@@ -184,12 +184,12 @@ impl Invariants {
             );
         } else if !pre && member.options.pre_vote {
             demand!(
-                self.has_quorum(node, |other| voter.granted.contains(&(term, true, other))),
+                self.has_quorum(node, |other| voter.votes_received.contains(&(term, true, other))),
                 "raft/campaign",
                 "{node:x} campaigns in term {term} without a quorum of pre-votes"
             );
         } else if voter.pre_vote_at != Some(clock) && voter.leader_gone.is_none() {
-            let waited = clock.saturating_sub(voter.reset);
+            let waited = clock.saturating_sub(voter.timer_reset_at);
             demand!(
                 waited >= member.timeout_min(),
                 "raft/timeout",
@@ -198,7 +198,7 @@ impl Invariants {
         }
         if pre {
             let voter = &mut self.member(node).voter;
-            voter.reset = clock;
+            voter.timer_reset_at = clock;
             voter.pre_vote_at = Some(clock);
         }
         Ok(())
@@ -206,7 +206,14 @@ impl Invariants {
 
     /// Checks that `node` may grant its vote or pre-vote to `candidate`. The candidate must have asked with a log that
     /// is new enough, and the voter must not have heard a leader within an election timeout.
-    pub(super) fn grants(&mut self, node: u64, candidate: u64, term: u64, pre: bool, clock: u64) -> Kept {
+    pub(super) fn check_vote_grant(
+        &mut self,
+        node: u64,
+        candidate: u64,
+        term: u64,
+        pre: bool,
+        clock: u64,
+    ) -> Kept {
         let member = &self.members[&node];
         let Some(&request) = member.voter.requests.get(&(term, pre, candidate)) else {
             let text = format!("{node:x} votes for {candidate:x} in term {term}, which has not asked it");
@@ -233,29 +240,29 @@ impl Invariants {
         if pre {
             return Ok(());
         }
-        member.has_voted(node, term, candidate)?;
+        member.check_vote_is_durable(node, term, candidate)?;
         let voter = &mut self.member(node).voter;
-        voter.reset = voter.reset.max(request.at);
+        voter.timer_reset_at = voter.timer_reset_at.max(request.at);
         Ok(())
     }
 
     /// Checks that `node`, which is sending a message that only leaders send, was elected in `term` and has not had to
     /// step down.
-    pub(super) fn leads(&mut self, node: u64, term: u64, clock: u64) -> Kept {
-        self.members[&node].has_voted(node, term, node)?;
-        if self.members[&node].leads != Some(term) {
-            self.is_elected(node, term)?;
+    pub(super) fn check_leadership(&mut self, node: u64, term: u64, clock: u64) -> Kept {
+        self.members[&node].check_vote_is_durable(node, term, node)?;
+        if self.members[&node].leader_term != Some(term) {
+            self.check_elected(node, term)?;
             self.begin_leadership(node, term, clock);
         }
         let Member { voter, log, .. } = self.member(node);
-        voter.reset = clock;
+        voter.timer_reset_at = clock;
         voter.leader_gone.take_if(|gone| *gone < term);
         voter.note_leader(term, node);
-        voter.agrees(term, log.last());
-        self.keeps_leading(node, term, clock)
+        voter.note_log_match(term, log.last());
+        self.check_may_keep_leading(node, term, clock)
     }
 
-    fn is_elected(&self, node: u64, term: u64) -> Kept {
+    fn check_elected(&self, node: u64, term: u64) -> Kept {
         demand!(
             !self.leaderships.contains_key(&term),
             "raft/one-leader",
@@ -263,7 +270,7 @@ impl Invariants {
         );
         let member = &self.members[&node];
         demand!(
-            self.has_quorum(node, |other| member.voter.granted.contains(&(term, false, other))),
+            self.has_quorum(node, |other| member.voter.votes_received.contains(&(term, false, other))),
             "raft/elected",
             "{node:x} leads in term {term}, and has not received the votes of a quorum"
         );

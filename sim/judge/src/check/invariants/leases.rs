@@ -25,27 +25,27 @@ pub(super) struct Leases {
 #[derive(Debug, Default)]
 struct Lease {
     /// The latest time until which a client was told that the lease lasts.
-    promised: Micros,
+    guaranteed_until: Micros,
     /// The time that a new leader adds to the lease: one election timeout.
     extension: Micros,
     /// The lease's remaining seconds according to its newest committed checkpoint; 0 means the full TTL.
     checkpoint: i64,
     /// When the last revocation of this lease id was committed. Responses to earlier requests may concern the revoked
     /// lease.
-    revoked: Option<Micros>,
+    revoked_at: Option<Micros>,
 }
 
 impl Lease {
     /// Checks that a leader elected at `now`, which would resume the lease from its checkpoint, would not expire it
     /// earlier than a client was told.
-    fn is_honoured(&self, now: Micros, id: i64) -> Kept {
+    fn check_honoured(&self, now: Micros, id: i64) -> Kept {
         let end = now.after(seconds(self.checkpoint)).after(self.extension);
         if self.checkpoint > 0 {
             demand!(
-                end >= self.promised,
+                end >= self.guaranteed_until,
                 "lease/checkpoint",
                 "lease {id:x} is promised until {}, and a new leader would end it at {end} by the checkpoint in the log",
-                self.promised
+                self.guaranteed_until
             );
         }
         Ok(())
@@ -64,7 +64,10 @@ impl Leases {
     /// Returns the time until which the lease `id` was guaranteed to a client. `None` if no client was given a TTL for
     /// it, or it has been revoked since.
     pub fn promised(&self, id: i64) -> Option<Micros> {
-        self.all.get(&id).filter(|lease| lease.promised > Micros(0)).map(|lease| lease.promised)
+        self.all
+            .get(&id)
+            .filter(|lease| lease.guaranteed_until > Micros(0))
+            .map(|lease| lease.guaranteed_until)
     }
 
     /// Records a newly committed lease grant, revocation or checkpoint, and checks that an expiry or checkpoint does
@@ -82,13 +85,13 @@ impl Leases {
                         "lease {id:x} has expired, and is promised until {promised}"
                     );
                 }
-                self.all.insert(id, Lease { revoked: Some(now), ..Lease::default() });
+                self.all.insert(id, Lease { revoked_at: Some(now), ..Lease::default() });
             }
             Command::LeaseCheckpoint(checkpoints) => {
                 for (id, seconds) in checkpoints {
                     let lease = self.all.entry(id.0).or_default();
                     lease.checkpoint = *seconds;
-                    lease.is_honoured(now, id.0)?;
+                    lease.check_honoured(now, id.0)?;
                 }
             }
             _ => {}
@@ -98,7 +101,7 @@ impl Leases {
 
     /// Records that a member has granted or renewed the lease `id` for `ttl` seconds, for a request that arrived at
     /// `requested_at`. Checks that the lease's checkpoint allows that much time.
-    pub fn promise(
+    pub fn record_guarantee(
         &mut self,
         now: Micros,
         requested_at: Micros,
@@ -108,18 +111,19 @@ impl Leases {
     ) -> Kept {
         let lasts = ttl.unsigned_abs().saturating_mul(1_000_000u64.saturating_sub(self.drift_ppm));
         let lease = self.all.entry(id).or_default();
-        if lease.revoked >= Some(requested_at) {
+        if lease.revoked_at >= Some(requested_at) {
             return Ok(());
         }
-        lease.promised = lease.promised.max(requested_at.after(Micros(lasts.saturating_sub(ROUNDING))));
+        lease.guaranteed_until =
+            lease.guaranteed_until.max(requested_at.after(Micros(lasts.saturating_sub(ROUNDING))));
 
         lease.extension = Micros::from_millis(options.tick_ms * options.election_ticks);
-        lease.is_honoured(now, id)
+        lease.check_honoured(now, id)
     }
 
     /// Checks a response which says that the lease `id` has `ttl` whole seconds left, or with -1 that it is gone.
     /// `promised` is the time until which the lease was guaranteed before the request arrived at `requested_at`.
-    pub fn has_left(
+    pub fn check_remaining_ttl(
         &self,
         now: Micros,
         requested_at: Micros,
@@ -128,7 +132,7 @@ impl Leases {
         promised: Micros,
         options: &MemberOptions,
     ) -> Kept {
-        if self.all.get(&id).is_none_or(|lease| lease.revoked >= Some(requested_at)) {
+        if self.all.get(&id).is_none_or(|lease| lease.revoked_at >= Some(requested_at)) {
             return Ok(());
         }
         demand!(ttl >= 0, "lease/gone", "lease {id:x} is said to be gone, and no revocation is committed");

@@ -23,29 +23,29 @@ pub struct DurableLog {
     /// The term and index of the entry just before the first one in `entries`. The term is 0 if it is unknown.
     base: LogFact,
     entries: Vec<Entry>,
-    hard: HardState,
+    hard_state: HardState,
     snapshot: SnapshotMeta,
     /// A snapshot record that is beyond the commit index. It takes effect only if the next WAL record commits it.
-    unconfirmed: Option<SnapshotMeta>,
+    unconfirmed_snapshot: Option<SnapshotMeta>,
 }
 
 impl DurableLog {
     /// Applies the next durable WAL record to the log.
     pub fn take(&mut self, record: Record) {
-        let mut snapshot = self.unconfirmed.take();
+        let mut snapshot = self.unconfirmed_snapshot.take();
         match record {
             Record::Entry(entry) => {
                 self.push(entry);
                 return;
             }
-            Record::State(hard) => self.hard = hard,
-            Record::Snapshot(meta) if meta.last.index > self.hard.commit => {
-                self.unconfirmed = Some(meta);
+            Record::State(hard) => self.hard_state = hard,
+            Record::Snapshot(meta) if meta.last.index > self.hard_state.commit => {
+                self.unconfirmed_snapshot = Some(meta);
                 return;
             }
             Record::Snapshot(meta) => snapshot = Some(meta),
         }
-        if let Some(meta) = snapshot.filter(|meta| meta.last.index <= self.hard.commit) {
+        if let Some(meta) = snapshot.filter(|meta| meta.last.index <= self.hard_state.commit) {
             self.continue_from(meta.last.into());
             if meta.last.index >= self.snapshot.last.index {
                 self.snapshot = meta;
@@ -77,20 +77,20 @@ impl DurableLog {
     /// Returns the member's durable term: that of the hard state, or of the last entry if it is newer, which happens
     /// when a write was cut off.
     pub fn term(&self) -> u64 {
-        self.hard.term.0.max(self.last().term)
+        self.hard_state.term.0.max(self.last().term)
     }
 
     /// Returns the node id that the member durably voted for in its current term, if any.
     pub fn vote(&self) -> Option<u64> {
-        if self.hard.term.0 != self.term() {
+        if self.hard_state.term.0 != self.term() {
             return None;
         }
-        self.hard.vote.map(|vote| vote.0)
+        self.hard_state.vote.map(|vote| vote.0)
     }
 
     /// Returns the commit index in the durable hard state.
     pub fn commit(&self) -> u64 {
-        self.hard.commit.0
+        self.hard_state.commit.0
     }
 
     /// Returns the metadata of the newest snapshot in the WAL, from which a restart would continue.

@@ -86,15 +86,15 @@ struct Member {
     log: DurableLog,
     forgets: bool,
     /// The event number of the member's start; `None` once it has stopped.
-    started: Option<Step>,
+    start_step: Option<Step>,
     options: MemberOptions,
     applied: u64,
     /// The lowest log index whose Raft configuration the member may still use to count quorums.
     counts_from: u64,
     /// The newest term in which this member process has sent a message as the leader.
-    leads: Option<u64>,
+    leader_term: Option<u64>,
     /// The event number of the last append, heartbeat or snapshot received from each leader, by node id.
-    leaders: BTreeMap<u64, Step>,
+    last_heard_from: BTreeMap<u64, Step>,
     voter: Voter,
     reader: Reader,
 }
@@ -132,7 +132,7 @@ impl Invariants {
     /// Returns true if the member `node` has started and not stopped since. Only events of such members may be reported
     /// to the oracle.
     pub fn runs(&self, node: u64) -> bool {
-        self.members.get(&node).is_some_and(|member| member.started.is_some())
+        self.members.get(&node).is_some_and(|member| member.start_step.is_some())
     }
 
     /// Returns the durable contents of the WAL of the member `node`.
@@ -158,16 +158,16 @@ impl Invariants {
             voter: Voter::new(log.last(), clock),
             log,
             forgets,
-            started: Some(self.next_step()),
+            start_step: Some(self.next_step()),
             options: options.clone(),
             applied,
             counts_from: applied,
-            leads: None,
-            leaders: BTreeMap::new(),
+            leader_term: None,
+            last_heard_from: BTreeMap::new(),
             reader,
         };
         self.members.insert(node, member);
-        self.holds_committed(now, node, commit)?;
+        self.check_committed_log(now, node, commit)?;
         self.committed.note_applied(applied, Some(revision), config);
         Ok(())
     }
@@ -188,7 +188,7 @@ impl Invariants {
 
     /// Records that the process of the member `node` has exited.
     pub fn stopped(&mut self, node: u64) {
-        self.member(node).started = None;
+        self.member(node).start_step = None;
     }
 
     /// Records a Raft message as it leaves its sender, and checks that the sender may send it. `clock` is the sender's
@@ -201,45 +201,47 @@ impl Invariants {
         self.member(node).reader.send(message);
         match &message.body {
             Body::Vote { pre, last, transfer } => {
-                self.campaigns(node, term, *pre, (*last).into(), *transfer, clock)
+                self.check_campaign(node, term, *pre, (*last).into(), *transfer, clock)
             }
-            Body::VoteReply { pre, granted: true } => self.grants(node, to, term, *pre, clock),
+            Body::VoteReply { pre, granted: true } => self.check_vote_grant(node, to, term, *pre, clock),
             Body::VoteReply { granted: false, .. } => Ok(()),
             Body::Append { prev, entries, commit } => {
-                self.leads(node, term, clock)?;
-                self.appends(node, to, term, (*prev).into(), entries)?;
-                self.sends_commit(now, node, commit.0)
+                self.check_leadership(node, term, clock)?;
+                self.check_append(node, to, term, (*prev).into(), entries)?;
+                self.check_sent_commit(now, node, commit.0)
             }
             Body::Heartbeat { commit, context, state } => {
-                self.leads(node, term, clock)?;
-                self.counts_from(node, applied_index(*state));
-                self.sends_heartbeat(node, to, term, commit.0, context)?;
-                self.sends_commit(now, node, commit.0)
+                self.check_leadership(node, term, clock)?;
+                self.advance_counts_from(node, applied_index(*state));
+                self.check_heartbeat(node, to, term, commit.0, context)?;
+                self.check_sent_commit(now, node, commit.0)
             }
             Body::Snapshot(snapshot) => {
-                self.leads(node, term, clock)?;
+                self.check_leadership(node, term, clock)?;
                 self.leadership(term).peer(to).inflight.clear();
-                self.is_committed_state(node, &snapshot.meta)
+                self.check_snapshot_is_committed(node, &snapshot.meta)
             }
             Body::TimeoutNow => {
-                self.leads(node, term, clock)?;
-                self.sends_timeout_now(node, to, term)
+                self.check_leadership(node, term, clock)?;
+                self.check_timeout_now(node, to, term)
             }
             Body::ReadIndexReply { index, context } => {
-                self.leads(node, term, clock)?;
-                self.commit(now, node, index.0)?;
-                self.gives_read_index(node, to, term, index.0, context)
+                self.check_leadership(node, term, clock)?;
+                self.record_commit(now, node, index.0)?;
+                self.check_read_index_response(node, to, term, index.0, context)
             }
-            Body::AppendAccepted { matched } => self.accepts(node, term, matched.0),
-            Body::AppendRejected { prev, hint } => self.rejects(node, term, prev.0, (*hint).into()),
+            Body::AppendAccepted { matched } => self.check_append_accepted(node, term, matched.0),
+            Body::AppendRejected { prev, hint } => {
+                self.check_append_rejected(node, term, prev.0, (*hint).into())
+            }
             Body::HeartbeatReply { state, .. } => {
-                self.counts_from(node, applied_index(*state));
-                self.member(node).voter.hears_leader(term, clock);
-                self.sends_to_leader(node, to)
+                self.advance_counts_from(node, applied_index(*state));
+                self.member(node).voter.note_heartbeat(term, clock);
+                self.check_sent_to_leader(node, to)
             }
-            Body::Propose { payloads } => self.forwards(node, to, payloads),
-            Body::ReadIndex { context } => self.requests_read_index(node, to, context),
-            Body::TransferLeader { .. } => self.sends_to_leader(node, to),
+            Body::Propose { payloads } => self.check_forwarded_proposals(node, to, payloads),
+            Body::ReadIndex { context } => self.check_read_index_request(node, to, context),
+            Body::TransferLeader { .. } => self.check_sent_to_leader(node, to),
         }
     }
 
@@ -250,17 +252,17 @@ impl Invariants {
         let committed = self.committed.index();
         let member = self.member(node);
         if matches!(message.body, Body::Append { .. } | Body::Heartbeat { .. } | Body::Snapshot(_)) {
-            member.leaders.insert(message.from.0, step);
+            member.last_heard_from.insert(message.from.0, step);
         }
         member.voter.receive(message, member.counts_from, clock);
         member.reader.receive(message, step, committed);
-        if member.leads == Some(message.term.0) {
+        if member.leader_term == Some(message.term.0) {
             let applied = member.applied;
             self.leadership(message.term.0).receive(message, applied);
         }
     }
 
-    fn counts_from(&mut self, node: u64, index: u64) {
+    fn advance_counts_from(&mut self, node: u64, index: u64) {
         let member = self.member(node);
         member.counts_from = member.counts_from.max(index);
     }
@@ -275,9 +277,9 @@ impl Invariants {
 
     /// Checks a message that `node` sends to its supposed leader `to`: it must have received an append, heartbeat or
     /// snapshot from that member.
-    fn sends_to_leader(&self, node: u64, to: u64) -> Kept {
+    fn check_sent_to_leader(&self, node: u64, to: u64) -> Kept {
         demand!(
-            self.members[&node].leaders.contains_key(&to),
+            self.members[&node].last_heard_from.contains_key(&to),
             "raft/forwarded",
             "{node:x} takes {to:x} for the leader, and has received nothing from it as a leader"
         );

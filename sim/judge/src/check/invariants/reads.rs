@@ -20,20 +20,20 @@ pub(super) struct Arrival {
 pub(super) struct Reader {
     /// For each read index context that the member has sent in any of its processes: the event number, and the member's
     /// `term` at that time.
-    requested: BTreeMap<Bytes, (Step, u64)>,
+    sent_requests: BTreeMap<Bytes, (Step, u64)>,
     /// The highest term in which the member's current process has sent a message. `highest_term` covers all its
     /// processes.
     term: u64,
     highest_term: u64,
     /// The event number at which the member sent the newest read index request that has received a valid response.
-    confirmed: Step,
+    confirmed_step: Step,
     /// The arrival of each read index request that the member has received, by (sender, context).
-    received: BTreeMap<(u64, Bytes), Arrival>,
+    received_requests: BTreeMap<(u64, Bytes), Arrival>,
 }
 
 impl Reader {
     pub fn restarted(self) -> Self {
-        Self { requested: self.requested, highest_term: self.highest_term, ..Self::default() }
+        Self { sent_requests: self.sent_requests, highest_term: self.highest_term, ..Self::default() }
     }
 
     pub fn send(&mut self, message: &Message) {
@@ -47,15 +47,17 @@ impl Reader {
     pub fn receive(&mut self, message: &Message, step: Step, committed: u64) {
         match &message.body {
             Body::ReadIndex { context } => {
-                self.received.entry((message.from.0, context.clone())).or_insert(Arrival { step, committed });
+                self.received_requests
+                    .entry((message.from.0, context.clone()))
+                    .or_insert(Arrival { step, committed });
             }
             Body::ReadIndexReply { context, .. } => {
                 // The leader may have counted this member in its quorum, so a reply from a term that it had left
                 // confirms nothing.
-                if let Some(&(step, term)) = self.requested.get(context)
+                if let Some(&(step, term)) = self.sent_requests.get(context)
                     && term <= message.term.0
                 {
-                    self.confirmed = self.confirmed.max(step);
+                    self.confirmed_step = self.confirmed_step.max(step);
                 }
             }
             _ => {}
@@ -66,20 +68,20 @@ impl Reader {
 impl Invariants {
     /// Checks a read index request from the follower `node` to `to`. Its `context` must never have been used before, so
     /// that no late response can be mistaken for this request's.
-    pub(super) fn requests_read_index(&mut self, node: u64, to: u64, context: &Bytes) -> Kept {
+    pub(super) fn check_read_index_request(&mut self, node: u64, to: u64, context: &Bytes) -> Kept {
         let sent = (self.step, self.members[&node].reader.term);
-        let earlier_use = self.member(node).reader.requested.insert(context.clone(), sent);
+        let earlier_use = self.member(node).reader.sent_requests.insert(context.clone(), sent);
         demand!(
             earlier_use.is_none(),
             "read/context",
             "{node:x} asks for a read index with the context {context:x}, which it has used before"
         );
-        self.sends_to_leader(node, to)
+        self.check_sent_to_leader(node, to)
     }
 
     /// Checks the read `index` that the leader `node` sends to the follower `to`. It must cover everything that was
     /// committed when the request arrived, and a quorum must have confirmed the leader since.
-    pub(super) fn gives_read_index(
+    pub(super) fn check_read_index_response(
         &self,
         node: u64,
         to: u64,
@@ -87,7 +89,7 @@ impl Invariants {
         index: u64,
         context: &Bytes,
     ) -> Kept {
-        let Some(arrival) = self.members[&node].reader.received.get(&(to, context.clone())) else {
+        let Some(arrival) = self.members[&node].reader.received_requests.get(&(to, context.clone())) else {
             let text =
                 format!("{node:x} gives {to:x} a read index for {context:x}, which that has not asked for");
             return Err(Broken { rule: "read/context", text });
@@ -135,7 +137,7 @@ impl Invariants {
     /// Returns true if `node` has obtained a read index that was requested after a client request's `arrival`, or has
     /// been confirmed as the leader since then.
     pub(super) fn has_read_index(&self, node: u64, arrival: Arrival) -> bool {
-        self.members[&node].reader.confirmed > arrival.step
+        self.members[&node].reader.confirmed_step > arrival.step
             || self.is_confirmed(arrival, |leader| leader == node)
     }
 }

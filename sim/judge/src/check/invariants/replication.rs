@@ -20,14 +20,14 @@ pub(super) struct Leadership {
     /// The first index of each term in the leader's log. The last run is the leader's own term.
     runs: Vec<TermRun>,
     /// The highest log index that the leader has sent in an append.
-    last: u64,
+    last_sent_index: u64,
     peers: BTreeMap<u64, Peer>,
     /// For each heartbeat context, the event number at which the leader first sent it.
-    rounds: BTreeMap<Bytes, Step>,
-    /// A lower bound on the ticks that the leader has had in this term. `ticked` is its clock's time when the last one
-    /// was counted.
+    heartbeat_rounds: BTreeMap<Bytes, Step>,
+    /// A lower bound on the ticks that the leader has had in this term.
     ticks: u64,
-    ticked: u64,
+    /// The time on the leader's clock when the last tick was counted.
+    last_tick_at: u64,
     /// The peer that the leader told to campaign before it had acknowledged the whole log, if any. A leader that does
     /// so must step down at once.
     early_transferee: Option<u64>,
@@ -36,44 +36,44 @@ pub(super) struct Leadership {
 /// The oracle's record of the replication from a leader to one of its peers.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// The highest index that the leader has received an acknowledgement for from this peer. `promised` is the highest
-    /// that the peer has sent one for.
-    acked: u64,
-    promised: u64,
+    /// The highest index that the leader has received an acknowledgement for from this peer.
+    received_ack_index: u64,
+    /// The highest index that the peer has sent an acknowledgement for.
+    sent_ack_index: u64,
     /// The event number at which the leader first sent the newest heartbeat context that this peer has responded to.
-    confirmed: Step,
+    confirmed_step: Step,
     /// Whether the peer has ever acknowledged 90 % of the leader's applied index, as the promotion of a learner
     /// requires.
     has_caught_up: bool,
     /// The leader's tick count when the last response from this peer arrived.
-    heard: u64,
+    last_heard_tick: u64,
     /// The consecutive appends to this peer that are not acknowledged yet, as (last index, size in bytes).
     pub inflight: VecDeque<(u64, usize)>,
 }
 
 impl Leadership {
     pub fn peer(&mut self, id: u64) -> &mut Peer {
-        self.peers.entry(id).or_insert_with(|| Peer { heard: self.ticks, ..Peer::default() })
+        self.peers.entry(id).or_insert_with(|| Peer { last_heard_tick: self.ticks, ..Peer::default() })
     }
 
     /// Treats all peers as just heard from. Called when the configuration changes, since the leader notices that it
     /// lacks the new quorum only at its next check.
     pub fn reset_last_heard(&mut self) {
-        self.peers.values_mut().for_each(|peer| peer.heard = self.ticks);
+        self.peers.values_mut().for_each(|peer| peer.last_heard_tick = self.ticks);
     }
 
     pub fn acked(&self, id: u64) -> u64 {
-        self.peers.get(&id).map_or(0, |peer| peer.acked)
+        self.peers.get(&id).map_or(0, |peer| peer.received_ack_index)
     }
 
     /// Returns true if the member `id` is the leader itself, or has responded to a heartbeat first sent after the event
     /// `step`, and so was still in this term then.
     pub fn is_confirmed_by(&self, id: u64, step: Step) -> bool {
-        id == self.leader || self.peers.get(&id).is_some_and(|peer| peer.confirmed > step)
+        id == self.leader || self.peers.get(&id).is_some_and(|peer| peer.confirmed_step > step)
     }
 
     /// Returns the index of the first entry of the leader's own term.
-    pub fn first_own(&self) -> u64 {
+    pub fn first_own_index(&self) -> u64 {
         self.runs.last().map_or(0, |run| run.first)
     }
 
@@ -95,16 +95,18 @@ impl Leadership {
     pub fn receive(&mut self, message: &Message, applied: u64) {
         let (acked, confirmed) = match &message.body {
             Body::AppendAccepted { matched } => (matched.0, 0),
-            Body::HeartbeatReply { context, .. } => (0, self.rounds.get(context).copied().unwrap_or(0)),
+            Body::HeartbeatReply { context, .. } => {
+                (0, self.heartbeat_rounds.get(context).copied().unwrap_or(0))
+            }
             Body::AppendRejected { .. } => (0, 0),
             _ => return,
         };
         let ticks = self.ticks;
         let peer = self.peer(message.from.0);
         peer.has_caught_up |= acked * 10 >= applied * 9;
-        peer.acked = peer.acked.max(acked);
-        peer.confirmed = peer.confirmed.max(confirmed);
-        peer.heard = ticks;
+        peer.received_ack_index = peer.received_ack_index.max(acked);
+        peer.confirmed_step = peer.confirmed_step.max(confirmed);
+        peer.last_heard_tick = ticks;
     }
 }
 
@@ -115,7 +117,7 @@ impl Invariants {
 
     pub(super) fn begin_leadership(&mut self, node: u64, term: u64, clock: u64) {
         let member = self.member(node);
-        member.leads = Some(term);
+        member.leader_term = Some(term);
         let mut runs = member.log.runs();
         let last = member.log.last();
         if last.term < term {
@@ -125,11 +127,11 @@ impl Invariants {
         let leadership = Leadership {
             leader: node,
             runs,
-            last: 0,
+            last_sent_index: 0,
             peers: BTreeMap::new(),
-            rounds: BTreeMap::new(),
+            heartbeat_rounds: BTreeMap::new(),
             ticks: 0,
-            ticked: clock,
+            last_tick_at: clock,
             early_transferee: None,
         };
         self.leaderships.insert(term, leadership);
@@ -137,7 +139,7 @@ impl Invariants {
 
     /// Checks that the leader `node` may still lead `term`: it has heard from a quorum recently, and has not sent
     /// `TimeoutNow` to a lagging peer.
-    pub(super) fn keeps_leading(&mut self, node: u64, term: u64, clock: u64) -> Kept {
+    pub(super) fn check_may_keep_leading(&mut self, node: u64, term: u64, clock: u64) -> Kept {
         let options = &self.members[&node].options;
         let tick_ms = options.tick_ms;
         let silent_max = SILENT_TIMEOUTS_MAX * options.election_ticks;
@@ -150,14 +152,16 @@ impl Invariants {
             return Err(super::Broken { rule: "raft/transfer", text });
         }
         // A paused process skips its ticks, so count ticks and not elapsed time.
-        if clock < leadership.ticked + tick_ms {
+        if clock < leadership.last_tick_at + tick_ms {
             return Ok(());
         }
         leadership.ticks += 1;
-        leadership.ticked = clock;
+        leadership.last_tick_at = clock;
         let Leadership { peers, ticks, .. } = &self.leaderships[&term];
         demand!(
-            self.has_quorum(node, |id| peers.get(&id).is_none_or(|peer| ticks - peer.heard <= silent_max)),
+            self.has_quorum(node, |id| peers
+                .get(&id)
+                .is_none_or(|peer| ticks - peer.last_heard_tick <= silent_max)),
             "raft/check-quorum",
             "{node:x} leads on in term {term}, and has not heard from a quorum for {silent_max} ticks"
         );
@@ -166,7 +170,7 @@ impl Invariants {
 
     /// Checks an append from the leader `node` to `to`. The entries must be from the leader's log, and within the
     /// limits of flow control.
-    pub(super) fn appends(
+    pub(super) fn check_append(
         &mut self,
         node: u64,
         to: u64,
@@ -183,7 +187,7 @@ impl Invariants {
             "{node:x} sends {prev:?} to {last:?} in term {term}, and its log has the terms {:?}",
             leadership.runs
         );
-        leadership.last = leadership.last.max(last.index);
+        leadership.last_sent_index = leadership.last_sent_index.max(last.index);
         let peer = leadership.peer(to);
         // An append that does not follow those in flight means that the leader has given up on them.
         if peer.inflight.back().is_some_and(|(end, _)| *end != prev.index) {
@@ -192,7 +196,7 @@ impl Invariants {
         if entries.is_empty() {
             return Ok(());
         }
-        while peer.inflight.pop_front_if(|(end, _)| *end <= peer.acked).is_some() {}
+        while peer.inflight.pop_front_if(|(end, _)| *end <= peer.received_ack_index).is_some() {}
         let count = peer.inflight.len();
         let bytes = peer.inflight.iter().map(|(_, bytes)| bytes).sum::<usize>();
         if count > 0 {
@@ -217,7 +221,7 @@ impl Invariants {
 
     /// Checks a message in which the follower `node` forwards proposals to `to`. It must be within the message size
     /// limit, and go to a known leader.
-    pub(super) fn forwards(&self, node: u64, to: u64, payloads: &[Payload]) -> Kept {
+    pub(super) fn check_forwarded_proposals(&self, node: u64, to: u64, payloads: &[Payload]) -> Kept {
         let size: usize = payloads.iter().map(Payload::size).sum();
         let size_max = self.members[&node].options.tuning.append_bytes_max;
         if payloads.len() != 1 {
@@ -228,12 +232,12 @@ impl Invariants {
                 payloads.len()
             );
         }
-        self.sends_to_leader(node, to)
+        self.check_sent_to_leader(node, to)
     }
 
     /// Records a heartbeat from the leader `node` to `to`, and checks that `commit` is not above what `to` has
     /// acknowledged. The follower can't tell whether its log matches the leader's beyond that.
-    pub(super) fn sends_heartbeat(
+    pub(super) fn check_heartbeat(
         &mut self,
         node: u64,
         to: u64,
@@ -243,10 +247,10 @@ impl Invariants {
     ) -> Kept {
         let step = self.step;
         let leadership = self.leadership(term);
-        if !leadership.rounds.contains_key(context) {
-            leadership.rounds.insert(context.clone(), step);
+        if !leadership.heartbeat_rounds.contains_key(context) {
+            leadership.heartbeat_rounds.insert(context.clone(), step);
         }
-        let acked = leadership.peer(to).acked;
+        let acked = leadership.peer(to).received_ack_index;
         demand!(
             commit <= acked,
             "raft/told",
@@ -257,7 +261,7 @@ impl Invariants {
 
     /// Checks that `to`, which the leader `node` tells to campaign (`TimeoutNow`), is a voter. If `to` has not
     /// acknowledged the whole log, records that the leader must step down at once.
-    pub(super) fn sends_timeout_now(&mut self, node: u64, to: u64, term: u64) -> Kept {
+    pub(super) fn check_timeout_now(&mut self, node: u64, to: u64, term: u64) -> Kept {
         let member = &self.members[&node];
         demand!(
             self.committed.configs(member.counts_from, member.applied).any(|config| is_voter(config, to)),
@@ -266,7 +270,7 @@ impl Invariants {
         );
         let durable = member.log.last().index;
         let leadership = self.leadership(term);
-        if leadership.acked(to) < leadership.last.max(durable) {
+        if leadership.acked(to) < leadership.last_sent_index.max(durable) {
             leadership.early_transferee = Some(to);
         }
         Ok(())
@@ -274,7 +278,7 @@ impl Invariants {
 
     /// Checks an acknowledgement by the follower `node`: the entries up to `matched` must be durable on its disk, and
     /// match the log of the leader of `term`.
-    pub(super) fn accepts(&mut self, node: u64, term: u64, matched: u64) -> Kept {
+    pub(super) fn check_append_accepted(&mut self, node: u64, term: u64, matched: u64) -> Kept {
         // Index 0 acknowledges nothing: it only tells a leader of an older term that there is a newer one.
         if matched == 0 {
             return Ok(());
@@ -296,14 +300,14 @@ impl Invariants {
             "{node:x} acknowledges {own:?}, which is not in the log of the leader of term {term}"
         );
         let peer = self.leadership(term).peer(node);
-        peer.promised = peer.promised.max(matched);
-        self.member(node).voter.agrees(term, own.unwrap_or_default());
+        peer.sent_ack_index = peer.sent_ack_index.max(matched);
+        self.member(node).voter.note_log_match(term, own.unwrap_or_default());
         Ok(())
     }
 
     /// Checks a rejection of an append by the follower `node`. It must lack the leader's entry at `prev`, and `hint`
     /// must be a real entry that skips nothing which the follower has acknowledged.
-    pub(super) fn rejects(&self, node: u64, term: u64, prev: u64, hint: LogFact) -> Kept {
+    pub(super) fn check_append_rejected(&self, node: u64, term: u64, prev: u64, hint: LogFact) -> Kept {
         let member = &self.members[&node];
         demand!(
             self.leaderships.contains_key(&term),
@@ -320,7 +324,7 @@ impl Invariants {
             "{node:x} rejects what follows index {prev} in term {term}, and has that entry"
         );
         let promised = match leadership.peers.get(&node) {
-            Some(peer) if !member.forgets => peer.promised,
+            Some(peer) if !member.forgets => peer.sent_ack_index,
             _ => 0,
         };
         let exists = self.leaderships.get(&hint.term).is_none_or(|maker| maker.may_hold(hint));

@@ -126,31 +126,31 @@ impl Invariants {
     pub fn response(&mut self, now: Micros, request: &Request, reply: &Reply) -> Kept {
         let Request { node, at, arrival, .. } = *request;
         // The request went to an earlier process of the member, whose state the oracle no longer has.
-        if self.members[&node].started.is_none_or(|started| started > arrival.step) {
+        if self.members[&node].start_step.is_none_or(|started| started > arrival.step) {
             return Ok(());
         }
-        self.has_basis(request, reply.name())?;
+        self.check_basis(request, reply.name())?;
         if let Some(header) = reply.header() {
-            self.has_true_header(request, reply.name(), header)?;
+            self.check_header(request, reply.name(), header)?;
         }
         let options = &self.members[&node].options;
         match (reply, request.basis) {
             (Reply::LeaseGrant(pb::LeaseGrantResponse { id, ttl, .. }), _)
             | (Reply::LeaseKeepAlive(pb::LeaseKeepAliveResponse { id, ttl: ttl @ 1.., .. }), _) => {
-                self.leases.promise(now, at, *id, *ttl, options)
+                self.leases.record_guarantee(now, at, *id, *ttl, options)
             }
             (Reply::LeaseKeepAlive(renewed), Basis::Lease(Some(promised))) => {
-                self.leases.has_left(now, at, renewed.id, -1, promised, options)
+                self.leases.check_remaining_ttl(now, at, renewed.id, -1, promised, options)
             }
             (Reply::LeaseTimeToLive(response), Basis::Lease(Some(promised))) => {
-                self.leases.has_left(now, at, response.id, response.ttl, promised, options)
+                self.leases.check_remaining_ttl(now, at, response.id, response.ttl, promised, options)
             }
-            (Reply::Status(status), _) => self.has_true_status(node, status),
+            (Reply::Status(status), _) => self.check_status(node, status),
             _ => Ok(()),
         }
     }
 
-    fn has_basis(&self, &Request { node, arrival, term, basis, .. }: &Request, name: &str) -> Kept {
+    fn check_basis(&self, &Request { node, arrival, term, basis, .. }: &Request, name: &str) -> Kept {
         let member = &self.members[&node];
         let mut configs = self.committed.configs(arrival.committed.saturating_sub(1), u64::MAX);
         match basis {
@@ -173,7 +173,7 @@ impl Invariants {
             }
             Basis::Entry(kind) => demand!(
                 member.applied > arrival.committed
-                    && self.committed.kinds.get(kind) > Some(&arrival.committed),
+                    && self.committed.newest_index_by_kind.get(kind) > Some(&arrival.committed),
                 "response/committed",
                 "{node:x} acknowledges {name}, and has applied no such entry that was committed after it came"
             ),
@@ -208,7 +208,7 @@ impl Invariants {
                 let leads_later =
                     self.leaderships.range(term + 1..).any(|(_, leadership)| leadership.leader == id);
                 let has_heard_leader = id == node
-                    || member.leaders.get(&id).is_some_and(|step| {
+                    || member.last_heard_from.get(&id).is_some_and(|step| {
                         *step > arrival.step || Exemption::QueuedHeartbeat.applies(leads_later)
                     });
                 demand!(
@@ -221,7 +221,7 @@ impl Invariants {
         Ok(())
     }
 
-    fn has_true_header(&self, request: &Request, name: &str, header: &pb::ResponseHeader) -> Kept {
+    fn check_header(&self, request: &Request, name: &str, header: &pb::ResponseHeader) -> Kept {
         let node = request.node;
         let revision = header.revision;
         let term = header.raft_term;
@@ -252,7 +252,7 @@ impl Invariants {
         Ok(())
     }
 
-    fn has_true_status(&self, node: u64, status: &pb::StatusResponse) -> Kept {
+    fn check_status(&self, node: u64, status: &pb::StatusResponse) -> Kept {
         let member = &self.members[&node];
         let leader = status.leader;
         let term = status.raft_term;

@@ -65,7 +65,7 @@ pub(crate) struct Claim {
     pub serializable: bool,
 }
 
-pub(crate) fn claim(at: usize, op: &Op) -> Option<Claim> {
+pub(crate) fn claim_of(at: usize, op: &Op) -> Option<Claim> {
     let revision = op.outcome.reply()?.header()?.revision;
     let (wrote, serializable) = match (&op.call, op.outcome.reply()?) {
         (Call::Range(request), Reply::Range(_)) => (false, request.serializable),
@@ -102,7 +102,7 @@ impl Claims {
                     claims.open.push((at, writes));
                 }
             }
-            let Some(claim) = claim(at, op) else { continue };
+            let Some(claim) = claim_of(at, op) else { continue };
             if claim.wrote && !claims.writes.is_empty() {
                 crate::judged!("linear/one-write-a-revision");
             }
@@ -119,7 +119,7 @@ impl Claims {
                 violations.push(violation("linear/one-write-a-revision", text, &[other, op]));
             }
         }
-        claims.reads.extend(revocations(history));
+        claims.reads.extend(revocation_claims(history));
         claims.reads.sort_by_key(|claim| claim.revision);
         claims.open.sort_by_key(|(at, _)| history.ops[*at].start);
         (claims, violations)
@@ -128,7 +128,7 @@ impl Claims {
 
 /// Returns a read claim for each successful `LeaseRevoke` of a lease id that was granted only once. At the revision in
 /// its response, no key may be attached to the lease.
-fn revocations(history: &History) -> Vec<Claim> {
+fn revocation_claims(history: &History) -> Vec<Claim> {
     let mut grants: BTreeMap<i64, usize> = BTreeMap::new();
     let mut claims = Vec::new();
     for (at, op) in history.ops.iter().enumerate() {
@@ -152,19 +152,19 @@ pub(crate) fn footprint(call: &Call) -> Vec<Span> {
         Call::Range(request) => vec![Span::new(&request.key, &request.range_end)],
         Call::Txn(request) => {
             let mut spans = Writes::of(call).spans();
-            ranges(request, &mut spans);
+            collect_txn_ranges(request, &mut spans);
             spans
         }
         other => Writes::of(other).spans(),
     }
 }
 
-fn ranges(request: &kontiki::wire::etcdserverpb::TxnRequest, spans: &mut Vec<Span>) {
+fn collect_txn_ranges(request: &kontiki::wire::etcdserverpb::TxnRequest, spans: &mut Vec<Span>) {
     use kontiki::wire::etcdserverpb::request_op::Request;
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
             Some(Request::RequestRange(range)) => spans.push(Span::new(&range.key, &range.range_end)),
-            Some(Request::RequestTxn(nested)) => ranges(nested, spans),
+            Some(Request::RequestTxn(nested)) => collect_txn_ranges(nested, spans),
             Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => {}
         }
     }

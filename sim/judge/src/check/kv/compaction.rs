@@ -10,7 +10,7 @@ use kontiki::{
 };
 
 use super::{
-    claims::{Timeline, claim},
+    claims::{Timeline, claim_of},
     request::{describe, txn_is_serializable},
 };
 use crate::{
@@ -44,7 +44,7 @@ impl<'a> Compactions<'a> {
     }
 
     /// Returns a successful compaction to a revision above `revision` that ended before `op` started, if there is one.
-    fn certain(&self, op: &Op, revision: i64) -> Option<&'a Op> {
+    fn certain_before(&self, op: &Op, revision: i64) -> Option<&'a Op> {
         let (_, compaction) = self
             .done
             .iter()
@@ -53,7 +53,7 @@ impl<'a> Compactions<'a> {
     }
 
     /// Returns true if a call other than `op` may have compacted to `revision` or higher before `op` ended.
-    fn may_be(&self, op: &Op, revision: i64) -> bool {
+    fn may_be_compacted(&self, op: &Op, revision: i64) -> bool {
         self.possible.iter().any(|(to, other)| {
             *to >= revision && other.id != op.id && op.end.is_none_or(|end| other.start <= end)
         })
@@ -67,7 +67,7 @@ struct Requested {
     serializable: bool,
 }
 
-fn requested(call: &Call) -> Requested {
+fn requested_revisions(call: &Call) -> Requested {
     let mut revisions = Vec::new();
     let mut serializable = true;
     match call {
@@ -79,7 +79,7 @@ fn requested(call: &Call) -> Requested {
         }
         Call::HashKv(request) if request.revision > 0 => revisions.push(request.revision),
         Call::Txn(request) => {
-            txn(request, &mut revisions);
+            collect_txn_revisions(request, &mut revisions);
             serializable = txn_is_serializable(request);
         }
         _ => {}
@@ -87,31 +87,31 @@ fn requested(call: &Call) -> Requested {
     Requested { revisions, serializable }
 }
 
-fn txn(request: &pb::TxnRequest, revisions: &mut Vec<i64>) {
+fn collect_txn_revisions(request: &pb::TxnRequest, revisions: &mut Vec<i64>) {
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
             // Inside a transaction, etcd takes a negative revision literally, not as the current revision.
             Some(Request::RequestRange(range)) if range.revision != 0 => revisions.push(range.revision),
-            Some(Request::RequestTxn(nested)) => txn(nested, revisions),
+            Some(Request::RequestTxn(nested)) => collect_txn_revisions(nested, revisions),
             Some(Request::RequestRange(_) | Request::RequestPut(_) | Request::RequestDeleteRange(_))
             | None => {}
         }
     }
 }
 
-fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<Violation> {
-    let Requested { revisions, serializable } = requested(&op.call);
+fn check_past_read(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<Violation> {
+    let Requested { revisions, serializable } = requested_revisions(&op.call);
     let oldest = *revisions.iter().min()?;
     let newest = *revisions.iter().max()?;
 
     let is_linearizable_range = !serializable && matches!(op.call, Call::Range(_));
-    if is_linearizable_range && !op.outcome.is_unknown() && compactions.certain(op, oldest).is_some() {
+    if is_linearizable_range && !op.outcome.is_unknown() && compactions.certain_before(op, oldest).is_some() {
         crate::judged!("compaction/gone");
     }
     match &op.outcome {
         // Only ranges are checked: a transaction succeeds if the branch that it took reads no compacted revision.
         Outcome::Ok(_) if is_linearizable_range => {
-            let gone = compactions.certain(op, oldest)?;
+            let gone = compactions.certain_before(op, oldest)?;
             let text = format!(
                 "{} was answered, though {} had been done before it started",
                 describe(op),
@@ -128,7 +128,7 @@ fn reads(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<
 
             // etcd 3.5.1 also rejects `HashKV` at exactly the compaction revision.
             let needed = if matches!(op.call, Call::HashKv(_)) { oldest } else { oldest + 1 };
-            if compactions.may_be(op, needed) {
+            if compactions.may_be_compacted(op, needed) {
                 return None;
             }
             let text = format!("{} was refused as compacted, and nobody had asked for that", describe(op));
@@ -156,10 +156,10 @@ fn wrongly_future(op: &Op, revision: i64, timeline: &Timeline) -> Option<Violati
     Some(violation("compaction/future", text, &[op]))
 }
 
-fn compact(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<Violation> {
+fn check_compact(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Option<Violation> {
     let Call::Compact(request) = &op.call else { return None };
     let to = request.revision;
-    if !op.outcome.is_unknown() && compactions.certain(op, to.saturating_sub(1)).is_some() {
+    if !op.outcome.is_unknown() && compactions.certain_before(op, to.saturating_sub(1)).is_some() {
         crate::judged!("compaction/twice");
     }
     match &op.outcome {
@@ -181,7 +181,7 @@ fn compact(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Optio
                 return None;
             }
             crate::judged!("compaction/refused");
-            if compactions.may_be(op, to) {
+            if compactions.may_be_compacted(op, to) {
                 return None;
             }
             let text = format!("{} was refused as done, and nobody had done it", describe(op));
@@ -196,7 +196,7 @@ fn compact(op: &Op, timeline: &Timeline, compactions: &Compactions<'_>) -> Optio
 
 /// Returns a violation if an automatic compaction reached a revision that was written less than the retention period
 /// (`Settings::retention`) earlier.
-fn young(history: &History) -> Option<Violation> {
+fn check_retention(history: &History) -> Option<Violation> {
     let settings = &history.settings;
     let retention = settings.retention?.0;
     let retention = Micros(retention - retention * settings.clock_drift_ppm.min(1_000_000) / 1_000_000);
@@ -211,7 +211,7 @@ fn young(history: &History) -> Option<Violation> {
 
         crate::judged!("compaction/young");
         for other in &history.ops {
-            let written = match claim(other.id as usize, other) {
+            let written = match claim_of(other.id as usize, other) {
                 Some(claim) if claim.wrote => claim.revision,
                 _ => i64::MAX,
             };
@@ -241,11 +241,10 @@ fn client_may_have_compacted(history: &History, revision: i64) -> bool {
 /// replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let compactions = Compactions::of(history);
-    let of_calls = history
-        .ops
-        .iter()
-        .filter_map(|op| reads(op, timeline, &compactions).or_else(|| compact(op, timeline, &compactions)));
-    young(history).into_iter().chain(of_calls).take(LISTED_MAX).collect()
+    let of_calls = history.ops.iter().filter_map(|op| {
+        check_past_read(op, timeline, &compactions).or_else(|| check_compact(op, timeline, &compactions))
+    });
+    check_retention(history).into_iter().chain(of_calls).take(LISTED_MAX).collect()
 }
 
 /// Runs the compaction oracle on `history`: like [`check_with`], but computes the key-value replay itself.

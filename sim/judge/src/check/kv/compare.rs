@@ -69,7 +69,7 @@ pub fn holds_for_absent(compare: &pb::Compare) -> bool {
 
 /// Returns the sort target of a range request, and whether the order is descending. `None` if the result stays in
 /// ascending key order.
-fn sorting(request: &pb::RangeRequest) -> Option<(SortTarget, bool)> {
+fn sort_criterion(request: &pb::RangeRequest) -> Option<(SortTarget, bool)> {
     let order = SortOrder::try_from(request.sort_order).unwrap_or(SortOrder::None);
     let target = SortTarget::try_from(request.sort_target).ok()?;
     match (order, target) {
@@ -91,7 +91,7 @@ fn order_by(target: SortTarget, a: &Kv, b: &Kv) -> Ordering {
 
 /// Sorts `kvs`, which must be in key order, by the request's sort target and order. Ties stay in key order.
 pub fn sort(kvs: &mut [&Kv], request: &pb::RangeRequest) {
-    if let Some((target, descend)) = sorting(request) {
+    if let Some((target, descend)) = sort_criterion(request) {
         kvs.sort_by(|a, b| if descend { order_by(target, b, a) } else { order_by(target, a, b) });
     }
 }
@@ -103,7 +103,7 @@ fn show_raw(raw: &RawKeyValue) -> String {
     }
 }
 
-fn list(kvs: &[RawKeyValue]) -> String {
+fn show_list(kvs: &[RawKeyValue]) -> String {
     const SHOWN: usize = 4;
     let mut text = kvs.iter().take(SHOWN).map(show_raw).collect::<Vec<_>>().join(", ");
     if kvs.len() > SHOWN {
@@ -112,18 +112,18 @@ fn list(kvs: &[RawKeyValue]) -> String {
     format!("[{text}]")
 }
 
-fn decoded(kvs: &[RawKeyValue]) -> Option<Vec<Kv>> {
+fn decode_all(kvs: &[RawKeyValue]) -> Option<Vec<Kv>> {
     kvs.iter().map(Kv::from_raw).collect()
 }
 
 /// Describes how the key-values `seen` differ from `expected`, calling the list `what`. `None` if they are equal.
-fn lists(what: &str, expected: &[RawKeyValue], seen: &[RawKeyValue]) -> Option<String> {
-    if expected == seen || decoded(expected) == decoded(seen) {
+fn diff_lists(what: &str, expected: &[RawKeyValue], seen: &[RawKeyValue]) -> Option<String> {
+    if expected == seen || decode_all(expected) == decode_all(seen) {
         return None;
     }
     let at = expected.iter().zip(seen).take_while(|(a, b)| Kv::from_raw(a) == Kv::from_raw(b)).count();
     let position = if at > 0 { format!(" from number {at} on") } else { String::new() };
-    Some(format!("{what}{position} is {}, not {}", list(&seen[at..]), list(&expected[at..])))
+    Some(format!("{what}{position} is {}, not {}", show_list(&seen[at..]), show_list(&expected[at..])))
 }
 
 /// Returns true if `seen` equals `expected` except for the order of key-values with equal sort values, which etcd
@@ -134,9 +134,9 @@ fn same_but_for_ties(
     seen: &[RawKeyValue],
     more: bool,
 ) -> bool {
-    let Some((target, _)) = sorting(request) else { return false };
-    let Some(expected) = decoded(expected) else { return false };
-    let Some(seen) = decoded(seen) else { return false };
+    let Some((target, _)) = sort_criterion(request) else { return false };
+    let Some(expected) = decode_all(expected) else { return false };
+    let Some(seen) = decode_all(seen) else { return false };
     if expected.len() != seen.len() {
         return false;
     }
@@ -160,7 +160,7 @@ fn settled_by_key(mut kvs: Vec<Kv>, target: SortTarget, more: bool) -> Vec<Kv> {
 
 /// Describes how the range response `seen` differs from `expected`, ignoring the header; `None` if they match. With
 /// `exact`, sort ties must be in key order, as Kontiki returns them.
-pub fn range(
+pub fn diff_range(
     request: &pb::RangeRequest,
     expected: &pb::RangeResponse,
     seen: &pb::RangeResponse,
@@ -175,29 +175,29 @@ pub fn range(
     if expected.kvs == seen.kvs || !exact && same_but_for_ties(request, &expected.kvs, &seen.kvs, seen.more) {
         return None;
     }
-    lists("what it found", &expected.kvs, &seen.kvs)
+    diff_lists("what it found", &expected.kvs, &seen.kvs)
 }
 
 /// Describes how the `prev_kv` of the put response `seen` differs from that of `expected`. `None` if they match.
-pub fn put(expected: &pb::PutResponse, seen: &pb::PutResponse) -> Option<String> {
-    lists("what was there before", expected.prev_kv.as_slice(), seen.prev_kv.as_slice())
+pub fn diff_put(expected: &pb::PutResponse, seen: &pb::PutResponse) -> Option<String> {
+    diff_lists("what was there before", expected.prev_kv.as_slice(), seen.prev_kv.as_slice())
 }
 
 /// Describes how the delete response `seen` differs from `expected`, ignoring the header. `None` if they match.
-pub fn delete(expected: &pb::DeleteRangeResponse, seen: &pb::DeleteRangeResponse) -> Option<String> {
+pub fn diff_delete(expected: &pb::DeleteRangeResponse, seen: &pb::DeleteRangeResponse) -> Option<String> {
     if expected.deleted != seen.deleted {
         return Some(format!("it deleted {} keys, not {}", seen.deleted, expected.deleted));
     }
-    lists("what was there before", &expected.prev_kvs, &seen.prev_kvs)
+    diff_lists("what was there before", &expected.prev_kvs, &seen.prev_kvs)
 }
 
-fn revision(header: Option<&pb::ResponseHeader>) -> i64 {
+fn header_revision(header: Option<&pb::ResponseHeader>) -> i64 {
     header.map_or(0, |header| header.revision)
 }
 
 /// Describes how the transaction response `seen` differs from `expected`; `None` if they match. The header revisions of
 /// its operations are compared, but its own header is not. With `exact`, sort ties must be in key order.
-pub fn txn(
+pub fn diff_txn(
     request: &pb::TxnRequest,
     expected: &pb::TxnResponse,
     seen: &pb::TxnResponse,
@@ -212,14 +212,14 @@ pub fn txn(
     let ops = if expected.succeeded { &request.success } else { &request.failure };
     let responses = expected.responses.iter().zip(&seen.responses);
     for (number, (op, (expected, seen))) in ops.iter().zip(responses).enumerate() {
-        if let Some(text) = operation(op, expected, seen, exact) {
+        if let Some(text) = diff_operation(op, expected, seen, exact) {
             return Some(format!("in its operation {number}, {text}"));
         }
     }
     None
 }
 
-fn operation(
+fn diff_operation(
     op: &pb::RequestOp,
     expected: &pb::ResponseOp,
     seen: &pb::ResponseOp,
@@ -230,15 +230,19 @@ fn operation(
             Some(Request::RequestRange(op)),
             Some(Response::ResponseRange(a)),
             Some(Response::ResponseRange(b)),
-        ) => (revision(a.header.as_ref()), revision(b.header.as_ref()), range(op, a, b, exact)),
+        ) => (
+            header_revision(a.header.as_ref()),
+            header_revision(b.header.as_ref()),
+            diff_range(op, a, b, exact),
+        ),
         (_, Some(Response::ResponsePut(a)), Some(Response::ResponsePut(b))) => {
-            (revision(a.header.as_ref()), revision(b.header.as_ref()), put(a, b))
+            (header_revision(a.header.as_ref()), header_revision(b.header.as_ref()), diff_put(a, b))
         }
         (_, Some(Response::ResponseDeleteRange(a)), Some(Response::ResponseDeleteRange(b))) => {
-            (revision(a.header.as_ref()), revision(b.header.as_ref()), delete(a, b))
+            (header_revision(a.header.as_ref()), header_revision(b.header.as_ref()), diff_delete(a, b))
         }
         (Some(Request::RequestTxn(op)), Some(Response::ResponseTxn(a)), Some(Response::ResponseTxn(b))) => {
-            (0, 0, txn(op, a, b, exact))
+            (0, 0, diff_txn(op, a, b, exact))
         }
         _ => (0, 0, Some("the answer is of another kind than the request".to_owned())),
     };

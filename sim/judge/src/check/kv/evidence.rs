@@ -43,12 +43,12 @@ pub struct Evidence {
     watches: BTreeMap<i64, BTreeSet<u64>>,
     /// The revisions that a compaction may have targeted. A watch that reads such a revision after the compaction sees
     /// only the last change of each key in it.
-    compacted: BTreeSet<i64>,
+    compaction_targets: BTreeSet<i64>,
 }
 
 /// Returns the inclusive range of revisions for which `watch` has delivered all its events. `None` if the watch was not
 /// created, or has a negative start revision.
-pub fn covered(watch: &WatchLog) -> Option<(i64, i64)> {
+pub fn covered_revisions(watch: &WatchLog) -> Option<(i64, i64)> {
     let (_, created) = watch.responses.iter().find(|(_, response)| response.created)?;
     let start = watch.create.start_revision;
     if created.canceled || start < 0 {
@@ -81,26 +81,26 @@ impl Evidence {
         }
         for op in &history.ops {
             if let (Call::Compact(request), Outcome::Ok(_) | Outcome::Unknown(_)) = (&op.call, &op.outcome) {
-                evidence.compacted.insert(request.revision);
+                evidence.compaction_targets.insert(request.revision);
             }
             if let Outcome::Ok(reply) = &op.outcome {
-                evidence.reply(&op.call, reply, revisions);
+                evidence.record_reply(&op.call, reply, revisions);
             }
         }
         for watch in &history.watches {
-            evidence.watch(watch, revisions);
+            evidence.record_watch(watch, revisions);
         }
         evidence
     }
 
     /// Adds the changes that the members wrote at `revisions`, if `written` has them. They count like the events of a
     /// watch on all keys.
-    pub fn and_rows(mut self, written: Option<&Model>, revisions: &[i64]) -> Self {
+    pub fn with_rows(mut self, written: Option<&Model>, revisions: &[i64]) -> Self {
         let Some(written) = written else { return self };
         let mut events: BTreeMap<i64, Vec<Kv>> = BTreeMap::new();
         for &revision in revisions {
             for Change { kv, .. } in written.changes(revision) {
-                self.changed(kv.is_deletion(), kv, &mut events);
+                self.record_change(kv.is_deletion(), kv, &mut events);
             }
         }
         let span = Span::new(&Bytes::new(), &Bytes::from_static(&[0]));
@@ -110,7 +110,7 @@ impl Evidence {
 
     /// Records an observed put or deletion of `kv` in the evidence, and in `events`, the events of the witness that saw
     /// it.
-    fn changed(&mut self, deleted: bool, kv: Kv, events: &mut BTreeMap<i64, Vec<Kv>>) {
+    fn record_change(&mut self, deleted: bool, kv: Kv, events: &mut BTreeMap<i64, Vec<Kv>>) {
         let revision = kv.mod_revision;
         if deleted {
             self.deletions.entry(revision).or_default().insert(kv.key.clone());
@@ -124,56 +124,56 @@ impl Evidence {
         }
     }
 
-    fn key_value(&mut self, raw: &RawKeyValue, revisions: &[i64]) {
+    fn record_key_value(&mut self, raw: &RawKeyValue, revisions: &[i64]) {
         let Some(kv) = Kv::from_raw(raw) else { return };
         if revisions.binary_search(&kv.mod_revision).is_ok() {
             self.puts.entry(kv.mod_revision).or_default().insert(kv.key.clone(), kv);
         }
     }
 
-    fn range(&mut self, request: &pb::RangeRequest, response: &pb::RangeResponse, revisions: &[i64]) {
+    fn record_range(&mut self, request: &pb::RangeRequest, response: &pb::RangeResponse, revisions: &[i64]) {
         // A key-value from a `keys_only` read would be mistaken for one with an empty value.
         if !request.keys_only {
-            response.kvs.iter().for_each(|kv| self.key_value(kv, revisions));
+            response.kvs.iter().for_each(|kv| self.record_key_value(kv, revisions));
         }
     }
 
-    fn reply(&mut self, call: &Call, reply: &Reply, revisions: &[i64]) {
+    fn record_reply(&mut self, call: &Call, reply: &Reply, revisions: &[i64]) {
         match (call, reply) {
-            (Call::Range(request), Reply::Range(response)) => self.range(request, response, revisions),
+            (Call::Range(request), Reply::Range(response)) => self.record_range(request, response, revisions),
             (_, Reply::Put(response)) => {
-                response.prev_kv.iter().for_each(|kv| self.key_value(kv, revisions));
+                response.prev_kv.iter().for_each(|kv| self.record_key_value(kv, revisions));
             }
             (_, Reply::DeleteRange(response)) => {
-                response.prev_kvs.iter().for_each(|kv| self.key_value(kv, revisions));
+                response.prev_kvs.iter().for_each(|kv| self.record_key_value(kv, revisions));
             }
-            (Call::Txn(request), Reply::Txn(response)) => self.txn(request, response, revisions),
+            (Call::Txn(request), Reply::Txn(response)) => self.record_txn(request, response, revisions),
             _ => {}
         }
     }
 
-    fn txn(&mut self, request: &pb::TxnRequest, response: &pb::TxnResponse, revisions: &[i64]) {
+    fn record_txn(&mut self, request: &pb::TxnRequest, response: &pb::TxnResponse, revisions: &[i64]) {
         let ops = if response.succeeded { &request.success } else { &request.failure };
         for (op, response) in ops.iter().zip(&response.responses) {
             match (&op.request, &response.response) {
                 (Some(Request::RequestRange(request)), Some(Response::ResponseRange(response))) => {
-                    self.range(request, response, revisions);
+                    self.record_range(request, response, revisions);
                 }
                 (Some(Request::RequestTxn(request)), Some(Response::ResponseTxn(response))) => {
-                    self.txn(request, response, revisions);
+                    self.record_txn(request, response, revisions);
                 }
                 (_, Some(Response::ResponsePut(response))) => {
-                    response.prev_kv.iter().for_each(|kv| self.key_value(kv, revisions));
+                    response.prev_kv.iter().for_each(|kv| self.record_key_value(kv, revisions));
                 }
                 (_, Some(Response::ResponseDeleteRange(response))) => {
-                    response.prev_kvs.iter().for_each(|kv| self.key_value(kv, revisions));
+                    response.prev_kvs.iter().for_each(|kv| self.record_key_value(kv, revisions));
                 }
                 _ => {}
             }
         }
     }
 
-    fn watch(&mut self, watch: &WatchLog, revisions: &[i64]) {
+    fn record_watch(&mut self, watch: &WatchLog, revisions: &[i64]) {
         let mut events: BTreeMap<i64, Vec<Kv>> = BTreeMap::new();
         for event in watch.responses.iter().flat_map(|(_, response)| &response.events) {
             let Some(kv) = event.kv.as_ref().and_then(Kv::from_raw) else { continue };
@@ -182,9 +182,9 @@ impl Evidence {
                 continue;
             }
             self.watches.entry(revision).or_default().insert(watch.id);
-            self.changed(event.r#type == EventType::Delete as i32, kv, &mut events);
+            self.record_change(event.r#type == EventType::Delete as i32, kv, &mut events);
         }
-        if let Some((from, to)) = covered(watch)
+        if let Some((from, to)) = covered_revisions(watch)
             && watch.create.filters.is_empty()
         {
             let span = Span::of_watch(&watch.create.key, &watch.create.range_end);
@@ -193,7 +193,7 @@ impl Evidence {
     }
 
     /// Returns one of the key-values that `revision` is known to have put, if there is any.
-    pub fn a_put(&self, revision: i64) -> Option<&Kv> {
+    pub fn any_put(&self, revision: i64) -> Option<&Kv> {
         self.puts.get(&revision)?.values().next()
     }
 
@@ -203,12 +203,12 @@ impl Evidence {
     }
 
     /// Returns one of the keys that `revision` is known to have deleted, if there is any.
-    pub fn a_deletion(&self, revision: i64) -> Option<&Bytes> {
+    pub fn any_deletion(&self, revision: i64) -> Option<&Bytes> {
         self.deletions.get(&revision)?.first()
     }
 
     /// Returns all known changes of `revision`: its puts, then its deletions as tombstones.
-    pub fn known(&self, revision: i64) -> Vec<Kv> {
+    pub fn known_changes(&self, revision: i64) -> Vec<Kv> {
         let deleted = self.deletions.get(&revision).into_iter().flatten();
         let gone = deleted.map(|key| Kv { key: key.clone(), mod_revision: revision, ..Kv::default() });
         // A transaction that both puts and deletes a key puts it first.
@@ -221,8 +221,8 @@ impl Evidence {
     }
 
     /// Describes an observation that contradicts `revision` having made exactly `changes`. `None` if all evidence fits.
-    pub fn against(&self, revision: i64, changes: &[Change]) -> Option<String> {
-        for kv in self.known(revision) {
+    pub fn find_contradiction(&self, revision: i64, changes: &[Change]) -> Option<String> {
+        for kv in self.known_changes(revision) {
             if !changes.iter().any(|change| change.kv == kv) {
                 return Some(format!("{} was seen", show_kv(&kv)));
             }
@@ -237,8 +237,9 @@ impl Evidence {
                 }
             }
             let seen: Vec<&Kv> = witness.events.get(&revision).into_iter().flatten().collect();
-            let thinned =
-                witness.watch != ROWS && self.compacted.contains(&revision) && seen.len() < within.len();
+            let thinned = witness.watch != ROWS
+                && self.compaction_targets.contains(&revision)
+                && seen.len() < within.len();
             if thinned && seen.iter().all(|kv| within.contains(kv)) {
                 continue;
             }

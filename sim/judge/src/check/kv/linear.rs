@@ -29,7 +29,7 @@ use crate::{
     check::{
         Exemption,
         api::refusals::is_circumstantial,
-        kv::claims::{Claims, Owner, Timeline, claim},
+        kv::claims::{Claims, Owner, Timeline, claim_of},
         violation::{LISTED_MAX, Violation, violation},
     },
     history::{Call, History, Outcome, Reply},
@@ -37,7 +37,7 @@ use crate::{
 
 /// Checks the real-time order: a linearizable call that starts after a revision was seen must read at least that
 /// revision, or write a later one.
-fn real_time(history: &History, seen: &Seen) -> Vec<Violation> {
+fn check_real_time_order(history: &History, seen: &Seen) -> Vec<Violation> {
     let mut violations = Vec::new();
     for (at, op) in history.ops.iter().enumerate() {
         let through_log = matches!(
@@ -46,7 +46,7 @@ fn real_time(history: &History, seen: &Seen) -> Vec<Violation> {
         );
         let Some(header) = op.outcome.reply().and_then(Reply::header) else { continue };
         let revision = header.revision;
-        let (wrote, serializable) = match claim(at, op) {
+        let (wrote, serializable) = match claim_of(at, op) {
             Some(claim) => (claim.wrote, claim.serializable),
             None if through_log => (false, false),
             None => continue,
@@ -101,7 +101,7 @@ fn is_other_than(refusal: kontiki::error::Refusal, code: i32, message: &str) -> 
 
 /// Checks that malformed key-value requests are rejected with the right error, and that no valid request is rejected as
 /// malformed.
-fn well_formed(history: &History) -> Vec<Violation> {
+fn check_validation(history: &History) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
         let validity = request::validity(&op.call, history.settings.txn_ops_max);
@@ -138,7 +138,7 @@ fn well_formed(history: &History) -> Vec<Violation> {
 
 /// Checks that a put with `ignore_value` or `ignore_lease` fails with "key not found" only if its key may have been
 /// absent during the call.
-fn absent_keys(history: &History, timeline: &Timeline) -> Vec<Violation> {
+fn check_key_not_found(history: &History, timeline: &Timeline) -> Vec<Violation> {
     let mut violations = Vec::new();
     for op in &history.ops {
         let Call::Put(request) = &op.call else { continue };
@@ -182,7 +182,7 @@ fn started_before(history: &History, timeline: &Timeline, revision: i64, at: cra
 
 /// Returns a violation for the first revision at which the backend rows that the members wrote differ from the replay's
 /// changes. This also catches wrong writes that no client read.
-fn other_rows(timeline: &Timeline) -> Option<Violation> {
+fn check_backend_rows(timeline: &Timeline) -> Option<Violation> {
     let written = timeline.seen.written()?;
     for &(revision, at) in &written.revisions {
         if revision > timeline.sound_until {
@@ -207,7 +207,7 @@ fn count_replayed(history: &History, timeline: &Timeline) {
         if is_put && timeline.whole && matches!(op.outcome, Outcome::Refused { .. }) {
             crate::judged!("linear/refused-but-done");
         }
-        let Some(claim) = claim(at, op) else { continue };
+        let Some(claim) = claim_of(at, op) else { continue };
         if claim.revision > timeline.sound_until {
             continue;
         }
@@ -234,17 +234,17 @@ pub fn timeline(history: &History) -> Timeline {
 /// Replays the key-value calls of `history` through the model, and returns the result with any violations. `written`
 /// has the changes that the members wrote at each revision, if they are known.
 pub(crate) fn timeline_knowing(history: &History, written: Option<Written>) -> Timeline {
-    let seen = Seen::of(history).knowing(written);
+    let seen = Seen::of(history).with_written(written);
     let (claims, mut violations) = Claims::of(history);
-    violations.extend(real_time(history, &seen));
-    violations.extend(well_formed(history));
+    violations.extend(check_real_time_order(history, &seen));
+    violations.extend(check_validation(history));
     let mut timeline = Replay::new(history, seen, claims).run();
     count_replayed(history, &timeline);
     violations.append(&mut timeline.violations);
     timeline.violations = violations;
-    let refused = absent_keys(history, &timeline);
+    let refused = check_key_not_found(history, &timeline);
     timeline.violations.extend(refused);
-    timeline.violations.extend(other_rows(&timeline));
+    timeline.violations.extend(check_backend_rows(&timeline));
     timeline
 }
 

@@ -49,14 +49,14 @@ pub struct Change {
 /// A reference model of etcd's key-value store, which keeps all versions of all keys.
 #[derive(Clone, Debug)]
 pub struct Model {
-    first: i64,
+    first_revision: i64,
     revision: i64,
     keys: BTreeMap<Bytes, Vec<Kv>>,
-    /// The changes of each revision after `first`, as (key, index among that key's versions in `keys`).
+    /// The changes of each revision after `first_revision`, as (key, index among that key's versions in `keys`).
     changes: Vec<Vec<(Bytes, usize)>>,
-    leased: BTreeMap<i64, BTreeSet<Bytes>>,
+    keys_by_lease: BTreeMap<i64, BTreeSet<Bytes>>,
     /// The changes of the request being executed, as (key, index among that key's versions in `keys`).
-    open: Vec<(Bytes, usize)>,
+    pending_changes: Vec<(Bytes, usize)>,
 }
 
 fn header(revision: i64) -> Option<pb::ResponseHeader> {
@@ -72,12 +72,12 @@ impl Model {
     /// Creates an empty store at revision `first`.
     pub fn new(first: i64) -> Self {
         Self {
-            first,
+            first_revision: first,
             revision: first,
             keys: BTreeMap::new(),
             changes: Vec::new(),
-            leased: BTreeMap::new(),
-            open: Vec::new(),
+            keys_by_lease: BTreeMap::new(),
+            pending_changes: Vec::new(),
         }
     }
 
@@ -88,10 +88,10 @@ impl Model {
 
     /// Returns the key-value of `key` at revision `at`, or `None` if the key did not exist then.
     pub fn get(&self, key: &[u8], at: i64) -> Option<&Kv> {
-        Self::visible(self.keys.get(key)?, at)
+        Self::version_at(self.keys.get(key)?, at)
     }
 
-    fn visible(versions: &[Kv], at: i64) -> Option<&Kv> {
+    fn version_at(versions: &[Kv], at: i64) -> Option<&Kv> {
         let end = versions.partition_point(|kv| kv.mod_revision <= at);
         versions[..end].last().filter(|kv| !kv.is_deletion())
     }
@@ -107,15 +107,15 @@ impl Model {
         };
         // `BTreeMap::range` allows equal bounds if one is included; it would panic if both were excluded.
         let keys = self.keys.range::<Bytes, _>((Bound::Included(&span.key), last));
-        keys.filter_map(move |(_, versions)| Self::visible(versions, at))
+        keys.filter_map(move |(_, versions)| Self::version_at(versions, at))
     }
 
     /// Returns the changes that `revision` made, in the order of the request's operations.
     pub fn changes(&self, revision: i64) -> Vec<Change> {
-        let changed = self.changes.get((revision - self.first - 1) as usize).into_iter().flatten();
+        let changed = self.changes.get((revision - self.first_revision - 1) as usize).into_iter().flatten();
         changed
             .map(|(key, at)| {
-                let (kv, prev) = Self::pair(&self.keys[key], *at);
+                let (kv, prev) = Self::version_with_prev(&self.keys[key], *at);
                 Change { kv: kv.clone(), prev: prev.cloned() }
             })
             .collect()
@@ -123,7 +123,7 @@ impl Model {
 
     /// Returns the version `versions[at]` of a key, and the key-value that the key had before that version's revision,
     /// if any.
-    fn pair(versions: &[Kv], at: usize) -> (&Kv, Option<&Kv>) {
+    fn version_with_prev(versions: &[Kv], at: usize) -> (&Kv, Option<&Kv>) {
         let kv = &versions[at];
         let before = versions[..at].iter().rev().find(|before| before.mod_revision < kv.mod_revision);
         (kv, before.filter(|before| !before.is_deletion()))
@@ -141,13 +141,14 @@ impl Model {
             let versions = self.versions(&span.key);
             let first = versions.partition_point(|kv| kv.mod_revision < from);
             let last = versions.partition_point(|kv| kv.mod_revision <= to);
-            return Box::new((first..last.max(first)).map(move |at| Self::pair(versions, at)));
+            return Box::new((first..last.max(first)).map(move |at| Self::version_with_prev(versions, at)));
         }
-        let revisions = from.max(self.first + 1)..=to.min(self.revision);
+        let revisions = from.max(self.first_revision + 1)..=to.min(self.revision);
         Box::new(revisions.flat_map(move |revision| {
-            let changed = self.changes.get((revision - self.first - 1) as usize).into_iter().flatten();
+            let changed =
+                self.changes.get((revision - self.first_revision - 1) as usize).into_iter().flatten();
             let within = changed.filter(|(key, _)| span.contains(key));
-            within.map(move |(key, at)| Self::pair(self.versions(key), *at))
+            within.map(move |(key, at)| Self::version_with_prev(self.versions(key), *at))
         }))
     }
 
@@ -163,17 +164,17 @@ impl Model {
 
     /// Returns the keys attached to `lease` at the current revision, or `None` if it has none.
     pub fn leased(&self, lease: i64) -> Option<&BTreeSet<Bytes>> {
-        self.leased.get(&lease)
+        self.keys_by_lease.get(&lease)
     }
 
     /// Returns the ids of the leases that have keys attached at the current revision.
     pub fn leases(&self) -> impl Iterator<Item = i64> {
-        self.leased.keys().copied()
+        self.keys_by_lease.keys().copied()
     }
 
     fn push(&mut self, kv: Kv) {
         let versions = self.keys.entry(kv.key.clone()).or_default();
-        self.open.push((kv.key.clone(), versions.len()));
+        self.pending_changes.push((kv.key.clone(), versions.len()));
         let before = versions.last().map_or(0, |kv| kv.lease);
         let key = kv.key.clone();
         let lease = kv.lease;
@@ -192,24 +193,24 @@ impl Model {
     }
 
     fn attach(&mut self, key: Bytes, from: i64, to: i64) {
-        if let Some(keys) = self.leased.get_mut(&from) {
+        if let Some(keys) = self.keys_by_lease.get_mut(&from) {
             keys.remove(&key);
             if keys.is_empty() {
-                self.leased.remove(&from);
+                self.keys_by_lease.remove(&from);
             }
         }
         if to != 0 {
-            self.leased.entry(to).or_default().insert(key);
+            self.keys_by_lease.entry(to).or_default().insert(key);
         }
     }
 
     /// Finishes the request being executed. If it changed anything, its changes become the next revision, and the
     /// result is true.
-    fn close(&mut self) -> bool {
-        let effective = !self.open.is_empty();
+    fn finish_request(&mut self) -> bool {
+        let effective = !self.pending_changes.is_empty();
         if effective {
             self.revision += 1;
-            self.changes.push(std::mem::take(&mut self.open));
+            self.changes.push(std::mem::take(&mut self.pending_changes));
         }
         effective
     }
@@ -226,7 +227,7 @@ impl Model {
         for kv in kvs {
             self.push(kv);
         }
-        if !self.close() {
+        if !self.finish_request() {
             self.skip();
         }
     }
@@ -243,19 +244,19 @@ impl Model {
 
     /// Returns the revision that the request being executed sees: the current one until its first change, and the next
     /// one after that.
-    fn seen(&self) -> i64 {
-        if self.open.is_empty() { self.revision } else { self.revision + 1 }
+    fn visible_revision(&self) -> i64 {
+        if self.pending_changes.is_empty() { self.revision } else { self.revision + 1 }
     }
 
     /// Fails with `KeyNotFound` if the put has `ignore_value` or `ignore_lease` and its key does not exist.
-    fn keeps(&self, request: &pb::PutRequest) -> Result<(), Refused> {
+    fn check_key_exists(&self, request: &pb::PutRequest) -> Result<(), Refused> {
         let keeps = request.ignore_value || request.ignore_lease;
         if keeps && self.get(&request.key, i64::MAX).is_none() { Err(Refused::KeyNotFound) } else { Ok(()) }
     }
 
     /// Checks `ignore_value` and `ignore_lease` for all puts in the branches `taken`, before any operation of the
     /// transaction runs. So such a put does not fail if an earlier operation deletes its key; it has nothing to keep.
-    fn all_keep(
+    fn check_keys_exist(
         &self,
         request: &pb::TxnRequest,
         taken: &mut std::slice::Iter<'_, bool>,
@@ -263,8 +264,8 @@ impl Model {
         let succeeded = taken.next().copied().unwrap_or_default();
         for op in if succeeded { &request.success } else { &request.failure } {
             match &op.request {
-                Some(Request::RequestPut(put)) => self.keeps(put)?,
-                Some(Request::RequestTxn(nested)) => self.all_keep(nested, taken)?,
+                Some(Request::RequestPut(put)) => self.check_key_exists(put)?,
+                Some(Request::RequestTxn(nested)) => self.check_keys_exist(nested, taken)?,
                 Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => {}
             }
         }
@@ -305,7 +306,7 @@ impl Model {
         }
         let deleted = removed.len() as i64;
         let prev_kvs = if request.prev_kv { removed.iter().map(Kv::to_raw).collect() } else { Vec::new() };
-        pb::DeleteRangeResponse { header: header(self.seen()), deleted, prev_kvs }
+        pb::DeleteRangeResponse { header: header(self.visible_revision()), deleted, prev_kvs }
     }
 
     /// Executes a transaction's range operation at the revision that it requests, or else on the newest state.
@@ -314,7 +315,7 @@ impl Model {
             return Err(Refused::FutureRevision);
         }
         let at = if request.revision > 0 { request.revision } else { i64::MAX };
-        Ok(pb::RangeResponse { header: header(self.seen()), ..self.range(request, at) })
+        Ok(pb::RangeResponse { header: header(self.visible_revision()), ..self.range(request, at) })
     }
 
     /// Returns the response to a range request at revision `at`, without a header.
@@ -371,12 +372,12 @@ impl Model {
 
     /// Evaluates all compares before anything is changed, and appends to `taken` whether each transaction succeeds:
     /// first `request` itself, then the nested transactions of the chosen branch, in order.
-    fn decide(&self, request: &pb::TxnRequest, taken: &mut Vec<bool>) {
+    fn choose_branches(&self, request: &pb::TxnRequest, taken: &mut Vec<bool>) {
         let succeeded = request.compare.iter().all(|compare| self.holds(compare, i64::MAX));
         taken.push(succeeded);
         for op in if succeeded { &request.success } else { &request.failure } {
             if let Some(Request::RequestTxn(nested)) = &op.request {
-                self.decide(nested, taken);
+                self.choose_branches(nested, taken);
             }
         }
     }
@@ -404,43 +405,43 @@ impl Model {
             };
             responses.push(pb::ResponseOp { response: Some(response) });
         }
-        Ok(pb::TxnResponse { header: header(self.seen()), succeeded, responses })
+        Ok(pb::TxnResponse { header: header(self.visible_revision()), succeeded, responses })
     }
 
     /// Rolls back the changes of the request being executed.
-    fn abandon(&mut self) {
-        for (key, _) in std::mem::take(&mut self.open).iter().rev() {
+    fn roll_back_request(&mut self) {
+        for (key, _) in std::mem::take(&mut self.pending_changes).iter().rev() {
             self.pop(key);
         }
     }
 
     /// Executes a put, which creates the next revision.
     pub fn put(&mut self, request: &pb::PutRequest) -> Result<pb::PutResponse, Refused> {
-        self.keeps(request)?;
+        self.check_key_exists(request)?;
         let response = self.do_put(request)?;
-        self.close();
+        self.finish_request();
         Ok(response)
     }
 
     /// Executes a range deletion, which creates the next revision if it deletes any key.
     pub fn delete(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
         let response = self.do_delete(request);
-        self.close();
+        self.finish_request();
         response
     }
 
     /// Executes a transaction, which creates the next revision if it changes anything.
     pub fn txn(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, Refused> {
         let mut taken = Vec::new();
-        self.decide(request, &mut taken);
-        self.all_keep(request, &mut taken.iter())?;
+        self.choose_branches(request, &mut taken);
+        self.check_keys_exist(request, &mut taken.iter())?;
         match self.do_txn(request, &mut taken.into_iter()) {
             Ok(response) => {
-                self.close();
+                self.finish_request();
                 Ok(response)
             }
             Err(refused) => {
-                self.abandon();
+                self.roll_back_request();
                 Err(refused)
             }
         }
@@ -449,10 +450,10 @@ impl Model {
     /// Deletes the keys attached to `lease` in key order, as its revocation or expiry does. Returns true if it had
     /// keys, in which case the next revision is created.
     pub fn end_lease(&mut self, lease: i64) -> bool {
-        let keys = self.leased.get(&lease).cloned().unwrap_or_default();
+        let keys = self.keys_by_lease.get(&lease).cloned().unwrap_or_default();
         for key in keys {
             self.push(Kv { key, mod_revision: self.revision + 1, ..Kv::default() });
         }
-        self.close()
+        self.finish_request()
     }
 }

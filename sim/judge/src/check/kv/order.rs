@@ -74,7 +74,7 @@ impl Seen {
     }
 
     /// Attaches the key-value changes that the members wrote to their backends, if they are known.
-    pub(super) fn knowing(self, written: Option<Written>) -> Self {
+    pub(super) fn with_written(self, written: Option<Written>) -> Self {
         Self { written: written.map(Arc::new), ..self }
     }
 

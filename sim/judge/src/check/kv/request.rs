@@ -30,41 +30,43 @@ pub enum Validity {
     Open,
 }
 
-fn key(key: &Bytes) -> Validity {
+fn key_validity(key: &Bytes) -> Validity {
     if key.is_empty() { Validity::Wrong(Refusal::EmptyKey) } else { Validity::Fine }
 }
 
-fn range(request: &pb::RangeRequest) -> Validity {
+fn range_validity(request: &pb::RangeRequest) -> Validity {
     let known =
         SortOrder::try_from(request.sort_order).is_ok() && SortTarget::try_from(request.sort_target).is_ok();
-    match key(&request.key) {
+    match key_validity(&request.key) {
         Validity::Fine if !known => Validity::Open,
         validity => validity,
     }
 }
 
-fn put(request: &pb::PutRequest) -> Validity {
+fn put_validity(request: &pb::PutRequest) -> Validity {
     if request.ignore_value && !request.value.is_empty() && !request.key.is_empty() {
         return Validity::Wrong(Refusal::ValueProvided);
     }
     if request.ignore_lease && request.lease != 0 && !request.key.is_empty() {
         return Validity::Wrong(Refusal::LeaseProvided);
     }
-    key(&request.key)
+    key_validity(&request.key)
 }
 
-fn operations(request: &pb::TxnRequest, ops_max: usize) -> Vec<Validity> {
+fn operation_validities(request: &pb::TxnRequest, ops_max: usize) -> Vec<Validity> {
     let longest = request.compare.len().max(request.success.len()).max(request.failure.len());
     if longest > ops_max {
         return vec![Validity::Wrong(Refusal::TooManyOps)];
     }
-    let mut all: Vec<Validity> = request.compare.iter().map(|compare| key(&compare.key)).collect();
+    let mut all: Vec<Validity> = request.compare.iter().map(|compare| key_validity(&compare.key)).collect();
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
-            Some(Request::RequestRange(request)) => all.push(range(request)),
-            Some(Request::RequestPut(request)) => all.push(put(request)),
-            Some(Request::RequestDeleteRange(request)) => all.push(key(&request.key)),
-            Some(Request::RequestTxn(request)) => all.extend(operations(request, ops_max - longest)),
+            Some(Request::RequestRange(request)) => all.push(range_validity(request)),
+            Some(Request::RequestPut(request)) => all.push(put_validity(request)),
+            Some(Request::RequestDeleteRange(request)) => all.push(key_validity(&request.key)),
+            Some(Request::RequestTxn(request)) => {
+                all.extend(operation_validities(request, ops_max - longest))
+            }
             None => all.push(Validity::Wrong(Refusal::KeyNotFound)),
         }
     }
@@ -82,7 +84,7 @@ fn any_contains(spans: &[Span], key: &Bytes) -> bool {
 }
 
 /// Returns the writes of the transaction branch `ops`. `None` if it may write a key twice, which etcd rejects.
-fn written(ops: &[pb::RequestOp]) -> Option<BranchWrites> {
+fn branch_writes(ops: &[pb::RequestOp]) -> Option<BranchWrites> {
     let mut puts = BTreeSet::new();
     let mut deletes = Vec::new();
     for op in ops {
@@ -93,8 +95,8 @@ fn written(ops: &[pb::RequestOp]) -> Option<BranchWrites> {
 
     for op in ops {
         let Some(Request::RequestTxn(nested)) = &op.request else { continue };
-        let success = written(&nested.success)?;
-        let failure = written(&nested.failure)?;
+        let success = branch_writes(&nested.success)?;
+        let failure = branch_writes(&nested.failure)?;
         let both: BTreeSet<Bytes> = success.puts.union(&failure.puts).cloned().collect();
         if both.iter().any(|key| puts.contains(key) || any_contains(&deletes, key)) {
             return None;
@@ -114,25 +116,25 @@ fn written(ops: &[pb::RequestOp]) -> Option<BranchWrites> {
 
 /// Returns true if the transaction has a deletion with an unbounded or inverted range. Such transactions are not
 /// checked for duplicate keys.
-fn odd_deletes(request: &pb::TxnRequest) -> bool {
+fn has_irregular_delete(request: &pb::TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match &op.request {
         Some(Request::RequestDeleteRange(request)) => {
             !request.range_end.is_empty() && request.range_end <= request.key
         }
-        Some(Request::RequestTxn(nested)) => odd_deletes(nested),
+        Some(Request::RequestTxn(nested)) => has_irregular_delete(nested),
         Some(Request::RequestPut(_) | Request::RequestRange(_)) | None => false,
     })
 }
 
-fn txn(request: &pb::TxnRequest, ops_max: usize) -> Validity {
-    let all = operations(request, ops_max);
+fn txn_validity(request: &pb::TxnRequest, ops_max: usize) -> Validity {
+    let all = operation_validities(request, ops_max);
     if let Some(wrong) = all.iter().find(|validity| matches!(validity, Validity::Wrong(_))) {
         return *wrong;
     }
-    if all.contains(&Validity::Open) || odd_deletes(request) {
+    if all.contains(&Validity::Open) || has_irregular_delete(request) {
         return Validity::Open;
     }
-    if written(&request.success).is_none() || written(&request.failure).is_none() {
+    if branch_writes(&request.success).is_none() || branch_writes(&request.failure).is_none() {
         return Validity::Wrong(Refusal::DuplicateKey);
     }
     Validity::Fine
@@ -142,10 +144,10 @@ fn txn(request: &pb::TxnRequest, ops_max: usize) -> Validity {
 /// a range, put, delete or transaction.
 pub fn validity(call: &Call, txn_ops_max: usize) -> Validity {
     match call {
-        Call::Range(request) => range(request),
-        Call::Put(request) => put(request),
-        Call::DeleteRange(request) => key(&request.key),
-        Call::Txn(request) => txn(request, txn_ops_max),
+        Call::Range(request) => range_validity(request),
+        Call::Put(request) => put_validity(request),
+        Call::DeleteRange(request) => key_validity(&request.key),
+        Call::Txn(request) => txn_validity(request, txn_ops_max),
         _ => Validity::Open,
     }
 }
@@ -168,28 +170,28 @@ impl Writes {
     pub fn of(call: &Call) -> Self {
         let mut writes = Self::default();
         match call {
-            Call::Put(request) => writes.put(request),
+            Call::Put(request) => writes.add_put(request),
             Call::DeleteRange(request) => writes.deletes.push(Span::new(&request.key, &request.range_end)),
-            Call::Txn(request) => writes.txn(request),
+            Call::Txn(request) => writes.add_txn(request),
             _ => {}
         }
         writes
     }
 
-    fn put(&mut self, request: &pb::PutRequest) {
+    fn add_put(&mut self, request: &pb::PutRequest) {
         let value = if request.ignore_value { None } else { Some(request.value.clone()) };
         self.puts.push((request.key.clone(), value));
     }
 
-    fn txn(&mut self, request: &pb::TxnRequest) {
+    fn add_txn(&mut self, request: &pb::TxnRequest) {
         self.guards.extend(request.compare.iter().map(|compare| Span::new(&compare.key, &compare.range_end)));
         for op in request.success.iter().chain(&request.failure) {
             match &op.request {
-                Some(Request::RequestPut(request)) => self.put(request),
+                Some(Request::RequestPut(request)) => self.add_put(request),
                 Some(Request::RequestDeleteRange(request)) => {
                     self.deletes.push(Span::new(&request.key, &request.range_end));
                 }
-                Some(Request::RequestTxn(nested)) => self.txn(nested),
+                Some(Request::RequestTxn(nested)) => self.add_txn(nested),
                 Some(Request::RequestRange(_)) | None => {}
             }
         }
@@ -234,7 +236,7 @@ pub fn txn_is_serializable(request: &pb::TxnRequest) -> bool {
     })
 }
 
-fn span(key: &Bytes, range_end: &Bytes) -> String {
+fn show_span(key: &Bytes, range_end: &Bytes) -> String {
     match range_end.as_ref() {
         [] => show(key),
         [0] => format!("{}…", show(key)),
@@ -252,7 +254,7 @@ fn abridged<T>(all: &[T], separator: &str, format_item: impl Fn(&T) -> String) -
     text.join(separator)
 }
 
-fn guard(compare: &pb::Compare) -> String {
+fn show_compare(compare: &pb::Compare) -> String {
     let (what, number) = match &compare.target_union {
         Some(TargetUnion::Version(version)) => ("version", version.to_string()),
         Some(TargetUnion::CreateRevision(revision)) => ("created", revision.to_string()),
@@ -267,31 +269,33 @@ fn guard(compare: &pb::Compare) -> String {
         CompareResult::Less => "<",
         CompareResult::NotEqual => "≠",
     };
-    format!("{what} of {} {sign} {number}", span(&compare.key, &compare.range_end))
+    format!("{what} of {} {sign} {number}", show_span(&compare.key, &compare.range_end))
 }
 
-fn branch(ops: &[pb::RequestOp]) -> String {
+fn show_branch(ops: &[pb::RequestOp]) -> String {
     if ops.is_empty() {
         return "nothing".to_owned();
     }
     abridged(ops, ", ", |op| match &op.request {
-        Some(Request::RequestRange(request)) => format!("range {}", span(&request.key, &request.range_end)),
+        Some(Request::RequestRange(request)) => {
+            format!("range {}", show_span(&request.key, &request.range_end))
+        }
         Some(Request::RequestPut(request)) => format!("put {}", show(&request.key)),
         Some(Request::RequestDeleteRange(request)) => {
-            format!("delete {}", span(&request.key, &request.range_end))
+            format!("delete {}", show_span(&request.key, &request.range_end))
         }
-        Some(Request::RequestTxn(request)) => transaction(request),
+        Some(Request::RequestTxn(request)) => show_txn(request),
         None => "nothing".to_owned(),
     })
 }
 
-fn transaction(request: &pb::TxnRequest) -> String {
-    let then = branch(&request.success);
+fn show_txn(request: &pb::TxnRequest) -> String {
+    let then = show_branch(&request.success);
     if request.compare.is_empty() {
         return format!("transaction [{then}]");
     }
-    let guards = abridged(&request.compare, " and ", guard);
-    format!("transaction [if {guards}: {then}; else: {}]", branch(&request.failure))
+    let guards = abridged(&request.compare, " and ", show_compare);
+    format!("transaction [if {guards}: {then}; else: {}]", show_branch(&request.failure))
 }
 
 /// Describes a call for the text of a violation: its client, request, id and member.
@@ -304,11 +308,11 @@ pub fn describe(op: &Op) -> String {
             } else {
                 String::new()
             };
-            format!("{kind} of {}{at}", span(&request.key, &request.range_end))
+            format!("{kind} of {}{at}", show_span(&request.key, &request.range_end))
         }
         Call::Put(request) => format!("put of {}", show(&request.key)),
-        Call::DeleteRange(request) => format!("deletion of {}", span(&request.key, &request.range_end)),
-        Call::Txn(request) => transaction(request),
+        Call::DeleteRange(request) => format!("deletion of {}", show_span(&request.key, &request.range_end)),
+        Call::Txn(request) => show_txn(request),
         Call::Compact(request) => format!("compaction to {}", request.revision),
         Call::LeaseGrant(request) => format!("grant of lease {:x} for {} s", request.id, request.ttl),
         Call::LeaseRevoke(request) => format!("revocation of lease {:x}", request.id),
@@ -339,9 +343,9 @@ mod tests {
             pb::TxnRequest { compare: vec![compare], success: vec![put; 5], failure: vec![range] };
         let told = "transaction [if modified of \"k\" < 3: put \"a\", put \"a\", put \"a\", 2 more; \
                     else: range \"b\"..\"d\"]";
-        assert_eq!(transaction(&request), told);
+        assert_eq!(show_txn(&request), told);
         request.compare = Vec::new();
         request.success = Vec::new();
-        assert_eq!(transaction(&request), "transaction [nothing]");
+        assert_eq!(show_txn(&request), "transaction [nothing]");
     }
 }

@@ -37,7 +37,7 @@ struct Event {
     prev: Option<Kv>,
 }
 
-fn event(event: &kontiki::wire::mvccpb::Event) -> Option<Event> {
+fn decode_event(event: &kontiki::wire::mvccpb::Event) -> Option<Event> {
     let kv = Kv::from_raw(event.kv.as_ref()?)?;
     let prev = match &event.prev_kv {
         Some(raw) => Some(Kv::from_raw(raw)?),
@@ -53,7 +53,7 @@ fn show_first<'a>(kvs: impl Iterator<Item = &'a Kv>) -> String {
 }
 
 /// Returns the compactions that may have taken effect, as (target revision, earliest possible time).
-fn compactions(history: &History, seen: &Seen) -> Vec<(i64, Micros)> {
+fn possible_compactions(history: &History, seen: &Seen) -> Vec<(i64, Micros)> {
     if let Some(written) = seen.written() {
         return written.compactions.clone();
     }
@@ -76,12 +76,12 @@ struct WatchChecker<'a> {
     compactions: &'a [(i64, Micros)],
     span: Span,
     /// The first revision for which the watch has not yet delivered its events. `None` until the watch is created.
-    next: Option<i64>,
+    next_revision: Option<i64>,
     /// The revision of the latest event received. `events` holds that revision's events so far.
     revision: i64,
     events: Vec<Event>,
     /// Whether the events of `revision` are considered complete and have been checked.
-    closed: bool,
+    is_revision_complete: bool,
     /// Whether the last response was a fragment, so that the rest of it is still to come.
     fragment: bool,
     /// The highest revision in any progress notification that the watch has received.
@@ -107,7 +107,7 @@ impl WatchChecker<'_> {
         }
     }
 
-    fn response(&mut self, response: &pb::WatchResponse) {
+    fn check_response(&mut self, response: &pb::WatchResponse) {
         if self.canceled {
             // Both the member and the client may have canceled the watch, which gives two responses.
             if response.canceled && self.log.cancel.is_some() && std::mem::take(&mut self.keeps_id) {
@@ -117,19 +117,19 @@ impl WatchChecker<'_> {
             return;
         }
         let stream_wide = response.watch_id == -1 && !response.created;
-        if self.next.is_none() && !response.created && !stream_wide {
+        if self.next_revision.is_none() && !response.created && !stream_wide {
             self.report("watch/created-first", "was answered before it was created".to_owned());
             return;
         }
         if response.created {
-            self.created(response);
+            self.check_created(response);
             return;
         }
         if response.canceled {
-            self.cancel(response);
+            self.check_canceled(response);
             return;
         }
-        let Some(next) = self.next else { return };
+        let Some(next) = self.next_revision else { return };
         if response.fragment {
             crate::judged!("watch/fragment");
         }
@@ -137,21 +137,21 @@ impl WatchChecker<'_> {
             self.report("watch/fragment", "got a fragment that it did not ask for".to_owned());
         }
         if response.events.is_empty() {
-            self.progress(next, response);
+            self.check_progress(next, response);
         } else {
-            self.delivered(response);
+            self.check_events(response);
         }
     }
 
-    fn created(&mut self, response: &pb::WatchResponse) {
+    fn check_created(&mut self, response: &pb::WatchResponse) {
         crate::judged!("watch/created-first");
-        if self.next.is_some() {
+        if self.next_revision.is_some() {
             self.report("watch/created-first", "was created twice".to_owned());
             return;
         }
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         let start = self.log.create.start_revision;
-        self.next = Some(match start {
+        self.next_revision = Some(match start {
             0 => revision + 1,
             // A watch with a negative start revision never gets events.
             i64::MIN..0 => i64::MAX,
@@ -170,7 +170,7 @@ impl WatchChecker<'_> {
         }
     }
 
-    fn progress(&mut self, next: i64, response: &pb::WatchResponse) {
+    fn check_progress(&mut self, next: i64, response: &pb::WatchResponse) {
         if self.fragment {
             self.report("watch/fragment", "got a progress notice in the middle of a response".to_owned());
         }
@@ -180,14 +180,14 @@ impl WatchChecker<'_> {
             self.bookmark = self.bookmark.max(revision);
             return;
         }
-        self.nothing_between(next, revision, "was notified of progress up to revision");
+        self.check_nothing_skipped(next, revision, "was notified of progress up to revision");
         self.bookmark = self.bookmark.max(revision);
-        self.next = Some(revision + 1);
+        self.next_revision = Some(revision + 1);
     }
 
     /// Reports a violation if the revisions `from..=to`, which the watch skipped, have a change that it should have
     /// delivered. `prefix` starts the violation's text.
-    fn nothing_between(&mut self, from: i64, to: i64, prefix: &str) {
+    fn check_nothing_skipped(&mut self, from: i64, to: i64, prefix: &str) {
         if from <= self.timeline.sound_until {
             crate::judged!("watch/reliable");
         }
@@ -201,7 +201,8 @@ impl WatchChecker<'_> {
     /// Returns the first change in the revisions `from..=to` that the watch must deliver.
     fn first_owed(&self, from: i64, to: i64) -> Option<&Kv> {
         let mut changes = self.timeline.model.within(&self.span, from, to);
-        let (kv, _) = changes.find(|(kv, _)| wanted(&self.log.create, kv) && !self.may_be_gone(kv))?;
+        let (kv, _) =
+            changes.find(|(kv, _)| passes_filters(&self.log.create, kv) && !self.may_be_gone(kv))?;
         Some(kv)
     }
 
@@ -221,10 +222,10 @@ impl WatchChecker<'_> {
             && Exemption::CompactedEvent.applies(self.may_be_compacted(revision))
     }
 
-    fn delivered(&mut self, response: &pb::WatchResponse) {
+    fn check_events(&mut self, response: &pb::WatchResponse) {
         for (number, raw) in response.events.iter().enumerate() {
             crate::judged!("watch/event");
-            let Some(event) = event(raw) else {
+            let Some(event) = decode_event(raw) else {
                 self.report("watch/event", "got an event that does not decode".to_owned());
                 continue;
             };
@@ -238,7 +239,7 @@ impl WatchChecker<'_> {
         }
         self.fragment = response.fragment;
         if !self.fragment {
-            self.close();
+            self.complete_revision();
         }
     }
 
@@ -275,10 +276,10 @@ impl WatchChecker<'_> {
             self.events.push(event);
             return;
         }
-        self.close();
+        self.complete_revision();
         self.revision = revision;
         self.events = vec![event];
-        self.closed = false;
+        self.is_revision_complete = false;
     }
 
     /// Returns true if `event`, which is of the current revision, repeats one that the watch has already delivered.
@@ -301,10 +302,10 @@ impl WatchChecker<'_> {
 
     /// Marks the events of the current revision as complete. Checks that the watch skipped no earlier change, and that
     /// the events match the model's changes.
-    fn close(&mut self) {
-        let Some(next) = self.next else { return };
+    fn complete_revision(&mut self) {
+        let Some(next) = self.next_revision else { return };
         let revision = self.revision;
-        if std::mem::replace(&mut self.closed, true) {
+        if std::mem::replace(&mut self.is_revision_complete, true) {
             return;
         }
         crate::judged!("watch/start");
@@ -315,17 +316,18 @@ impl WatchChecker<'_> {
             }
             return;
         }
-        self.nothing_between(next, revision - 1, "passed over revision");
-        self.next = Some(revision + 1);
+        self.check_nothing_skipped(next, revision - 1, "passed over revision");
+        self.next_revision = Some(revision + 1);
         if revision <= self.timeline.sound_until {
-            self.compare(revision);
+            self.compare_with_model(revision);
         }
     }
 
-    fn compare(&mut self, revision: i64) {
+    fn compare_with_model(&mut self, revision: i64) {
         let create = &self.log.create;
         let changes = self.timeline.model.within(&self.span, revision, revision);
-        let expected: Vec<(&Kv, Option<&Kv>)> = changes.filter(|(kv, _)| wanted(create, kv)).collect();
+        let expected: Vec<(&Kv, Option<&Kv>)> =
+            changes.filter(|(kv, _)| passes_filters(create, kv)).collect();
         crate::judged!("watch/events");
         if expected.len() > 1 {
             crate::judged!("watch/atomic");
@@ -372,7 +374,7 @@ impl WatchChecker<'_> {
         }
     }
 
-    fn cancel(&mut self, response: &pb::WatchResponse) {
+    fn check_canceled(&mut self, response: &pb::WatchResponse) {
         crate::judged!("watch/after-cancel");
         self.canceled = true;
         let compacted = response.compact_revision;
@@ -391,7 +393,7 @@ impl WatchChecker<'_> {
                 format!("was canceled for a compaction to {compacted} that nobody asked for"),
             );
         }
-        let next = self.next.unwrap_or(i64::MAX);
+        let next = self.next_revision.unwrap_or(i64::MAX);
         if next >= compacted && self.log.create.start_revision >= 0 {
             let text = format!(
                 "was canceled for a compaction to {compacted}, and wants only what is from {next} on"
@@ -434,10 +436,10 @@ impl WatchChecker<'_> {
 
     /// Checks that a watch which is open at the end of the liveness phase has received all due events, progress
     /// notifications and responses. `ahead` has the ids of the streams with a watch that waits for a future revision.
-    fn late(&mut self, history: &History, ahead: &BTreeSet<u64>) {
+    fn check_liveness(&mut self, history: &History, ahead: &BTreeSet<u64>) {
         let settings = &history.settings;
         let Some(calm_from) = settings.calm_from else { return };
-        let Some(next) = self.next else { return };
+        let Some(next) = self.next_revision else { return };
         let member =
             self.log.responses.iter().find_map(|(_, response)| response.header.as_ref()).map(|h| h.member_id);
         let is_member_up =
@@ -454,7 +456,9 @@ impl WatchChecker<'_> {
         if self.log.cancel.is_some() || next == i64::MAX {
             return;
         }
-        let Some(due) = due(&self.timeline.seen, settings.ended, settings.calm_op_max) else { return };
+        let Some(due) = due_revision(&self.timeline.seen, settings.ended, settings.calm_op_max) else {
+            return;
+        };
         if settings.ended < checks_from.after(settings.calm_op_max) {
             return;
         }
@@ -489,7 +493,7 @@ impl WatchChecker<'_> {
 
 /// Returns the ids of the streams that have a watch whose start revision is negative, or had not been reached when the
 /// recording ended.
-fn ahead(history: &History, seen: &Seen) -> BTreeSet<u64> {
+fn streams_ahead_of_store(history: &History, seen: &Seen) -> BTreeSet<u64> {
     let newest = seen.floor(history.settings.ended);
     history
         .watches
@@ -501,7 +505,7 @@ fn ahead(history: &History, seen: &Seen) -> BTreeSet<u64> {
 
 /// Returns the newest revision that was known to exist `span` before the time `ended`. `None` if the recording is not
 /// longer than `span`.
-fn due(seen: &Seen, ended: Micros, span: Micros) -> Option<i64> {
+fn due_revision(seen: &Seen, ended: Micros, span: Micros) -> Option<i64> {
     if ended <= span {
         return None;
     }
@@ -509,7 +513,7 @@ fn due(seen: &Seen, ended: Micros, span: Micros) -> Option<i64> {
 }
 
 /// Returns true if the change `kv` passes the `NOPUT` and `NODELETE` filters of the watch.
-fn wanted(create: &pb::WatchCreateRequest, kv: &Kv) -> bool {
+fn passes_filters(create: &pb::WatchCreateRequest, kv: &Kv) -> bool {
     use pb::watch_create_request::FilterType;
     let dropped = if kv.is_deletion() { FilterType::Nodelete } else { FilterType::Noput };
     !create.filters.contains(&(dropped as i32))
@@ -517,8 +521,8 @@ fn wanted(create: &pb::WatchCreateRequest, kv: &Kv) -> bool {
 
 /// Checks all watches in `history` against etcd's watch guarantees. `timeline` is the history's key-value replay.
 pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
-    let compactions = compactions(history, &timeline.seen);
-    let ahead = ahead(history, &timeline.seen);
+    let compactions = possible_compactions(history, &timeline.seen);
+    let ahead = streams_ahead_of_store(history, &timeline.seen);
     let mut violations = super::watch_frames::check(history);
     for log in &history.watches {
         let mut checker = WatchChecker {
@@ -526,10 +530,10 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
             timeline,
             compactions: &compactions,
             span: Span::of_watch(&log.create.key, &log.create.range_end),
-            next: None,
+            next_revision: None,
             revision: 0,
             events: Vec::new(),
-            closed: true,
+            is_revision_complete: true,
             fragment: false,
             bookmark: 0,
             canceled: false,
@@ -539,9 +543,9 @@ pub fn check_with(history: &History, timeline: &Timeline) -> Vec<Violation> {
         };
         for (at, response) in &log.responses {
             checker.at = *at;
-            checker.response(response);
+            checker.check_response(response);
         }
-        checker.late(history, &ahead);
+        checker.check_liveness(history, &ahead);
         violations.append(&mut checker.violations);
     }
     violations

@@ -33,7 +33,12 @@ fn id_of(log: &WatchLog) -> Option<i64> {
 
 /// Checks the `response` to a watch's create request, received at `at`: a created watch needs an unused id and a
 /// non-empty range, and a rejection needs a true reason. `earlier` are the previous watches of the same stream.
-fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
+fn check_create_response(
+    log: &WatchLog,
+    earlier: &[&WatchLog],
+    at: Micros,
+    response: &pb::WatchResponse,
+) -> Option<Wrong> {
     let empty = Span::of_watch(&log.create.key, &log.create.range_end).is_empty();
     let earlier_with_id = |id: i64| earlier.iter().filter(move |other| id_of(other) == Some(id));
     if !response.canceled {
@@ -75,7 +80,7 @@ fn created(log: &WatchLog, earlier: &[&WatchLog], at: Micros, response: &pb::Wat
 
 /// Returns a violation if the fields of a watch response contradict each other, or if it is a cancellation or progress
 /// notification that the client did not request.
-fn fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
+fn check_fields(log: &WatchLog, at: Micros, response: &pb::WatchResponse) -> Option<Wrong> {
     crate::judged!("watch/fields");
     let pb::WatchResponse { created, canceled, compact_revision, fragment, .. } = *response;
     let has_events = !response.events.is_empty();
@@ -110,8 +115,9 @@ pub(super) fn check(history: &History) -> Vec<Violation> {
     for log in &history.watches {
         let earlier = streams.entry(log.stream).or_default();
         for (at, response) in &log.responses {
-            let wrong_creation = if response.created { created(log, earlier, *at, response) } else { None };
-            if let Some((rule, text)) = wrong_creation.or_else(|| fields(log, *at, response)) {
+            let wrong_creation =
+                if response.created { check_create_response(log, earlier, *at, response) } else { None };
+            if let Some((rule, text)) = wrong_creation.or_else(|| check_fields(log, *at, response)) {
                 let text = format!("client {}'s watch {} (member {}) {text}", log.client, log.id, log.member);
                 violations.push(Violation { rule, text, ops: Vec::new(), watches: vec![log.id], at: *at });
             }

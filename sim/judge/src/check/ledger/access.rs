@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 
 use super::{
-    queues::claim as queued_for,
+    queues::queued_for,
     states::{States, Window, end_of, failed_with},
     store::{Store, is_empty},
     users::is_hash_of,
@@ -20,11 +20,11 @@ use crate::{
         Exemption,
         auth::{
             authz::index_of,
-            needed::{By, judged_by},
+            needed::{By, authorization_of},
             rights::Need,
         },
         kv::{
-            claims::claim,
+            claims::claim_of,
             request::describe,
             types::{Kv, Span},
             watch_frames::is_revocation,
@@ -56,7 +56,7 @@ struct Judge<'a> {
     states: &'a States<'a>,
     /// The tokens issued to each (client, user name), in the order in which they were received.
     tokens: BTreeMap<(u32, &'a str), Vec<Token>>,
-    found: Vec<Violation>,
+    violations: Vec<Violation>,
 }
 
 /// Returns the permissions that a lock or election call needs, or `None` for any other call. Such a call has several
@@ -92,7 +92,7 @@ fn lease_need(lease: i64) -> Need {
 }
 
 impl<'a> Judge<'a> {
-    fn accepts(&self, store: &Store, request: &pb::AuthenticateRequest) -> Option<bool> {
+    fn accepts_password(&self, store: &Store, request: &pb::AuthenticateRequest) -> Option<bool> {
         let Some(user) = store.users.get(&request.name) else { return Some(false) };
         if !store.enabled || user.no_password {
             return Some(false);
@@ -104,7 +104,7 @@ impl<'a> Judge<'a> {
 
     /// Records the `token` that an `Authenticate` call returned, or reports a violation if the password was wrong. A
     /// simple token is checked at its own log index, and a signed one at the auth revision that it names.
-    fn login(&mut self, op: &'a Op, request: &'a pb::AuthenticateRequest, token: &str) {
+    fn check_login(&mut self, op: &'a Op, request: &'a pb::AuthenticateRequest, token: &str) {
         let states = self.states;
         let window = self.states.window(op);
         let index = index_of(token);
@@ -120,11 +120,11 @@ impl<'a> Judge<'a> {
             let (_, store) = &states.stores[*number];
             revision.is_none_or(|revision| store.revision == revision)
                 && stores_before.is_none_or(|count| count == number + 1)
-                && self.accepts(store, request) != Some(false)
+                && self.accepts_password(store, request) != Some(false)
         });
         let Some(issued) = issued else {
             let text = format!("{} gave {} a token where the password was wrong", describe(op), request.name);
-            self.found.push(violation("authz/password", text, &[op]));
+            self.violations.push(violation("authz/password", text, &[op]));
             return;
         };
 
@@ -143,17 +143,17 @@ impl<'a> Judge<'a> {
         tokens.insert(tokens.partition_point(|other| other.received_at <= token.received_at), token);
     }
 
-    fn failed_login(&mut self, op: &Op, request: &pb::AuthenticateRequest) {
+    fn check_failed_login(&mut self, op: &Op, request: &pb::AuthenticateRequest) {
         let window = self.states.window(op);
         let mut stores = self.states.stores_in(&window);
         let right = if failed_with(op, Refusal::AuthFailed) {
-            stores.any(|store| store.enabled && self.accepts(store, request) != Some(true))
+            stores.any(|store| store.enabled && self.accepts_password(store, request) != Some(true))
         } else {
             !failed_with(op, Refusal::AuthNotEnabled) || stores.any(|store| !store.enabled)
         };
         if !right {
             let text = format!("{} got {:?}, and the password was right", describe(op), op.outcome);
-            self.found.push(violation("authz/password", text, &[op]));
+            self.violations.push(violation("authz/password", text, &[op]));
         }
     }
 
@@ -171,7 +171,7 @@ impl<'a> Judge<'a> {
 
     /// Returns true if a member in `state` accepts the caller's credentials, or has auth disabled. With `for_keys`, a
     /// signed token must also have the current auth revision.
-    fn knows(&self, caller: &Caller<'_>, state: usize, for_keys: bool) -> bool {
+    fn accepts_credentials(&self, caller: &Caller<'_>, state: usize, for_keys: bool) -> bool {
         if !self.states.store(state).enabled || caller.tokens.is_empty() {
             return true;
         }
@@ -201,7 +201,7 @@ impl<'a> Judge<'a> {
     fn may_serve(&self, caller: &Caller<'_>, needs: &[Need], shown: &Window, deciding: &[usize]) -> bool {
         let needs_user = needs.contains(&Need::User);
         let is_admitted = shown.clone().rev().any(|state| {
-            self.knows(caller, state, false)
+            self.accepts_credentials(caller, state, false)
                 && (!needs_user || self.states.store(state).permits(caller.user, &Need::User))
         });
         if !is_admitted {
@@ -211,7 +211,7 @@ impl<'a> Judge<'a> {
         let for_keys = needs.iter().any(|need| matches!(need, Need::Read(_) | Need::Write(_)));
         deciding.iter().rev().any(|&state| {
             let mut needs = needs.iter().filter(|need| **need != Need::User);
-            (!for_keys || self.knows(caller, state, true))
+            (!for_keys || self.accepts_credentials(caller, state, true))
                 && needs.all(|need| self.permits(caller.user, need, state, state))
         })
     }
@@ -234,24 +234,24 @@ impl<'a> Judge<'a> {
     }
 
     /// Returns the numbers of the states in which the successful call `op` may have been authorized.
-    fn deciding(&self, op: &Op, window: &Window) -> Vec<usize> {
+    fn authorizing_states(&self, op: &Op, window: &Window) -> Vec<usize> {
         let states = self.states;
-        match (claim(0, op), &op.call) {
+        match (claim_of(0, op), &op.call) {
             (Some(claim), _) if claim.wrote => {
                 let written = states.all.partition_point(|state| state.revision < claim.revision);
                 if written == 0 { Vec::new() } else { vec![written - 1] }
             }
             (Some(claim), _) => states.at_revision(window, claim.revision).collect(),
             (None, Call::LeaseRevoke(request)) => {
-                let ends = states.generations(request.id).iter().filter_map(|lease| lease.ended);
+                let ends = states.generations(request.id).iter().filter_map(|lease| lease.ended_state);
                 ends.filter(|ended| window.contains(ended)).map(|ended| ended - 1).collect()
             }
             (None, _) => window.clone().collect(),
         }
     }
 
-    fn call(&mut self, op: &'a Op) {
-        let (by, mut needs) = match judged_by(&op.call) {
+    fn check_call(&mut self, op: &'a Op) {
+        let (by, mut needs) = match authorization_of(&op.call) {
             Some(judged) => judged,
             None => {
                 let Some(needs) = queue_needs(&op.call) else { return };
@@ -260,8 +260,8 @@ impl<'a> Judge<'a> {
         };
         let caller = self.caller(op.client, op.user.as_deref(), op.start);
         let shown = match op.call {
-            Call::LeaseKeepAlive(_) => self.states.shown_to_renewal(op.member, op.start, end_of(op)),
-            _ => self.states.shown(op.member, op.start, end_of(op)),
+            Call::LeaseKeepAlive(_) => self.states.renewal_window(op.member, op.start, end_of(op)),
+            _ => self.states.serving_window(op.member, op.start, end_of(op)),
         };
         let window = if by == By::Newest { self.states.window(op) } else { shown.clone() };
         let who = caller.user.unwrap_or("nobody");
@@ -272,19 +272,19 @@ impl<'a> Judge<'a> {
             }
             // A call that waits in a queue needs a valid token only when it arrives. Its user's permissions still
             // apply.
-            let outlives_token =
-                queued_for(&op.call).is_some() && shown.clone().any(|state| self.knows(&caller, state, true));
+            let outlives_token = queued_for(&op.call).is_some()
+                && shown.clone().any(|state| self.accepts_credentials(&caller, state, true));
             let caller =
                 if outlives_token { Caller { user: caller.user, tokens: Vec::new() } } else { caller };
             // A response that fits no state at all is left to the other checks.
-            let deciding = self.deciding(op, &window);
+            let deciding = self.authorizing_states(op, &window);
             if !deciding.is_empty() && deciding.iter().all(|state| self.states.store(*state).enabled) {
                 crate::judged!("authz/permitted");
             }
             if !deciding.is_empty() && !self.may_serve(&caller, &needs, &shown, &deciding) {
                 let text =
                     format!("{} was served, and {who} lacked a permission or a valid token", describe(op));
-                self.found.push(violation("authz/permitted", text, &[op]));
+                self.violations.push(violation("authz/permitted", text, &[op]));
             } else if by == By::Applied && self.states.stores_in(&shown).nth(1).is_some() {
                 let current = self.states.window(op);
                 let current_states = Vec::from_iter(current.clone());
@@ -302,10 +302,11 @@ impl<'a> Judge<'a> {
             if self.states.stores_in(&shown).count() == 1 && !has_outdated_token {
                 let text =
                     format!("{} was refused for an old auth revision, and had the newest", describe(op));
-                self.found.push(violation("authz/denied", text, &[op]));
+                self.violations.push(violation("authz/denied", text, &[op]));
             }
         } else if failed_with(op, Refusal::PermissionDenied) {
-            // These calls are also authorized before they are proposed, by the member's applied state.
+            // `UserAdd` and `UserChangePassword` are authorized twice: by the member's applied state before they are
+            // proposed, and again when they are applied.
             let is_checked_twice = matches!(op.call, Call::UserAdd(_) | Call::UserChangePassword(_));
             // If the member granted the lease itself, the call's key is unknown, so require the whole queue.
             if let Some((name, 0)) = queued_for(&op.call) {
@@ -313,29 +314,30 @@ impl<'a> Judge<'a> {
             }
             crate::judged!("authz/denied");
             let deciding = if is_checked_twice { &shown } else { &window };
-            if !self.may_deny(caller.user, &needs, deciding) && !self.waited(op, &caller) {
+            if !self.may_deny(caller.user, &needs, deciding) && !self.may_be_denied_while_waiting(op, &caller)
+            {
                 let text =
                     format!("{} was denied, and {who} was permitted all of it all the time", describe(op));
-                self.found.push(violation("authz/denied", text, &[op]));
+                self.violations.push(violation("authz/denied", text, &[op]));
             }
         }
     }
 
     /// Returns true if `op` is a lock or campaign call that may have been denied while it waited. It watches the key
     /// ahead of its own, which its member authorizes by its applied state.
-    fn waited(&self, op: &Op, caller: &Caller<'_>) -> bool {
-        let shown = self.states.shown(op.member, op.start, end_of(op));
+    fn may_be_denied_while_waiting(&self, op: &Op, caller: &Caller<'_>) -> bool {
+        let shown = self.states.serving_window(op.member, op.start, end_of(op));
         queued_for(&op.call)
             .is_some_and(|(name, _)| self.may_deny(caller.user, &[Need::Read(queue(name))], &shown))
     }
 
     /// Checks that a watch was accepted or denied according to its user's permissions when it was created. It uses the
     /// token that the client had at `opened`, when the stream was opened.
-    fn watch(&mut self, log: &'a WatchLog, opened: Micros) {
+    fn check_watch(&mut self, log: &'a WatchLog, opened: Micros) {
         let Some((at, created)) = log.responses.iter().find(|(_, response)| response.created) else { return };
         let caller = self.caller(log.client, log.user.as_deref(), opened);
         let needs = [Need::Read(Span::of_watch(&log.create.key, &log.create.range_end))];
-        let shown = self.states.shown(log.member, log.start, *at);
+        let shown = self.states.serving_window(log.member, log.start, *at);
         let denied = created.cancel_reason.contains(&Refusal::PermissionDenied.to_string());
         if self.states.stores_in(&shown).all(|store| store.enabled) {
             crate::judged!("authz/watch");
@@ -350,7 +352,7 @@ impl<'a> Judge<'a> {
             return;
         };
         let text = format!("client {}'s watch {} (member {}) was {did}", log.client, log.id, log.member);
-        self.found.push(Violation {
+        self.violations.push(Violation {
             rule: "authz/watch",
             text,
             ops: Vec::new(),
@@ -362,11 +364,11 @@ impl<'a> Judge<'a> {
     /// Checks that a watch is canceled for lack of permission only if its user lacked it, and gets an event only if its
     /// user could read the range at that revision or later. A user who may read a range may also read its past
     /// revisions.
-    fn revocation(&mut self, log: &WatchLog) {
+    fn check_revocation(&mut self, log: &WatchLog) {
         for (at, response) in &log.responses {
             let Some(did) = self.wrong_revocation(log, *at, response) else { continue };
             let text = format!("client {}'s watch {} (member {}) {did}", log.client, log.id, log.member);
-            self.found.push(Violation {
+            self.violations.push(Violation {
                 rule: "authz/revoked",
                 text,
                 ops: Vec::new(),
@@ -384,7 +386,7 @@ impl<'a> Judge<'a> {
         let need = Need::Read(Span::of_watch(&log.create.key, &log.create.range_end));
         if is_revocation(response) {
             crate::judged!("authz/revoked");
-            if self.may_deny(user, &[need], &states.shown(log.member, log.start, at)) {
+            if self.may_deny(user, &[need], &states.serving_window(log.member, log.start, at)) {
                 return None;
             }
             return Some("was canceled, and was permitted all the time".to_owned());
@@ -392,7 +394,7 @@ impl<'a> Judge<'a> {
 
         let revision = Kv::from_raw(response.events.last()?.kv.as_ref()?)?.mod_revision;
         let first = states.all.partition_point(|state| state.revision < revision);
-        let since = first..=*states.shown(log.member, log.start, at).end();
+        let since = first..=*states.serving_window(log.member, log.start, at).end();
         if since.is_empty() || states.stores_in(&since).any(|store| store.permits(user, &need)) {
             return None;
         }
@@ -402,13 +404,13 @@ impl<'a> Judge<'a> {
 
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let history = states.history;
-    let mut judge = Judge { states, tokens: BTreeMap::new(), found: Vec::new() };
+    let mut judge = Judge { states, tokens: BTreeMap::new(), violations: Vec::new() };
     for op in &history.ops {
         match (&op.call, op.outcome.reply()) {
             (Call::Authenticate(request), Some(Reply::Authenticate(reply))) => {
-                judge.login(op, request, &reply.token)
+                judge.check_login(op, request, &reply.token)
             }
-            (Call::Authenticate(request), _) => judge.failed_login(op, request),
+            (Call::Authenticate(request), _) => judge.check_failed_login(op, request),
             _ => {}
         }
     }
@@ -416,20 +418,20 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let has_auth_changed = states.stores.len() > 1;
     for op in &history.ops {
         if has_auth_changed || op.outcome.reply().is_none() {
-            judge.call(op);
+            judge.check_call(op);
         }
     }
     let mut opened: BTreeMap<u64, Micros> = BTreeMap::new();
     if has_auth_changed {
         for log in history.watches.iter() {
             let first = *opened.entry(log.stream).or_insert(log.start);
-            judge.watch(log, first);
+            judge.check_watch(log, first);
         }
     }
     for log in &history.watches {
         if has_auth_changed || log.responses.iter().any(|(_, response)| is_revocation(response)) {
-            judge.revocation(log);
+            judge.check_revocation(log);
         }
     }
-    judge.found
+    judge.violations
 }

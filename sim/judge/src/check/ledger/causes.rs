@@ -11,7 +11,7 @@ use crate::{
 
 /// Returns true if `call` requests the change of a member from `old` to `new`, where `None` means that the member is
 /// absent.
-pub(super) fn asks_for(call: &Call, old: Option<&pb::Member>, new: Option<&pb::Member>) -> bool {
+pub(super) fn requests_change(call: &Call, old: Option<&pb::Member>, new: Option<&pb::Member>) -> bool {
     match (call, old, new) {
         (Call::MemberAdd(add), None, Some(new)) => {
             add.is_learner == new.is_learner && add.peer_ur_ls.iter().all(|url| new.peer_ur_ls.contains(url))
@@ -29,8 +29,9 @@ pub(super) fn asks_for(call: &Call, old: Option<&pb::Member>, new: Option<&pb::M
 
 /// Checks the change that led to the state numbered `state`. If it is a compaction, cleared NOSPACE alarm or membership
 /// change that no call requested, returns the violated rule and a description of the change.
-fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, String)> {
-    let mut calls = states.history.ops.iter().filter(|op| states.may_make(op, state)).map(|op| &op.call);
+fn check_change_was_requested(states: &States<'_>, state: usize) -> Option<(&'static str, String)> {
+    let mut calls =
+        states.history.ops.iter().filter(|op| states.may_have_caused(op, state)).map(|op| &op.call);
     let previous = states.all[state - 1];
     let compacted = states.all[state].compacted;
     // With a retention period, members compact automatically; the rule `compaction/young` checks that.
@@ -65,7 +66,7 @@ fn unrequested(states: &States<'_>, state: usize) -> Option<(&'static str, Strin
     }
 
     crate::judged!("members/cause");
-    if calls.any(|call| asks_for(call, old, new)) {
+    if calls.any(|call| requests_change(call, old, new)) {
         return None;
     }
     Some(("members/cause", format!("the change from {old:?} to {new:?}")))
@@ -80,7 +81,7 @@ fn configuration(member: Option<&pb::Member>) -> Option<(bool, &[String])> {
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for state in 1..states.all.len() {
-        if let Some((rule, change)) = unrequested(states, state) {
+        if let Some((rule, change)) = check_change_was_requested(states, state) {
             found.push(states.violation(rule, state, format!("no call explains {change}"), &[]));
         }
     }

@@ -18,7 +18,7 @@ use crate::{
     check::{
         Exemption,
         kv::{
-            claims::claim,
+            claims::claim_of,
             request::{describe, txn_is_serializable},
             types::Kv,
         },
@@ -37,7 +37,7 @@ impl Shown {
     fn of(states: &States<'_>) -> Self {
         let mut shown = Self::default();
         for op in &states.history.ops {
-            if let Some(claim) = claim(0, op).filter(|claim| !claim.serializable) {
+            if let Some(claim) = claim_of(0, op).filter(|claim| !claim.serializable) {
                 shown.add(states, op.member, op.start, end_of(op), claim.revision);
             }
         }
@@ -120,7 +120,7 @@ fn is_behind(states: &States<'_>, up: &Up, revision: i64, at: Micros) -> bool {
     newest.and_then(|batch| batch.revision).is_some_and(|own| own < revision)
 }
 
-fn reflection(states: &States<'_>) -> Vec<Violation> {
+fn check_reflection(states: &States<'_>) -> Vec<Violation> {
     let shown = Shown::of(states);
     let mut found = Vec::new();
     for read in local_reads(states) {
@@ -205,7 +205,7 @@ fn rule_against_overtaking(
     if is_proposed_late { Some("endpoint/abandoned-write") } else { None }
 }
 
-fn order(states: &States<'_>) -> Vec<Violation> {
+fn check_write_order(states: &States<'_>) -> Vec<Violation> {
     let writes: Vec<_> = states.history.ops.iter().filter_map(|op| LabeledWrite::of(states, op)).collect();
     let mut found = Vec::new();
     for older in writes.iter().filter(|write| write.op.outcome.may_take_effect()) {
@@ -229,5 +229,5 @@ fn order(states: &States<'_>) -> Vec<Violation> {
 }
 
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
-    [reflection(states), order(states)].concat()
+    [check_reflection(states), check_write_order(states)].concat()
 }

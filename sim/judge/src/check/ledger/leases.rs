@@ -44,7 +44,7 @@ struct Judge<'a> {
     calls: BTreeMap<i64, Calls<'a>>,
     /// The lifetimes guaranteed to clients for each lease, by the number of the state in which it was granted.
     guarantees: BTreeMap<usize, Vec<Guarantee<'a>>>,
-    found: Vec<Violation>,
+    violations: Vec<Violation>,
 }
 
 /// Returns true if `call` is a lock or election call without a lease, for which the member grants one itself.
@@ -82,48 +82,52 @@ impl<'a> Judge<'a> {
                 _ => {}
             }
         }
-        Self { states, calls, guarantees: BTreeMap::new(), found: Vec::new() }
+        Self { states, calls, guarantees: BTreeMap::new(), violations: Vec::new() }
     }
 
     fn report(&mut self, rule: &'static str, op: &Op, text: &str) {
-        self.found.push(violation(rule, format!("{} {text}", describe(op)), &[op]));
+        self.violations.push(violation(rule, format!("{} {text}", describe(op)), &[op]));
     }
 
     /// Returns the earliest true time at which `ttl` seconds have passed since `at` on any member's clock, allowing for
     /// drift.
-    fn after(&self, at: Micros, ttl: i64) -> Micros {
+    fn earliest_expiry(&self, at: Micros, ttl: i64) -> Micros {
         let drift = ttl.max(0) as u64 * self.states.history.settings.clock_drift_ppm;
         at.after(seconds(ttl)).since(Micros(drift))
     }
 
     /// Returns true if `op` may have caused the change that led to `state`, and its response, if any, has that state's
     /// revision.
-    fn made(&self, op: &Op, state: usize) -> bool {
-        self.states.may_make(op, state)
+    fn explains_state(&self, op: &Op, state: usize) -> bool {
+        self.states.may_have_caused(op, state)
             && revision_of(op).is_none_or(|at| at == self.states.all[state].revision)
     }
 
-    fn grants(&self, op: &Op, generation: &Generation) -> bool {
+    fn may_have_granted(&self, op: &Op, generation: &Generation) -> bool {
         let ttl = generation.ttl;
         match (&op.call, op.outcome.reply()) {
-            (_, Some(Reply::LeaseGrant(reply))) => reply.ttl == ttl && self.made(op, generation.granted),
-            (Call::LeaseGrant(request), _) => request.ttl <= ttl && self.made(op, generation.granted),
-            _ => op.start <= self.states.all[generation.granted].at,
+            (_, Some(Reply::LeaseGrant(reply))) => {
+                reply.ttl == ttl && self.explains_state(op, generation.granted_state)
+            }
+            (Call::LeaseGrant(request), _) => {
+                request.ttl <= ttl && self.explains_state(op, generation.granted_state)
+            }
+            _ => op.start <= self.states.all[generation.granted_state].at,
         }
     }
 
     /// Returns the ids of the `LeaseRevoke` calls that may have ended this `generation` of the lease `id`.
-    fn revocations(&self, id: i64, generation: &Generation) -> Vec<u64> {
+    fn possible_revocations(&self, id: i64, generation: &Generation) -> Vec<u64> {
         let calls = self.calls.get(&id).into_iter().flat_map(|calls| &calls.revocations);
         calls
-            .filter(|op| generation.ended.is_some_and(|ended| self.made(op, ended)))
+            .filter(|op| generation.ended_state.is_some_and(|ended| self.explains_state(op, ended)))
             .map(|op| op.id)
             .collect()
     }
 
     /// Returns the generations (lifetimes from grant to end) of the lease `id` that exist in at least one state of
     /// `window`.
-    fn present(&self, id: i64, window: &Window) -> Vec<&'a Generation> {
+    fn generations_in(&self, id: i64, window: &Window) -> Vec<&'a Generation> {
         self.states
             .generations(id)
             .iter()
@@ -145,40 +149,48 @@ impl<'a> Judge<'a> {
                     .into_iter()
                     .filter_map(|id| self.calls.get(&id))
                     .flat_map(|calls| calls.grants.iter().copied())
-                    .filter(|op| self.grants(op, generation))
+                    .filter(|op| self.may_have_granted(op, generation))
                     .collect();
                 // If a successful grant can only mean this generation, calls without a response did not create it.
                 if generations.len() == 1 && calls.iter().any(|op| is_successful_grant(op)) {
                     calls.retain(|op| is_successful_grant(op));
                 }
                 let first = calls.iter().min_by_key(|op| op.start);
-                let guarantee = first.map(|op| (self.after(op.start, generation.ttl), *op));
-                self.guarantees.entry(generation.granted).or_default().extend(guarantee);
+                let guarantee = first.map(|op| (self.earliest_expiry(op.start, generation.ttl), *op));
+                self.guarantees.entry(generation.granted_state).or_default().extend(guarantee);
                 crate::judged!("lease/grant");
                 if !used.take(calls.iter().map(|op| op.id).collect()) {
                     let text =
                         format!("lease {id:x} was granted for {} s, and no call explains it", generation.ttl);
-                    self.found.push(self.states.violation("lease/grant", generation.granted, text, &[]));
+                    self.violations.push(self.states.violation(
+                        "lease/grant",
+                        generation.granted_state,
+                        text,
+                        &[],
+                    ));
                 }
             }
         }
     }
 
     /// Checks that each successful `LeaseGrant` and `LeaseRevoke` corresponds to a distinct change in the backend rows.
-    fn changes(&mut self) {
+    fn check_calls_took_effect(&mut self) {
         let mut used = Matching::default();
         for op in &self.states.history.ops {
             let (rule, made): (_, Vec<usize>) = match (&op.call, op.outcome.reply()) {
                 (Call::LeaseGrant(request), Some(Reply::LeaseGrant(reply))) => {
                     let sound = reply.error.is_empty() && (request.id != 0 || reply.id > 0);
-                    let all =
-                        self.states.generations(reply.id).iter().filter(|one| sound && self.grants(op, one));
-                    ("lease/grant", all.map(|generation| generation.granted).collect())
+                    let all = self
+                        .states
+                        .generations(reply.id)
+                        .iter()
+                        .filter(|one| sound && self.may_have_granted(op, one));
+                    ("lease/grant", all.map(|generation| generation.granted_state).collect())
                 }
                 (Call::LeaseRevoke(request), Some(_)) => {
                     crate::judged!("lease/revoked");
-                    let ends = self.states.generations(request.id).iter().filter_map(|one| one.ended);
-                    ("lease/revoked", ends.filter(|ended| self.made(op, *ended)).collect())
+                    let ends = self.states.generations(request.id).iter().filter_map(|one| one.ended_state);
+                    ("lease/revoked", ends.filter(|ended| self.explains_state(op, *ended)).collect())
                 }
                 _ => continue,
             };
@@ -188,9 +200,10 @@ impl<'a> Judge<'a> {
         }
     }
 
-    fn renewal(&mut self, op: &'a Op, reply: &pb::LeaseKeepAliveResponse) {
+    fn check_renewal(&mut self, op: &'a Op, reply: &pb::LeaseKeepAliveResponse) {
         let window = self.states.window(op);
-        if !self.states.generations(reply.id).is_empty() && self.present(reply.id, &window).is_empty() {
+        if !self.states.generations(reply.id).is_empty() && self.generations_in(reply.id, &window).is_empty()
+        {
             crate::judged!("lease/renewed-after-end");
         }
         if reply.ttl <= 0 {
@@ -200,20 +213,20 @@ impl<'a> Judge<'a> {
             }
             return;
         }
-        let mut present = self.present(reply.id, &window);
+        let mut present = self.generations_in(reply.id, &window);
         if present.is_empty() {
             self.report("lease/renewed-after-end", op, "got a TTL, and the lease did not exist");
             return;
         }
         crate::judged!("lease/ttl");
         present.retain(|generation| generation.ttl == reply.ttl);
-        let until = self.after(op.start, reply.ttl);
+        let until = self.earliest_expiry(op.start, reply.ttl);
 
         match present[..] {
             [] => self.report("lease/ttl", op, &format!("got {} s, which the lease did not have", reply.ttl)),
-            [only] => self.guarantees.entry(only.granted).or_default().push((until, op)),
+            [only] => self.guarantees.entry(only.granted_state).or_default().push((until, op)),
             _ if Exemption::RenewalOfEither
-                .applies(present.iter().any(|generation| self.lasts(reply.id, generation, until))) => {}
+                .applies(present.iter().any(|generation| self.lasts_until(reply.id, generation, until))) => {}
             _ => {
                 self.report("lease/early", op, &format!("gave it time until {until}, and it expired before"))
             }
@@ -222,20 +235,20 @@ impl<'a> Judge<'a> {
 
     /// Returns true if this `generation` of the lease `id` did not expire before the time `until`. It may have been
     /// revoked.
-    fn lasts(&self, id: i64, generation: &Generation, until: Micros) -> bool {
-        generation.ended.is_none_or(|ended| self.states.all[ended].at >= until)
-            || !self.revocations(id, generation).is_empty()
+    fn lasts_until(&self, id: i64, generation: &Generation, until: Micros) -> bool {
+        generation.ended_state.is_none_or(|ended| self.states.all[ended].at >= until)
+            || !self.possible_revocations(id, generation).is_empty()
     }
 
     /// Returns the longest lifetime guaranteed for `generation` by its grant, or by a renewal that ended before the
     /// time `before`.
-    fn guaranteed(&self, generation: &Generation, before: Micros) -> Option<Guarantee<'a>> {
-        let all = self.guarantees.get(&generation.granted).into_iter().flatten().copied();
+    fn longest_guarantee(&self, generation: &Generation, before: Micros) -> Option<Guarantee<'a>> {
+        let all = self.guarantees.get(&generation.granted_state).into_iter().flatten().copied();
         all.filter(|(_, op)| !matches!(op.call, Call::LeaseKeepAlive(_)) || end_of(op) < before)
             .max_by_key(|(until, _)| *until)
     }
 
-    fn time_to_live(
+    fn check_time_to_live(
         &mut self,
         op: &Op,
         request: &pb::LeaseTimeToLiveRequest,
@@ -256,23 +269,23 @@ impl<'a> Judge<'a> {
             }
             return;
         }
-        let present = self.present(request.id, &window);
+        let present = self.generations_in(request.id, &window);
         if let [only] = present[..] {
-            self.keeps_counting(op, reply, only);
+            self.check_keeps_counting(op, reply, only);
         }
 
         Exemption::ExtendedTtl.applies(reply.ttl > reply.granted_ttl);
 
         let listed: BTreeSet<_> = reply.keys.iter().collect();
 
-        let expires_by = self.after(end_of(op), reply.ttl).after(ROUNDED_MAX);
+        let expires_by = self.earliest_expiry(end_of(op), reply.ttl).after(ROUNDED_MAX);
         let mut moments = present
             .into_iter()
             .filter(|generation| {
                 generation.ttl == reply.granted_ttl && reply.ttl <= generation.ttl + EXTENDED_MAX
             })
             .filter(|generation| {
-                self.guaranteed(generation, op.start).is_none_or(|(until, _)| until <= expires_by)
+                self.longest_guarantee(generation, op.start).is_none_or(|(until, _)| until <= expires_by)
             })
             .flat_map(|generation| generation.within(&window))
             .peekable();
@@ -291,7 +304,12 @@ impl<'a> Judge<'a> {
 
     /// Checks that the remaining TTL in `reply` is no more than a new leader would take from the checkpoints of
     /// `generation`, unless the lease may have been renewed.
-    fn keeps_counting(&mut self, op: &Op, reply: &pb::LeaseTimeToLiveResponse, generation: &Generation) {
+    fn check_keeps_counting(
+        &mut self,
+        op: &Op,
+        reply: &pb::LeaseTimeToLiveResponse,
+        generation: &Generation,
+    ) {
         if self.last_renewal(reply.id, end_of(op)).is_some() {
             return;
         }
@@ -318,7 +336,7 @@ impl<'a> Judge<'a> {
 
     /// Checks a `LeaseLeases` response. It must list exactly the leases of a state that its member had applied, at the
     /// header's revision or later.
-    fn list(&mut self, op: &Op, reply: &pb::LeaseLeasesResponse) {
+    fn check_list(&mut self, op: &Op, reply: &pb::LeaseLeasesResponse) {
         let listed: BTreeSet<i64> = reply.leases.iter().map(|lease| lease.id).collect();
         let has_listed_leases = |state: usize| {
             self.states.all[state].leases == reply.leases.len()
@@ -326,7 +344,7 @@ impl<'a> Judge<'a> {
                 && listed.iter().all(|id| self.states.has_lease(*id, state))
         };
         Exemption::StaleLeaseList.applies(!self.states.window(op).any(has_listed_leases));
-        let shown = self.states.shown(op.member, op.start, end_of(op));
+        let shown = self.states.serving_window(op.member, op.start, end_of(op));
         crate::judged!("lease/list");
         if listed.len() < reply.leases.len() || !shown.rev().any(has_listed_leases) {
             self.report(
@@ -337,10 +355,10 @@ impl<'a> Judge<'a> {
         }
     }
 
-    fn refusal(&mut self, op: &Op) {
+    fn check_refusal(&mut self, op: &Op) {
         let window = self.states.window(op);
         if let Call::LeaseGrant(request) = &op.call {
-            if failed_with(op, Refusal::LeaseExists) && self.present(request.id, &window).is_empty() {
+            if failed_with(op, Refusal::LeaseExists) && self.generations_in(request.id, &window).is_empty() {
                 self.report("lease/phantom", op, "was refused because the lease exists, and it did not");
             }
         } else if failed_with(op, Refusal::LeaseNotFound) {
@@ -359,19 +377,22 @@ impl<'a> Judge<'a> {
     }
 
     /// Checks that each lease which ended before its guaranteed time was revoked by a distinct `LeaseRevoke` call.
-    fn ends(&mut self) {
+    fn check_early_ends(&mut self) {
         let mut used = Matching::default();
         for (id, generations) in &self.states.leases {
             for generation in generations {
-                let Some(ended) = generation.ended else { continue };
-                let Some((until, op)) = self.guaranteed(generation, Micros(u64::MAX)) else { continue };
+                let Some(ended) = generation.ended_state else { continue };
+                let Some((until, op)) = self.longest_guarantee(generation, Micros(u64::MAX)) else {
+                    continue;
+                };
                 crate::judged!("lease/early");
-                if self.states.all[ended].at < until && !used.take(self.revocations(*id, generation)) {
+                if self.states.all[ended].at < until && !used.take(self.possible_revocations(*id, generation))
+                {
                     let text =
                         format!("lease {id:x} expired, and {} gave it time until {until}", describe(op));
-                    self.found.push(self.states.violation("lease/early", ended, text, &[op]));
-                } else if self.revocations(*id, generation).is_empty() {
-                    self.outlasts_pauses(*id, ended, (until, op));
+                    self.violations.push(self.states.violation("lease/early", ended, text, &[op]));
+                } else if self.possible_revocations(*id, generation).is_empty() {
+                    self.check_outlasts_pauses(*id, ended, (until, op));
                 }
             }
         }
@@ -379,7 +400,7 @@ impl<'a> Judge<'a> {
 
     /// Checks that the lease `id`, which expired in the state `ended`, did not count down while all members were
     /// paused. Its client had no chance to renew it then.
-    fn outlasts_pauses(&mut self, id: i64, ended: usize, (until, op): Guarantee<'_>) {
+    fn check_outlasts_pauses(&mut self, id: i64, ended: usize, (until, op): Guarantee<'_>) {
         let mut extended = until;
         for pause in &self.states.ledger.circumstances.pauses_of_all {
             if end_of(op) <= pause.start && pause.start < extended {
@@ -390,27 +411,28 @@ impl<'a> Judge<'a> {
         if extended > until && self.states.all[ended].at < extended {
             let text =
                 format!("lease {id:x} expired, and a pause of all members gave it time until {extended}");
-            self.found.push(self.states.violation("endpoint/paused-leader", ended, text, &[op]));
+            self.violations.push(self.states.violation("endpoint/paused-leader", ended, text, &[op]));
         }
     }
 
     /// Checks that no lease checkpoint of `generation` leaves it less time than a client was told while that checkpoint
     /// was the newest. A new leader would go by the checkpoint, and expire the lease early.
-    fn checkpoints(&mut self, id: i64, generation: &Generation) {
+    fn check_checkpoint_ttls(&mut self, id: i64, generation: &Generation) {
         for (number, &(state, remaining)) in generation.checkpoints.iter().enumerate() {
             if remaining <= 0 {
                 continue;
             }
-            let next = generation.checkpoints.get(number + 1).map(|(next, _)| *next).or(generation.ended);
+            let next =
+                generation.checkpoints.get(number + 1).map(|(next, _)| *next).or(generation.ended_state);
             let replaced = next.map_or(Micros(u64::MAX), |next| self.states.all[next].at);
-            let Some((until, op)) = self.guaranteed(generation, replaced) else { continue };
+            let Some((until, op)) = self.longest_guarantee(generation, replaced) else { continue };
             crate::judged!("lease/checkpoint");
             if self.states.all[state].at.after(seconds(remaining)) < until {
                 let text = format!(
                     "a checkpoint leaves lease {id:x} {remaining} s, and {} gave it time until {until} while that stood",
                     describe(op)
                 );
-                self.found.push(self.states.violation("lease/checkpoint", state, text, &[op]));
+                self.violations.push(self.states.violation("lease/checkpoint", state, text, &[op]));
                 return;
             }
         }
@@ -427,13 +449,20 @@ impl<'a> Judge<'a> {
 
     /// Checks that a stable leader keeps writing checkpoints of a lease that it counts down from `counted_from` until
     /// `ended`. Without them, the next leader would start the TTL anew.
-    fn is_checkpointed(&mut self, id: i64, generation: &Generation, counted_from: Micros, ended: Micros) {
+    fn check_is_checkpointed(
+        &mut self,
+        id: i64,
+        generation: &Generation,
+        counted_from: Micros,
+        ended: Micros,
+    ) {
         let settings = &self.states.history.settings;
         let Some(interval) = settings.lease_checkpoint else { return };
         // No checkpoint is written while a new leader's extension lasts, or once the lease has expired.
         let gap_max = interval.after(interval).after(seconds(EXTENDED_MAX + CHECKPOINT_LATE_MAX));
         let due = counted_from.after(gap_max).after(Micros(gap_max.0 / 1_000_000 * settings.clock_drift_ppm));
-        let may_have_expired = self.after(self.states.all[generation.granted].at, generation.ttl) <= due;
+        let may_have_expired =
+            self.earliest_expiry(self.states.all[generation.granted_state].at, generation.ttl) <= due;
         if ended <= due || may_have_expired {
             return;
         }
@@ -444,29 +473,36 @@ impl<'a> Judge<'a> {
         if !has_checkpoint {
             let text =
                 format!("lease {id:x} was granted then, and got no checkpoint from {counted_from} to {due}");
-            self.found.push(self.states.violation("lease/no-checkpoint", generation.granted, text, &[]));
+            self.violations.push(self.states.violation(
+                "lease/no-checkpoint",
+                generation.granted_state,
+                text,
+                &[],
+            ));
         }
     }
 
     /// Checks that in the liveness phase a lease that is no longer renewed gets checkpoints, and expires in time.
     /// `led_since` is the time from which a stable leader has been counting down leases.
-    fn expires(&mut self, id: i64, generation: &Generation, led_since: Micros) {
+    fn check_expires(&mut self, id: i64, generation: &Generation, led_since: Micros) {
         let states = self.states;
         let settings = &self.states.history.settings;
-        let ended = generation.ended.map_or(settings.ended, |ended| states.all[ended].at.min(settings.ended));
+        let ended =
+            generation.ended_state.map_or(settings.ended, |ended| states.all[ended].at.min(settings.ended));
         let last = self.last_renewal(id, ended).unwrap_or_default();
         let drift = Micros(generation.ttl as u64 * settings.clock_drift_ppm);
-        let counted_from = last.max(led_since).max(states.all[generation.granted].at);
-        self.is_checkpointed(id, generation, counted_from, ended);
+        let counted_from = last.max(led_since).max(states.all[generation.granted_state].at);
+        self.check_is_checkpointed(id, generation, counted_from, ended);
         let due = counted_from.after(seconds(generation.ttl)).after(drift).after(settings.lease_late_max);
-        let has_expired = generation.ended.is_some() && self.revocations(id, generation).is_empty();
+        let has_expired =
+            generation.ended_state.is_some() && self.possible_revocations(id, generation).is_empty();
         if has_expired || due < settings.ended {
             crate::judged!("lease/immortal");
         }
         if ended > due {
             let text =
                 format!("lease {id:x} was granted then, should have ended by {due}, and existed at {ended}");
-            self.found.push(states.violation("lease/immortal", generation.granted, text, &[]));
+            self.violations.push(states.violation("lease/immortal", generation.granted_state, text, &[]));
         }
     }
 }
@@ -474,31 +510,31 @@ impl<'a> Judge<'a> {
 pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let mut judge = Judge::new(states);
     judge.check_grants();
-    judge.changes();
+    judge.check_calls_took_effect();
     for op in &states.history.ops {
         if let Some(Reply::LeaseKeepAlive(reply)) = op.outcome.reply() {
-            judge.renewal(op, reply);
+            judge.check_renewal(op, reply);
         }
     }
-    judge.ends();
+    judge.check_early_ends();
     for op in &states.history.ops {
         match (&op.call, op.outcome.reply()) {
             (Call::LeaseTimeToLive(request), Some(Reply::LeaseTimeToLive(reply))) => {
-                judge.time_to_live(op, request, reply);
+                judge.check_time_to_live(op, request, reply);
             }
-            (_, Some(Reply::LeaseLeases(reply))) => judge.list(op, reply),
+            (_, Some(Reply::LeaseLeases(reply))) => judge.check_list(op, reply),
             (_, Some(_)) => {}
-            (_, None) => judge.refusal(op),
+            (_, None) => judge.check_refusal(op),
         }
     }
     let led_since = led_since(states.history);
     for (id, generations) in &states.leases {
         for generation in generations {
-            judge.checkpoints(*id, generation);
+            judge.check_checkpoint_ttls(*id, generation);
             if let Some(since) = led_since {
-                judge.expires(*id, generation, since);
+                judge.check_expires(*id, generation, since);
             }
         }
     }
-    judge.found
+    judge.violations
 }

@@ -28,7 +28,7 @@ use crate::{
 const CLAIM_WITHIN: Micros = Micros(1_600_000);
 
 /// Returns the lock or election name and the lease id of a `Lock` or `Campaign` call; `None` for any other call.
-pub(super) const fn claim(call: &Call) -> Option<(&Bytes, i64)> {
+pub(super) const fn queued_for(call: &Call) -> Option<(&Bytes, i64)> {
     match call {
         Call::Lock(request) => Some((&request.name, request.lease)),
         Call::Campaign(request) => Some((&request.name, request.lease)),
@@ -39,7 +39,7 @@ pub(super) const fn claim(call: &Call) -> Option<(&Bytes, i64)> {
 /// Returns true if `key` may be the queue key of a `Lock` or `Campaign` call. If the call names no lease, the member
 /// grants one, so any key of the queue may be the call's.
 pub(super) fn is_key_of(call: &Call, key: &[u8]) -> bool {
-    claim(call).is_some_and(|(name, lease)| match lease {
+    queued_for(call).is_some_and(|(name, lease)| match lease {
         0 => queue(name).contains(key),
         _ => key_of(name, lease) == key,
     })
@@ -53,16 +53,16 @@ struct Judge<'a> {
 }
 
 impl Judge<'_> {
-    fn first(&self, name: &[u8], revision: i64) -> Option<Kv> {
+    fn oldest_key(&self, name: &[u8], revision: i64) -> Option<Kv> {
         self.states.keys.scan(&queue(name), revision).min_by_key(|kv| kv.create_revision).cloned()
     }
 
     /// Returns the create revision of `key` as of `revision`, or 0 if the key did not exist then.
-    fn created(&self, key: &[u8], revision: i64) -> i64 {
+    fn create_revision(&self, key: &[u8], revision: i64) -> i64 {
         self.states.keys.get(key, revision).map_or(0, |kv| kv.create_revision)
     }
 
-    fn ever(&self, holds: impl FnMut(i64) -> bool) -> bool {
+    fn at_any_revision(&self, holds: impl FnMut(i64) -> bool) -> bool {
         self.revisions.clone().rev().any(holds)
     }
 
@@ -72,13 +72,13 @@ impl Judge<'_> {
         leader.name == request.name
             && (request.lease == 0 || leader.lease == request.lease)
             && leader.key == key_of(&leader.name, leader.lease)
-            && self.created(&leader.key, taken) == leader.rev
-            && self.ever(|at| {
+            && self.create_revision(&leader.key, taken) == leader.rev
+            && self.at_any_revision(|at| {
                 let kv = self.states.keys.get(&leader.key, at);
                 at >= taken && kv.is_some_and(|kv| kv.value == request.value)
             })
-            && self.ever(|at| {
-                self.first(&leader.name, at)
+            && self.at_any_revision(|at| {
+                self.oldest_key(&leader.name, at)
                     .is_some_and(|kv| kv.key == leader.key && kv.create_revision == leader.rev)
             })
     }
@@ -89,28 +89,27 @@ impl Judge<'_> {
         kv.mod_revision == revision
             && kv.value == *value
             && (kv.lease == leader.lease || leader.lease == 0)
-            && self.created(&leader.key, revision - 1) == leader.rev
+            && self.create_revision(&leader.key, revision - 1) == leader.rev
     }
 
     /// Checks the successful response to a lock or election call, and returns the name of the rule that it violates, if
     /// any.
-    fn success(&self, reply: &Reply) -> Option<&'static str> {
+    fn check_success(&self, reply: &Reply) -> Option<&'static str> {
         let at = reply.header().map_or(0, |header| header.revision);
         let (rule, right) = match (&self.op.call, reply) {
             (Call::Lock(request), Reply::Lock(reply)) => {
-                let first = self.first(&request.name, at).is_some_and(|kv| kv.key == reply.key);
+                let first = self.oldest_key(&request.name, at).is_some_and(|kv| kv.key == reply.key);
                 ("locks/turn", first && is_key_of(&self.op.call, &reply.key))
             }
             (Call::Campaign(request), Reply::Campaign(reply)) => (
                 "locks/turn",
                 reply.leader.as_ref().is_some_and(|leader| self.is_elected(request, leader, at)),
             ),
-            (Call::Unlock(request), _) => ("locks/release", self.created(&request.key, at) == 0),
+            (Call::Unlock(request), _) => ("locks/release", self.create_revision(&request.key, at) == 0),
             (Call::Resign(request), _) => {
-                let is_gone = request
-                    .leader
-                    .as_ref()
-                    .is_some_and(|leader| leader.rev == 0 || self.created(&leader.key, at) != leader.rev);
+                let is_gone = request.leader.as_ref().is_some_and(|leader| {
+                    leader.rev == 0 || self.create_revision(&leader.key, at) != leader.rev
+                });
                 ("locks/release", is_gone)
             }
             (Call::Proclaim(request), _) => {
@@ -122,7 +121,7 @@ impl Judge<'_> {
             }
             (Call::Leader(request), Reply::Leader(reply)) => {
                 let reported = reply.kv.as_ref().and_then(Kv::from_raw);
-                ("locks/leader", reported.is_some() && reported == self.first(&request.name, at))
+                ("locks/leader", reported.is_some() && reported == self.oldest_key(&request.name, at))
             }
             _ => return None,
         };
@@ -131,20 +130,23 @@ impl Judge<'_> {
     }
 
     /// Checks the error of a failed lock or election call, and returns the name of the rule that it violates, if any.
-    fn failure(&self) -> Option<&'static str> {
+    fn check_failure(&self) -> Option<&'static str> {
         let (rule, right) = match &self.op.call {
             Call::Leader(request) if failed_with(self.op, Refusal::NobodyElected) => {
-                ("locks/leader", self.ever(|at| self.first(&request.name, at).is_none()))
+                ("locks/leader", self.at_any_revision(|at| self.oldest_key(&request.name, at).is_none()))
             }
             Call::Proclaim(request) if failed_with(self.op, Refusal::NotElected) => {
                 let leader = request.leader.as_ref()?;
-                ("locks/proclaim", self.ever(|at| self.created(&leader.key, at) != leader.rev))
+                (
+                    "locks/proclaim",
+                    self.at_any_revision(|at| self.create_revision(&leader.key, at) != leader.rev),
+                )
             }
             call @ (Call::Lock(_) | Call::Campaign(_))
                 if failed_with(self.op, Refusal::SessionExpired)
                     || failed_with(self.op, Refusal::NotElected) =>
             {
-                let has_lost_key = self.ever(|at| {
+                let has_lost_key = self.at_any_revision(|at| {
                     let changes = self.states.keys.changes(at);
                     changes.iter().any(|change| change.kv.is_deletion() && is_key_of(call, &change.kv.key))
                 });
@@ -161,7 +163,9 @@ impl Judge<'_> {
 fn may_delete(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
     let key = &kv.key;
     let created = kv.create_revision;
-    if !states.may_make(op, state) || revision_of(op).is_some_and(|at| at != states.all[state].revision) {
+    if !states.may_have_caused(op, state)
+        || revision_of(op).is_some_and(|at| at != states.all[state].revision)
+    {
         return false;
     }
     match &op.call {
@@ -172,7 +176,7 @@ fn may_delete(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
         // An abandoned call deletes its key only if it was the last to write it.
         call @ (Call::Lock(_) | Call::Campaign(_)) => {
             let written = states.first_with(kv.mod_revision);
-            op.outcome.is_unknown() && is_key_of(call, key) && states.may_make(op, written)
+            op.outcome.is_unknown() && is_key_of(call, key) && states.may_have_caused(op, written)
         }
         call => !op.is_note() && Writes::of(call).deletes.iter().any(|span| span.contains(key)),
     }
@@ -181,7 +185,7 @@ fn may_delete(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
 /// Returns true if the lock or campaign call `op` acquired its name with the key `kv`, or was waiting with that key
 /// when the change that led to `state` deleted it.
 fn relies_on(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
-    if claim(&op.call).is_none_or(|(name, lease)| key_of(name, lease) != kv.key) {
+    if queued_for(&op.call).is_none_or(|(name, lease)| key_of(name, lease) != kv.key) {
         return false;
     }
     if let Some(at) = revision_of(op) {
@@ -204,23 +208,24 @@ fn relies_on(states: &States<'_>, op: &Op, kv: &Kv, state: usize) -> bool {
 
 /// Checks that a key leaves a lock's or election's queue only with its lease, or through a call that may delete it. An
 /// abandoned call must not delete a key that another call relies on.
-fn departures(states: &States<'_>, found: &mut Vec<Violation>) {
+fn check_departures(states: &States<'_>, found: &mut Vec<Violation>) {
     let ops = &states.history.ops;
     let queues: BTreeSet<Span> =
-        ops.iter().filter_map(|op| claim(&op.call)).map(|(name, _)| queue(name)).collect();
+        ops.iter().filter_map(|op| queued_for(&op.call)).map(|(name, _)| queue(name)).collect();
     let queued = states.keys.histories().filter(|(key, _)| queues.iter().any(|queue| queue.contains(key)));
     for (key, versions) in queued {
         for pair in versions.windows(2).filter(|pair| pair[1].is_deletion()) {
             let before = &pair[0];
             let revision = pair[1].mod_revision;
             let state = states.first_with(revision);
-            let expired = states.generations(before.lease).iter().any(|lease| lease.ended == Some(state));
+            let expired =
+                states.generations(before.lease).iter().any(|lease| lease.ended_state == Some(state));
             let causes: Vec<&Op> = ops.iter().filter(|op| may_delete(states, op, before, state)).collect();
             crate::judged!("locks/taken");
-            if expired || causes.iter().any(|op| claim(&op.call).is_none()) {
+            if expired || causes.iter().any(|op| queued_for(&op.call).is_none()) {
                 let is_open = !expired && causes.iter().all(|op| op.outcome.is_unknown());
                 Exemption::LockKeyDeleted
-                    .applies(is_open && causes.iter().any(|op| claim(&op.call).is_some()));
+                    .applies(is_open && causes.iter().any(|op| queued_for(&op.call).is_some()));
                 continue;
             }
             if !causes.is_empty() {
@@ -250,8 +255,8 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
         let to = states.all[*window.end()].revision;
         let judge = Judge { states, op, revisions: from..=to };
         let broken = match op.outcome.reply() {
-            Some(reply) => judge.success(reply),
-            None => judge.failure(),
+            Some(reply) => judge.check_success(reply),
+            None => judge.check_failure(),
         };
         if let Some(rule) = broken {
             let text =
@@ -259,6 +264,6 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
             found.push(violation(rule, text, &[op]));
         }
     }
-    departures(states, &mut found);
+    check_departures(states, &mut found);
     found
 }

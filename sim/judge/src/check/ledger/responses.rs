@@ -18,10 +18,10 @@ use crate::{
         Exemption,
         api::alarms,
         kv::{
-            claims::claim,
+            claims::claim_of,
             request::{Validity, Writes, describe, txn_is_serializable, validity},
         },
-        members::listed,
+        members::listed_members,
         violation::{Violation, violation},
     },
     history::{Call, Op, Reply},
@@ -192,19 +192,19 @@ impl Point<'_> {
 
     /// Returns true if `op`, executed in this state, gets the response `reply`. If the call changes something, its
     /// effect must be the next state.
-    fn gives(&self, op: &Op, reply: &Reply) -> bool {
+    fn gives_response(&self, op: &Op, reply: &Reply) -> bool {
         let states = self.states;
         let state = self.state;
         let next = (state + 1).min(*self.window.end());
         let now = states.all[state];
         let then = states.all[next];
         let cluster = states.cluster(state);
-        if let Some(members) = listed(op) {
+        if let Some(members) = listed_members(op) {
             return cluster.members.values().eq(members)
                 || Exemption::ForeseenStart
                     .applies(removes_itself(op) && self.lacks_only_published(members));
         }
-        let fits = match (claim(0, op), &op.call, reply) {
+        let fits = match (claim_of(0, op), &op.call, reply) {
             (Some(claim), ..) if claim.wrote => {
                 now.revision + 1 == claim.revision && then.revision == claim.revision
             }
@@ -255,11 +255,11 @@ impl Point<'_> {
 }
 
 /// Returns the name of the violated rule if the response or error of `op` fits none of the states in `window`.
-fn broken(states: &States<'_>, op: &Op, window: &Window) -> Option<&'static str> {
+fn violated_rule(states: &States<'_>, op: &Op, window: &Window) -> Option<&'static str> {
     let mut points = window.clone().rev().map(|state| Point { states, state, window });
     if let Some(reply) = op.outcome.reply() {
         // The headers of the cluster service have no revision.
-        if listed(op).is_none()
+        if listed_members(op).is_none()
             && let Some(header) = reply.header()
         {
             crate::judged!("ledger/header");
@@ -268,7 +268,7 @@ fn broken(states: &States<'_>, op: &Op, window: &Window) -> Option<&'static str>
             }
         }
         crate::judged!("ledger/response");
-        let is_right = points.any(|point| point.gives(op, reply));
+        let is_right = points.any(|point| point.gives_response(op, reply));
         return if is_right { None } else { Some("ledger/response") };
     }
     let refusal = REFUSALS.into_iter().find(|refusal| failed_with(op, *refusal))?;
@@ -286,11 +286,13 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     for op in &states.history.ops {
         let window = match op.call {
             // A status reports the member's own condition, and a renewal must not wait for the member to catch up.
-            Call::Status(_) | Call::LeaseKeepAlive(_) => states.held(op.member, op.start, end_of(op)),
-            _ if is_local(op) => states.shown(op.member, op.start, end_of(op)),
+            Call::Status(_) | Call::LeaseKeepAlive(_) => {
+                states.backend_window(op.member, op.start, end_of(op))
+            }
+            _ if is_local(op) => states.serving_window(op.member, op.start, end_of(op)),
             _ => states.window(op),
         };
-        let Some(rule) = broken(states, op, &window) else { continue };
+        let Some(rule) = violated_rule(states, op, &window) else { continue };
 
         let first = states.all[*window.start()];
         let last = states.all[*window.end()];

@@ -17,7 +17,7 @@ use crate::{
 /// which its member may have admitted the watch at the time `created`.
 fn loss_of_permission(states: &States<'_>, log: &WatchLog, created: Micros) -> Option<State> {
     let need = Need::Read(Span::of_watch(&log.create.key, &log.create.range_end));
-    let admitted = states.all[*states.shown(log.member, log.start, created).end()].store;
+    let admitted = states.all[*states.serving_window(log.member, log.start, created).end()].store;
     let later = &states.stores[admitted + 1..];
     let user = log.user.as_deref();
     let lost = later.iter().position(|(_, store)| !store.permits(user, &need))?;

@@ -21,7 +21,7 @@ use super::{
 use crate::{
     check::{
         kv::{
-            claims::claim,
+            claims::claim_of,
             model::Model,
             order::Written,
             types::{Kv, show},
@@ -60,9 +60,9 @@ pub(super) struct State {
 pub(super) struct Generation {
     pub ttl: i64,
     /// The number of the first cluster state in which the lease exists.
-    pub granted: usize,
+    pub granted_state: usize,
     /// The number of the first cluster state in which the lease no longer exists; `None` if it never ends.
-    pub ended: Option<usize>,
+    pub ended_state: Option<usize>,
     /// The lease's checkpoints, as (state number, remaining seconds). A value of 0 means the full TTL.
     pub checkpoints: Vec<(usize, i64)>,
 }
@@ -70,8 +70,8 @@ pub(super) struct Generation {
 impl Generation {
     /// Returns the part of `window` in which this lease exists, which may be empty.
     pub fn within(&self, window: &Window) -> Window {
-        let last = self.ended.map_or(usize::MAX, |ended| ended - 1);
-        self.granted.max(*window.start())..=last.min(*window.end())
+        let last = self.ended_state.map_or(usize::MAX, |ended| ended - 1);
+        self.granted_state.max(*window.start())..=last.min(*window.end())
     }
 }
 
@@ -101,7 +101,7 @@ pub(super) struct States<'a> {
     /// Each version of the cluster's members and alarms, in order.
     clusters: Vec<Cluster>,
     /// All keys that were ever attached to each lease id.
-    leased: BTreeMap<i64, BTreeSet<Bytes>>,
+    keys_by_lease: BTreeMap<i64, BTreeSet<Bytes>>,
     /// For each member, the calls that prove how far it had applied, as (end time, start time, state reached), sorted
     /// by end time.
     barriers: BTreeMap<u32, Vec<(Micros, Micros, usize)>>,
@@ -110,22 +110,22 @@ pub(super) struct States<'a> {
 /// A violation in the backend rows, as (rule name, description).
 type Wrong = (&'static str, String);
 
-fn unreadable(row: &Row) -> Wrong {
+fn undecodable_row(row: &Row) -> Wrong {
     ("state/row", format!("the row {} of the table {:?} does not decode", show(&row.key), row.table))
 }
 
-fn number(row: &Row, bytes: &[u8]) -> Result<i64, Wrong> {
-    bytes.first_chunk().copied().map(i64::from_be_bytes).ok_or_else(|| unreadable(row))
+fn decode_i64(row: &Row, bytes: &[u8]) -> Result<i64, Wrong> {
+    bytes.first_chunk().copied().map(i64::from_be_bytes).ok_or_else(|| undecodable_row(row))
 }
 
-fn decoded<M: Message + Default>(row: &Row) -> Result<Option<M>, Wrong> {
-    row.value.clone().map(M::decode).transpose().map_err(|_| unreadable(row))
+fn decode_value<M: Message + Default>(row: &Row) -> Result<Option<M>, Wrong> {
+    row.value.clone().map(M::decode).transpose().map_err(|_| undecodable_row(row))
 }
 
 /// Returns true if `op` succeeded and is a call to which a member responds only after applying everything that was
 /// committed before the call.
 fn is_barrier(op: &Op) -> bool {
-    claim(0, op).is_some_and(|claim| !claim.serializable)
+    claim_of(0, op).is_some_and(|claim| !claim.serializable)
         || is_change(&op.call) && op.outcome.reply().is_some()
         || matches!(op.outcome.reply(), Some(Reply::LeaseGrant(_) | Reply::LeaseRevoke(_)))
         || matches!((&op.call, &op.outcome), (Call::Authenticate(_) | Call::AuthStatus(_), Outcome::Ok(_)))
@@ -154,7 +154,7 @@ impl<'a> States<'a> {
             keys: Model::new(revision),
             leases: BTreeMap::new(),
             stores: vec![(0, Store::default())],
-            leased: BTreeMap::new(),
+            keys_by_lease: BTreeMap::new(),
             barriers: BTreeMap::new(),
         };
 
@@ -175,7 +175,7 @@ impl<'a> States<'a> {
             states.all.push(state);
         }
         for op in history.ops.iter().filter(|op| is_barrier(op)) {
-            let passed = states.passed(op);
+            let passed = states.state_reached_by(op);
             states.barriers.entry(op.member).or_default().push((end_of(op), op.start, passed));
         }
         states.barriers.values_mut().for_each(|barriers| barriers.sort_unstable());
@@ -184,7 +184,7 @@ impl<'a> States<'a> {
 
     /// Returns the number of a state that the member had certainly reached when it responded to `op`, a call for which
     /// `is_barrier` holds.
-    fn passed(&self, op: &Op) -> usize {
+    fn state_reached_by(&self, op: &Op) -> usize {
         let before = self.before(op.start);
         let shown = self.all.partition_point(|state| Some(state.revision) < revision_of(op));
         // The excluded calls also succeed without a change, if the state is already as requested.
@@ -201,18 +201,18 @@ impl<'a> States<'a> {
         state.revision += 1;
         let mut kvs = Vec::new();
         for row in &self.ledger.rows[state.rows..] {
-            if row.table != Table::Rev || number(row, &row.key)? != state.revision {
+            if row.table != Table::Rev || decode_i64(row, &row.key)? != state.revision {
                 break;
             }
-            let kv = Kv { mod_revision: state.revision, ..decoded(row)?.unwrap_or_default() };
+            let kv = Kv { mod_revision: state.revision, ..decode_value(row)?.unwrap_or_default() };
             if kv.lease != 0 {
                 crate::judged!("lease/phantom");
-                if self.generations(kv.lease).last().is_none_or(|last| last.ended.is_some()) {
+                if self.generations(kv.lease).last().is_none_or(|last| last.ended_state.is_some()) {
                     let text =
                         format!("{} was put on lease {:x}, which did not exist", show(&kv.key), kv.lease);
                     return Err(("lease/phantom", text));
                 }
-                self.leased.entry(kv.lease).or_default().insert(kv.key.clone());
+                self.keys_by_lease.entry(kv.lease).or_default().insert(kv.key.clone());
             }
             kvs.push(kv);
         }
@@ -227,18 +227,26 @@ impl<'a> States<'a> {
     fn read_lease(&mut self, state: &mut State) -> Result<(), Wrong> {
         let row = &self.ledger.rows[state.rows];
         let now = self.all.len();
-        let id = number(row, &row.key)?;
+        let id = decode_i64(row, &row.key)?;
         state.rows += 1;
         let generations = self.leases.entry(id).or_default();
         crate::judged!("lease/row");
-        match (decoded::<LeaseRow>(row)?, generations.last_mut().filter(|last| last.ended.is_none())) {
+        match (
+            decode_value::<LeaseRow>(row)?,
+            generations.last_mut().filter(|last| last.ended_state.is_none()),
+        ) {
             (Some(LeaseRow { ttl, remaining: 0 }), None) => {
-                generations.push(Generation { ttl, granted: now, ended: None, checkpoints: Vec::new() });
+                generations.push(Generation {
+                    ttl,
+                    granted_state: now,
+                    ended_state: None,
+                    checkpoints: Vec::new(),
+                });
                 state.leases += 1;
             }
             (Some(new), Some(old)) if new.ttl == old.ttl => old.checkpoints.push((now, new.remaining)),
             (None, Some(old)) => {
-                old.ended = Some(now);
+                old.ended_state = Some(now);
                 state.leases -= 1;
                 let Some(keys) = self.keys.leased(id).cloned() else { return Ok(()) };
                 crate::judged!("lease/revoked");
@@ -268,7 +276,7 @@ impl<'a> States<'a> {
             match row.table {
                 Table::AuthUsers => {
                     store.users.remove(&name);
-                    if let Some(user) = decoded::<authpb::User>(row)? {
+                    if let Some(user) = decode_value::<authpb::User>(row)? {
                         let no_password = user.options.is_some_and(|options| options.no_password);
                         let roles = user.roles.into_iter().collect();
                         store.users.insert(name, User { hash: user.password, no_password, roles });
@@ -276,7 +284,7 @@ impl<'a> States<'a> {
                 }
                 Table::AuthRoles => {
                     store.roles.remove(&name);
-                    if let Some(role) = decoded::<authpb::Role>(row)? {
+                    if let Some(role) = decode_value::<authpb::Role>(row)? {
                         store.roles.insert(name, role.key_permission);
                     }
                 }
@@ -285,7 +293,7 @@ impl<'a> States<'a> {
                     last = store.enabled;
                 }
                 Table::Auth => {
-                    store.revision = number(row, value)? as u64;
+                    store.revision = decode_i64(row, value)? as u64;
                     last = true;
                 }
                 _ => break,
@@ -305,9 +313,9 @@ impl<'a> States<'a> {
         let row = &self.ledger.rows[state.rows];
         state.rows += 1;
         if row.table == Table::Meta {
-            state.compacted = number(row, row.value.as_deref().unwrap_or_default())?;
+            state.compacted = decode_i64(row, row.value.as_deref().unwrap_or_default())?;
         } else {
-            let next = self.clusters[state.cluster].after(row).ok_or_else(|| unreadable(row))?;
+            let next = self.clusters[state.cluster].after(row).ok_or_else(|| undecodable_row(row))?;
             self.clusters.push(next);
             state.cluster += 1;
         }
@@ -319,17 +327,17 @@ impl<'a> States<'a> {
     pub fn into_written(self) -> Written {
         let mut lease_ends = BTreeMap::new();
         for (id, generations) in &self.leases {
-            let ends = generations.iter().filter_map(|generation| generation.ended);
+            let ends = generations.iter().filter_map(|generation| generation.ended_state);
             let with_keys = ends.filter(|ended| self.all[ended - 1].revision < self.all[*ended].revision);
             lease_ends.extend(with_keys.map(|ended| (self.all[ended].revision, *id)));
         }
-        let revisions = self.steps(|state| state.revision);
-        let compactions = self.steps(|state| state.compacted);
+        let revisions = self.changes_of(|state| state.revision);
+        let compactions = self.changes_of(|state| state.compacted);
         Written { keys: self.keys, revisions, compactions, lease_ends }
     }
 
     /// Returns each new value of the states' `field`, with the time when the first member reached it.
-    fn steps(&self, field: fn(&State) -> i64) -> Vec<(i64, Micros)> {
+    fn changes_of(&self, field: fn(&State) -> i64) -> Vec<(i64, Micros)> {
         self.all
             .windows(2)
             .filter(|pair| field(&pair[0]) != field(&pair[1]))
@@ -352,7 +360,7 @@ impl<'a> States<'a> {
     /// Returns the keys attached to `lease` in the state numbered `state`.
     pub fn keys_of(&self, lease: i64, state: usize) -> impl Iterator<Item = &Bytes> {
         let revision = self.all[state].revision;
-        let all = self.leased.get(&lease).into_iter().flatten();
+        let all = self.keys_by_lease.get(&lease).into_iter().flatten();
         all.filter(move |key| self.keys.get(key, revision).is_some_and(|kv| kv.lease == lease))
     }
 
@@ -392,7 +400,7 @@ impl<'a> States<'a> {
     }
 
     /// Returns the states that the backend of `member` may have been in between the times `from` and `to`.
-    pub fn held(&self, member: u32, from: Micros, to: Micros) -> Window {
+    pub fn backend_window(&self, member: u32, from: Micros, to: Micros) -> Window {
         let up = self.last_up(member, to);
         let batches = self.ledger.batches.get(&member).map_or(&[] as &[_], Vec::as_slice);
         // The member's last batch may not be visible to readers yet.
@@ -405,9 +413,9 @@ impl<'a> States<'a> {
 
     /// Returns the states from which `member` may have served a request between the times `from` and `to`. None is
     /// older than what the member had already acknowledged, even through its relay target.
-    pub fn shown(&self, member: u32, from: Micros, to: Micros) -> Window {
+    pub fn serving_window(&self, member: u32, from: Micros, to: Micros) -> Window {
         let up = self.last_up(member, to);
-        let held = self.held(member, from, to);
+        let held = self.backend_window(member, from, to);
         let barriers = self.barriers.get(&member).map_or(&[] as &[_], Vec::as_slice);
         let barrier = barriers[..barriers.partition_point(|(end, ..)| *end < from)].last();
         let passed = barrier.filter(|(_, start, _)| *start > up).map_or(0, |(.., state)| *state);
@@ -415,12 +423,12 @@ impl<'a> States<'a> {
     }
 
     /// Returns the states against which `member` may have authorized a lease renewal between `from` and `to`. As in
-    /// etcd, a lagging member uses the keys that it knows to be attached to the lease. So unlike in [`Self::shown`],
-    /// only its users and roles must be as new as what it has acknowledged.
-    pub fn shown_to_renewal(&self, member: u32, from: Micros, to: Micros) -> Window {
-        let shown = self.shown(member, from, to);
+    /// etcd, a lagging member uses the keys that it knows to be attached to the lease. So unlike in
+    /// [`Self::serving_window`], only its users and roles must be as new as what it has acknowledged.
+    pub fn renewal_window(&self, member: u32, from: Micros, to: Micros) -> Window {
+        let shown = self.serving_window(member, from, to);
         let (same_users_from, _) = self.stores[self.all[*shown.start()].store];
-        same_users_from.max(*self.held(member, from, to).start())..=*shown.end()
+        same_users_from.max(*self.backend_window(member, from, to).start())..=*shown.end()
     }
 
     /// Returns the number of the first state whose revision is at least `revision`.
@@ -439,7 +447,7 @@ impl<'a> States<'a> {
 
     /// Returns true if, judging by its timing and outcome, `op` may have caused the change that led to the state
     /// numbered `state`.
-    pub fn may_make(&self, op: &Op, state: usize) -> bool {
+    pub fn may_have_caused(&self, op: &Op, state: usize) -> bool {
         let at = self.all[state].at;
         match op.outcome {
             Outcome::Ok(_) => op.start <= at && at <= end_of(op),

@@ -9,7 +9,7 @@ use kontiki::{error::Refusal, wire::authpb};
 use crate::{
     check::{
         auth::{
-            cover::{bounds, cover},
+            cover::{bounds, is_covered},
             rights::{Need, ROOT},
         },
         kv::types::Span,
@@ -69,7 +69,7 @@ impl Store {
         let bumps_revision = match call {
             Call::AuthEnable(_) => {
                 refuse_if(!self.users.contains_key(ROOT), Refusal::RootUserMissing)?;
-                refuse_if(!self.has(ROOT, ROOT), Refusal::RootRoleMissing)?;
+                refuse_if(!self.has_role(ROOT, ROOT), Refusal::RootRoleMissing)?;
                 next.enabled = true;
                 false
             }
@@ -157,7 +157,7 @@ impl Store {
         Ok(true)
     }
 
-    fn has(&self, user: &str, role: &str) -> bool {
+    fn has_role(&self, user: &str, role: &str) -> bool {
         self.users.get(user).is_some_and(|user| user.roles.contains(role))
     }
 
@@ -168,14 +168,14 @@ impl Store {
             return true;
         }
         let Some(user) = user else { return false };
-        if self.has(user, ROOT) {
+        if self.has_role(user, ROOT) {
             return true;
         }
         match need {
             Need::User | Need::ReadLeased(_) | Need::ReadAllLeased | Need::WriteLeased(_) => true,
             Need::Root => false,
             Need::SameUser(name) => name == user,
-            Need::OwnRole(role) => self.has(user, role),
+            Need::OwnRole(role) => self.has_role(user, role),
             Need::Read(span) => self.covers(user, span, [0, 2]),
             Need::Write(span) => self.covers(user, span, [1, 2]),
         }
@@ -191,7 +191,7 @@ impl Store {
             .filter(|perm| wanted.contains(&perm.perm_type))
             .map(|perm| bounds(&Span::new(&perm.key, &perm.range_end)))
             .collect();
-        cover(ranges, bounds(span))
+        is_covered(ranges, bounds(span))
     }
 }
 

@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use kontiki::{error::Refusal, wire::etcdserverpb as pb};
 
 use super::{
-    queues::{claim, is_key_of},
+    queues::{is_key_of, queued_for},
     states::{States, end_of, failed_with},
 };
 use crate::{
@@ -65,7 +65,7 @@ impl Token<'_> {
         let installs_snapshot = states.history.applied.iter().any(|batch| {
             batch.snapshot && batch.node == up.node && (since..=end_of(probe)).contains(&batch.at)
         });
-        let shown = states.shown(probe.member, since, end_of(probe));
+        let shown = states.serving_window(probe.member, since, end_of(probe));
         let has_same_users = states.stores_in(&shown).count() == 1;
         has_same_users
             && states.store(*shown.end()).enabled
@@ -105,7 +105,7 @@ impl Token<'_> {
 /// Returns whether the lock or campaign call `op` is the only one that can have written its key at some revision during
 /// the call.
 fn has_joined_queue(states: &States<'_>, op: &Op) -> bool {
-    let Some((name, lease)) = claim(&op.call) else { return false };
+    let Some((name, lease)) = queued_for(&op.call) else { return false };
     let key = key_of(name, lease);
 
     let window = states.window(op);
@@ -116,7 +116,7 @@ fn has_joined_queue(states: &States<'_>, op: &Op) -> bool {
             continue;
         }
         let mut others = states.history.ops.iter().filter(|other| other.id != op.id);
-        if !others.any(|other| states.may_make(other, state) && may_write_key(other, &key)) {
+        if !others.any(|other| states.may_have_caused(other, state) && may_write_key(other, &key)) {
             return true;
         }
     }
@@ -133,7 +133,7 @@ fn may_write_key(op: &Op, key: &[u8]) -> bool {
 /// Returns whether the tokens of the user of `op` may have been revoked during the call: by a new password, the user's
 /// deletion, or the end of authentication.
 fn may_be_revoked(states: &States<'_>, op: &Op) -> bool {
-    let shown = states.shown(op.member, op.start, end_of(op));
+    let shown = states.serving_window(op.member, op.start, end_of(op));
     let mut hashes = states.stores_in(&shown).map(|store| {
         if !store.enabled {
             return None;
@@ -169,7 +169,7 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
             tokens.insert(op.client, Token { is_signed: index_of(&login.token).is_none(), refreshed_by: op });
         }
         let Some(token) = tokens.get_mut(&op.client) else { continue };
-        if claim(&op.call).is_some() {
+        if queued_for(&op.call).is_some() {
             found.extend(judge_waiter(states, ttl, op));
         }
         if op.call == probe {

@@ -9,7 +9,7 @@
 use kontiki::error::Refusal;
 
 use super::{
-    causes::asks_for,
+    causes::requests_change,
     cluster::Cluster,
     states::{States, end_of, failed_with},
 };
@@ -96,7 +96,7 @@ fn endangers_quorum(states: &States<'_>, cluster: &Cluster, op: &Op) -> bool {
 
 /// Returns the rule that demands the rejection of `op`, if one does in each state that its member may have had.
 fn rule_against(states: &States<'_>, op: &Op) -> Option<&'static str> {
-    let held = states.held(op.member, op.start, end_of(op));
+    let held = states.backend_window(op.member, op.start, end_of(op));
     let mut clusters = held.map(|state| states.cluster(state));
     if clusters.clone().all(|cluster| reason_to_refuse(states.history, cluster, &op.call).is_some()) {
         return Some("unsafe/refused");
@@ -128,7 +128,8 @@ fn explains(states: &States<'_>, op: &Op, state: usize) -> bool {
     let before = &states.cluster(state - 1).members;
     let after = &states.cluster(state).members;
     let mut changed = before.keys().chain(after.keys()).filter(|id| before.get(id) != after.get(id));
-    states.may_make(op, state) && changed.any(|id| asks_for(&op.call, before.get(id), after.get(id)))
+    states.may_have_caused(op, state)
+        && changed.any(|id| requests_change(&op.call, before.get(id), after.get(id)))
 }
 
 fn judge(states: &States<'_>, op: &Op) -> Option<Violation> {

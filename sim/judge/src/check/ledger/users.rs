@@ -39,10 +39,10 @@ pub(super) fn is_hash_of(states: &States<'_>, hash: &Bytes, password: &str) -> O
 }
 
 /// Returns true if `op` may have turned the auth state `states.stores[number - 1]` into `states.stores[number]`.
-pub(super) fn makes(states: &States<'_>, op: &Op, number: usize) -> bool {
+pub(super) fn may_have_produced(states: &States<'_>, op: &Op, number: usize) -> bool {
     let (_, before) = &states.stores[number - 1];
     let (state, after) = &states.stores[number];
-    if !states.may_make(op, *state) || !before.permits(op.user.as_deref(), &Need::Root) {
+    if !states.may_have_caused(op, *state) || !before.permits(op.user.as_deref(), &Need::Root) {
         return false;
     }
     let credentials = match &op.call {
@@ -62,7 +62,7 @@ pub(super) fn makes(states: &States<'_>, op: &Op, number: usize) -> bool {
 
 /// Returns whether `reply`, the response to a read of users, roles or the auth status, matches the auth state `store`.
 /// `None` for any other response.
-fn describes(store: &Store, call: &Call, reply: &Reply) -> Option<bool> {
+fn matches_store(store: &Store, call: &Call, reply: &Reply) -> Option<bool> {
     Some(match (call, reply) {
         (_, Reply::AuthStatus(reply)) => {
             (reply.enabled, reply.auth_revision) == (store.enabled, store.revision)
@@ -80,7 +80,7 @@ fn describes(store: &Store, call: &Call, reply: &Reply) -> Option<bool> {
 }
 
 /// Returns the error that the auth call `call` gets in the auth state `store`, if any.
-fn refusal(store: &Store, call: &Call) -> Option<Refusal> {
+fn expected_refusal(store: &Store, call: &Call) -> Option<Refusal> {
     match call {
         Call::UserGet(request) if !store.users.contains_key(&request.name) => Some(Refusal::UserNotFound),
         Call::RoleGet(request) if !store.roles.contains_key(&request.role) => Some(Refusal::RoleNotFound),
@@ -97,7 +97,8 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
     let mut changes_used = Matching::default();
     for (number, (state, store)) in states.stores.iter().enumerate().skip(1) {
         crate::judged!("authz/change");
-        let causes = changes.iter().filter(|op| makes(states, op, number)).map(|op| op.id).collect();
+        let causes =
+            changes.iter().filter(|op| may_have_produced(states, op, number)).map(|op| op.id).collect();
         if !calls_used.take(causes) {
             let (_, before) = &states.stores[number - 1];
             let text =
@@ -111,17 +112,17 @@ pub(super) fn check(states: &States<'_>) -> Vec<Violation> {
         let right = match op.outcome.reply() {
             Some(_) if is_change(&op.call) => {
                 crate::judged!("authz/answer");
-                let made = (1..states.stores.len()).filter(|number| makes(states, op, *number));
+                let made = (1..states.stores.len()).filter(|number| may_have_produced(states, op, *number));
                 stores.any(|store| store.after(&op.call, &Bytes::new()).is_ok_and(|after| after == *store))
                     || changes_used.take(made.map(|number| number as u64).collect())
             }
-            Some(reply) => stores.any(|store| describes(store, &op.call, reply) != Some(false)),
+            Some(reply) => stores.any(|store| matches_store(store, &op.call, reply) != Some(false)),
             None if is_change(&op.call) || matches!(op.call, Call::UserGet(_) | Call::RoleGet(_)) => {
                 let reported = REFUSALS.into_iter().find(|reported| failed_with(op, *reported));
                 if reported.is_some() {
                     crate::judged!("authz/answer");
                 }
-                reported.is_none() || stores.any(|store| refusal(store, &op.call) == reported)
+                reported.is_none() || stores.any(|store| expected_refusal(store, &op.call) == reported)
             }
             None => true,
         };

@@ -54,7 +54,7 @@ fn is_read(call: &Call) -> bool {
 
 /// Returns the outcome of the client's `call` if the upstream `exchange` executed it, either unchanged or as the first
 /// operation of a transaction whose compares succeeded. `None` otherwise.
-fn made(exchange: &Exchange, call: &Call) -> Option<Outcome> {
+fn upstream_outcome(exchange: &Exchange, call: &Call) -> Option<Outcome> {
     if exchange.call == *call {
         return Some(exchange.outcome.clone());
     }
@@ -138,7 +138,7 @@ impl Observer {
         }
         for op in &txn.success {
             if let Some(Request::RequestPut(put)) = &op.request {
-                let acquired = self.acquired.entry(put.key.clone()).or_default();
+                let acquired = self.acquired_revisions.entry(put.key.clone()).or_default();
                 *acquired = revision(outcome).unwrap_or(0).max(*acquired);
             }
         }
@@ -155,7 +155,7 @@ impl Observer {
             format!("proxy/{rule}: {why}: {:?} of {:?} got {outcome:?}", pending.call, pending.who)
         };
         crate::judged!("proxy/relay");
-        let served = self.source(number, &pending, &outcome).map_err(violation_text)?;
+        let served = self.response_source(number, &pending, &outcome).map_err(violation_text)?;
         if let Some(revision) = revision(&outcome) {
             if self.setup.ordering && is_read(&pending.call) {
                 crate::judged!("proxy/ordering");
@@ -164,14 +164,14 @@ impl Observer {
                     return Err(violation_text(("ordering", why)));
                 }
             }
-            self.note(pending, outcome, revision, served);
+            self.note_response(pending, outcome, revision, served);
         }
         Ok(served)
     }
 
     /// Determines where the proxy's response `outcome` to a client call came from. If no source justifies it, returns
     /// the violated rule and a description.
-    fn source(
+    fn response_source(
         &self,
         number: u64,
         pending: &Pending,
@@ -191,7 +191,7 @@ impl Observer {
                     Vec::new()
                 }
             }
-            _ => exchanges.iter().filter_map(|exchange| made(exchange, call)).collect(),
+            _ => exchanges.iter().filter_map(|exchange| upstream_outcome(exchange, call)).collect(),
         };
         if made.len() > 1 && !is_read(call) {
             return Err(("relay", format!("it was made {} times", made.len())));
@@ -213,7 +213,7 @@ impl Observer {
         let may_be_held = self.leases_keys() && who.token().is_none();
         match (call, outcome.reply()) {
             (Call::Range(range), Some(Reply::Range(reply))) if range.serializable && exchanges.is_empty() => {
-                match self.not_cached(who, range, reply) {
+                match self.cache_miss_reason(who, range, reply) {
                     None => Ok(Served::Cached),
                     Some(_) if may_be_held && range.range_end.is_empty() => Ok(Served::Held),
                     Some(why) => Err(("cache", why)),
@@ -227,13 +227,18 @@ impl Observer {
 
     /// Returns the reason why the proxy must not serve `reply` to `range` from its cache, or `None` if it is a valid
     /// cache hit.
-    fn not_cached(&self, who: &Who, range: &pb::RangeRequest, reply: &pb::RangeResponse) -> Option<String> {
+    fn cache_miss_reason(
+        &self,
+        who: &Who,
+        range: &pb::RangeRequest,
+        reply: &pb::RangeResponse,
+    ) -> Option<String> {
         crate::judged!("proxy/cache");
         if !self.cacheable.get(&cache_key(who, range)).is_some_and(|replies| replies.contains(reply)) {
             return Some("it is not a response that this token got since its last linearizable read".into());
         }
         if range.revision > 0 {
-            let compacted = self.compacted;
+            let compacted = self.compact_revision;
             if range.revision < compacted {
                 return Some(format!("the proxy has compacted to {compacted}"));
             }
@@ -248,7 +253,7 @@ impl Observer {
 
     /// Records what later checks need to know of a successful response to a client: what the cache may now hold, the
     /// writes and compactions that outdate it, and the newest revision.
-    fn note(
+    fn note_response(
         &mut self,
         Pending { who, call, start, .. }: Pending,
         outcome: Outcome,
@@ -263,7 +268,9 @@ impl Observer {
                 }
                 replies.push(reply.clone());
             }
-            (Call::Compact(compact), _) => self.compacted = self.compacted.max(compact.revision),
+            (Call::Compact(compact), _) => {
+                self.compact_revision = self.compact_revision.max(compact.revision)
+            }
             (Call::Range(_) | Call::Put(_) | Call::DeleteRange(_) | Call::Txn(_), _) => {
                 let Writes { puts, deletes, .. } = Writes::of(&call);
                 let spans = puts.iter().map(|(key, _)| Span::one(key)).chain(deletes);
@@ -275,7 +282,7 @@ impl Observer {
         if served == Served::Held {
             let mut keys = Vec::new();
             for Span { key, .. } in spans(&call) {
-                let acquired = self.acquired.get(&self.leasing_key(&key)).copied().unwrap_or(0);
+                let acquired = self.acquired_revisions.get(&self.leasing_key(&key)).copied().unwrap_or(0);
                 keys.push((key, acquired));
             }
             self.held_reads.push(HeldRead { call, outcome, start, keys });

@@ -32,7 +32,7 @@ fn contents(txn: &pb::TxnResponse) -> Contents {
 
 /// Runs a leasing proxy's local `read` on `model`, and returns the model's result if the proxy's response differs from
 /// it. The model must be at the revision to check, and is left there.
-fn differs(model: &mut Model, read: &HeldRead) -> Option<String> {
+fn diff_local_read(model: &mut Model, read: &HeldRead) -> Option<String> {
     let (txn, seen) = match (&read.call, read.outcome.reply()?) {
         (Call::Txn(txn), Reply::Txn(reply)) => (txn.clone(), contents(reply)),
         (Call::Range(range), Reply::Range(reply)) => {
@@ -85,7 +85,7 @@ impl Observer {
             if !is_bypassed {
                 crate::judged!("proxy/leasing");
             }
-            if let Some(expected) = differs(&mut model, read)
+            if let Some(expected) = diff_local_read(&mut model, read)
                 && !Exemption::BypassedProxy.applies(is_bypassed)
             {
                 let HeldRead { call, outcome, start, .. } = read;

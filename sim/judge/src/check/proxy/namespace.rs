@@ -14,24 +14,24 @@ use crate::{
 
 /// Calls `visit` with the key and range end of each operation and compare in a key-value call, including nested
 /// transactions.
-pub(super) fn each_range(call: &mut Call, visit: &mut impl FnMut(&mut Bytes, &mut Bytes)) {
+pub(super) fn visit_ranges(call: &mut Call, visit: &mut impl FnMut(&mut Bytes, &mut Bytes)) {
     match call {
         Call::Range(range) => visit(&mut range.key, &mut range.range_end),
         Call::Put(put) => visit(&mut put.key, &mut Bytes::new()),
         Call::DeleteRange(delete) => visit(&mut delete.key, &mut delete.range_end),
-        Call::Txn(txn) => each_of_txn(txn, visit),
+        Call::Txn(txn) => visit_txn_ranges(txn, visit),
         _ => {}
     }
 }
 
-fn each_of_txn(txn: &mut pb::TxnRequest, visit: &mut impl FnMut(&mut Bytes, &mut Bytes)) {
+fn visit_txn_ranges(txn: &mut pb::TxnRequest, visit: &mut impl FnMut(&mut Bytes, &mut Bytes)) {
     txn.compare.iter_mut().for_each(|compare| visit(&mut compare.key, &mut compare.range_end));
     for op in txn.success.iter_mut().chain(&mut txn.failure).filter_map(|op| op.request.as_mut()) {
         match op {
             Request::RequestRange(range) => visit(&mut range.key, &mut range.range_end),
             Request::RequestPut(put) => visit(&mut put.key, &mut Bytes::new()),
             Request::RequestDeleteRange(delete) => visit(&mut delete.key, &mut delete.range_end),
-            Request::RequestTxn(nested) => each_of_txn(nested, visit),
+            Request::RequestTxn(nested) => visit_txn_ranges(nested, visit),
         }
     }
 }
@@ -39,7 +39,7 @@ fn each_of_txn(txn: &mut pb::TxnRequest, visit: &mut impl FnMut(&mut Bytes, &mut
 /// Returns the key range of each operation and compare in a key-value call.
 pub(super) fn spans(call: &Call) -> Vec<Span> {
     let mut spans = Vec::new();
-    each_range(&mut call.clone(), &mut |key, end| spans.push(Span::new(key, end)));
+    visit_ranges(&mut call.clone(), &mut |key, end| spans.push(Span::new(key, end)));
     spans
 }
 
@@ -89,7 +89,7 @@ impl Prefix<'_> {
 
     /// Translates a client's call to the call that the cluster should receive, by prefixing all its keys.
     pub fn call(self, mut call: Call) -> Call {
-        each_range(&mut call, &mut |key, end| {
+        visit_ranges(&mut call, &mut |key, end| {
             let span = self.span(&Span::new(key, end));
             *key = span.key;
             *end = span.end;

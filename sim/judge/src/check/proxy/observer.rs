@@ -91,7 +91,7 @@ pub(super) struct Stream {
     /// Maps each watch id in use on the stream to its index in `Observer::logs`.
     pub ids: BTreeMap<i64, usize>,
     /// The value of `Observer::deliveries` when the client last read all pending responses of the stream.
-    pub drained: u64,
+    pub deliveries_at_last_read: u64,
     /// The number of the client's progress requests for which it has not read a response yet.
     pub progress_requests: usize,
 }
@@ -102,12 +102,12 @@ pub(super) struct Shared {
     pub topic: (Who, Span),
     pub start: i64,
     /// The revision up to which this upstream watch has delivered all events to the proxy.
-    pub heard: i64,
+    pub delivered_through: i64,
     /// The revision of the upstream watch's last progress notification, or 0 before the first. `None` if it neither
     /// requested nor received any.
     pub progress: Option<i64>,
     /// The event number at which the upstream watch first caught up with its member's revision; `None` until then.
-    pub current: Option<u64>,
+    pub caught_up_at: Option<u64>,
 }
 
 /// The oracle for one proxy process, to which the simulator reports the proxy's traffic with both its clients and the
@@ -125,19 +125,19 @@ pub struct Observer {
     pub(super) cacheable: BTreeMap<(Who, Vec<u8>), Vec<pb::RangeResponse>>,
     /// The key ranges that acknowledged calls through the proxy may have written, each with the response's revision.
     pub(super) writes: Vec<(Span, i64)>,
-    pub(super) compacted: i64,
+    pub(super) compact_revision: i64,
     pub(super) newest: i64,
     /// The revision at which the proxy last created each leasing key.
-    pub(super) acquired: BTreeMap<Bytes, i64>,
+    pub(super) acquired_revisions: BTreeMap<Bytes, i64>,
     pub(super) held_reads: Vec<HeldRead>,
     pub(super) streams: BTreeMap<u64, Stream>,
     pub(super) logs: Vec<WatchLog>,
-    pub(super) shared: BTreeMap<u64, Shared>,
+    pub(super) upstream_watches: BTreeMap<u64, Shared>,
     /// For each (caller, key range) that a client has asked to watch, the newest revision that the cluster has
     /// delivered to the proxy.
     pub(super) upstream_revisions: BTreeMap<(Who, Span), i64>,
     /// The upstream watches that the cluster has created, as (event number, (caller, key range), response header).
-    pub(super) permitted: Vec<(u64, (Who, Span), Option<pb::ResponseHeader>)>,
+    pub(super) created_watches: Vec<(u64, (Who, Span), Option<pb::ResponseHeader>)>,
     /// The number of watch responses that the cluster has delivered to the proxy.
     pub(super) deliveries: u64,
 }

@@ -33,7 +33,7 @@ fn is_progress(response: &pb::WatchResponse) -> bool {
 
 /// Returns the revision up to which a watch response completes the watch's events: that of its last event, or of a
 /// progress notification. 0 for any other response.
-fn reach(response: &pb::WatchResponse) -> i64 {
+fn complete_through(response: &pb::WatchResponse) -> i64 {
     match response.events.last() {
         Some(event) => event.kv.as_ref().and_then(Kv::from_raw).map_or(0, |kv| kv.mod_revision),
         None if is_progress(response) => response.header.map_or(0, |header| header.revision),
@@ -51,7 +51,7 @@ fn span_of(log: &WatchLog) -> Span {
 }
 
 /// Returns the first revision that a client's watch covers. `None` if the watch is not created yet, or is canceled.
-fn begins(log: &WatchLog) -> Option<i64> {
+fn first_revision(log: &WatchLog) -> Option<i64> {
     let (_, created) = log.responses.first()?;
     let header = created.header?;
     let is_open = log.cancel.is_none() && !log.responses.iter().any(|(_, response)| response.canceled);
@@ -73,7 +73,7 @@ impl Observer {
             who,
             pending_creates: VecDeque::new(),
             ids: BTreeMap::new(),
-            drained: self.deliveries,
+            deliveries_at_last_read: self.deliveries,
             progress_requests: 0,
         };
         self.streams.insert(number, stream);
@@ -114,7 +114,7 @@ impl Observer {
     /// Checks `responses`, which are all that were pending when the client read the stream `number`. Returns a
     /// violation if one of them is not justified, or there are more than the proxy may buffer.
     pub fn read(&mut self, number: u64, responses: Vec<pb::WatchResponse>, at: Micros) -> Option<String> {
-        self.streams.get_mut(&number)?.drained = self.deliveries;
+        self.streams.get_mut(&number)?.deliveries_at_last_read = self.deliveries;
         let count = responses.len();
         let max = self.setup.unread_max;
         if count > 0 {
@@ -158,7 +158,7 @@ impl Observer {
                 stream.ids.insert(id, log);
             }
             self.logs[log].responses.push((at, response.clone()));
-            return self.created(&who, &self.logs[log], response, requested, is_taken);
+            return self.check_create_response(&who, &self.logs[log], response, requested, is_taken);
         }
         if id == -1 && is_progress(response) {
             stream.progress_requests =
@@ -168,7 +168,8 @@ impl Observer {
                 if responses.iter().any(|(_, earlier)| earlier.canceled) {
                     continue;
                 }
-                if responses.iter().any(|(_, earlier)| reach(earlier) > reach(response)) {
+                if responses.iter().any(|(_, earlier)| complete_through(earlier) > complete_through(response))
+                {
                     return Err("a watch is beyond that revision");
                 }
                 responses.push((at, response.clone()));
@@ -184,7 +185,7 @@ impl Observer {
         }
         let upstream_revision =
             self.upstream_revisions.get(&(who.clone(), span_of(log))).copied().unwrap_or(0);
-        if reach(response) > upstream_revision {
+        if complete_through(response) > upstream_revision {
             return Err("the cluster has not told this token of that revision");
         }
         if is_progress(response) && !wants_progress {
@@ -196,7 +197,7 @@ impl Observer {
         Ok(())
     }
 
-    fn created(
+    fn check_create_response(
         &self,
         who: &Who,
         log: &WatchLog,
@@ -228,7 +229,7 @@ impl Observer {
             spans(&exchange.call) == [span.clone()]
                 && exchange.outcome.reply().is_some_and(|reply| reply.header() == response.header.as_ref())
         });
-        let mut recent = self.permitted.iter().rev().take_while(|(at, ..)| *at > requested);
+        let mut recent = self.created_watches.iter().rev().take_while(|(at, ..)| *at > requested);
         let topic = (who.clone(), span);
         if is_permitted || recent.any(|(_, other, header)| *other == topic && *header == response.header) {
             Ok(())
@@ -247,7 +248,7 @@ impl Observer {
     pub fn cut(&mut self, number: u64, status: Option<&Status>) -> Option<String> {
         let stream = self.streams.remove(&number)?;
         if let Some(status) = status
-            && self.justifies_cut(number, &stream, status)
+            && self.justifies_close(number, &stream, status)
         {
             return None;
         }
@@ -255,10 +256,10 @@ impl Observer {
     }
 
     /// Returns true if the proxy had cause to close `stream`, which has this `number`, with `status`.
-    fn justifies_cut(&self, number: u64, stream: &Stream, status: &Status) -> bool {
+    fn justifies_close(&self, number: u64, stream: &Stream, status: &Status) -> bool {
         if status.code() == Code::Cancelled {
             // Upper bound: each upstream response may have gone to every watch of the stream.
-            let per_watch = (self.deliveries - stream.drained + 1) as usize;
+            let per_watch = (self.deliveries - stream.deliveries_at_last_read + 1) as usize;
             let unread =
                 per_watch * (stream.ids.len() + stream.pending_creates.len()) + stream.progress_requests;
             return Exemption::ProxyBacklog.applies(unread > self.setup.unread_max);
@@ -291,26 +292,29 @@ impl Observer {
         }
         let start = create.start_revision;
         let progress = if create.progress_notify { Some(0) } else { None };
-        self.shared.insert(number, Shared { topic, start, heard: start - 1, progress, current: None });
+        self.upstream_watches.insert(
+            number,
+            Shared { topic, start, delivered_through: start - 1, progress, caught_up_at: None },
+        );
         Ok(number)
     }
 
     /// Records that the proxy receives `response` on its upstream watch `number`.
     pub fn delivered(&mut self, number: u64, response: &pb::WatchResponse) {
         let now = self.tick();
-        let reach = reach(response);
-        let Some(shared) = self.shared.get_mut(&number) else { return };
+        let reach = complete_through(response);
+        let Some(shared) = self.upstream_watches.get_mut(&number) else { return };
         self.deliveries += 1;
-        shared.heard = shared.heard.max(reach);
+        shared.delivered_through = shared.delivered_through.max(reach);
         if is_progress(response) {
             shared.progress = Some(reach);
         }
         if response.header.is_some_and(|header| header.revision == reach) {
-            shared.current.get_or_insert(now);
+            shared.caught_up_at.get_or_insert(now);
         }
         let topic = shared.topic.clone();
         if response.created && !response.canceled {
-            self.permitted.push((now, topic.clone(), response.header));
+            self.created_watches.push((now, topic.clone(), response.header));
         }
         if !response.cancel_reason.is_empty() {
             let (who, _) = &topic;
@@ -323,7 +327,7 @@ impl Observer {
 
     /// Records that the proxy drops its upstream watch `number`.
     pub fn dropped(&mut self, number: u64) {
-        self.shared.remove(&number);
+        self.upstream_watches.remove(&number);
     }
 }
 
@@ -333,10 +337,10 @@ impl Observer {
     /// Returns true if an upstream watch of the proxy has not yet received all events up to the revision `deleted`.
     /// With `progress`, it must also have received a progress notification that covers that revision.
     pub fn awaits(&self, deleted: i64, progress: bool) -> bool {
-        self.shared.values().any(|shared| {
+        self.upstream_watches.values().any(|shared| {
             // A watch that waits for a future revision gets no progress notifications.
             let is_due = progress && shared.start <= deleted;
-            shared.heard < deleted || (is_due && shared.progress.is_some_and(|at| at < deleted))
+            shared.delivered_through < deleted || (is_due && shared.progress.is_some_and(|at| at < deleted))
         })
     }
 
@@ -344,7 +348,7 @@ impl Observer {
     fn open_watches(&self) -> impl Iterator<Item = (&WatchLog, (Who, Span), i64)> {
         self.streams.values().flat_map(|stream| {
             let logs = stream.ids.values().map(|log| &self.logs[*log]);
-            logs.filter_map(|log| Some((log, (stream.who.clone(), span_of(log)), begins(log)?)))
+            logs.filter_map(|log| Some((log, (stream.who.clone(), span_of(log)), first_revision(log)?)))
         })
     }
 
@@ -363,8 +367,11 @@ impl Observer {
             crate::judged!("proxy/late");
         }
         let (log, ..) = self.open_watches().find(|(log, _, begins)| {
-            let mut recent =
-                log.responses.iter().map(|(_, response)| response).filter(|r| reach(r) >= revision);
+            let mut recent = log
+                .responses
+                .iter()
+                .map(|(_, response)| response)
+                .filter(|r| complete_through(r) >= revision);
             let lacks_events = log.create.filters.len() < 2 && recent.clone().all(is_progress);
             *begins <= revision
                 && (lacks_events || (progress && log.create.progress_notify && !recent.any(is_progress)))
@@ -376,15 +383,15 @@ impl Observer {
     /// and range must share one, unless they start after `revision`; a range without client watches must have none.
     /// Upstream watches must be merged only if they had caught up before the event number `before`.
     pub fn unshared(&self, revision: i64, before: u64) -> Option<String> {
-        for Shared { topic, .. } in self.shared.values() {
+        for Shared { topic, .. } in self.upstream_watches.values() {
             let begins: Vec<i64> =
                 self.open_watches().filter(|(_, other, _)| other == topic).map(|(.., at)| at).collect();
             let ahead = begins.iter().filter(|begins| **begins > revision).count();
             let open = self
-                .shared
+                .upstream_watches
                 .values()
                 .filter(|shared| shared.topic == *topic)
-                .filter(|shared| begins.is_empty() || shared.current.is_some_and(|since| since < before))
+                .filter(|shared| begins.is_empty() || shared.caught_up_at.is_some_and(|since| since < before))
                 .count();
             if open > 0 {
                 crate::judged!("proxy/shared");

@@ -29,7 +29,7 @@ pub(super) fn with_boots(history: &History) -> impl Iterator<Item = (&[Boot], &M
 }
 
 /// Returns true if `fact` is a message that only a leader sends: an append, a heartbeat or a snapshot.
-pub(super) const fn leads(fact: &Fact) -> bool {
+pub(super) const fn is_from_leader(fact: &Fact) -> bool {
     matches!(fact, Fact::Append { .. } | Fact::Heartbeat { .. } | Fact::Snapshot { .. })
 }
 

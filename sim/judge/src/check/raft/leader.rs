@@ -9,7 +9,7 @@ use crate::history::{Boot, ConfigFact, Fact, History};
 /// Returns the index of the second to last membership change beyond the commit index in the log that `boot` recovered.
 /// That change must be committed, since it was applied before the last one was proposed. `changes` has the term of each
 /// membership change, by index.
-fn implied(changes: &BTreeMap<u64, u64>, boot: &Boot) -> Option<u64> {
+fn implied_commit(changes: &BTreeMap<u64, u64>, boot: &Boot) -> Option<u64> {
     let from = boot.commit.max(boot.applied) + 1;
     let own = changes.range(from..).filter(|(index, term)| boot.term_at(**index) == Some(**term));
     own.map(|(index, _)| *index).nth_back(1)
@@ -17,7 +17,7 @@ fn implied(changes: &BTreeMap<u64, u64>, boot: &Boot) -> Option<u64> {
 
 /// Checks that a member which restarts with two membership changes in its log does not campaign before it has applied
 /// the first. That one is committed, so the member could otherwise win in a configuration that the cluster has left.
-pub(super) fn campaigns(history: &History, found: &mut Found) {
+pub(super) fn check_campaign_after_restart(history: &History, found: &mut Found) {
     let mut changes = BTreeMap::new();
     let mut applied = history.applied.iter().peekable();
     // The index that each member must apply before it may campaign.
@@ -25,7 +25,7 @@ pub(super) fn campaigns(history: &History, found: &mut Found) {
     for (boots, message) in with_boots(history) {
         for boot in boots {
             due.remove(&boot.node);
-            due.extend(implied(&changes, boot).map(|index| (boot.node, index)));
+            due.extend(implied_commit(&changes, boot).map(|index| (boot.node, index)));
         }
         while let Some(applied) = applied.next_if(|applied| applied.at <= message.at) {
             if due.get(&applied.node).is_some_and(|index| *index <= applied.index) {
@@ -52,7 +52,7 @@ pub(super) fn campaigns(history: &History, found: &mut Found) {
 
 /// Checks that a follower never rejects an append after an index that it has acknowledged in the same term. A leader's
 /// log only grows during its term, so those entries still match.
-pub(super) fn keeps(history: &History, found: &mut Found) {
+pub(super) fn check_keeps_acknowledged(history: &History, found: &mut Found) {
     let mut matched: BTreeMap<(u64, u64), u64> = BTreeMap::new();
     for (boots, message) in with_boots(history) {
         for boot in boots {
@@ -79,7 +79,7 @@ pub(super) fn keeps(history: &History, found: &mut Found) {
 }
 
 /// Checks that a leader sends a membership change only after some member has applied that leader's previous one.
-pub(super) fn one_change(history: &History, found: &mut Found) {
+pub(super) fn check_one_change_at_a_time(history: &History, found: &mut Found) {
     let mut applied = 0;
     let mut batches = history.applied.iter().peekable();
     let mut seen: BTreeSet<(u64, u64)> = BTreeSet::new();
@@ -112,7 +112,7 @@ pub(super) fn one_change(history: &History, found: &mut Found) {
 
 /// Checks that a leader proposes a membership change only after it has committed an entry of its own term. Before that,
 /// a leader of an older term may have a change in flight whose quorums need not overlap with this one's.
-pub(super) fn early_change(history: &History, found: &mut Found) {
+pub(super) fn check_no_early_change(history: &History, found: &mut Found) {
     let mut first: BTreeMap<u64, u64> = BTreeMap::new();
     for message in &history.messages {
         let Fact::Append { prev, entries: sent, commit } = &message.fact else { continue };
@@ -143,7 +143,7 @@ pub(super) fn early_change(history: &History, found: &mut Found) {
 
 /// Checks that all members have the same Raft configuration at an index, and that each snapshot carries the
 /// configuration in effect at its last index.
-pub(super) fn configs(history: &History, found: &mut Found) {
+pub(super) fn check_configs(history: &History, found: &mut Found) {
     let mut due: BTreeMap<u64, &ConfigFact> = BTreeMap::new();
     for fact in &history.configs {
         let first = *due.entry(fact.index).or_insert(fact);

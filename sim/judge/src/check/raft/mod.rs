@@ -26,13 +26,13 @@ mod leader;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use self::facts::{Found, SentEntry, entries, leads, with_boots};
+use self::facts::{Found, SentEntry, entries, is_from_leader, with_boots};
 use super::violation::Violation;
 use crate::history::{Applied, Boot, ConfigFact, Fact, History, LogFact, MessageFact};
 
-fn one_leader(history: &History, found: &mut Found) {
+fn check_one_leader(history: &History, found: &mut Found) {
     let mut leaders: BTreeMap<u64, u64> = BTreeMap::new();
-    for message in history.messages.iter().filter(|message| leads(&message.fact)) {
+    for message in history.messages.iter().filter(|message| is_from_leader(&message.fact)) {
         let leader = *leaders.entry(message.term).or_insert(message.from);
         if leader != message.from {
             let text =
@@ -42,7 +42,7 @@ fn one_leader(history: &History, found: &mut Found) {
     }
 }
 
-fn one_vote(history: &History, found: &mut Found) {
+fn check_one_vote(history: &History, found: &mut Found) {
     let mut votes: BTreeMap<(u64, u64), u64> = BTreeMap::new();
     let forgets: BTreeSet<u64> = history
         .boots
@@ -52,7 +52,8 @@ fn one_vote(history: &History, found: &mut Found) {
         .collect();
     for (boots, message) in with_boots(history) {
         for boot in boots.iter().filter(|boot| boot.is_repaired()) {
-            // Votes in later terms don't bind a repaired member: `repaired` checks that those elections were lost.
+            // Votes in later terms don't bind a repaired member: `check_repaired_boot` checks that those elections
+            // were lost.
             votes.retain(|(node, term), _| *node != boot.node || *term <= boot.term);
         }
         let candidate = match message.fact {
@@ -74,7 +75,7 @@ fn one_vote(history: &History, found: &mut Found) {
     }
 }
 
-fn log_matching(history: &History, found: &mut Found) {
+fn check_log_matching(history: &History, found: &mut Found) {
     let mut known: BTreeMap<LogFact, (u64, u64)> = BTreeMap::new();
     for message in &history.messages {
         let Fact::Append { prev, entries: sent, .. } = &message.fact else { continue };
@@ -96,7 +97,7 @@ fn log_matching(history: &History, found: &mut Found) {
     }
 }
 
-fn committed(history: &History, found: &mut Found) {
+fn check_committed_entries(history: &History, found: &mut Found) {
     let mut first: BTreeMap<u64, &Applied> = BTreeMap::new();
     for applied in &history.applied {
         let known = *first.entry(applied.index).or_insert(applied);
@@ -120,7 +121,7 @@ pub fn misnamed(member: u32, LogFact { term, index }: LogFact, applied: &[Applie
     Some(format!("raft/checkpoint: member {member} says that entry {index} is of term {term}, not {known}"))
 }
 
-fn monotonic(history: &History, found: &mut Found) {
+fn check_monotonic_apply(history: &History, found: &mut Found) {
     let mut last: BTreeMap<(u64, u32), LogFact> = BTreeMap::new();
     for applied in &history.applied {
         let now = LogFact { term: applied.term, index: applied.index };
@@ -216,7 +217,7 @@ pub fn unapplied(node: u64, committed: u64, applied: u64, configs: &[ConfigFact]
 /// The terms of the entries that leaders sent in appends, by (leader's term, entry's index).
 type Sent = BTreeMap<(u64, u64), u64>;
 
-fn promise(message: &MessageFact, promises: &mut BTreeMap<u64, Promise>, sent: &mut Sent) {
+fn record_promise(message: &MessageFact, promises: &mut BTreeMap<u64, Promise>, sent: &mut Sent) {
     if let Fact::Append { prev, entries: all, .. } = &message.fact {
         sent.insert((message.term, prev.index), prev.term);
         for SentEntry { id, .. } in entries(*prev, all) {
@@ -242,7 +243,7 @@ fn promise(message: &MessageFact, promises: &mut BTreeMap<u64, Promise>, sent: &
     }
 }
 
-fn keeps(boot: &Boot, promise: &Promise, sent: &Sent) -> Option<String> {
+fn check_promise_kept(boot: &Boot, promise: &Promise, sent: &Sent) -> Option<String> {
     let node = boot.node;
     let term = promise.term;
     if boot.term < term {
@@ -286,7 +287,7 @@ fn keeps(boot: &Boot, promise: &Promise, sent: &Sent) -> Option<String> {
 
 /// Returns a violation if the state with which a member starts after a self-repair (`boot`) lacks an acknowledged entry
 /// or a vote that a leader may still rely on.
-fn repaired(boot: &Boot, promise: &Promise, history: &History) -> Option<String> {
+fn check_repaired_boot(boot: &Boot, promise: &Promise, history: &History) -> Option<String> {
     let node = boot.node;
     let term = promise.term;
 
@@ -304,7 +305,7 @@ fn repaired(boot: &Boot, promise: &Promise, history: &History) -> Option<String>
     let has_candidate_won = history
         .messages
         .iter()
-        .any(|sent| sent.from == promise.vote && sent.term == term && leads(&sent.fact));
+        .any(|sent| sent.from == promise.vote && sent.term == term && is_from_leader(&sent.fact));
     if promise.matched > 0 || has_candidate_won {
         return Some(format!(
             "{node:x} is repaired in term {}, and the leader of term {term} has its promise",
@@ -314,14 +315,14 @@ fn repaired(boot: &Boot, promise: &Promise, history: &History) -> Option<String>
     None
 }
 
-fn durable(history: &History, found: &mut Found) {
+fn check_durability(history: &History, found: &mut Found) {
     let mut promises: BTreeMap<u64, Promise> = BTreeMap::new();
     let mut sent = Sent::new();
     let mut messages = history.messages.iter().peekable();
     let mut applied = history.applied.iter().peekable();
     for boot in &history.boots {
         while let Some(message) = messages.next_if(|message| message.at <= boot.at) {
-            promise(message, &mut promises, &mut sent);
+            record_promise(message, &mut promises, &mut sent);
         }
         while let Some(applied) = applied.next_if(|applied| applied.at <= boot.at) {
             let promise = promises.entry(applied.node).or_default();
@@ -332,7 +333,7 @@ fn durable(history: &History, found: &mut Found) {
             && let Some(promise) = promises.get(&boot.node)
         {
             crate::judged!("raft/repaired");
-            if let Some(text) = repaired(boot, promise, history) {
+            if let Some(text) = check_repaired_boot(boot, promise, history) {
                 found.report("raft/repaired", boot.at, text);
             }
         }
@@ -343,7 +344,7 @@ fn durable(history: &History, found: &mut Found) {
 
         if let Some(promise) = promises.get(&boot.node) {
             crate::judged!("raft/durable");
-            if let Some(text) = keeps(boot, promise, &sent) {
+            if let Some(text) = check_promise_kept(boot, promise, &sent) {
                 found.report("raft/durable", boot.at, text);
             }
         }
@@ -360,16 +361,16 @@ fn durable(history: &History, found: &mut Found) {
 /// Checks Raft's safety rules against the messages, applied batches, configurations and restarts recorded in `history`.
 pub fn check(history: &History) -> Vec<Violation> {
     let mut found = Found::default();
-    one_leader(history, &mut found);
-    one_vote(history, &mut found);
-    log_matching(history, &mut found);
-    committed(history, &mut found);
-    monotonic(history, &mut found);
-    durable(history, &mut found);
-    leader::keeps(history, &mut found);
-    leader::campaigns(history, &mut found);
-    leader::one_change(history, &mut found);
-    leader::early_change(history, &mut found);
-    leader::configs(history, &mut found);
+    check_one_leader(history, &mut found);
+    check_one_vote(history, &mut found);
+    check_log_matching(history, &mut found);
+    check_committed_entries(history, &mut found);
+    check_monotonic_apply(history, &mut found);
+    check_durability(history, &mut found);
+    leader::check_keeps_acknowledged(history, &mut found);
+    leader::check_campaign_after_restart(history, &mut found);
+    leader::check_one_change_at_a_time(history, &mut found);
+    leader::check_no_early_change(history, &mut found);
+    leader::check_configs(history, &mut found);
     found.0
 }

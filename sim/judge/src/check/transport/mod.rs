@@ -44,7 +44,7 @@ pub struct Ledger {
     members: BTreeMap<u32, Member>,
     streams: BTreeMap<u64, Stream>,
     /// The messages that were sent by POST and have not arrived, by (sender, receiver).
-    posted: BTreeMap<(NodeId, NodeId), Vec<Numbered>>,
+    posts_in_flight: BTreeMap<(NodeId, NodeId), Vec<Numbered>>,
 }
 
 #[derive(Debug, Default)]
@@ -52,21 +52,21 @@ struct Member {
     id: NodeId,
     limits: Limits,
     peers: BTreeMap<NodeId, Peer>,
-    removed: BTreeSet<NodeId>,
+    removed_peers: BTreeSet<NodeId>,
     /// The messages of the batch being sent that the transport has not yet tried to queue.
     batch: Vec<Numbered>,
     /// The `AppendAccepted` messages of the batch being sent that the transport has tried to queue. They supersede
     /// older acknowledgements in that batch.
-    acknowledged: Vec<Message>,
+    batch_acks: Vec<Message>,
     /// The message that the transport last tried to queue. It counts as queued unless the next step drops it.
-    offered: Option<Numbered>,
+    offered_message: Option<Numbered>,
     /// The peers that the transport must report as unreachable, because messages to them were lost.
-    unreported: BTreeSet<NodeId>,
+    unreported_peers: BTreeSet<NodeId>,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
-    listed: bool,
+    is_added: bool,
     /// Whether the transport must be able to send to this peer: the peer has been added, or a message from it has
     /// arrived.
     is_known: bool,
@@ -89,7 +89,7 @@ struct Stream {
     queue: VecDeque<Numbered>,
     in_flight: VecDeque<Numbered>,
     /// How many of the newest messages in `in_flight` have not been written to the connection yet.
-    unwritten: usize,
+    unwritten_count: usize,
     unread_bytes: usize,
 }
 
@@ -107,7 +107,7 @@ fn command_bytes(payload: &Payload) -> usize {
     if let Payload::Command(data) = payload { data.len() } else { 0 }
 }
 
-fn size(message: &Message) -> SizeBounds {
+fn size_bounds(message: &Message) -> SizeBounds {
     let (count, bytes) = match &message.body {
         Body::Append { entries, .. } => {
             (entries.len(), entries.iter().map(|entry| command_bytes(&entry.payload)).sum())
@@ -163,17 +163,17 @@ impl Ledger {
     /// Records that the transport of `process` has added the peer `id`. Messages that were queued for that peer before
     /// it was added are dropped.
     pub fn add_peer(&mut self, process: u32, id: NodeId) {
-        self.member(process).removed.remove(&id);
+        self.member(process).removed_peers.remove(&id);
         let peer = self.peer(process, id);
-        if !peer.listed {
-            *peer = Peer { listed: true, is_known: true, ..Peer::default() };
+        if !peer.is_added {
+            *peer = Peer { is_added: true, is_known: true, ..Peer::default() };
         }
     }
 
     /// Records that the transport of `process` has removed the peer `id`.
     pub fn remove_peer(&mut self, process: u32, id: NodeId) {
         let member = self.member(process);
-        member.removed.insert(id);
+        member.removed_peers.insert(id);
         member.peers.remove(&id);
     }
 
@@ -188,18 +188,18 @@ impl Ledger {
     pub fn offered(&mut self, process: u32, message: &Message) -> Judged {
         self.queue_offered(process)?;
         let member = self.member(process);
-        if !member.removed.is_empty() {
+        if !member.removed_peers.is_empty() {
             crate::judged!("transport/removed");
         }
-        if member.removed.contains(&message.to) {
+        if member.removed_peers.contains(&message.to) {
             return Err(format!("transport/removed: {message:?} is queued for a removed peer"));
         }
         let position = member.batch.iter().position(|(_, handed)| handed == message);
         let position =
             position.ok_or_else(|| format!("transport/invented: {message:?} was not handed over"))?;
-        member.offered = Some(member.batch.remove(position));
+        member.offered_message = Some(member.batch.remove(position));
         if matches!(message.body, Body::AppendAccepted { .. }) {
-            member.acknowledged.push(message.clone());
+            member.batch_acks.push(message.clone());
         }
         Ok(())
     }
@@ -224,7 +224,7 @@ impl Ledger {
         let waiting = peer.streams.iter().flat_map(|stream| &self.streams[stream].queue).chain(&peer.queue);
         let mut total = SizeBounds { min: 0, max: 0 };
         for (_, message) in waiting {
-            let size = size(message);
+            let size = size_bounds(message);
             total.min += size.min;
             total.max += size.max;
         }
@@ -238,7 +238,7 @@ impl Ledger {
     }
 
     fn queue_offered(&mut self, process: u32) -> Judged {
-        let Some((number, message)) = self.member(process).offered.take() else { return Ok(()) };
+        let Some((number, message)) = self.member(process).offered_message.take() else { return Ok(()) };
         if self.fullness(process, &message) == Fullness::Full {
             return Err(format!("transport/queue: {message:?} is taken by a full queue"));
         }
@@ -255,8 +255,8 @@ impl Ledger {
     pub fn dropped(&mut self, process: u32) -> Judged<u64> {
         let member = self.member(process);
         let (number, message) =
-            member.offered.take().ok_or("transport/invented: a message is dropped twice")?;
-        member.unreported.insert(message.to);
+            member.offered_message.take().ok_or("transport/invented: a message is dropped twice")?;
+        member.unreported_peers.insert(message.to);
 
         let fullness = self.fullness(process, &message);
         if fullness == Fullness::Uncertain {
@@ -279,12 +279,12 @@ impl Ledger {
 
         for (_, message) in &member.batch {
             if member.peers.get(&message.to).is_some_and(|peer| peer.is_known)
-                && !member.acknowledged.iter().any(|newer| supersedes(newer, message))
+                && !member.batch_acks.iter().any(|newer| supersedes(newer, message))
             {
                 return Err(format!("transport/lost: {message:?} is dropped in silence"));
             }
         }
-        member.acknowledged.clear();
+        member.batch_acks.clear();
         let skipped = member.batch.drain(..).map(|(number, _)| number).collect();
         self.has_reported(process)?;
         Ok(skipped)
@@ -295,7 +295,7 @@ impl Ledger {
     pub fn dequeued(&mut self, process: u32, stream: Option<u64>, message: &Message) -> Judged {
         if let Some(stream) = stream {
             let stream = self.streams.entry(stream).or_default();
-            stream.unwritten += 1;
+            stream.unwritten_count += 1;
             let next = take_next(&mut stream.queue, message)?;
             stream.in_flight.push_back(next);
             return Ok(());
@@ -306,7 +306,7 @@ impl Ledger {
         if peer.posts > POSTS_MAX {
             return Err(format!("transport/unreachable: a POST to {} has failed in silence", message.to));
         }
-        self.posted.entry((message.from, message.to)).or_default().push(next);
+        self.posts_in_flight.entry((message.from, message.to)).or_default().push(next);
         Ok(())
     }
 
@@ -324,7 +324,7 @@ impl Ledger {
         if message.to != member.id {
             return Err(format!("transport/misdelivered: member {} gets {message:?}", member.id));
         }
-        if member.removed.contains(&message.from) {
+        if member.removed_peers.contains(&message.from) {
             return Err(format!("transport/removed: {message:?} of a removed peer is delivered"));
         }
         let peer = member.peers.entry(message.from).or_default();
@@ -336,7 +336,7 @@ impl Ledger {
             let (number, _) = take_next(&mut stream.in_flight, message)?;
             return Ok(number);
         }
-        let posted = self.posted.entry((message.from, message.to)).or_default();
+        let posted = self.posts_in_flight.entry((message.from, message.to)).or_default();
         let position = posted.iter().rposition(|(_, sent)| sent == message).ok_or_else(not_sent)?;
         let (number, _) = posted.remove(position);
         Ok(number)
@@ -346,7 +346,7 @@ impl Ledger {
     /// has no cause.
     pub fn unreachable(&mut self, process: u32, id: NodeId) -> Judged {
         crate::judged!("transport/unreachable");
-        if self.member(process).unreported.remove(&id) {
+        if self.member(process).unreported_peers.remove(&id) {
             return Ok(());
         }
         let peer = self.peer(process, id);
@@ -364,7 +364,7 @@ impl Ledger {
     /// Returns a violation if the transport of `process` has lost messages to a peer without reporting that peer as
     /// unreachable.
     pub fn has_reported(&mut self, process: u32) -> Judged {
-        match self.member(process).unreported.pop_first() {
+        match self.member(process).unreported_peers.pop_first() {
             Some(id) => Err(format!("transport/unreachable: messages to {id} are lost without a report")),
             None => Ok(()),
         }
@@ -384,7 +384,7 @@ impl Ledger {
     pub fn wrote(&mut self, stream: u64, bytes: usize) -> Judged {
         let stream = self.streams.entry(stream).or_default();
         stream.unread_bytes += bytes;
-        stream.unwritten = 0;
+        stream.unwritten_count = 0;
         if bytes > 0 {
             return Ok(());
         }
@@ -410,7 +410,7 @@ impl Ledger {
             return Err(format!("transport/lost: {message:?} is left in the queue of a closed stream"));
         }
         // Closing drops the stream's last chunk, so its messages count as unwritten.
-        Exemption::ClosedStream.applies(stream.unwritten > 0 || !stream.queue.is_empty());
+        Exemption::ClosedStream.applies(stream.unwritten_count > 0 || !stream.queue.is_empty());
         Ok(())
     }
 
@@ -421,10 +421,10 @@ impl Ledger {
         peer.streams.retain(|other| *other != stream);
         if peer.writing.get(&kind) == Some(&stream) {
             peer.writing.remove(&kind);
-            self.member(process).unreported.insert(to);
+            self.member(process).unreported_peers.insert(to);
         }
         let stream = self.streams.entry(stream).or_default();
-        let written = stream.in_flight.len().saturating_sub(std::mem::take(&mut stream.unwritten));
+        let written = stream.in_flight.len().saturating_sub(std::mem::take(&mut stream.unwritten_count));
         stream.in_flight.drain(written..).chain(stream.queue.drain(..)).map(|(number, _)| number).collect()
     }
 
@@ -441,7 +441,8 @@ impl Ledger {
     pub fn read(&mut self, stream: u64, bytes: usize) -> Judged {
         let stream = self.streams.entry(stream).or_default();
         stream.unread_bytes -= bytes;
-        let is_due = bytes == 0 && stream.unread_bytes == 0 && stream.in_flight.len() > stream.unwritten;
+        let is_due =
+            bytes == 0 && stream.unread_bytes == 0 && stream.in_flight.len() > stream.unwritten_count;
         if is_due && let Some((_, message)) = stream.in_flight.front() {
             return Err(format!("transport/lost: {message:?} was read, and is not delivered"));
         }

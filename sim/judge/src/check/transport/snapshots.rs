@@ -11,7 +11,7 @@ use super::{Exemption, Judged};
 /// their checksums.
 #[derive(Debug, Default)]
 pub struct Snapshots {
-    sent: Vec<Sent>,
+    transfers: Vec<Sent>,
     /// The transfers whose results have not all been reported yet, by (sender's process, receiver).
     open: BTreeMap<(u32, NodeId), Open>,
 }
@@ -30,7 +30,7 @@ struct Sent {
 #[derive(Debug, Default)]
 struct Open {
     /// When the newest of the snapshot transfers began.
-    since: u64,
+    newest_began_at: u64,
     unreported: u32,
     /// The number of snapshots that have arrived, but whose confirmation has not reached the sender. `confirmed` counts
     /// those that are confirmed but not yet reported.
@@ -43,15 +43,15 @@ impl Snapshots {
     /// `body` is the checksum of the snapshot file, or `None` if the file can't be read.
     pub fn begin(&mut self, sender: u32, now: u64, number: u64, message: Message, body: Option<u64>) {
         let open = self.open.entry((sender, message.to)).or_default();
-        open.since = now;
+        open.newest_began_at = now;
         open.unreported += 1;
-        self.sent.push(Sent { number, sender, message, body, arrived: false });
+        self.transfers.push(Sent { number, sender, message, body, arrived: false });
     }
 
     /// Records that a snapshot message is delivered to its receiver. Returns its number in the trace, or a violation if
     /// it was not sent or has arrived before.
     pub fn arrived(&mut self, message: &Message) -> Judged<u64> {
-        let sent = self.sent.iter_mut().rfind(|sent| sent.message == *message && !sent.arrived);
+        let sent = self.transfers.iter_mut().rfind(|sent| sent.message == *message && !sent.arrived);
         let sent = sent
             .ok_or_else(|| format!("transport/invented: {message:?} was not sent, or has arrived before"))?;
         sent.arrived = true;
@@ -64,7 +64,7 @@ impl Snapshots {
     /// Returns true if a snapshot with the checksum `body` was sent with a message that satisfies `like`. Several
     /// transfers may qualify, because the receiver stores all snapshots of one index under one name.
     pub fn has_body(&self, like: impl Fn(&Message) -> bool, body: u64) -> bool {
-        self.sent.iter().any(|sent| sent.body == Some(body) && like(&sent.message))
+        self.transfers.iter().any(|sent| sent.body == Some(body) && like(&sent.message))
     }
 
     /// Records that `sender` gets the confirmation of a snapshot from the receiver `by`. Returns a violation if no
@@ -100,6 +100,6 @@ impl Snapshots {
     /// Returns when the newest snapshot transfer from `sender` to `to` began, or `None` if the results of all such
     /// transfers have been reported.
     pub fn unreported_since(&self, sender: u32, to: NodeId) -> Option<u64> {
-        self.open.get(&(sender, to)).map(|open| open.since)
+        self.open.get(&(sender, to)).map(|open| open.newest_began_at)
     }
 }

@@ -43,14 +43,14 @@ impl<'a> Completed<'a> {
         self.op.request.quorum && !self.op.request.wait && !self.is_write()
     }
 
-    fn broke(self, rule: &'static str, expected: impl std::fmt::Display) -> Violation {
+    fn violation(self, rule: &'static str, expected: impl std::fmt::Display) -> Violation {
         let text = format!("{:?} got {:?}, but {expected}", self.op.request, self.response.result);
         Violation { rule, text, ops: Vec::new(), watches: Vec::new(), at: self.response.end }
     }
 
     /// Returns a violation of `rule` unless the response `is_right`.
     fn verdict(self, is_right: bool, rule: &'static str, expected: String) -> Result<(), Violation> {
-        if is_right { Ok(()) } else { Err(self.broke(rule, expected)) }
+        if is_right { Ok(()) } else { Err(self.violation(rule, expected)) }
     }
 }
 
@@ -79,7 +79,7 @@ pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
         if op.request.method != Method::Sync {
             completed.push(call);
         } else if !response.result.as_ref().is_err_and(|error| error.code == ErrorCode::INVALID_FIELD) {
-            violations.push(call.broke("v2/write", "only the leader expires keys"));
+            violations.push(call.violation("v2/write", "only the leader expires keys"));
         }
     }
 
@@ -92,8 +92,8 @@ pub fn check(ops: &[V2Op]) -> (Vec<Violation>, usize) {
     }
 
     violations.extend(compared.into_iter().filter_map(Result::err));
-    violations.extend(real_time(&completed));
-    violations.extend(overdue(&completed));
+    violations.extend(check_real_time_order(&completed));
+    violations.extend(check_overdue_expiry(&completed));
     violations.truncate(LISTED_MAX);
     (violations, judged)
 }
@@ -122,11 +122,11 @@ fn replay<'a>(ops: &[V2Op], completed: &[Completed<'a>], violations: &mut Vec<Vi
             crate::judged!("v2/twice");
         }
         let wrong = if index < next {
-            Some(call.broke("v2/watch", "that event is before the requested index"))
+            Some(call.violation("v2/watch", "that event is before the requested index"))
         } else if value.is_some_and(|value| !values.insert(value)) {
-            Some(call.broke("v2/twice", "that write was applied before"))
+            Some(call.violation("v2/twice", "that write was applied before"))
         } else {
-            explain(*call, (event, node), &model, ops).err()
+            check_event_has_cause(*call, (event, node), &model, ops).err()
         };
         if let Some(wrong) = wrong {
             violations.push(wrong);
@@ -142,7 +142,7 @@ fn replay<'a>(ops: &[V2Op], completed: &[Completed<'a>], violations: &mut Vec<Vi
 
 /// Returns a violation unless a v2 event is either the expiry of a node that is due, or the effect that one of `ops`
 /// has on `model`. `seen` is the call that reported the event.
-fn explain(
+fn check_event_has_cause(
     seen: Completed,
     (event, node): (&Event, &Node),
     model: &Model,
@@ -152,12 +152,16 @@ fn explain(
     let before = model.get(&node.key).ok();
     crate::judged!("v2/previous");
     if event.prev_node.as_ref().map(Entry::of).as_ref() != before {
-        return Err(seen.broke("v2/previous", format!("the previous node was {before:?}")));
+        return Err(seen.violation("v2/previous", format!("the previous node was {before:?}")));
     }
     if event.action == Action::Expire {
         crate::judged!("v2/early");
         let due = before.and_then(|entry| entry.expiration).is_some_and(|at| at <= seen.response.wall_max);
-        return if due { Ok(()) } else { Err(seen.broke("v2/early", "no clock had reached its expiration")) };
+        return if due {
+            Ok(())
+        } else {
+            Err(seen.violation("v2/early", "no clock had reached its expiration"))
+        };
     }
     crate::judged!("v2/unexplained");
     let after = if is_deletion(event) { None } else { Some(Entry::of(node)) };
@@ -181,7 +185,7 @@ fn explain(
             return Ok(());
         }
     }
-    Err(seen.broke("v2/unexplained", "no call does that"))
+    Err(seen.violation("v2/unexplained", "no call does that"))
 }
 
 /// Compares the response to a v2 call with the replayed model. `None` if the replay did not reach the response's index.
@@ -198,7 +202,7 @@ fn compare(call: Completed, timeline: &Timeline) -> Option<Result<(), Violation>
         Some(made) if call.is_write() => {
             crate::judged!("v2/write");
             let seen = timeline.events.get(&index);
-            let same = seen.is_some_and(|seen| same_change(*seen, made));
+            let same = seen.is_some_and(|seen| is_same_change(*seen, made));
             call.verdict(same, "v2/write", format!("the event at its index is {seen:?}"))
         }
         None if call.is_write() => {
@@ -208,7 +212,7 @@ fn compare(call: Completed, timeline: &Timeline) -> Option<Result<(), Violation>
             call.verdict(same, "v2/write", format!("the model has {expected:?}"))
         }
         Some((_, node)) if request.sorted && !is_sorted(node) => {
-            Err(call.broke("v2/read", "that is not sorted"))
+            Err(call.violation("v2/read", "that is not sorted"))
         }
         read => {
             crate::judged!("v2/read");
@@ -240,13 +244,14 @@ fn compare_watch(call: Completed, timeline: &Timeline) -> Option<Result<(), Viol
         let next = due.next();
         timeline.model_at(node.modified_index)?;
         crate::judged!("v2/watch");
-        if !next.is_some_and(|next| same_change(next, (event, node))) {
-            return Some(Err(
-                call.broke("v2/watch", format!("{next:?} is due in place of event {}", node.modified_index))
-            ));
+        if !next.is_some_and(|next| is_same_change(next, (event, node))) {
+            return Some(Err(call.violation(
+                "v2/watch",
+                format!("{next:?} is due in place of event {}", node.modified_index),
+            )));
         }
         if event.action == Action::Expire && event.prev_node.as_ref()?.expiration > Some(response.wall_max) {
-            return Some(Err(call.broke("v2/early", "no clock had reached its expiration")));
+            return Some(Err(call.violation("v2/early", "no clock had reached its expiration")));
         }
     }
     Some(Ok(()))
@@ -274,7 +279,7 @@ fn is_sorted(node: &Node) -> bool {
 }
 
 /// Returns true if two v2 events describe the same change. TTLs are ignored, because they depend on the member's clock.
-fn same_change((event, node): (&Event, &Node), (other_event, other_node): (&Event, &Node)) -> bool {
+fn is_same_change((event, node): (&Event, &Node), (other_event, other_node): (&Event, &Node)) -> bool {
     event.action == other_event.action
         && node.key == other_node.key
         && Entry::of(node) == Entry::of(other_node)
@@ -289,20 +294,20 @@ fn flatten(node: &Node) -> BTreeMap<String, Entry> {
 
 /// Checks the real-time order of v2 calls: a write or quorum read must not be evaluated before any index that a client
 /// had seen when the call began.
-fn real_time<'a>(completed: &'a [Completed]) -> impl Iterator<Item = Violation> + 'a {
+fn check_real_time_order<'a>(completed: &'a [Completed]) -> impl Iterator<Item = Violation> + 'a {
     completed.iter().filter(|call| call.is_write() || call.is_quorum_read()).filter_map(|call| {
         let before = completed.iter().filter(|earlier| earlier.response.end < call.op.start);
         let seen = before.map(|earlier| earlier.response.index()).max()?;
         crate::judged!("v2/stale");
         let least = seen + u64::from(call.is_write() && call.response.result.is_ok());
         if call.response.index() < least {
-            return Some(call.broke("v2/stale", format!("index {seen} was seen before")));
+            return Some(call.violation("v2/stale", format!("index {seen} was seen before")));
         }
         None
     })
 }
 
-fn overdue(completed: &[Completed]) -> Option<Violation> {
+fn check_overdue_expiry(completed: &[Completed]) -> Option<Violation> {
     let mut reads: BTreeMap<(String, u64), usize> = BTreeMap::new();
     for call in completed.iter().filter(|call| call.is_quorum_read()) {
         let Some(now) = call.response.wall_min else { continue };
@@ -314,7 +319,7 @@ fn overdue(completed: &[Completed]) -> Option<Violation> {
             }
             *count += usize::from(entry.expiration.is_some_and(|at| at < now));
             if *count > OVERDUE_READS_MAX {
-                return Some(call.broke("v2/late", format!("{path} should have expired")));
+                return Some(call.violation("v2/late", format!("{path} should have expired")));
             }
         }
     }

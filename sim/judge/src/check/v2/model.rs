@@ -93,17 +93,19 @@ impl Model {
                 Err(ErrorCode::KEY_NOT_FOUND) => Action::Create,
                 Err(code) => return Err(code),
             },
-            (Method::Put, _) if compares => compare(found?, request).map(|()| Action::CompareAndSwap)?,
-            (Method::Put, Some(true)) => value(found?).map(|_| Action::Update)?,
+            (Method::Put, _) if compares => {
+                check_conditions(found?, request).map(|()| Action::CompareAndSwap)?
+            }
+            (Method::Put, Some(true)) => file_value(found?).map(|_| Action::Update)?,
             (Method::Put, None) if found == Err(ErrorCode::KEY_NOT_FOUND) && !request.refresh => Action::Set,
-            (Method::Put, None) => value(found?).map(|_| Action::Set)?,
-            _ if compares => compare(found?, request).map(|()| Action::CompareAndDelete)?,
-            _ => self.may_delete(found?, request).map(|()| Action::Delete)?,
+            (Method::Put, None) => file_value(found?).map(|_| Action::Set)?,
+            _ if compares => check_conditions(found?, request).map(|()| Action::CompareAndDelete)?,
+            _ => self.check_deletable(found?, request).map(|()| Action::Delete)?,
         };
         Ok((action, path))
     }
 
-    fn may_delete(&self, entry: &Entry, request: &Request) -> Result<(), ErrorCode> {
+    fn check_deletable(&self, entry: &Entry, request: &Request) -> Result<(), ErrorCode> {
         if entry.value.is_some() || request.recursive {
             Ok(())
         } else if !request.dir {
@@ -148,12 +150,12 @@ pub(super) fn is_deletion(event: &Event) -> bool {
     matches!(event.action, Action::Delete | Action::CompareAndDelete | Action::Expire)
 }
 
-fn value(entry: &Entry) -> Result<&str, ErrorCode> {
+fn file_value(entry: &Entry) -> Result<&str, ErrorCode> {
     entry.value.as_deref().ok_or(ErrorCode::NOT_FILE)
 }
 
-fn compare(entry: &Entry, request: &Request) -> Result<(), ErrorCode> {
-    let same_value = request.prev_value == value(entry)? || request.prev_value.is_empty();
+fn check_conditions(entry: &Entry, request: &Request) -> Result<(), ErrorCode> {
+    let same_value = request.prev_value == file_value(entry)? || request.prev_value.is_empty();
     let same_index = request.prev_index == entry.modified || request.prev_index == 0;
     if same_value && same_index { Ok(()) } else { Err(ErrorCode::TEST_FAILED) }
 }

@@ -14,7 +14,7 @@ use std::{
 
 use bytes::Bytes;
 
-use super::cover::{bounds, cover};
+use super::cover::{bounds, is_covered};
 use crate::{
     check::{
         kv::{
@@ -118,7 +118,7 @@ struct Change {
     from: Micros,
     until: Micros,
     /// The minimum and maximum amount by which the change increases the auth revision, if it takes effect.
-    moves: (u64, u64),
+    revision_increase: (u64, u64),
     writes: Vec<(Fact, Value)>,
     revokes: Revokes,
 }
@@ -180,7 +180,7 @@ impl Names {
 
     /// Returns the register writes for creating `role` (`exists` is true) or deleting it. Both clear its permissions,
     /// and a deletion also revokes the role from all users.
-    fn role(&self, role: &str, exists: bool) -> Vec<(Fact, Value)> {
+    fn role_writes(&self, role: &str, exists: bool) -> Vec<(Fact, Value)> {
         let mut writes = vec![(Fact::Role(role.to_owned()), Value::Is(exists))];
         for (key, end) in self.ranges.get(role).into_iter().flatten() {
             let may = Fact::May(role.to_owned(), key.clone(), end.clone());
@@ -196,7 +196,7 @@ impl Names {
 
     /// Returns the register writes for creating `user` with `password`, or for deleting the user if `password` is
     /// `None`. Both clear the user's roles.
-    fn user(&self, user: &str, password: Option<&str>) -> Vec<(Fact, Value)> {
+    fn user_writes(&self, user: &str, password: Option<&str>) -> Vec<(Fact, Value)> {
         let mut writes = vec![(Fact::User(user.to_owned()), Value::Is(password.is_some()))];
         let word = Value::Word(password.unwrap_or_default().to_owned());
         writes.push((Fact::Password(user.to_owned()), word));
@@ -208,19 +208,19 @@ impl Names {
 
     /// Returns the change that `op` makes to the auth state if it takes effect. `None` if it is not an auth change, or
     /// was rejected.
-    fn change(&self, op: &Op) -> Option<Change> {
+    fn change_by(&self, op: &Op) -> Option<Change> {
         let mut revokes = Revokes::Nothing;
-        let (moves, writes) = match &op.call {
+        let (revision_increase, writes) = match &op.call {
             // etcd does not bump the auth revision if auth is already enabled nor, in most versions, when enabling it.
             Call::AuthEnable(_) => ((0, 1), vec![(Fact::On, Value::Is(true))]),
             Call::AuthDisable(_) => {
                 revokes = Revokes::AllTokens;
                 ((0, 1), vec![(Fact::On, Value::Is(false))])
             }
-            Call::UserAdd(request) => ((1, 1), self.user(&request.name, Some(&request.password))),
+            Call::UserAdd(request) => ((1, 1), self.user_writes(&request.name, Some(&request.password))),
             Call::UserDelete(request) => {
                 revokes = Revokes::TokensOf(request.name.clone());
-                ((1, 1), self.user(&request.name, None))
+                ((1, 1), self.user_writes(&request.name, None))
             }
             Call::UserChangePassword(request) => {
                 revokes = Revokes::TokensOf(request.name.clone());
@@ -235,8 +235,8 @@ impl Names {
                 let has = Fact::Has(request.name.clone(), request.role.clone());
                 ((1, 1), vec![(has, Value::Is(false))])
             }
-            Call::RoleAdd(request) => ((1, 1), self.role(&request.name, true)),
-            Call::RoleDelete(request) => ((1, 1), self.role(&request.role, false)),
+            Call::RoleAdd(request) => ((1, 1), self.role_writes(&request.name, true)),
+            Call::RoleDelete(request) => ((1, 1), self.role_writes(&request.role, false)),
             Call::RoleGrantPermission(request) => {
                 let perm = request.perm.clone().unwrap_or_default();
                 let may = Fact::May(request.name.clone(), perm.key, perm.range_end);
@@ -253,7 +253,7 @@ impl Names {
             Outcome::Unknown(_) => NEVER,
             Outcome::Refused { .. } => return None,
         };
-        Some(Change { from: op.start, until, moves, writes, revokes })
+        Some(Change { from: op.start, until, revision_increase, writes, revokes })
     }
 }
 
@@ -261,13 +261,13 @@ impl Facts {
     /// Derives the possible auth states over time from the calls in `history`.
     pub fn of(history: &History) -> Self {
         let names = Names::of(history);
-        let changes = history.ops.iter().filter_map(|op| names.change(op)).collect();
+        let changes = history.ops.iter().filter_map(|op| names.change_by(op)).collect();
         let Names { users, roles, ranges } = names;
         let registers = BTreeMap::new();
         let found = Vec::new();
         let mut facts = Self { registers, ranges, users, roles, changes, found };
         if history.settings.first_revision == 1 {
-            facts.count(history);
+            facts.check_auth_revisions(history);
         }
         for change in facts.changes.clone() {
             for (fact, value) in change.writes {
@@ -286,7 +286,7 @@ impl Facts {
 
     /// Checks the auth revision in each `AuthStatus` response against the changes that may have been applied, and uses
     /// it to narrow down when those changes took effect.
-    fn count(&mut self, history: &History) {
+    fn check_auth_revisions(&mut self, history: &History) {
         let mut reported: Vec<(&Op, u64)> = Vec::new();
         for op in &history.ops {
             if let Some(Reply::AuthStatus(reply)) = op.outcome.reply() {
@@ -300,7 +300,7 @@ impl Facts {
             let mut least = 1;
             let mut most = 1;
             for change in &self.changes {
-                let (min_increase, max_increase) = change.moves;
+                let (min_increase, max_increase) = change.revision_increase;
                 if change.until < start {
                     least += min_increase;
                 }
@@ -332,7 +332,7 @@ impl Facts {
     }
 
     /// Returns all values that `fact` may have had at some moment between `from` and `to`.
-    fn values(&self, fact: &Fact, from: Micros, to: Micros) -> BTreeSet<Value> {
+    fn possible_values(&self, fact: &Fact, from: Micros, to: Micros) -> BTreeSet<Value> {
         let none = match fact {
             Fact::Password(_) => Value::Word(String::new()),
             Fact::May(..) => Value::Access(None),
@@ -363,7 +363,7 @@ impl Facts {
     }
 
     fn may_be(&self, fact: &Fact, is: bool, from: Micros, to: Micros) -> bool {
-        self.values(fact, from, to).contains(&Value::Is(is))
+        self.possible_values(fact, from, to).contains(&Value::Is(is))
     }
 
     /// Returns true if auth may have been enabled at some moment between `from` and `to`.
@@ -379,13 +379,15 @@ impl Facts {
     /// Returns true if `user` may have existed with the password `word` at some moment between `from` and `to`.
     pub fn may_be_password(&self, user: &str, word: &str, from: Micros, to: Micros) -> bool {
         self.may_be(&Fact::User(user.to_owned()), true, from, to)
-            && self.values(&Fact::Password(user.to_owned()), from, to).contains(&Value::Word(word.to_owned()))
+            && self
+                .possible_values(&Fact::Password(user.to_owned()), from, to)
+                .contains(&Value::Word(word.to_owned()))
     }
 
     /// Returns true if, at some moment between `from` and `to`, `user` may have been absent or had a password other
     /// than `word`.
     pub fn may_not_be_password(&self, user: &str, word: &str, from: Micros, to: Micros) -> bool {
-        let words = self.values(&Fact::Password(user.to_owned()), from, to);
+        let words = self.possible_values(&Fact::Password(user.to_owned()), from, to);
         self.may_be(&Fact::User(user.to_owned()), false, from, to)
             || words.iter().any(|value| *value != Value::Word(word.to_owned()))
     }
@@ -411,14 +413,14 @@ impl Facts {
         self.changes.iter().any(|change| change.from <= to)
     }
 
-    fn has(&self, user: &str, role: &str, is: bool, from: Micros, to: Micros) -> bool {
+    fn may_have_role(&self, user: &str, role: &str, is: bool, from: Micros, to: Micros) -> bool {
         self.may_be(&Fact::Has(user.to_owned(), role.to_owned()), is, from, to)
     }
 
     /// Returns true if the roles of `user` may have granted one of the `wanted` permission types on all of `span`
     /// within the (from, to) interval `moments`. With `surely`, they must certainly have done so throughout the
     /// interval.
-    fn covers(
+    fn may_cover(
         &self,
         user: &str,
         wanted: [i32; 2],
@@ -429,13 +431,14 @@ impl Facts {
         let (from, to) = moments;
         let mut ranges = Vec::new();
         for role in &self.roles {
-            let has =
-                self.has(user, role, true, from, to) && !(surely && self.has(user, role, false, from, to));
+            let has = self.may_have_role(user, role, true, from, to)
+                && !(surely && self.may_have_role(user, role, false, from, to));
             if !has {
                 continue;
             }
             for (key, end) in self.ranges.get(role).into_iter().flatten() {
-                let values = self.values(&Fact::May(role.clone(), key.clone(), end.clone()), from, to);
+                let values =
+                    self.possible_values(&Fact::May(role.clone(), key.clone(), end.clone()), from, to);
                 let is_wanted =
                     |value: &Value| matches!(value, Value::Access(Some(access)) if wanted.contains(access));
                 let grants = if surely { values.iter().all(is_wanted) } else { values.iter().any(is_wanted) };
@@ -444,21 +447,21 @@ impl Facts {
                 }
             }
         }
-        cover(ranges, bounds(span))
+        is_covered(ranges, bounds(span))
     }
 
     /// Returns true if `user` may have had the permission `need` at some moment between `from` and `to`. An
     /// unauthenticated caller (`None`) never has.
     pub fn may_permit(&self, user: Option<&str>, need: &Need, from: Micros, to: Micros) -> bool {
         let Some(user) = user else { return false };
-        let may_be_root = || self.has(user, ROOT, true, from, to);
+        let may_be_root = || self.may_have_role(user, ROOT, true, from, to);
         match need {
             Need::User | Need::ReadLeased(_) | Need::ReadAllLeased | Need::WriteLeased(_) => true,
             Need::Root => may_be_root(),
             Need::SameUser(name) => name == user || may_be_root(),
-            Need::OwnRole(role) => self.has(user, role, true, from, to) || may_be_root(),
-            Need::Read(span) => may_be_root() || self.covers(user, [0, 2], span, false, (from, to)),
-            Need::Write(span) => may_be_root() || self.covers(user, [1, 2], span, false, (from, to)),
+            Need::OwnRole(role) => self.may_have_role(user, role, true, from, to) || may_be_root(),
+            Need::Read(span) => may_be_root() || self.may_cover(user, [0, 2], span, false, (from, to)),
+            Need::Write(span) => may_be_root() || self.may_cover(user, [1, 2], span, false, (from, to)),
         }
     }
 
@@ -466,15 +469,15 @@ impl Facts {
     /// unauthenticated caller (`None`) always does.
     pub fn may_deny(&self, user: Option<&str>, need: &Need, from: Micros, to: Micros) -> bool {
         let Some(user) = user else { return true };
-        let may_lack_root = || self.has(user, ROOT, false, from, to);
+        let may_lack_root = || self.may_have_role(user, ROOT, false, from, to);
         match need {
             Need::User => false,
             Need::ReadLeased(_) | Need::ReadAllLeased | Need::WriteLeased(_) => true,
             Need::Root => may_lack_root(),
             Need::SameUser(name) => name != user && may_lack_root(),
-            Need::OwnRole(role) => self.has(user, role, false, from, to) && may_lack_root(),
-            Need::Read(span) => may_lack_root() && !self.covers(user, [0, 2], span, true, (from, to)),
-            Need::Write(span) => may_lack_root() && !self.covers(user, [1, 2], span, true, (from, to)),
+            Need::OwnRole(role) => self.may_have_role(user, role, false, from, to) && may_lack_root(),
+            Need::Read(span) => may_lack_root() && !self.may_cover(user, [0, 2], span, true, (from, to)),
+            Need::Write(span) => may_lack_root() && !self.may_cover(user, [1, 2], span, true, (from, to)),
         }
     }
 }

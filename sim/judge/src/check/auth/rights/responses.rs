@@ -64,14 +64,14 @@ impl Facts {
             }
             (Call::UserGet(request), Reply::UserGet(reply)) => {
                 let fact = |role: &String| Fact::Has(request.name.clone(), role.clone());
-                self.list(&self.roles, &reply.roles, fact, moments)
+                self.check_name_list(&self.roles, &reply.roles, fact, moments)
             }
             (_, Reply::UserList(reply)) => {
-                self.list(&self.users, &reply.users, |user| Fact::User(user.clone()), moments)
+                self.check_name_list(&self.users, &reply.users, |user| Fact::User(user.clone()), moments)
             }
             (_, Reply::RoleList(reply)) => {
                 let roles = self.roles.iter().filter(|role| *role != ROOT).cloned().collect();
-                self.list(&roles, &reply.roles, |role| Fact::Role(role.clone()), moments)
+                self.check_name_list(&roles, &reply.roles, |role| Fact::Role(role.clone()), moments)
             }
             (Call::RoleGet(request), Reply::RoleGet(reply)) => {
                 self.wrong_permissions(&request.role, &reply.perm, moments)
@@ -90,13 +90,13 @@ impl Facts {
     ) -> Option<String> {
         for perm in listed {
             let fact = Fact::May(role.to_owned(), perm.key.clone(), perm.range_end.clone());
-            if !self.values(&fact, from, to).contains(&Value::Access(Some(perm.perm_type))) {
+            if !self.possible_values(&fact, from, to).contains(&Value::Access(Some(perm.perm_type))) {
                 return Some(format!("lists a permission from {} on that it had not", show(&perm.key)));
             }
         }
         for (key, end) in self.ranges.get(role).into_iter().flatten() {
             let fact = Fact::May(role.to_owned(), key.clone(), end.clone());
-            let may_be_absent = self.values(&fact, from, to).contains(&Value::Access(None));
+            let may_be_absent = self.possible_values(&fact, from, to).contains(&Value::Access(None));
             let is_listed = listed.iter().any(|perm| perm.key == key && perm.range_end == end);
             if !may_be_absent && !is_listed {
                 return Some(format!("does not list the permission from {} on", show(key)));
@@ -107,7 +107,7 @@ impl Facts {
 
     /// Checks a response that lists user or role names. Returns a violation if `listed` has a name whose `fact` was
     /// certainly false between `from` and `to`, or lacks a name from `all` whose `fact` was certainly true.
-    fn list(
+    fn check_name_list(
         &self,
         all: &BTreeSet<String>,
         listed: &[String],
@@ -165,7 +165,7 @@ impl Facts {
             }
             Call::RoleRevokePermission(request) if is_refusal(Refusal::PermissionNotGranted) => {
                 let may = Fact::May(request.role.clone(), request.key.clone(), request.range_end.clone());
-                self.values(&may, from, to).contains(&Value::Access(None))
+                self.possible_values(&may, from, to).contains(&Value::Access(None))
             }
             _ => true,
         };

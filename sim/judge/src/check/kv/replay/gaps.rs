@@ -23,29 +23,29 @@ const CAUSES_MAX: usize = 4_096;
 /// unchecked.
 const COMPARED_MAX: usize = 64;
 
-fn everything() -> Vec<Span> {
+fn all_keys() -> Vec<Span> {
     vec![Span::new(&Bytes::new(), &Bytes::from_static(&[0]))]
 }
 
 impl Replay<'_> {
     /// Applies a cause for a revision that no successful write claims. If none fits, applies the observed changes and
     /// fails.
-    pub(super) fn gap(&mut self, revision: i64) -> Result<(), Mismatch> {
-        let causes = self.causes(revision);
-        let spans: Spans = causes.iter().flat_map(|cause| self.touches(*cause)).collect();
-        if self.take(revision, causes, &spans, &Spans::new()) {
+    pub(super) fn fill_gap(&mut self, revision: i64) -> Result<(), Mismatch> {
+        let causes = self.possible_causes(revision);
+        let spans: Spans = causes.iter().flat_map(|cause| self.spans_touched_by(*cause)).collect();
+        if self.choose_cause(revision, causes, &spans, &Spans::new()) {
             return Ok(());
         }
-        let mut mismatch = self.unexplained(revision);
+        let mut mismatch = self.unexplained_mismatch(revision);
         // A cause may have failed because an earlier choice changed another key that it touches.
         mismatch.keys.extend(spans);
-        let known = self.evidence.known(revision);
+        let known = self.evidence.known_changes(revision);
         self.model.force(known);
         self.owners.push(Owner::Unexplained);
         Err(mismatch)
     }
 
-    fn touches(&self, cause: Owner) -> Vec<Span> {
+    fn spans_touched_by(&self, cause: Owner) -> Vec<Span> {
         match cause {
             Owner::Op(op) => footprint(&self.history.ops[op].call),
             Owner::LeaseEnd(lease) => self.model.leased(lease).into_iter().flatten().map(Span::one).collect(),
@@ -55,11 +55,17 @@ impl Replay<'_> {
 
     /// Applies the first of `causes` that fits the evidence for `revision`, and records the choice. Returns false if
     /// none fits.
-    pub(super) fn take(&mut self, revision: i64, causes: Vec<Owner>, spans: &Spans, failed: &Spans) -> bool {
+    pub(super) fn choose_cause(
+        &mut self,
+        revision: i64,
+        causes: Vec<Owner>,
+        spans: &Spans,
+        mismatch_spans: &Spans,
+    ) -> bool {
         let mut causes = causes.into_iter();
         while let Some(cause) = causes.next() {
-            if self.redone > 0 {
-                self.redone += 1;
+            if self.redone_steps > 0 {
+                self.redone_steps += 1;
             }
             if !self.try_cause(revision, cause) {
                 continue;
@@ -67,14 +73,21 @@ impl Replay<'_> {
             if let Owner::Op(op) = cause
                 && !is_rewrite(&self.history.ops[op])
             {
-                self.used.insert(op);
+                self.used_calls.insert(op);
             }
             self.owners.push(cause);
-            let untried: Vec<Owner> = causes.collect();
-            let ambiguous = !self.is_exact() && self.is_ambiguous(revision, cause, &untried);
+            let untried_causes: Vec<Owner> = causes.collect();
+            let ambiguous = !self.is_exact() && self.is_ambiguous(revision, cause, &untried_causes);
             let spans = spans.clone();
-            let failed = failed.clone();
-            self.choices.push(Choice { revision, taken: cause, untried, spans, failed, ambiguous });
+            let mismatch_spans = mismatch_spans.clone();
+            self.choices.push(Choice {
+                revision,
+                taken: cause,
+                untried_causes,
+                spans,
+                mismatch_spans,
+                ambiguous,
+            });
             return true;
         }
         false
@@ -92,7 +105,8 @@ impl Replay<'_> {
             Owner::Unexplained => false,
         };
         let made = moved && self.model.revision() == revision;
-        let agrees = made && self.evidence.against(revision, &self.model.changes(revision)).is_none();
+        let agrees =
+            made && self.evidence.find_contradiction(revision, &self.model.changes(revision)).is_none();
         if !agrees {
             self.model.undo_to(revision - 1);
         }
@@ -118,13 +132,13 @@ impl Replay<'_> {
     }
 
     /// Returns the calls with an unknown outcome and the leases that could have created `revision`, most likely first.
-    fn causes(&self, revision: i64) -> Vec<Owner> {
+    fn possible_causes(&self, revision: i64) -> Vec<Owner> {
         let written = self.seen.written();
         if let Some(lease) = written.and_then(|written| written.lease_ends.get(&revision)) {
             return vec![Owner::LeaseEnd(*lease)];
         }
 
-        if let Some(kv) = self.evidence.a_put(revision) {
+        if let Some(kv) = self.evidence.any_put(revision) {
             let mut numbers: Vec<usize> = self.putters.get(&kv.key).into_iter().flatten().copied().collect();
             numbers.retain(|number| self.is_available(*number, revision));
             // Rewrites come first: they can be used any number of times, so no later gap loses its cause.
@@ -138,7 +152,7 @@ impl Replay<'_> {
         // If the rows are known, they name each revision that a lease caused, and this is not one.
         let mut leases: Vec<i64> = if written.is_none() { self.model.leases().collect() } else { Vec::new() };
         let mut numbers = Vec::new();
-        if let Some(key) = self.evidence.a_deletion(revision) {
+        if let Some(key) = self.evidence.any_deletion(revision) {
             leases.retain(|lease| self.model.leased(*lease).is_some_and(|keys| keys.contains(key)));
             for &number in &self.deleters {
                 let (_, writes) = &self.claims.open[number];
@@ -167,18 +181,18 @@ impl Replay<'_> {
     /// known to exist.
     fn is_available(&self, number: usize, revision: i64) -> bool {
         let op = self.open_op(number);
-        !self.used.contains(&op) && self.seen.floor(self.history.ops[op].start) < revision
+        !self.used_calls.contains(&op) && self.seen.floor(self.history.ops[op].start) < revision
     }
 
     /// Returns true if the call `claims.open[number]` is reserved for a revision other than `revision`.
     fn is_reserved_elsewhere(&self, number: usize, revision: i64) -> bool {
-        self.reserved.get(&number).is_some_and(|gap| *gap != revision)
+        self.reserved_calls.get(&number).is_some_and(|gap| *gap != revision)
     }
 
     /// Builds the mismatch for a revision that no call or lease explains, naming any call that wrote the observed
     /// value.
-    fn unexplained(&self, revision: i64) -> Mismatch {
-        let known = self.evidence.known(revision);
+    fn unexplained_mismatch(&self, revision: i64) -> Mismatch {
+        let known = self.evidence.known_changes(revision);
         let mut keys = keys_of(&known);
         let mut ops = Vec::new();
         let mut rule = "linear/unexplained-revision";
@@ -188,7 +202,7 @@ impl Replay<'_> {
             }
             None => format!("revision {revision} was passed, and no open call or lease explains it"),
         };
-        if let Some(kv) = self.evidence.a_put(revision) {
+        if let Some(kv) = self.evidence.any_put(revision) {
             let writer = self.history.ops.iter().find(|op| {
                 let writes = Writes::of(&op.call);
                 writes.puts.iter().any(|(key, value)| *key == kv.key && value.as_ref() == Some(&kv.value))
@@ -222,7 +236,7 @@ impl Replay<'_> {
             }
         }
         if keys.is_empty() {
-            keys = everything();
+            keys = all_keys();
         }
         let at = self.seen.first(revision).unwrap_or(Micros(0));
         let watches = self.evidence.watches(revision);

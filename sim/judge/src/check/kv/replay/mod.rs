@@ -53,11 +53,11 @@ struct Mismatch {
 struct Choice {
     revision: i64,
     taken: Owner,
-    untried: Vec<Owner>,
+    untried_causes: Vec<Owner>,
     /// The key ranges that any of the revision's possible causes touches.
     spans: Spans,
     /// The key ranges of the later mismatches that made the search backtrack to this choice.
-    failed: Spans,
+    mismatch_spans: Spans,
     /// Whether another cause also fits the evidence, and would have made different changes.
     ambiguous: bool,
 }
@@ -74,21 +74,22 @@ pub(crate) struct Replay<'a> {
     deleters: Vec<usize>,
     /// Maps a call with an unknown outcome (an index into `claims.open`) to a revision whose observed put only that
     /// call can have made.
-    reserved: BTreeMap<usize, i64>,
-    used: BTreeSet<usize>,
+    reserved_calls: BTreeMap<usize, i64>,
+    used_calls: BTreeSet<usize>,
     choices: Vec<Choice>,
     model: Model,
     owners: Vec<Owner>,
-    last: i64,
-    redone: usize,
-    furthest: Option<(i64, Mismatch)>,
+    last_revision: i64,
+    /// How much of the budget [`REDONE_MAX`] the search has used.
+    redone_steps: usize,
+    furthest_mismatch: Option<(i64, Mismatch)>,
     reported: BTreeSet<(&'static str, u64)>,
     violations: Vec<Violation>,
     undecided: Vec<String>,
     sound_until: i64,
 }
 
-fn meets(a: &Spans, b: &Spans) -> bool {
+fn spans_overlap(a: &Spans, b: &Spans) -> bool {
     a.iter().any(|a| b.iter().any(|b| a.meets(b)))
 }
 
@@ -101,10 +102,10 @@ impl<'a> Replay<'a> {
         let rewrites = REWRITES_MAX * history.ops.iter().filter(|op| is_rewrite(op)).count();
         let possible = first + (acknowledged + claims.open.len() + leases + rewrites) as i64;
         // Stop at the first revision that the calls can't account for; further ones would add nothing.
-        let last = seen.last().max(written.map_or(0, Model::revision)).min(possible + 1);
+        let last_revision = seen.last().max(written.map_or(0, Model::revision)).min(possible + 1);
         let gaps: Vec<i64> =
-            (first + 1..=last).filter(|revision| !claims.writes.contains_key(revision)).collect();
-        let evidence = Evidence::collect(history, &gaps).and_rows(written, &gaps);
+            (first + 1..=last_revision).filter(|revision| !claims.writes.contains_key(revision)).collect();
+        let evidence = Evidence::collect(history, &gaps).with_rows(written, &gaps);
         let mut replay = Self {
             history,
             seen,
@@ -112,25 +113,25 @@ impl<'a> Replay<'a> {
             evidence,
             putters: BTreeMap::new(),
             deleters: Vec::new(),
-            reserved: BTreeMap::new(),
-            used: BTreeSet::new(),
+            reserved_calls: BTreeMap::new(),
+            used_calls: BTreeSet::new(),
             choices: Vec::new(),
             model: Model::new(first),
             owners: Vec::new(),
-            last,
-            redone: 0,
-            furthest: None,
+            last_revision,
+            redone_steps: 0,
+            furthest_mismatch: None,
             reported: BTreeSet::new(),
             violations: Vec::new(),
             undecided: Vec::new(),
             sound_until: i64::MAX,
         };
-        replay.index();
+        replay.index_open_calls();
         replay.reserve(&gaps);
         replay
     }
 
-    fn index(&mut self) {
+    fn index_open_calls(&mut self) {
         for (number, (_, writes)) in self.claims.open.iter().enumerate() {
             let keys: BTreeSet<&Bytes> = writes.puts.iter().map(|(key, _)| key).collect();
             for key in keys {
@@ -146,7 +147,7 @@ impl<'a> Replay<'a> {
     /// try it last.
     fn reserve(&mut self, gaps: &[i64]) {
         for gap in gaps {
-            let Some(kv) = self.evidence.a_put(*gap) else { continue };
+            let Some(kv) = self.evidence.any_put(*gap) else { continue };
             let putters = self.putters.get(&kv.key).into_iter().flatten();
             let mut able = putters.filter(|number| {
                 let (_, writes) = &self.claims.open[**number];
@@ -157,7 +158,7 @@ impl<'a> Replay<'a> {
             if let Some(only) = able.next()
                 && able.next().is_none()
             {
-                self.reserved.insert(*only, *gap);
+                self.reserved_calls.insert(*only, *gap);
             }
         }
     }
@@ -178,9 +179,9 @@ impl<'a> Replay<'a> {
         let mut resumed = false;
         'revisions: loop {
             let first = self.history.settings.first_revision;
-            let made = if revision > first && !resumed { self.make(revision) } else { Ok(()) };
+            let made = if revision > first && !resumed { self.replay_revision(revision) } else { Ok(()) };
             if let Err(mismatch) = made {
-                match self.settle(revision, mismatch) {
+                match self.resolve_mismatch(revision, mismatch) {
                     Settled::Reported => {}
                     Settled::Resume(at) => {
                         revision = at;
@@ -196,8 +197,8 @@ impl<'a> Replay<'a> {
                 && read.revision <= revision
             {
                 reads += 1;
-                let Some(mismatch) = self.read(&read) else { continue };
-                match self.settle(revision, mismatch) {
+                let Some(mismatch) = self.check_read(&read) else { continue };
+                match self.resolve_mismatch(revision, mismatch) {
                     Settled::Reported => {}
                     Settled::Resume(at) => {
                         revision = at;
@@ -208,27 +209,28 @@ impl<'a> Replay<'a> {
                     Settled::Lost => break 'revisions,
                 }
             }
-            if revision >= self.last {
+            if revision >= self.last_revision {
                 break;
             }
             revision += 1;
         }
-        let Self { model, owners, seen, violations, undecided, sound_until, choices, last, .. } = self;
+        let Self { model, owners, seen, violations, undecided, sound_until, choices, last_revision, .. } =
+            self;
         // From the first ambiguous choice on, the model may differ from the real store.
         let chosen =
             choices.iter().find(|choice| choice.ambiguous).map_or(i64::MAX, |choice| choice.revision - 1);
         let sound_until = sound_until.min(model.revision()).min(chosen);
-        let whole = sound_until >= last;
+        let whole = sound_until >= last_revision;
         Timeline { model, owners, seen, violations, undecided, sound_until, whole }
     }
 
     /// Backtracks if another cause of an earlier revision could resolve `mismatch`, and otherwise reports it as a
     /// violation.
-    fn settle(&mut self, revision: i64, mismatch: Mismatch) -> Settled {
+    fn resolve_mismatch(&mut self, revision: i64, mismatch: Mismatch) -> Settled {
         let mut keys: Spans = mismatch.keys.iter().cloned().collect();
-        if self.is_open(&keys) {
-            if self.furthest.as_ref().is_none_or(|(at, _)| *at < revision) {
-                self.furthest = Some((revision, mismatch));
+        if self.has_alternatives(&keys) {
+            if self.furthest_mismatch.as_ref().is_none_or(|(at, _)| *at < revision) {
+                self.furthest_mismatch = Some((revision, mismatch));
             }
             return self.backtrack(&mut keys);
         }
@@ -248,11 +250,11 @@ impl<'a> Replay<'a> {
 
     /// Returns true if backtracking could change the state of `keys`: an earlier choice that affects them has causes
     /// left to try, or has discarded one because of another mismatch.
-    fn is_open(&self, keys: &Spans) -> bool {
+    fn has_alternatives(&self, keys: &Spans) -> bool {
         let mut keys = keys.clone();
         for choice in self.choices.iter().rev() {
-            if meets(&choice.spans, &keys) {
-                if !choice.untried.is_empty() || !choice.failed.is_empty() {
+            if spans_overlap(&choice.spans, &keys) {
+                if !choice.untried_causes.is_empty() || !choice.mismatch_spans.is_empty() {
                     return true;
                 }
                 keys.extend(choice.spans.iter().cloned());
@@ -266,13 +268,13 @@ impl<'a> Replay<'a> {
     fn backtrack(&mut self, keys: &mut Spans) -> Settled {
         while let Some(mut choice) = self.choices.pop() {
             self.release(choice.taken);
-            if !meets(&choice.spans, keys) {
+            if !spans_overlap(&choice.spans, keys) {
                 continue;
             }
-            self.redone += (self.model.revision() - choice.revision) as usize + 1;
+            self.redone_steps += (self.model.revision() - choice.revision) as usize + 1;
             self.rewind(choice.revision - 1);
-            keys.append(&mut choice.failed);
-            if self.redone > REDONE_MAX {
+            keys.append(&mut choice.mismatch_spans);
+            if self.redone_steps > REDONE_MAX {
                 let text = format!(
                     "the causes of revision {} and those behind it were too many to try",
                     choice.revision
@@ -281,12 +283,12 @@ impl<'a> Replay<'a> {
                 return self.give_up(choice.revision);
             }
             let revision = choice.revision;
-            if self.take(revision, choice.untried, &choice.spans, keys) {
+            if self.choose_cause(revision, choice.untried_causes, &choice.spans, keys) {
                 return Settled::Resume(revision);
             }
             keys.append(&mut choice.spans);
         }
-        let (at, mismatch) = self.furthest.take().expect("a search began with a mismatch");
+        let (at, mismatch) = self.furthest_mismatch.take().expect("a search began with a mismatch");
         self.report(mismatch.violation, at);
         self.give_up(self.model.revision() + 1)
     }
@@ -298,7 +300,7 @@ impl<'a> Replay<'a> {
 
     fn release(&mut self, owner: Owner) {
         if let Owner::Op(op) = owner {
-            self.used.remove(&op);
+            self.used_calls.remove(&op);
         }
     }
 
@@ -309,13 +311,13 @@ impl<'a> Replay<'a> {
 
     /// Creates `revision` in the model, by replaying the successful write that claims it or else by searching for its
     /// cause.
-    fn make(&mut self, revision: i64) -> Result<(), Mismatch> {
+    fn replay_revision(&mut self, revision: i64) -> Result<(), Mismatch> {
         match self.claims.writes.get(&revision).copied() {
             Some(claim) => {
                 self.owners.push(Owner::Op(claim.op));
-                self.write(&claim)
+                self.replay_write(&claim)
             }
-            None => self.gap(revision),
+            None => self.fill_gap(revision),
         }
     }
 
@@ -330,7 +332,7 @@ impl<'a> Replay<'a> {
         })
     }
 
-    fn write(&mut self, claim: &Claim) -> Result<(), Mismatch> {
+    fn replay_write(&mut self, claim: &Claim) -> Result<(), Mismatch> {
         let op = self.op(claim);
         let before = self.model.revision();
         let result = self.execute(&op.call);
@@ -339,7 +341,7 @@ impl<'a> Replay<'a> {
             self.model.skip();
         }
         let differs = match result {
-            Some(Ok(expected)) if moved => differs(op, &expected, self.is_exact()),
+            Some(Ok(expected)) if moved => diff_response(op, &expected, self.is_exact()),
             Some(Ok(_)) => Some("there was nothing for it to change".to_owned()),
             Some(Err(refused)) => Some(format!("it should have been refused ({refused:?})")),
             None => None,
@@ -358,23 +360,23 @@ impl<'a> Replay<'a> {
 
     /// Checks a call that read without writing against the model's current state, and returns the mismatch if its
     /// response differs.
-    fn read(&mut self, claim: &Claim) -> Option<Mismatch> {
+    fn check_read(&mut self, claim: &Claim) -> Option<Mismatch> {
         let op = self.op(claim);
         let now = self.model.revision();
         // Only work after the first backtrack counts against the budget.
-        if !self.choices.is_empty() && self.redone > 0 {
-            self.redone += 1;
+        if !self.choices.is_empty() && self.redone_steps > 0 {
+            self.redone_steps += 1;
         }
         let text = if claim.revision < self.history.settings.first_revision {
             Some(format!("the recording began at revision {}", self.history.settings.first_revision))
         } else if let Call::LeaseRevoke(request) = &op.call {
-            return self.revoked(op, request.id);
+            return self.check_revocation(op, request.id);
         } else if let (Call::Range(request), Some(Reply::Range(seen))) = (&op.call, op.outcome.reply()) {
             if request.revision > claim.revision {
                 Some("it asks for a later one, and should have been refused".to_owned())
             } else {
                 let at = if request.revision > 0 { request.revision } else { claim.revision };
-                compare::range(request, &self.model.range(request, at), seen, self.is_exact())
+                compare::diff_range(request, &self.model.range(request, at), seen, self.is_exact())
             }
         } else {
             let result = self.execute(&op.call);
@@ -382,7 +384,7 @@ impl<'a> Replay<'a> {
             self.model.undo_to(now);
             match result {
                 Some(_) if moved => Some("it should have changed something".to_owned()),
-                Some(Ok(expected)) => differs(op, &expected, self.is_exact()),
+                Some(Ok(expected)) => diff_response(op, &expected, self.is_exact()),
                 Some(Err(refused)) => Some(format!("it should have been refused ({refused:?})")),
                 None => None,
             }
@@ -394,7 +396,7 @@ impl<'a> Replay<'a> {
     /// Checks a successful `LeaseRevoke` whose response has the model's current revision. Returns a mismatch if the
     /// lease still has keys, or if they were deleted at another revision. A client that watches from the response's
     /// revision would otherwise miss events.
-    fn revoked(&self, op: &Op, lease: i64) -> Option<Mismatch> {
+    fn check_revocation(&self, op: &Op, lease: i64) -> Option<Mismatch> {
         let now = self.model.revision();
         let attached = self.model.leased(lease).into_iter().flatten();
         let (text, keys) = if let Some(key) = attached.clone().next() {
@@ -426,11 +428,11 @@ enum Settled {
 
 /// Describes how the response to `op` differs from the model's `expected`, if it does. `exact` requires sort ties in
 /// key order.
-fn differs(op: &Op, expected: &Reply, exact: bool) -> Option<String> {
+fn diff_response(op: &Op, expected: &Reply, exact: bool) -> Option<String> {
     match (&op.call, expected, op.outcome.reply()) {
-        (_, Reply::Put(a), Some(Reply::Put(b))) => compare::put(a, b),
-        (_, Reply::DeleteRange(a), Some(Reply::DeleteRange(b))) => compare::delete(a, b),
-        (Call::Txn(request), Reply::Txn(a), Some(Reply::Txn(b))) => compare::txn(request, a, b, exact),
+        (_, Reply::Put(a), Some(Reply::Put(b))) => compare::diff_put(a, b),
+        (_, Reply::DeleteRange(a), Some(Reply::DeleteRange(b))) => compare::diff_delete(a, b),
+        (Call::Txn(request), Reply::Txn(a), Some(Reply::Txn(b))) => compare::diff_txn(request, a, b, exact),
         _ => Some("it is of another kind than the request".to_owned()),
     }
 }
